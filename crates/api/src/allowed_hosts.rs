@@ -1,5 +1,8 @@
-//! Host header validation, against DNS rebinding. A page of another site that a browser was made to send here by DNS rebinding names
-//! its own host, so a foreign name is refused (421). Where a token is needed the token is the protection: such a page has none.
+//! Validates the `Host` header to prevent DNS rebinding attacks.
+//!
+//! In such an attack, the browser sends the attacker's host name, so the server rejects unknown
+//! names with 421. If the server requires a token, it accepts any host name because the attacker's
+//! page does not have the token.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -11,11 +14,12 @@ use crate::{
     problem::{Kind, Problem},
 };
 
-/// The hosts that this server answers for.
+/// The hosts that this server accepts requests for.
 #[derive(Debug)]
 pub(crate) struct AllowedHosts {
     patterns: Vec<HostPattern>,
-    /// The server listens on every address of the machine, so that any address may be its own. An address can't be rebound.
+    /// Whether the server listens on all interfaces. If so, any IP address is accepted, which is
+    /// safe because DNS rebinding requires a host name.
     any_address: bool,
     any_name: bool,
 }
@@ -40,10 +44,11 @@ impl AllowedHosts {
         }
     }
 
-    /// Checks `Host` and the target's authority.
+    /// Checks the `Host` header and the authority in the request target.
     ///
     /// # Errors
-    /// 400 where HTTP/1.1 has no or two hosts, 421 where it is foreign.
+    /// Returns 400 if the `Host` header is duplicated or is missing from an HTTP/1.1 request, and
+    /// 421 if the host is not allowed.
     pub(crate) fn check(
         &self,
         version: Version,
@@ -71,11 +76,12 @@ impl AllowedHosts {
         if self.allows(host) {
             return Ok(());
         }
-        let detail = "The Host header names a host that this server does not answer for; allow it with KVSTORE_ALLOWED_HOSTS.";
+        let detail = "The host in the Host header is not allowed. To allow it, add it to \
+            KVSTORE_ALLOWED_HOSTS.";
         Err(Problem::new(Kind::WrongHost, detail).close())
     }
 
-    /// Whether a host is one of them.
+    /// Returns whether `host`, which may include a port, is allowed.
     pub(crate) fn allows(&self, host: &str) -> bool {
         let is_number = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
         let Some((name, port)) = split_port(host).filter(|(_, port)| port.is_none_or(is_number))
@@ -129,7 +135,7 @@ mod tests {
             "KV.example:9",
             "other.example:81",
         ] {
-            assert!(hosts.allows(host), "{host} is ours");
+            assert!(hosts.allows(host), "{host} should be allowed");
         }
         for host in [
             "",
@@ -142,7 +148,7 @@ mod tests {
             "localhost:x",
             "a@localhost",
         ] {
-            assert!(!hosts.allows(host), "{host} is foreign");
+            assert!(!hosts.allows(host), "{host} should be rejected");
         }
         for (allowed_hosts, needs_token) in [(vec!["*".into()], false), (Vec::new(), true)] {
             let hosts = AllowedHosts::new(

@@ -1,5 +1,8 @@
-//! The middleware around all views: hosts, origins, tokens, admission, metrics, panics, and the form of errors. It is thin on purpose: a hot
-//! read spends more time in HTTP than in the store, so nothing here allocates unless something is wrong.
+//! The middleware that wraps every handler. It checks hosts, origins and tokens, applies admission
+//! control, records metrics, catches panics, and formats errors.
+//!
+//! A cached read spends more time in HTTP handling than in the store, so this code allocates only
+//! on error paths.
 
 use std::{
     any::Any, convert::Infallible, net::SocketAddr, panic::AssertUnwindSafe, sync::Arc,
@@ -30,58 +33,64 @@ use crate::{
     views,
 };
 
-/// The API, ready to answer. Cheap to clone.
+/// The HTTP application. Cloning it is cheap.
 #[derive(Clone)]
 pub struct App {
     api: Arc<ApiState>,
     cors: Option<CorsLayer>,
-    /// The other end of the connection, for the request log.
+    /// The client's address, for the request log.
     peer: Option<SocketAddr>,
 }
 
 impl App {
-    /// The API over a service, which has its own token by now if it needs one. Metrics go to the recorder that is installed when this is called.
+    /// Creates the API on top of `service`. If the service requires a token, its root token must
+    /// already be set. Metrics are sent to the recorder that is installed at the time of this call.
     #[must_use]
     pub fn new(service: Service, options: ApiOptions) -> Self {
         let api = ApiState::new(service, options, openapi::document());
         Self { cors: api.origins.cors(), api: Arc::new(api), peer: None }
     }
 
-    /// The same for one connection.
+    /// Returns a clone for the connection from `peer`.
     pub(crate) fn with_peer(&self, peer: Option<SocketAddr>) -> Self {
         Self { peer, ..self.clone() }
     }
 
-    /// Ends all waiting for changes.
+    /// Ends all requests that are waiting for changes.
     pub(crate) fn stop_watchers(&self) {
         self.api.service.stop_watchers();
     }
 
-    /// Makes `/readyz` answer 503, while requests are still served. Returns whether a load balancer asks it, which then needs time to leave.
+    /// Makes `/readyz` return 503 while the server continues to serve requests. Returns whether a
+    /// load balancer is probing `/readyz` and therefore needs time to take this node out of
+    /// rotation.
     #[must_use]
     pub fn mark_not_ready(&self) -> bool {
         self.api.readiness.mark_not_ready()
     }
 
-    /// Whether clients are to go elsewhere with their next request.
+    /// Returns whether the node is shutting down, so clients should send their next request to
+    /// another node.
     pub(crate) fn is_shutting_down(&self) -> bool {
         self.api.readiness.is_shutting_down()
     }
 
-    /// What the fast path answers from by itself. `None` where each answer is looked at on its way: by CORS, or for the log.
+    /// Returns the state that the fast path needs to bypass the middleware, or `None` if CORS or
+    /// the request log must see every response.
     pub(crate) fn fast_path_state(&self) -> Option<&ApiState> {
         (self.cors.is_none() && !request_log::is_enabled()).then_some(&*self.api)
     }
 
-    /// The memory budget of requests in flight.
+    /// Returns the memory budget for in-flight requests.
     pub(crate) fn budget(&self) -> &Budget {
         self.api.service.budget()
     }
 
-    /// Answers one request.
+    /// Handles one request.
     ///
-    /// This is one call, and not a router with a route for each path: the key must be taken from the path as it was sent, and a
-    /// router's boxed futures cost a hot read more than the store does.
+    /// This does not use a router, for two reasons. The key must be read from the path exactly as
+    /// it was sent, and a router's boxed futures would cost a cached read more than the store
+    /// lookup does.
     pub(crate) async fn handle(&self, request: Request) -> Response {
         if let Some(upgrade) =
             peer_upgrade::upgrade_response(self.api.options.peer_handler.as_ref(), &request)
@@ -99,7 +108,7 @@ impl App {
     }
 }
 
-/// Answers one request, whatever happens.
+/// Handles one request and converts any error or panic into a response.
 async fn handle(api: &ApiState, peer: Option<SocketAddr>, request: Request) -> Response {
     let route = urls::operation(request.method(), request.uri());
     let exchange = Exchange {
@@ -112,27 +121,27 @@ async fn handle(api: &ApiState, peer: Option<SocketAddr>, request: Request) -> R
     exchange.finish(api, result)
 }
 
-/// A request on its way to its answer.
+/// The state of one request that is needed to log it and record its metrics.
 pub(crate) struct Exchange {
     operation: Operation,
     started: Instant,
-    /// The request's id, where the client has given it one.
+    /// The request ID, if the client sent one.
     client_request_id: Option<HeaderValue>,
     log_entry: Option<RequestLogEntry>,
 }
 
 impl Exchange {
-    /// One without an id that is not logged.
+    /// Creates an exchange that has no request ID and is not logged.
     pub(crate) fn unlogged(operation: Operation) -> Self {
         Self { operation, started: Instant::now(), client_request_id: None, log_entry: None }
     }
 
-    /// Counts the answer.
+    /// Records the response status and latency.
     pub(crate) fn record_metrics(&self, api: &ApiState, status: StatusCode) {
         api.metrics.record_response(self.operation, status, self.started.elapsed());
     }
 
-    /// The answer, counted and logged.
+    /// Converts the result into a response, records its metrics, and logs it.
     pub(crate) fn finish(self, api: &ApiState, result: Result<Response, Problem>) -> Response {
         let mut response = match result {
             Ok(mut response) => {
@@ -162,7 +171,7 @@ impl Exchange {
     }
 }
 
-/// Checks a request, then lets its view answer.
+/// Validates, authenticates and admits a request, and then calls its handler.
 async fn check_and_dispatch(
     api: &ApiState,
     exchange: &Exchange,
@@ -172,7 +181,8 @@ async fn check_and_dispatch(
     if !request.body().is_end_stream() && has_unsupported_transfer_coding(request.headers()) {
         return Err(Problem::new(
             Kind::BadRequest,
-            "The only transfer coding taken is chunked, once; send the body with it, or with its length.",
+            "Only a single chunked transfer coding is supported. Send the body chunked or with \
+             Content-Length.",
         )
         .close());
     }
@@ -201,7 +211,7 @@ async fn check_and_dispatch(
     if let Some(log_entry) = &exchange.log_entry {
         let _ = log_entry.caller.set(Arc::clone(&caller));
     }
-    // The memory of a body is reserved as it arrives.
+    // Memory for the body is reserved later, as the body arrives.
     let demand = if exchange.operation.can_be_shed() {
         Demand::Entries { bytes: 0 }
     } else {
@@ -214,11 +224,11 @@ async fn check_and_dispatch(
     let operation = route.map_err(|no_route| match no_route {
         NoRoute::Path => Problem::new(
             Kind::UnknownPath,
-            "There is nothing at this path; keys are at /kv-store/v1/kv/<key>/.",
+            "This path does not exist. Keys are at /kv-store/v1/kv/<key>/.",
         ),
         NoRoute::Method(allowed) => {
             let problem =
-                Problem::new(Kind::MethodNotAllowed, format!("This path takes {allowed}."));
+                Problem::new(Kind::MethodNotAllowed, format!("This path allows only {allowed}."));
             match HeaderValue::from_str(&allowed) {
                 Ok(allowed) => problem.header(header::ALLOW, allowed),
                 Err(_) => problem,
@@ -232,7 +242,8 @@ async fn check_and_dispatch(
     Ok(response)
 }
 
-/// Whether the body has another transfer coding than `chunked`: hyper looks at the last one alone.
+/// Returns whether the body uses any transfer coding other than a single `chunked`. This check is
+/// needed because hyper only looks at the last coding.
 fn has_unsupported_transfer_coding(headers: &HeaderMap) -> bool {
     let mut codings = headers.get_all(header::TRANSFER_ENCODING).into_iter();
     codings.next().is_some_and(|coding| {
@@ -240,7 +251,7 @@ fn has_unsupported_transfer_coding(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Does the work, and answers for it where it panics.
+/// Runs `work` and converts a panic into a problem.
 pub(crate) async fn catch_panic<T>(
     work: impl Future<Output = Result<T, Problem>>,
 ) -> Result<T, Problem> {
@@ -250,7 +261,7 @@ pub(crate) async fn catch_panic<T>(
         .unwrap_or_else(|panic| Err(Problem::panicked(panic_message(&*panic))))
 }
 
-/// Turns a problem into the answer, and logs what the answer does not say.
+/// Converts a problem into a response and logs the details that are not sent to the client.
 fn problem_response(
     problem: Problem,
     operation: Operation,

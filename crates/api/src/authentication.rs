@@ -1,4 +1,5 @@
-//! Authentication: from what a request carries to its caller: a bearer token in `Authorization`, or a signature in the URL (`link.rs`).
+//! Identifies the caller of a request from the bearer token in `Authorization` or from the
+//! signature in a signed URL (see `signed_url.rs`).
 
 use std::sync::Arc;
 
@@ -14,10 +15,11 @@ use crate::{
 };
 
 impl ApiState {
-    /// The caller of a request, and the link that it came by, whose parameters are taken out of its URL.
+    /// Returns the caller and, if the request used one, the signed URL. The signing parameters are
+    /// removed from the request's URI.
     ///
     /// # Errors
-    /// 401, or 503 where the tokens can't be read now.
+    /// Returns 401 if authentication fails, or 503 if the tokens cannot currently be read.
     pub(crate) fn authenticate(
         &self,
         request: &mut Request,
@@ -64,14 +66,15 @@ impl ApiState {
             }
             (Err(Unauthenticated::Unreadable), _) => Err(unauthorized(Unauthenticated::Unreadable)),
             _ => {
-                let detail = "The link has expired, or its token was revoked, or it is for another request; ask for a new one.";
+                let detail = "The signed URL has expired, its token was revoked, or it was signed \
+                    for a different request. Request a new one.";
                 Err(Problem::new(Kind::Unauthorized, detail))
             }
         }
     }
 }
 
-/// The token in the value of an `Authorization` header.
+/// Extracts the token from the value of an `Authorization` header.
 pub(crate) fn bearer_token(authorization: Option<&[u8]>) -> Option<&[u8]> {
     let (scheme, token) = authorization?.split_at_checked(7)?;
     (scheme.eq_ignore_ascii_case(b"bearer ") && !token.is_empty()).then_some(token)
@@ -84,10 +87,11 @@ fn unauthorized(reason: Unauthenticated) -> Problem {
     let detail = match reason {
         Unauthenticated::NoToken => "Send a token as \"Authorization: Bearer <token>\".",
         Unauthenticated::Unknown | Unauthenticated::Unreadable => {
-            "The token that was sent is not known here, or it was revoked, or it has expired."
+            "The token is unknown, has been revoked, or has expired."
         }
         Unauthenticated::NotConfigured => {
-            "The store has tokens, and this node was started without KVSTORE_TOKEN; start it with that."
+            "The store contains tokens, but this node was started without KVSTORE_TOKEN. Restart \
+             the node with KVSTORE_TOKEN set."
         }
     };
     let problem = Problem::new(Kind::Unauthorized, detail);

@@ -1,9 +1,12 @@
-//! Marks that requests and answers carry between their connection and the views.
+//! Request and response extensions that pass information between the connection layer and the
+//! handlers.
 
-/// Marks a request that came where each connection had one under way: only a probe is answered.
+/// Marks a request that arrived while the connection limit was reached and every connection was
+/// busy. Only health probes are served in this state.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ProbesOnly;
 
-/// Marks an answer that goes on until the server stops. Its client can resume it where it was cut.
+/// Marks a response that streams until the server shuts down. The client can resume the stream if
+/// it is interrupted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct EndlessStream;

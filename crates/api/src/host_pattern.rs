@@ -1,5 +1,8 @@
-//! Patterns for allowed hosts and origins, `[SCHEME://][*.]HOST[:PORT|:*]`, read as people write them: with a path, in quotes, with
-//! the default port. An entry that can match nothing is logged and skipped, so that it never keeps a server from starting.
+//! Parses and matches patterns for allowed hosts and origins, in the format
+//! `[SCHEME://][*.]HOST[:PORT|:*]`.
+//!
+//! The parser tolerates a trailing path, surrounding quotes, and an explicit default port. An
+//! invalid entry is logged and skipped, so it never prevents the server from starting.
 
 use std::net::Ipv6Addr;
 
@@ -9,12 +12,12 @@ pub(crate) struct HostPattern {
     scheme: Option<String>,
     /// A leading `*.` matches exactly one label.
     host: String,
-    /// Digits, or `*`.
+    /// A port number or `*`.
     port: Option<String>,
 }
 
 impl HostPattern {
-    /// The patterns of a setting, without `*`, for which there is [`has_wildcard`].
+    /// Parses all patterns in a setting. `*` is skipped because [`has_wildcard`] handles it.
     pub(crate) fn parse_all(setting: &str, entries: &[String]) -> Vec<Self> {
         let patterns = entries
             .iter()
@@ -26,7 +29,8 @@ impl HostPattern {
                 tracing::warn!(
                     setting,
                     entry,
-                    "this entry can match nothing and is ignored; write it in ASCII, like app.example.com, https://*.example.com or localhost:5173"
+                    "ignoring an invalid host pattern; use an ASCII pattern such as \
+                     app.example.com, https://*.example.com or localhost:5173"
                 );
             }
             pattern
@@ -34,7 +38,7 @@ impl HostPattern {
         patterns.filter_map(parse).collect()
     }
 
-    /// One pattern; `None` where it can match nothing.
+    /// Parses one pattern. Returns `None` if the pattern could never match.
     pub(crate) fn parse(entry: &str) -> Option<Self> {
         let entry = entry.trim_matches(['"', '\'']).to_ascii_lowercase();
         let (scheme, rest) =
@@ -62,7 +66,8 @@ impl HostPattern {
         })
     }
 
-    /// Whether a `Host` header matches. A pattern without a port takes any; the header leaves out 80 and 443.
+    /// Returns whether a `Host` header matches. A pattern without a port matches any port. A
+    /// pattern with port 80 or 443 also matches a header without a port.
     pub(crate) fn matches_host(&self, name: &str, port: Option<&str>) -> bool {
         let port_matches = matches!(
             (self.port.as_deref(), port),
@@ -71,7 +76,8 @@ impl HostPattern {
         port_matches && self.matches_name(name)
     }
 
-    /// Whether an `Origin` header matches. A pattern without a scheme takes `http` and `https`, and one without a port the default alone.
+    /// Returns whether an `Origin` header matches. A pattern without a scheme matches `http` and
+    /// `https`, and a pattern without a port matches only the default port.
     pub(crate) fn matches_origin(&self, origin: &str) -> bool {
         let Some((scheme, authority)) = origin.split_once("://") else { return false };
         let Some((name, port)) = split_port(authority) else { return false };
@@ -98,12 +104,12 @@ impl HostPattern {
     }
 }
 
-/// Whether a setting allows everything.
+/// Returns whether the setting contains `*`, which allows everything.
 pub(crate) fn has_wildcard(entries: &[String]) -> bool {
     entries.iter().any(|entry| entry.trim() == "*")
 }
 
-/// A host and the text of its port; `None` where it is malformed.
+/// Splits `HOST[:PORT]` into its host and port. Returns `None` if it is malformed.
 pub(crate) fn split_port(authority: &str) -> Option<(&str, Option<&str>)> {
     let end = if authority.starts_with('[') {
         authority.find(']')? + 1

@@ -1,5 +1,5 @@
-//! hyper on a connection, for as long as it has to be: it answers the requests that the fast path leaves to it, and gives the connection back
-//! with the first one that it does not.
+//! Runs hyper on a connection for the requests that the fast path cannot handle. The connection
+//! returns to the fast path as soon as a simple request arrives.
 
 use std::{
     convert::Infallible,
@@ -32,31 +32,31 @@ use crate::{
     watched_bodies::{WatchedRequestBody, WatchedResponseBody},
 };
 
-/// A turn of hyper.
+/// One period during which hyper serves a connection.
 pub(crate) struct HyperFallback<'a> {
     pub(crate) http: &'a Builder,
     pub(crate) app: &'a App,
     pub(crate) serves: AllowedRequests,
-    /// The answer to the first request, where there is one already.
+    /// The response to the first request, if the fast path has already executed that request.
     pub(crate) response: Option<Response>,
 }
 
-/// How it ended.
+/// The reason why hyper stopped serving a connection.
 pub(crate) enum HyperExit<I> {
-    /// The fast path goes on.
+    /// The fast path can handle the next request.
     FastPath(I),
-    /// There is nothing more to do.
+    /// The connection is finished.
     Ended,
-    /// It belongs to another protocol.
+    /// The connection was upgraded to the peer protocol.
     Upgraded(PeerUpgrade, I),
-    /// It is closed, though the client may be sending still.
+    /// The connection must be closed, but the client may still be sending data.
     Lingering(I),
-    /// It is closed without an answer: this is why.
+    /// hyper sent no response. The caller must send this problem and close the connection.
     Rejected(I, Problem),
 }
 
 impl HyperFallback<'_> {
-    /// Serves the connection.
+    /// Serves the connection until it closes, is upgraded, or can return to the fast path.
     pub(crate) async fn serve<S, R>(
         self,
         io: GuardedIo<S, R>,
@@ -79,7 +79,7 @@ impl HyperFallback<'_> {
             if serves == AllowedRequests::Probes {
                 request.extensions_mut().insert(ProbesOnly);
             }
-            // An empty body costs no allocation.
+            // Avoid an allocation if the body is empty.
             let receive = move |body: Incoming| match body.is_end_stream() {
                 true => Body::empty(),
                 false => Body::new(WatchedRequestBody::new(body, Arc::clone(watch), keeps_alive)),
@@ -92,7 +92,8 @@ impl HyperFallback<'_> {
                     None => app.handle(request.map(receive)).await,
                 };
                 if let Some(requested) = response.extensions().get::<PeerUpgrade>() {
-                    // There is one at most: the connection is not HTTP after it.
+                    // This is set at most once, because the connection no longer uses HTTP after an
+                    // upgrade.
                     let _ = upgrade.set(requested.clone());
                 } else if app.is_shutting_down() {
                     response
@@ -136,14 +137,15 @@ impl HyperFallback<'_> {
                     io,
                     Problem::new(
                         Kind::HeaderTimeout,
-                        "Send the whole head of the request at once.",
+                        "The request headers did not arrive in time. Send all headers without \
+                         pausing.",
                     ),
                 )
             }
             CloseReason::Protocol(Err(_)) if watch.ran_out_of_memory() => {
                 HyperExit::Rejected(io, Reason::BuffersFull.into())
             }
-            // Its body is not whole, so nothing was done.
+            // The body is incomplete, so the request has not been executed.
             CloseReason::Evicted if watch.is_handling_request() => {
                 HyperExit::Rejected(io, Reason::TooManyConnections.into())
             }
@@ -154,13 +156,13 @@ impl HyperFallback<'_> {
     }
 }
 
-/// What a connection of hyper waits for at its end.
+/// The next step after a hyper connection future completes.
 enum NextStep {
     ResumeFastPath,
     Finish,
 }
 
-/// A connection of hyper that ends as soon as the fast path wants the next request.
+/// A hyper connection future that completes as soon as the fast path can handle the next request.
 struct UntilFastPath<'a, S: HttpService<Incoming>, I> {
     connection: Connection<I, S>,
     watch: &'a RequestTracker,
@@ -183,7 +185,8 @@ where
         if !self.watch.is_handoff_pending() {
             return Poll::Pending;
         }
-        // Between two requests it ends at once, and shuts down nothing but itself.
+        // Between requests, a graceful shutdown completes immediately. `set_keep_open` prevents it
+        // from closing the socket.
         self.watch.set_keep_open(true);
         Pin::new(&mut self.connection).graceful_shutdown();
         let ended = Pin::new(&mut self.connection).poll(cx);

@@ -1,8 +1,9 @@
-//! The API tier of kvstore: HTTP over the service tier.
+//! The REST API of kvstore, which exposes the service tier over HTTP.
 //!
-//! A view parses a request, makes one service call and serializes the answer. This crate knows no backend, no settings and no command
-//! line; the wire contract is the OpenAPI document (`openapi.rs`), `operation.rs` lists the operations, and `problem.rs` is the one table of
-//! problems.
+//! Each endpoint has a handler in `views` that parses the request, makes one service call, and
+//! serializes the response. This crate does not depend on a storage backend, the settings, or the
+//! command line. The OpenAPI document (`openapi.rs`) defines the wire contract, `operation.rs`
+//! lists the operations, and `problem.rs` lists the problem types.
 
 mod allowed_hosts;
 mod app;

@@ -1,33 +1,39 @@
-//! Limits of HTTP: heads, bodies and connections.
+//! HTTP limits and timeouts for headers, bodies and connections.
 
-/// How often a body is held, at most, while it is in flight: its share of the memory budget.
+/// The maximum number of copies of a request body that exist at once. A body is charged to the
+/// memory budget at this multiple of its size.
 pub(crate) const BODY_COPIES: u64 = 2;
-/// Time for the head of a request to arrive; also how long an idle connection is kept. A proxy has to let go of one first, or it sends a
-/// write into a connection that is being closed: nginx and the balancers of AWS do so after 60 s. Where places are scarce, idle
-/// connections give way before that.
+/// The timeout for receiving the request headers, which is also the idle timeout.
+///
+/// It must be longer than the idle timeout of a proxy, or the proxy could send a write on a
+/// connection that the server is closing. nginx and AWS load balancers use 60 s. Idle connections
+/// are evicted earlier if the connection limit is reached.
 pub(crate) const HEADER_TIMEOUT_MS_DEFAULT: u64 = 90_000;
-/// Time in which a further part of a body must arrive.
+/// The time within which the next `BODY_PROGRESS_BYTES` of a request body must arrive.
 pub(crate) const BODY_IDLE_TIMEOUT_MS_DEFAULT: u64 = 15_000;
-/// Bytes of such a part, unless less is left: the least rate of an upload.
+/// The number of body bytes that count as progress, unless fewer remain. This sets the minimum
+/// upload rate.
 pub(crate) const BODY_PROGRESS_BYTES: usize = 16 << 10;
-/// Time for a whole body.
+/// The timeout for receiving an entire request body.
 pub(crate) const BODY_TIMEOUT_MS_DEFAULT: u64 = 120_000;
-/// Time for one write of an answer to make progress.
+/// How long sending a response may stall.
 pub(crate) const SEND_TIMEOUT_MS_DEFAULT: u64 = 30_000;
-/// Bytes of the head of a request.
+/// The maximum size of the request line and headers.
 pub(crate) const HEADER_BYTES_MAX: usize = 32 << 10;
-/// How fast a backup is sent unless the client asks for another rate, in MiB per second: writers must not feel it.
+/// The default backup transfer rate in MiB per second. It is low enough not to slow down writes.
 pub(crate) const BACKUP_RATE_MB_DEFAULT: u64 = 64;
-/// The highest rate that can be asked for.
+/// The highest backup transfer rate that a client can request, in MiB per second.
 pub(crate) const BACKUP_RATE_MB_MAX: u64 = 1_000_000;
-/// Errors listed in one problem document; the rest are counted.
+/// The maximum number of errors listed in a problem document. Further errors are only counted.
 pub(crate) const PROBLEM_ERRORS_MAX: usize = 100;
 
-/// Changes in one answer, unless another number is asked for.
+/// The default number of changes in one response.
 pub(crate) const CHANGES_DEFAULT: usize = 1_000;
-/// How long a request may wait for changes: proxies cut what is silent for a minute.
+/// How long a request may wait for changes. This is below one minute because proxies close
+/// connections that are idle for that long.
 pub(crate) const CHANGES_WAIT_SECONDS_MAX: u64 = 50;
-/// How long a client of a stream of events may read nothing: it holds memory that others wait for, and can resume.
+/// How long an event stream client may go without reading. The limit is short because a stalled
+/// client holds memory that other requests need, and the client can resume the stream.
 pub(crate) const EVENTS_UNREAD_SECONDS_MAX: u64 = 5;
-/// How long a stream of events may be silent.
+/// The longest time for which an event stream sends nothing.
 pub(crate) const EVENTS_IDLE_SECONDS_MAX: u64 = 10;

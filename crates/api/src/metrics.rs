@@ -1,4 +1,5 @@
-//! Prometheus metrics of the API. Handles are kept, so that a request costs no look-up by name.
+//! Prometheus metrics for the API. Metric handles are cached so that requests do not have to look
+//! them up by name.
 //!
 //! A recorder must be installed before the app is built.
 
@@ -9,25 +10,28 @@ use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram,
 
 use crate::operation::Operation;
 
-/// The statuses that answers have, most frequent first. Any other is counted as `other`.
+/// The response statuses that have their own label, most frequent first. Any other status is
+/// counted as `other`.
 const STATUSES: [u16; 24] = [
     200, 201, 204, 304, 404, 412, 400, 401, 403, 405, 408, 409, 410, 413, 415, 421, 422, 429, 431,
     500, 501, 503, 504, 507,
 ];
 
-/// The statuses that alerts go by. Their series begin at 0, or `increase()` would not see the first answer.
+/// The statuses that alerts depend on. Their series are initialized to 0 because `increase()` would
+/// otherwise miss the first response.
 const WRITE_ALERT_STATUSES: &[u16] = &[503, 504, 507];
 const READ_ALERT_STATUSES: &[u16] = &[503];
 
-/// Handles of one operation.
+/// The metric handles for one operation.
 struct OperationMetrics {
     name: &'static str,
     duration: Histogram,
-    /// Made when first needed, but for those that alerts go by: most pairs never occur.
+    /// Counters are registered on first use, because most combinations of operation and status
+    /// never occur. Those that alerts depend on are registered at startup.
     by_status: [OnceLock<Counter>; STATUSES.len() + 1],
 }
 
-/// Handles of all metrics of requests.
+/// The handles for all request metrics.
 pub(crate) struct RequestMetrics {
     operations: Vec<OperationMetrics>,
 }
@@ -52,7 +56,7 @@ impl RequestMetrics {
         Self { operations: operations.collect() }
     }
 
-    /// Counts an answer.
+    /// Records the status and latency of a response.
     pub(crate) fn record_response(
         &self,
         operation: Operation,
@@ -79,7 +83,8 @@ impl OperationMetrics {
 fn describe() {
     describe_counter!(
         "kvstore_requests_total",
-        "Completed HTTP requests. A series appears with its first response, but status 503 starts at 0 for reads and writes, and so do 504 and 507 for writes."
+        "Completed HTTP requests. A series appears with its first response, but status 503 starts \
+         at 0 for reads and writes, and so do 504 and 507 for writes."
     );
     describe_histogram!(
         "kvstore_request_duration_seconds",

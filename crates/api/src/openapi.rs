@@ -1,4 +1,5 @@
-//! The OpenAPI document, built from the views. It is built when it is first asked for, and kept.
+//! Generates the OpenAPI document from the handlers. The document is built on first use and then
+//! cached.
 
 mod entry_fields;
 mod headers;
@@ -34,14 +35,15 @@ macro_rules! define {
                 description = "A persistent key-value store.",
                 license(name = "Apache-2.0", identifier = "Apache-2.0")
             ),
-            servers((url = "/", description = "The server that this document comes from")),
+            servers((url = "/", description = "The server that provides this document")),
             paths($(views::$view),+),
             components(schemas(crate::serializers::schemas::Problem)),
             tags(
-                (name = "values", description = "Reading and writing"),
-                (name = "access", description = "Tokens and signed links"),
-                (name = "operation", description = "Running a node"),
-                (name = "documents", description = "This document, and pages to read it"),
+                (name = "values", description = "Read and write values"),
+                (name = "access", description = "Manage tokens and signed URLs"),
+                (name = "operation", description = "Monitor and administer a node"),
+                (name = "documents", description = "The OpenAPI document and the documentation \
+                    pages"),
             ),
             security(("token" = []), ()),
             modifiers(&AddIntroduction, &AddEntryFields, &AddTokenScheme, &AddKeyInQuery, &AddHeadOperations, &AddCommonResponses),
@@ -51,7 +53,8 @@ macro_rules! define {
 }
 with_operations!(define);
 
-/// What a reader should know before the first operation. The table of problems is the one that the server answers by.
+/// Adds the introduction. Its table of problem types is generated from the definitions that the
+/// server uses.
 struct AddIntroduction;
 
 const INTRODUCTION: &str = include_str!("openapi/introduction.md");
@@ -67,13 +70,14 @@ impl Modify for AddIntroduction {
     }
 }
 
-/// The token that a server may ask for.
+/// Adds the bearer token security scheme.
 struct AddTokenScheme;
 
 impl Modify for AddTokenScheme {
     fn modify(&self, model: &mut Model) {
         let components = model.components.get_or_insert_with(Default::default);
-        let description = "The server's token (`KVSTORE_TOKEN`), or one made with it. A server without one takes every request.";
+        let description = "The root token (`KVSTORE_TOKEN`) or a token created with it. A server \
+            without a root token accepts all requests.";
         let scheme = HttpBuilder::new()
             .scheme(HttpAuthScheme::Bearer)
             .description(Some(description))
@@ -82,7 +86,8 @@ impl Modify for AddTokenScheme {
     }
 }
 
-/// `/kv/?key=` takes what `/kv/<key>/` does, with the key in the query. Where `/kv/` has an operation of its own, words tell it.
+/// Documents `PUT` and `PATCH` on `/kv/?key=` by copying them from `/kv/<key>/`. For methods that
+/// already have an operation on `/kv/`, that operation's description explains `key`.
 struct AddKeyInQuery;
 
 impl Modify for AddKeyInQuery {
@@ -96,7 +101,8 @@ impl Modify for AddKeyInQuery {
 
 fn with_key_in_query(mut operation: Operation) -> Operation {
     operation.operation_id = operation.operation_id.map(|id| format!("{id}_by_query"));
-    operation.summary = operation.summary.map(|summary| format!("{summary}, named in the query"));
+    operation.summary =
+        operation.summary.map(|summary| format!("{summary} (key in the query string)"));
     for parameter in operation.parameters.iter_mut().flatten() {
         if let RefOr::T(parameter) = parameter
             && parameter.name == "key"
@@ -107,7 +113,8 @@ fn with_key_in_query(mut operation: Operation) -> Operation {
     operation
 }
 
-/// HEAD is GET without a body: where its view has no description, it would say nothing more.
+/// Documents each `HEAD` route that has no description of its own by copying the `GET` operation
+/// without its response bodies.
 struct AddHeadOperations;
 
 impl Modify for AddHeadOperations {
@@ -116,7 +123,7 @@ impl Modify for AddHeadOperations {
             let Some(item) = model.paths.paths.get_mut(route.path) else { continue };
             let Some(mut head) = item.get.clone().filter(|_| item.head.is_none()) else { continue };
             head.operation_id = head.operation_id.map(|id| format!("head_{id}"));
-            head.summary = head.summary.map(|summary| format!("{summary}, headers only"));
+            head.summary = head.summary.map(|summary| format!("{summary} (headers only)"));
             for response in head.responses.responses.values_mut() {
                 if let RefOr::T(response) = response {
                     response.content.clear();
@@ -127,7 +134,7 @@ impl Modify for AddHeadOperations {
     }
 }
 
-/// What views need not say one by one: problems and headers.
+/// Adds the problem responses and common headers, so that each handler does not have to list them.
 struct AddCommonResponses;
 
 impl Modify for AddCommonResponses {
@@ -147,7 +154,7 @@ impl Modify for AddCommonResponses {
     }
 }
 
-/// A route's operation in the document.
+/// Returns the OpenAPI operation for `route`.
 fn operation_mut<'a>(model: &'a mut Model, route: &Route) -> Option<&'a mut Operation> {
     let item = model.paths.paths.get_mut(route.path)?;
     match route.method {
@@ -161,16 +168,18 @@ fn operation_mut<'a>(model: &'a mut Model, route: &Route) -> Option<&'a mut Oper
     }
 }
 
-/// The document, to be built when it is first asked for.
+/// Returns the OpenAPI document, which is built on first use.
 pub(crate) fn document() -> OpenApiDocument {
     OpenApiDocument {
-        // A failure is a mistake in this crate, which the snapshot test would show.
+        // Serialization can fail only because of a bug in this crate, which the snapshot test would
+        // catch.
         json: LazyLock::new(|| build(|model| model.to_pretty_json().unwrap_or_default())),
         yaml: LazyLock::new(|| build(|model| model.to_yaml().unwrap_or_default())),
     }
 }
 
-/// Builds on a thread of its own: what building takes, stack and heap, goes back with the thread and is not kept for good.
+/// Builds the document on a temporary thread, so that the stack and heap memory used for building
+/// are released when the thread exits.
 fn build(write: fn(&Model) -> String) -> Bytes {
     let builder = std::thread::Builder::new().name("document".to_owned());
     let built = builder.spawn(move || write(&Description::openapi()));

@@ -1,51 +1,59 @@
-//! The operations of the API, a line each: its name, how it is treated, where it is, and what problems it has of its own. Everything that
-//! goes by operations is made from these lines: the routes (`urls.rs`), the calls of the views (`views.rs`), the OpenAPI document
-//! (`openapi.rs`) and the metrics. What else there is to say of an operation stands with its view.
+//! The table of API operations. Each line gives an operation's name, handler, class, routes, and
+//! specific problem kinds.
+//!
+//! Routing (`urls.rs`), handler dispatch (`views.rs`), the OpenAPI document (`openapi.rs`) and the
+//! metrics are all generated from this table. The rest of an operation's documentation is on its
+//! handler.
 
 use http::Method;
 
 use crate::problem::Kind;
 
-/// Where the API lives.
+/// The base path of the API.
 pub(crate) const BASE: &str = "/kv-store/v1";
-/// What comes before a key.
+/// The path prefix of a key.
 pub(crate) const KV: &str = "/kv-store/v1/kv/";
-/// What comes before the id of a cluster's node.
+/// The path prefix of a cluster member's ID.
 pub(crate) const MEMBERS: &str = "/kv-store/v1/cluster/members/";
-/// What comes before the name of a token.
+/// The path prefix of a token name.
 pub(crate) const TOKENS: &str = "/kv-store/v1/tokens/";
 
-/// How an operation is treated by what is around its view.
+/// Determines how the middleware treats an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OperationClass {
-    /// Reads keys. It needs the token, and is refused when too many requests are under way.
+    /// Reads keys. It requires a token and is rejected if too many requests are in flight.
     Read,
-    /// Can change data: treated as a read, and a 5xx says what became of it.
+    /// May change data. It is treated like a read, except that a 5xx response also reports the
+    /// write's outcome.
     Write,
-    /// Needs the token and is never refused for others' sake: it has a limit of its own, or must work when nothing else does.
+    /// Requires a token but is exempt from load shedding, because it has a separate limit or must
+    /// work during an overload.
     Unshed,
-    /// What supervisors and load balancers ask: without a token, and always.
+    /// A health check for supervisors and load balancers. It needs no token and is always served.
     Probe,
-    /// Without a token: the same at every server, and a browser could not send a token for it.
+    /// Static content. It needs no token because it is identical on every server and a browser
+    /// could not send a token for it.
     Document,
 }
 
-/// One method at one path.
+/// An HTTP method and path, and the operation that they map to.
 pub(crate) struct Route {
     pub(crate) method: Method,
-    /// The path as the OpenAPI document writes it.
+    /// The path template, as it appears in the OpenAPI document.
     pub(crate) path: &'static str,
     pub(crate) operation: Operation,
 }
 
 impl Route {
-    /// Whether a request there names a key: in its path, or with `?key=`.
+    /// Returns whether requests on this route can specify a key, either in the path or with
+    /// `?key=`.
     pub(crate) fn has_key(&self) -> bool {
         self.path == KV || self.path.ends_with("/{key}/")
     }
 }
 
-/// Gives the lines to another macro. An operation's view has the operation's name.
+/// Passes the operation table to the macro `$then`. Each handler has the same name as its
+/// operation.
 macro_rules! with_operations {
     ($then:ident) => {
         $then! {
@@ -90,19 +98,19 @@ pub(crate) use with_operations;
 
 macro_rules! define {
     ($($operation:ident $name:ident $class:ident [$($method:ident $path:literal),+] [$($problem:ident),*])+) => {
-        /// What a request does.
+        /// An API operation.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum Operation {
             $($operation,)+
-            /// No such path or method.
+            /// The path or method does not match any route.
             Unknown,
         }
 
         impl Operation {
-            /// All of them; `operation as usize` is the place.
+            /// All operations, indexed by `operation as usize`.
             pub(crate) const ALL: &[Self] = &[$(Self::$operation,)+ Self::Unknown];
 
-            /// The operation's name in metrics and logs.
+            /// Returns the operation's name for metrics and logs.
             pub(crate) const fn name(self) -> &'static str {
                 match self {
                     $(Self::$operation => stringify!($name),)+
@@ -117,7 +125,8 @@ macro_rules! define {
                 }
             }
 
-            /// The problems that it has beside those of its class.
+            /// Returns the problems that this operation can return in addition to those of its
+            /// class.
             pub(crate) const fn own_problems(self) -> &'static [Kind] {
                 match self {
                     $(Self::$operation => &[$(Kind::$problem),*],)+
@@ -126,7 +135,7 @@ macro_rules! define {
             }
         }
 
-        /// The route table, whole.
+        /// All routes.
         pub(crate) static ROUTES: &[Route] =
             &[$($(Route { method: Method::$method, path: $path, operation: Operation::$operation }),+),+];
     };
@@ -134,27 +143,29 @@ macro_rules! define {
 with_operations!(define);
 
 impl Operation {
-    /// Whether it can change data, so that a 5xx must say what became of it.
+    /// Returns whether the operation may change data, in which case a 5xx response must report the
+    /// outcome.
     pub(crate) const fn is_write(self) -> bool {
         matches!(self.class(), OperationClass::Write)
     }
 
-    /// Whether it is what supervisors and load balancers ask.
+    /// Returns whether the operation is a health check for supervisors and load balancers.
     pub(crate) const fn is_probe(self) -> bool {
         matches!(self.class(), OperationClass::Probe)
     }
 
-    /// Whether it answers without a token.
+    /// Returns whether the operation is available without a token.
     pub(crate) const fn is_public(self) -> bool {
         matches!(self.class(), OperationClass::Probe | OperationClass::Document)
     }
 
-    /// Whether it is refused when too many requests are under way.
+    /// Returns whether the operation is rejected when too many requests are in flight.
     pub(crate) const fn can_be_shed(self) -> bool {
         matches!(self.class(), OperationClass::Read | OperationClass::Write)
     }
 
-    /// Whether pages of other origins may not even send it: it changes something, or costs much.
+    /// Returns whether the request needs CSRF protection because it changes something or is
+    /// expensive.
     pub(crate) fn needs_origin_check(self, method: &Method) -> bool {
         !method.is_safe() || self == Self::Backup
     }

@@ -1,4 +1,4 @@
-//! `ApiOptions`: the settings of the API, resolved by the server.
+//! The API's settings, which the server crate resolves from its configuration.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -7,29 +7,31 @@ use crate::{
     peer_upgrade::PeerConnectionHandler,
 };
 
-/// What the API needs beside the service.
+/// The settings that the API needs in addition to the service.
 #[derive(Clone)]
 pub struct ApiOptions {
-    /// Hosts, with or without a port, that a request may be addressed to, beside loopback and the listen address.
+    /// The hosts that requests may be addressed to, with optional ports. Loopback and the listen
+    /// address are always allowed.
     pub allowed_hosts: Vec<String>,
     /// The address that the server listens on.
     pub listen: SocketAddr,
-    /// Origins whose pages may read answers; empty switches CORS off, `*` admits all.
+    /// The origins whose pages may read responses. An empty list disables CORS, and `*` allows
+    /// every origin.
     pub cors_origins: Vec<String>,
-    /// The URL under which clients reach this node, with the base path.
+    /// The URL at which clients reach this node, including the base path.
     pub node_url: String,
-    /// Renders the metrics as Prometheus text.
+    /// Renders the metrics in the Prometheus text format.
     pub render_metrics: Arc<dyn Fn() -> String + Send + Sync>,
-    /// Takes connections of other nodes, where this one is of a cluster.
+    /// Accepts peer connections if this node is a cluster member.
     pub peer_handler: Option<PeerConnectionHandler>,
-    /// Time in which a further part of a body must arrive.
+    /// The time within which the next part of a request body must arrive.
     pub body_idle_timeout: Duration,
-    /// Time for a whole body.
+    /// The timeout for receiving an entire request body.
     pub body_timeout: Duration,
 }
 
 impl ApiOptions {
-    /// How the URL of another server or page begins that is spoken to as this one is.
+    /// Returns the scheme of `node_url`, which is also assumed for URLs of other nodes and pages.
     pub(crate) fn scheme(&self) -> &'static str {
         if self.node_url.starts_with("https:") { "https" } else { "http" }
     }

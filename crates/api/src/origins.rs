@@ -1,7 +1,8 @@
-//! Cross-origin requests: CORS for the origins that are allowed, and protection against cross-site request forgery (CSRF).
+//! Implements CORS for the allowed origins and protects against cross-site request forgery (CSRF).
 //!
-//! A browser sends a simple request for whichever page asks it to, and only keeps the answer from that page. So a write is refused
-//! where a page of another origin had it sent. Where a token is needed the token is the protection: browsers do not add it by themselves.
+//! A browser sends a simple request on behalf of any page and only hides the response from that
+//! page. The server therefore rejects writes that come from a page of another origin. This check is
+//! unnecessary if a token is required, because browsers do not add the token automatically.
 
 use std::time::Duration;
 
@@ -13,17 +14,17 @@ use crate::{
     problem::{Kind, Problem},
 };
 
-/// How long a browser may keep the answer to a preflight request; Chromium keeps none for longer.
+/// How long a browser may cache a preflight response. This is Chromium's maximum.
 const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(7_200);
 
-/// Fetch Metadata (W3C). Browsers leave it out on plain HTTP to anything but loopback.
+/// A W3C Fetch Metadata header. Browsers omit it over plain HTTP, except for loopback addresses.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The origins whose pages may call the API.
 #[derive(Debug, Clone)]
 pub(crate) struct AllowedOrigins {
     patterns: Vec<HostPattern>,
-    /// The opaque origin, of local files and sandboxed frames.
+    /// Whether the opaque origin `null` is allowed. Local files and sandboxed frames use it.
     allows_null: bool,
     allows_all: bool,
 }
@@ -37,14 +38,14 @@ impl AllowedOrigins {
         }
     }
 
-    /// Refuses a request that changes something, or is much work, if a page of another origin had it sent.
+    /// Checks the origin of a request that changes something or is expensive.
     ///
     /// # Errors
-    /// 403.
+    /// Returns 403 if the request came from a page of another origin that is not allowed.
     pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
         let origin = headers.get(header::ORIGIN);
         let is_same_origin = match headers.get(SEC_FETCH_SITE) {
-            // Another port of the same machine is `same-site`.
+            // `same-site` is not sufficient, because it includes other ports on the same host.
             Some(site) => site == "same-origin" || site == "none",
             None => {
                 origin.is_none_or(|origin| origin_matches_host(origin, headers.get(header::HOST)))
@@ -53,7 +54,8 @@ impl AllowedOrigins {
         if is_same_origin || self.allows_all || origin.is_some_and(|origin| self.allows(origin)) {
             return Ok(());
         }
-        let detail = "A page of another origin sent this request; allow the origin with KVSTORE_CORS_ORIGINS, or set KVSTORE_TOKEN.";
+        let detail = "This request came from a page of another origin. Allow the origin with \
+            KVSTORE_CORS_ORIGINS, or set KVSTORE_TOKEN.";
         Err(Problem::new(Kind::CrossOrigin, detail).close())
     }
 
@@ -63,7 +65,7 @@ impl AllowedOrigins {
             || self.patterns.iter().any(|pattern| pattern.matches_origin(origin))
     }
 
-    /// CORS for these origins; none means off.
+    /// Returns the CORS layer for these origins, or `None` if no origins are allowed.
     pub(crate) fn cors(&self) -> Option<CorsLayer> {
         if self.patterns.is_empty() && !self.allows_all && !self.allows_null {
             return None;
@@ -121,13 +123,14 @@ impl AllowedOrigins {
     }
 }
 
-/// Whether an origin is at the host and port that a request is for. The scheme is not compared: a proxy may have ended TLS.
+/// Returns whether `origin` has the same host and port as the `Host` header. The scheme is ignored
+/// because a proxy may have terminated TLS.
 fn origin_matches_host(origin: &HeaderValue, host: Option<&HeaderValue>) -> bool {
     let (Ok(origin), Some(Ok(host))) = (origin.to_str(), host.map(HeaderValue::to_str)) else {
         return false;
     };
     let Some((scheme, authority)) = origin.split_once("://") else { return false };
-    // An origin leaves its scheme's port out; a client may write it into Host.
+    // An origin omits the default port, but a client may include it in `Host`.
     let host = host.strip_suffix(if scheme == "https" { ":443" } else { ":80" }).unwrap_or(host);
     authority.eq_ignore_ascii_case(host)
 }
@@ -152,7 +155,7 @@ mod tests {
             ("https://kv.example", "kv.example:443"),
             ("http://[::1]:8000", "[::1]:8000"),
         ] {
-            assert!(is_match(origin, host), "{origin} is at {host}");
+            assert!(is_match(origin, host), "{origin} should match {host}");
         }
         for (origin, host) in [
             ("http://192.168.0.1:9000", "192.168.0.1:8000"),
@@ -163,11 +166,11 @@ mod tests {
             ("null", "null"),
             ("", ""),
         ] {
-            assert!(!is_match(origin, host), "{origin} is not at {host}");
+            assert!(!is_match(origin, host), "{origin} should not match {host}");
         }
         assert!(
             !origin_matches_host(&HeaderValue::from_static("http://kv.example"), None),
-            "HTTP/1.0 need not name a host"
+            "an HTTP/1.0 request may have no Host header"
         );
     }
 }

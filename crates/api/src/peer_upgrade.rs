@@ -1,6 +1,8 @@
-//! Connections of other nodes of the cluster: HTTP/1.1 `Upgrade` on the port of the API, so that a node needs no second address.
+//! Accepts connections from other cluster nodes. A peer connects to the API port and sends an
+//! HTTP/1.1 `Upgrade` request, so a node does not need a second address.
 //!
-//! This file knows how such a connection begins. What the nodes say on it, and how they prove who they are, is the data tier's.
+//! This module handles only the upgrade. The storage tier implements the peer protocol and its
+//! authentication.
 
 use std::sync::Arc;
 
@@ -13,14 +15,14 @@ use crate::response::Response;
 const PATH: &str = "/kv-store/v1/cluster/link/";
 const PROTOCOL: &str = "kvstore-link";
 
-/// Takes a connection over.
+/// A callback that takes ownership of an upgraded peer connection.
 pub type PeerConnectionHandler = Arc<dyn Fn(Stream) + Send + Sync>;
 
-/// Marks an answer after which the connection is not HTTP any more.
+/// Marks a response after which the connection switches from HTTP to the peer protocol.
 #[derive(Clone)]
 pub(crate) struct PeerUpgrade(pub(crate) PeerConnectionHandler);
 
-/// The answer to a request for a link, if it is one.
+/// Returns the `101 Switching Protocols` response if `request` asks for a peer connection.
 pub(crate) fn upgrade_response(
     handler: Option<&PeerConnectionHandler>,
     request: &Request,

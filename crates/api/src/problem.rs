@@ -1,6 +1,8 @@
-//! `Problem`: every error that leaves the server (RFC 9457), and the one table that maps errors of the service to it.
+//! Defines `Problem`, the RFC 9457 format of every error response, and maps service errors to
+//! problems.
 //!
-//! What went wrong inside is kept as `cause`, logged once with the request id by the layer, and never sent.
+//! Internal error details are stored in `cause`. The middleware logs them once with the request ID,
+//! and they are never sent to the client.
 
 use std::borrow::Cow;
 
@@ -11,20 +13,20 @@ use serde::Serialize;
 
 use crate::{limits::PROBLEM_ERRORS_MAX, response::Response};
 
-/// What the type of every problem begins with.
+/// The prefix of every problem's `type` URI.
 pub(crate) const TYPE_PREFIX: &str = "urn:kvstore:problem:";
 
 macro_rules! kinds {
     ($($name:ident $status:ident $slug:literal $title:literal)*) => {
-        /// Kinds of problems.
+        /// The type of a problem.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum Kind { $($name,)* }
 
         impl Kind {
-            /// All of them, in the order of their statuses.
+            /// All kinds, ordered by status.
             pub(crate) const ALL: &[Self] = &[$(Self::$name),*];
 
-            /// Status, the end of the type, and title.
+            /// Returns the status, the suffix of the `type` URI, and the title.
             pub(crate) const fn row(self) -> (StatusCode, &'static str, &'static str) {
                 match self { $(Self::$name => (StatusCode::$status, $slug, $title),)* }
             }
@@ -37,7 +39,8 @@ kinds! {
     BadKey              BAD_REQUEST "bad-key" "The key is not valid"
     BadQuery            BAD_REQUEST "bad-query" "A query parameter is not valid"
     BadJson             BAD_REQUEST "bad-json" "The body is not valid JSON"
-    BadBody            BAD_REQUEST "bad-body" "The body does not have the form that the operation takes"
+    BadBody            BAD_REQUEST "bad-body" "The body does not have the form that the operation \
+        takes"
     BadCondition        BAD_REQUEST "bad-condition" "A condition is not valid"
     Unauthorized        UNAUTHORIZED "unauthorized" "A valid token is needed"
     Forbidden           FORBIDDEN "forbidden" "The caller does not have the right"
@@ -51,14 +54,16 @@ kinds! {
     TooManyBackups      CONFLICT "backup-under-way" "Too many backups are under way"
     TokenConflict         CONFLICT "tokens-do-not-fit" "The tokens can't be changed so"
     PatchConflict               CONFLICT "patch-does-not-fit" "The patch does not fit the value"
-    MembershipConflict        CONFLICT "members-do-not-fit" "The nodes of the cluster can't be changed so"
+    MembershipConflict        CONFLICT "members-do-not-fit" "The nodes of the cluster can't be \
+        changed so"
     ChangesPurged       GONE "changes-purged" "The changes are not kept any more"
     PreconditionFailed  PRECONDITION_FAILED "precondition-failed" "A condition did not hold"
     TooLarge            PAYLOAD_TOO_LARGE "too-large" "The request is over a limit"
     MediaType           UNSUPPORTED_MEDIA_TYPE "unsupported-media-type" "The body has a media type that the operation does not take"
     RangeNotSatisfiable          RANGE_NOT_SATISFIABLE "range-does-not-fit" "The range lies behind the end of the value"
     WrongHost           MISDIRECTED_REQUEST "wrong-host" "The request is for another host"
-    IdempotencyMismatch UNPROCESSABLE_ENTITY "idempotency-mismatch" "The idempotency key was used for another request"
+    IdempotencyMismatch UNPROCESSABLE_ENTITY "idempotency-mismatch" "The idempotency key was used \
+        for another request"
     RateLimited         TOO_MANY_REQUESTS "rate-limited" "The token allows fewer requests"
     HeadersTooLarge        REQUEST_HEADER_FIELDS_TOO_LARGE "head-too-large" "The head is too large"
     Internal            INTERNAL_SERVER_ERROR "internal" "The server failed"
@@ -69,7 +74,7 @@ kinds! {
     NoSpace             INSUFFICIENT_STORAGE "no-space" "There is no disk space for the write"
 }
 
-/// What is known of a failed write.
+/// Whether a failed write may have been applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum WriteOutcome {
@@ -77,7 +82,7 @@ enum WriteOutcome {
     Unknown,
 }
 
-/// One fault of a request's body.
+/// A validation error in a request body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct ValidationError {
     /// A JSON pointer (RFC 6901) into the body.
@@ -85,7 +90,8 @@ pub(crate) struct ValidationError {
     pub(crate) detail: String,
 }
 
-/// Faults found so far; only the first are kept, all are counted.
+/// Collects validation errors. All errors are counted, but only the first `PROBLEM_ERRORS_MAX` are
+/// stored.
 #[derive(Debug, Default)]
 pub(crate) struct ValidationErrors {
     list: Vec<ValidationError>,
@@ -105,7 +111,7 @@ impl ValidationErrors {
     }
 }
 
-/// An error on its way to the client. One pointer wide, so that results stay small.
+/// An error to be sent to the client. It is boxed to keep `Result` values small.
 #[derive(Debug)]
 pub(crate) struct Problem(Box<ProblemData>);
 
@@ -136,7 +142,7 @@ struct ProblemDocument<'a> {
 }
 
 impl Problem {
-    /// A problem; `detail` is one sentence that a person can act on.
+    /// Creates a problem. `detail` should tell the reader what went wrong and what to do.
     pub(crate) fn new(kind: Kind, detail: impl Into<Cow<'static, str>>) -> Self {
         let (detail, outcome) = (detail.into(), WriteOutcome::NotApplied);
         Self(Box::new(ProblemData {
@@ -150,7 +156,7 @@ impl Problem {
         }))
     }
 
-    /// A problem with a list of faults.
+    /// Creates a problem that lists validation errors.
     pub(crate) fn with_errors(kind: Kind, errors: ValidationErrors) -> Self {
         let detail = match errors.list.first() {
             Some(only) if errors.count == 1 => {
@@ -161,34 +167,34 @@ impl Problem {
                 )
             }
             _ if kind == Kind::PreconditionFailed => {
-                format!("{} conditions did not hold; see errors.", errors.count)
+                format!("{} preconditions failed. See errors.", errors.count)
             }
             _ if errors.count > errors.list.len() => {
                 format!(
-                    "The body has {} faults; the first {} are listed.",
+                    "The body has {} validation errors. The first {} are listed.",
                     errors.count,
                     errors.list.len()
                 )
             }
-            _ => format!("The body has {} faults; see errors.", errors.count),
+            _ => format!("The body has {} validation errors. See errors.", errors.count),
         };
         let mut problem = Self::new(kind, detail);
         problem.0.errors = errors;
         problem
     }
 
-    /// Adds a header to the answer.
+    /// Adds a header to the response.
     pub(crate) fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.0.headers.push((name, value));
         self
     }
 
-    /// Closes the connection after the answer: the rest of the request is not read.
+    /// Closes the connection after the response, without reading the rest of the request.
     pub(crate) fn close(self) -> Self {
         self.header(header::CONNECTION, HeaderValue::from_static("close"))
     }
 
-    /// The same for a request that is shed: its connection is load too.
+    /// Closes the connection if the request was shed, because the connection also adds load.
     pub(crate) fn close_if_overloaded(self) -> Self {
         if self.0.kind == Kind::Overloaded { self.close() } else { self }
     }
@@ -207,25 +213,27 @@ impl Problem {
         self
     }
 
-    /// A handler panicked. Whether a write was applied is not known.
+    /// Creates the problem for a handler that panicked. The outcome of a write is unknown in this
+    /// case.
     pub(crate) fn panicked(message: &str) -> Self {
         Self::new(
             Kind::Internal,
-            "The server failed on this request; report it with the request id.",
+            "An internal error occurred. Please report it and include the request ID.",
         )
         .outcome_unknown()
         .cause(format!("a handler panicked: {message}"))
     }
 
-    /// Logs the cause, if anything went wrong inside.
+    /// Logs the internal cause, if there is one.
     pub(crate) fn log(&self, request_id: &str, operation: &str) {
         if let Some(cause) = &self.0.cause {
             let (status, reason) = (self.0.kind.row().0.as_u16(), self.0.reason.map(Reason::code));
-            tracing::error!(request_id, operation, status, reason, cause, "a request failed");
+            tracing::error!(request_id, operation, status, reason, cause, "request failed");
         }
     }
 
-    /// Status and body. `is_write` decides whether a 5xx says what became of the write.
+    /// Returns the status and the JSON body. If `is_write` is set, a 5xx body includes the write's
+    /// outcome.
     fn document(&self, request_id: &str, is_write: bool) -> (StatusCode, String) {
         let (status, slug, title) = self.0.kind.row();
         let document = ProblemDocument {
@@ -241,11 +249,13 @@ impl Problem {
         (status, serde_json::to_string(&document).unwrap_or_default())
     }
 
-    /// The last answer on a connection that is closed without a whole request, ready to send.
+    /// Serializes a complete HTTP response for a connection that is being closed before a full
+    /// request was received.
     pub(crate) fn into_bytes(self) -> Vec<u8> {
         let (status, body) = self.document("-", true);
         let retry = if self.0.reason.is_some() { "retry-after: 1\r\n" } else { "" };
-        let fields = "content-type: application/problem+json\r\ncache-control: no-store\r\nconnection: close";
+        let fields = "content-type: application/problem+json\r\ncache-control: no-store\r\n\
+         connection: close";
         format!(
             "HTTP/1.1 {status}\r\n{retry}{fields}\r\ncontent-length: {}\r\n\r\n{body}",
             body.len()
@@ -253,7 +263,8 @@ impl Problem {
         .into_bytes()
     }
 
-    /// The answer. A refusal's reason is also an extension, for the request log.
+    /// Converts the problem into a response. A rejection's reason is attached as an extension for
+    /// the request log.
     pub(crate) fn into_response(self, request_id: &str, is_write: bool) -> Response {
         let (status, body) = self.document(request_id, is_write);
         let mut response = Response::new(Body::from(body));
@@ -273,7 +284,7 @@ impl Problem {
     }
 }
 
-/// A message of an error as a sentence.
+/// Formats an error message as a sentence by capitalizing it and adding a period.
 pub(crate) fn sentence(text: &str) -> String {
     let mut chars = text.chars();
     chars
@@ -298,7 +309,8 @@ impl From<ServiceError> for Problem {
             ServiceError::TooManyKeys { .. } => Self::new(Kind::BadBody, error.to_string()),
             ServiceError::IdempotencyMismatch => Self::new(
                 Kind::IdempotencyMismatch,
-                "This idempotency key was used before with another payload; send a new key with a new request.",
+                "This idempotency key was already used with a different payload. Use a new key \
+                 for each new request.",
             ),
             ServiceError::Rejected(rejection) => from_rejection(rejection.report()),
             ServiceError::Forbidden { .. } => {
@@ -312,7 +324,8 @@ impl From<ServiceError> for Problem {
             }
             ServiceError::TooManyBackups => Self::new(
                 Kind::TooManyBackups,
-                "As many backups as can be are under way already; wait for the end of one, or end its client, and try again.",
+                "The maximum number of backups is already in progress. Wait for one to finish or \
+                 stop its client, and then retry.",
             ),
             ServiceError::Store(store) => from_store(store),
         }
@@ -338,7 +351,7 @@ fn from_rejection(rejection: Rejection) -> Problem {
         RejectionClass::OutcomeUnknown => problem_for(Kind::OutcomeUnknown).outcome_unknown(),
     };
     problem.0.reason = Some(rejection.reason);
-    // The cause of a full disk is in the answer.
+    // For a full disk, the response already contains the cause, so it is not logged.
     problem.0.cause =
         rejection.cause.filter(|_| rejection.class != RejectionClass::NoSpace).map(String::from);
     problem
@@ -349,31 +362,33 @@ fn from_store(error: StoreError) -> Problem {
         StoreError::Rejected(_) | StoreError::Unknown(_) => ServiceError::from(error).into(),
         StoreError::TooLarge { limit } => Problem::new(
             Kind::TooLarge,
-            format!("The values have more than {limit} bytes together; ask for fewer keys."),
+            format!("The values total more than {limit} bytes. Request fewer keys."),
         ),
         StoreError::Membership(reason) => Problem::new(
             Kind::MembershipConflict,
-            format!("The nodes of the cluster can't be changed so: {reason}."),
+            format!("The cluster membership cannot be changed: {reason}."),
         ),
         StoreError::Purged => Problem::new(
             Kind::ChangesPurged,
-            "The changes after this cursor are not kept any more, or it is another store's; leave the cursor out, list the keys, and read on from there.",
+            "The changes after this cursor are no longer retained, or the cursor belongs to a \
+             different store. Request a new cursor by omitting it, list the keys, and then \
+             continue from the new cursor.",
         ),
         StoreError::Corrupt(_) => Problem::new(
             Kind::Internal,
-            "Stored data that this request needs is damaged; see the server's log.",
+            "Stored data needed for this request is corrupt. See the server log.",
         )
         .cause(error),
         StoreError::Checkpoint(_) => Problem::new(
             Kind::Internal,
-            "A copy of the data could not be made; see the server's log.",
+            "A checkpoint of the data could not be created. See the server log.",
         )
         .cause(error),
         StoreError::NotSupported(reason) => {
-            Problem::new(Kind::NotSupported, format!("This is not supported here: {reason}."))
+            Problem::new(Kind::NotSupported, format!("This operation is not supported: {reason}."))
         }
         StoreError::Read(_) => {
-            Problem::new(Kind::Internal, "Reading stored data failed; see the server's log.")
+            Problem::new(Kind::Internal, "Stored data could not be read. See the server log.")
                 .cause(error)
         }
     }

@@ -1,18 +1,20 @@
-//! Graceful departure from a load balancer: whether one probes `/readyz`, and whether it is told that the node leaves.
+//! Tracks whether a load balancer is probing `/readyz` and whether the node has reported that it is
+//! shutting down.
 //!
-//! It knows no time limits of a stop; the caller of `App::leave` has them.
+//! The caller of `App::mark_not_ready` is responsible for the shutdown deadlines.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
-/// A load balancer that probes less often than this is not waited for.
+/// Shutdown does not wait for a load balancer whose last probe is older than this.
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
 pub(crate) struct Readiness {
     epoch: Instant,
-    /// The time of the last readiness probe, in milliseconds since the epoch; 0 before the first.
+    /// The time of the last readiness probe in milliseconds since `epoch`, or 0 if there has been
+    /// none.
     last_probe_ms: AtomicU64,
     is_shutting_down: AtomicBool,
 }
@@ -30,12 +32,13 @@ impl Readiness {
         u64::try_from(self.epoch.elapsed().as_millis()).unwrap_or(u64::MAX).max(1)
     }
 
-    /// Notes a readiness probe.
+    /// Records a readiness probe.
     pub(crate) fn record_probe(&self) {
         self.last_probe_ms.store(self.now_ms(), Ordering::Relaxed);
     }
 
-    /// From now on the node is not ready. Returns whether somebody probes it, and needs time to notice.
+    /// Marks the node as not ready. Returns whether a load balancer probed it recently and
+    /// therefore needs time to notice.
     pub(crate) fn mark_not_ready(&self) -> bool {
         self.is_shutting_down.store(true, Ordering::Relaxed);
         let last_probe_ms = self.last_probe_ms.load(Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Request ids, by which an answer is found in the logs of client and server.
+//! Request IDs, which correlate a response with entries in the client and server logs.
 
 use std::{
     hash::{BuildHasher, Hasher, RandomState},
@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 pub(crate) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
-/// The one that a client has given its request.
+/// Returns the request ID that the client sent, if it is valid.
 pub(crate) fn from_headers(headers: &HeaderMap) -> Option<HeaderValue> {
     headers
         .get(X_REQUEST_ID)
@@ -22,7 +22,7 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Option<HeaderValue> {
         .cloned()
 }
 
-/// A random prefix of this process and a count.
+/// Generates a request ID from a random per-process prefix and a counter.
 pub(crate) fn new() -> HeaderValue {
     static PREFIX: LazyLock<u64> = LazyLock::new(|| RandomState::new().build_hasher().finish());
     static COUNT: AtomicU64 = AtomicU64::new(1);

@@ -1,5 +1,5 @@
-//! Request log: a line for each answer, at the level `debug` of the target `requests`. It tells of no query, header or body, so no token
-//! and no signature gets into it.
+//! The request log, which writes one line per response to the `requests` target at the `debug`
+//! level. Query strings, headers and bodies are omitted, so tokens and signatures are never logged.
 
 use std::{
     net::SocketAddr,
@@ -13,17 +13,17 @@ use kvstore_service::{Caller, Reason};
 
 use crate::{operation::Operation, request_id::X_REQUEST_ID, response::Response};
 
-/// Whether there is a request log.
+/// Returns whether the request log is enabled.
 pub(crate) fn is_enabled() -> bool {
     tracing::enabled!(target: "requests", tracing::Level::DEBUG)
 }
 
-/// What the log will tell of a request.
+/// The request details that are logged when the response is ready.
 pub(crate) struct RequestLogEntry {
     peer: Option<SocketAddr>,
     method: Method,
     uri: Uri,
-    /// Its caller, once that is known.
+    /// The caller, which is set after authentication.
     pub(crate) caller: OnceLock<Arc<Caller>>,
 }
 
@@ -37,7 +37,7 @@ impl RequestLogEntry {
         }
     }
 
-    /// Writes the line.
+    /// Writes the log line for `response`.
     pub(crate) fn log_response(&self, operation: Operation, response: &Response, started: Instant) {
         tracing::debug!(
             target: "requests",

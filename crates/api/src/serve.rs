@@ -1,9 +1,11 @@
-//! HTTP on connections: hyper by hand, since `axum::serve` sets no timeout, no TCP_NODELAY and no cap on connections.
+//! Serves HTTP connections. This module drives hyper directly because `axum::serve` sets no
+//! timeouts, no `TCP_NODELAY`, and no connection limit.
 //!
-//! hyper answers what is no HTTP by itself, with a status and no body, and keeps framing unambiguous: beside `Transfer-Encoding` it
-//! ignores `Content-Length`, and then closes the connection after the answer (RFC 9112, 6.1), so nothing can be smuggled behind it.
+//! hyper responds to malformed HTTP itself, with a status and no body. If a request has both
+//! `Transfer-Encoding` and `Content-Length`, hyper ignores the length and closes the connection
+//! after the response (RFC 9112, 6.1), which prevents request smuggling.
 //!
-//! How connections are accepted, limited and ended is not known here: `kvstore-net` has that.
+//! `kvstore-net` is responsible for accepting, limiting and closing connections.
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
@@ -33,22 +35,23 @@ use crate::{
     request_log,
 };
 
-/// The answer to plain HTTP at a port with TLS.
-const TLS_REQUIRED_RESPONSE: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\ncontent-length: 58\r\nconnection: close\r\n\r\n\
-    This port speaks HTTPS. Begin the URL with https:// here.\n";
+/// The response to a plain HTTP request on a TLS port.
+const TLS_REQUIRED_RESPONSE: &str = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; \
+    charset=utf-8\r\ncontent-length: 58\r\nconnection: close\r\n\r\nThis port speaks HTTPS. Begin \
+    the URL with https:// here.\n";
 
-/// Limits of serving.
+/// The connection limit, timeouts and TLS settings of the HTTP server.
 #[derive(Clone)]
 pub struct ServeOptions {
-    /// The connection limit, which the listeners of other protocols share.
+    /// The connection limit, which is shared with the listeners of other protocols.
     pub connections: ConnectionLimit,
-    /// Time for the head of a request to arrive; also how long an idle connection is kept.
+    /// The timeout for receiving the request headers, which is also the idle timeout.
     pub header_timeout: Duration,
-    /// Time in which a write of an answer must make progress.
+    /// How long sending a response may stall.
     pub send_timeout: Duration,
-    /// How long a shutdown waits for requests under way.
+    /// How long shutdown waits for in-flight requests.
     pub drain: Duration,
-    /// Gives the TLS settings for the next connection; `None` serves plain HTTP.
+    /// Provides the TLS configuration for each new connection. `None` serves plain HTTP.
     pub tls: Option<TlsConfig>,
 }
 
@@ -64,19 +67,20 @@ impl Default for ServeOptions {
     }
 }
 
-/// Serves until `shutdown` is cancelled, then drains within the bound. Returns how many connections were cut.
+/// Serves requests until `shutdown` is canceled, and then drains connections for up to
+/// `options.drain`. Returns the number of connections that had to be closed forcibly.
 ///
 /// # Errors
-/// The listener is broken.
-//
-// Boxed: an `async fn` would be compiled again, with every handler that it can reach, by each crate that awaits it.
+/// Fails if the listener is unusable.
+// The future is boxed because every crate that awaits an `async fn` would compile it again,
+// including all handlers that it can reach.
 pub fn serve(
     listener: TcpListener,
     app: App,
     options: ServeOptions,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, io::Result<usize>> {
-    // A handshake has the time that a head has.
+    // The TLS handshake has the same timeout as the request headers.
     let tls =
         options.tls.clone().map(|config| Tls { config, handshake_timeout: options.header_timeout });
     let limits =
@@ -86,12 +90,12 @@ pub fn serve(
     })
 }
 
-/// The protocol.
+/// The HTTP implementation of `Protocol`.
 struct HttpProtocol {
     http: http1::Builder,
-    /// The same for one request per connection.
+    /// The same configuration as `http`, but with keep-alive disabled.
     http_once: http1::Builder,
-    /// For the connections' buffers.
+    /// The memory budget for connection buffers.
     buffers: Budget,
     app: App,
     timeouts: SendTimeouts,
@@ -101,7 +105,8 @@ struct HttpProtocol {
 impl HttpProtocol {
     fn new(app: App, options: &ServeOptions) -> Self {
         let mut http = http1::Builder::new();
-        // The number of fields is checked by the layer: hyper's own setting for it costs an allocation per request.
+        // The middleware checks the number of headers, because hyper's setting for it costs an
+        // allocation per request.
         http.timer(TokioTimer::new())
             .header_read_timeout(options.header_timeout)
             .max_header_size(HEADER_BYTES_MAX)
@@ -110,7 +115,8 @@ impl HttpProtocol {
         Self {
             http_once: http.clone().keep_alive(false).clone(),
             http,
-            // Apart from that of requests: heads, for which no token is needed, must not take the memory of those who have one.
+            // Buffers have a separate budget so that unauthenticated clients cannot exhaust the
+            // memory for authenticated requests by sending headers.
             buffers: Budget::new(app.budget().limit() / 8),
             app,
             idle_timeout: options.header_timeout,
@@ -174,7 +180,8 @@ impl Protocol for HttpProtocol {
                 }
                 HyperExit::Lingering(io) => {
                     drop(permit);
-                    // What is left is a body, not a head, which would take memory.
+                    // Mark a request as started, so that the remaining bytes count as a body and
+                    // are not charged to the header buffer budget.
                     watch.start_request();
                     return closing.linger(io).await;
                 }

@@ -1,5 +1,7 @@
-//! Signed links in HTTP: their form in a URL, `TARGET[&filename=NAME]&link=SIGNATURE`, and the headers of their answers. The signature
-//! covers all before it, and is made and checked by the service tier.
+//! Builds and parses signed URLs, and sets the headers of their responses.
+//!
+//! A signed URL has the format `TARGET[&filename=NAME]&link=SIGNATURE`. The signature covers
+//! everything that precedes it. The service tier creates and verifies signatures.
 
 use http::{HeaderValue, Uri, header};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
@@ -9,12 +11,13 @@ use crate::{
     response::{Response, headers::CROSS_ORIGIN_RESOURCE_POLICY},
 };
 
-/// The parameter with the signature. It comes last.
+/// The query parameter that contains the signature. It must be the last parameter.
 pub(crate) const SIGNATURE: &str = "link=";
-/// The parameter with the name of a download. It comes before the signature.
+/// The query parameter that contains the download's file name. It directly precedes the signature.
 pub(crate) const FILENAME: &str = "filename=";
 
-/// What browsers encode or replace before they send a URL (the percent-encode sets of the WHATWG URL standard).
+/// The characters that browsers encode or replace before sending a URL (the percent-encode sets of
+/// the WHATWG URL standard).
 const REWRITTEN_BY_BROWSERS: &AsciiSet = &CONTROLS
     .add(b'\'')
     .add(b'"')
@@ -27,7 +30,8 @@ const REWRITTEN_BY_BROWSERS: &AsciiSet = &CONTROLS
     .add(b'|')
     .add(b'\\');
 
-/// What is signed: a path with its query and file name, spelled so that browsers send it unchanged.
+/// Builds the string to sign from a path, its query, and a file name. The result is encoded so that
+/// browsers send it unchanged.
 pub(crate) fn target(path: &str, filename: Option<&str>) -> String {
     let path = utf8_percent_encode(path, REWRITTEN_BY_BROWSERS).to_string();
     match filename {
@@ -36,21 +40,23 @@ pub(crate) fn target(path: &str, filename: Option<&str>) -> String {
     }
 }
 
-/// The spellings in which a received target may have been signed. All of them decode to the same request.
+/// Returns the encodings in which a received target may have been signed. They all decode to the
+/// same request.
 pub(crate) fn candidate_encodings(received: &str) -> Vec<String> {
-    // Earlier versions signed apostrophes unencoded.
+    // URLs signed by earlier versions contain unencoded apostrophes.
     let legacy = received
         .split_once('?')
         .map(|(path, query)| format!("{path}?{}", query.replace("%27", "'")));
     [received.to_owned(), target(received, None)].into_iter().chain(legacy).collect()
 }
 
-/// Adds a last parameter.
+/// Appends a query parameter to `target`.
 pub(crate) fn append(target: &str, parameter: &str, value: &str) -> String {
     format!("{target}{}{parameter}{value}", if target.contains('?') { '&' } else { '?' })
 }
 
-/// What comes before a parameter and its value, if it is the last one.
+/// If `parameter` is the last query parameter, returns the part of `target` before it and the
+/// parameter's value.
 pub(crate) fn split_last_parameter<'a>(
     target: &'a str,
     parameter: &str,
@@ -59,17 +65,18 @@ pub(crate) fn split_last_parameter<'a>(
     Some((target.strip_suffix(last)?.strip_suffix(['?', '&'])?, last.strip_prefix(parameter)?))
 }
 
-/// The link that a request came by.
+/// A parsed signed URL.
 pub(crate) struct SignedUrl {
-    /// The request without the link's own parameters.
+    /// The request URI without the signature and file name parameters.
     pub(crate) uri: Uri,
     filename: Option<String>,
-    /// A server without a token checks no signature: any site could write such a link, so it allows no embedding.
+    /// Whether the signature was verified. A server without a token does not verify signatures, so
+    /// any site could forge the URL and cross-origin embedding must stay disabled.
     is_verified: bool,
 }
 
 impl SignedUrl {
-    /// Takes a link's target apart.
+    /// Splits a signed target into the request URI and the file name.
     pub(crate) fn parse(target: &str, is_verified: bool) -> Option<Self> {
         let (uri, filename) = split_last_parameter(target, FILENAME)
             .map_or((target, None), |(uri, name)| (uri, Some(name)));
@@ -78,13 +85,15 @@ impl SignedUrl {
         Some(Self { uri: uri.parse().ok()?, filename, is_verified })
     }
 
-    /// Names the download, and lets pages of any site embed it.
+    /// Sets the download's file name and, if the signature was verified, allows any site to embed
+    /// the response.
     pub(crate) fn add_headers(self, response: &mut Response) {
         if !response.status().is_success() {
             return;
         }
         let headers = response.headers_mut();
-        // Only the value itself is served in ranges. Its entry as JSON must not be saved under the name of a picture or an archive.
+        // Only raw values have `Accept-Ranges`. Other responses are JSON and must not be saved with
+        // the extension of an image or an archive, for example.
         let extension = if headers.contains_key(header::ACCEPT_RANGES) { "" } else { ".json" };
         let filename =
             self.filename.or_else(|| Some(format!("{}{extension}", last_key_segment(&self.uri)?)));
@@ -97,19 +106,21 @@ impl SignedUrl {
     }
 }
 
-/// What follows the last slash of the requested key, or without one its last colon.
+/// Returns the last segment of the requested key. Segments are separated by slashes, or by colons
+/// if the key has no slash.
 fn last_key_segment(uri: &Uri) -> Option<String> {
     let (key, _) = key::key_and_query(uri, &["raw", "consistency"]).ok()?;
     let separator = if key.as_str().contains('/') { '/' } else { ':' };
     key.as_str().rsplit(separator).find(|part| !part.is_empty()).map(str::to_owned)
 }
 
-/// Whether a character can't be part of a file's name.
+/// Returns whether `character` is not allowed in a file name.
 pub(crate) fn is_forbidden_in_filename(character: char) -> bool {
     character.is_control() || matches!(character, '/' | '\\')
 }
 
-/// `Content-Disposition` by RFC 6266: the name in ASCII, which is all that curl reads, and in UTF-8 where that differs.
+/// Builds a `Content-Disposition` header (RFC 6266). It always contains an ASCII file name, because
+/// curl reads only that, and adds the UTF-8 name if it differs.
 fn disposition(filename: &str) -> Option<HeaderValue> {
     let name = filename.replace(is_forbidden_in_filename, "_");
     let ascii = name.replace(

@@ -1,4 +1,5 @@
-//! `Api`: what a view has: the operations as its caller may use them, and the state that all views share.
+//! The state that handlers use. `Api` combines the caller's service session with the state that all
+//! requests share.
 
 use std::{ops::Deref, sync::LazyLock};
 
@@ -10,13 +11,13 @@ use crate::{
     origins::AllowedOrigins, readiness::Readiness,
 };
 
-/// The OpenAPI document in both its forms, each made when it is first asked for.
+/// The OpenAPI document as JSON and YAML. Each is built on first use.
 pub(crate) struct OpenApiDocument {
     pub(crate) json: LazyLock<Bytes>,
     pub(crate) yaml: LazyLock<Bytes>,
 }
 
-/// The API for one request.
+/// The context of one request.
 pub(crate) struct Api<'a> {
     pub(crate) service: Session<'a>,
     shared: &'a ApiState,
@@ -30,7 +31,8 @@ impl Deref for Api<'_> {
     }
 }
 
-/// The service, the options and what is derived from them once.
+/// The state that all requests share: the service, the options, and values derived from them at
+/// startup.
 pub(crate) struct ApiState {
     pub(crate) service: Service,
     pub(crate) options: ApiOptions,
@@ -39,12 +41,12 @@ pub(crate) struct ApiState {
     pub(crate) metrics: RequestMetrics,
     pub(crate) readiness: Readiness,
     pub(crate) document: OpenApiDocument,
-    /// Whether the server has a token of its own.
+    /// Whether the server has a root token and therefore requires authentication.
     pub(crate) needs_token: bool,
 }
 
 impl ApiState {
-    /// The API for an admitted request.
+    /// Creates the context for an admitted request.
     pub(crate) const fn with_session<'a>(&'a self, session: Session<'a>) -> Api<'a> {
         Api { service: session, shared: self }
     }

@@ -1,7 +1,9 @@
-//! Static files of the web pages, embedded in the binary. They are kept as they are, not compressed: the pages of the binary that hold
-//! them are read when somebody asks for them and not before, so an idle server pays nothing for them.
+//! The static files of the web pages, which are embedded in the binary. They are stored
+//! uncompressed, so the operating system pages them in only when they are requested and they use no
+//! memory on an idle server.
 //!
-//! None of them asks another host for anything; `scripts/refresh-web-vendor.sh` says what was taken from where.
+//! The pages load nothing from other hosts. `scripts/refresh-web-vendor.sh` records the source of
+//! each vendored file.
 
 use std::sync::OnceLock;
 
@@ -15,7 +17,7 @@ use crate::{
     response::Response,
 };
 
-/// Where they are served.
+/// The path prefix of static files.
 pub(crate) const ASSETS_PATH: &str = "/kv-store/assets/";
 
 const HTML: &str = "text/html; charset=utf-8";
@@ -23,9 +25,9 @@ const CSS: &str = "text/css; charset=utf-8";
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
-/// A file.
+/// An embedded static file.
 pub(crate) struct Asset {
-    /// Its name after `ASSETS_PATH`.
+    /// The file's path relative to `ASSETS_PATH`.
     pub(crate) name: &'static str,
     media_type: &'static str,
     pub(crate) bytes: &'static [u8],
@@ -36,7 +38,7 @@ const fn asset(name: &'static str, media_type: &'static str, bytes: &'static [u8
     Asset { name, media_type, bytes, etag: OnceLock::new() }
 }
 
-/// A file that lies in `web/` under the name that it is served by.
+/// Defines an asset whose path in `web/` is the same as its served name.
 macro_rules! own {
     ($name:literal, $media:ident) => {
         asset($name, $media, include_bytes!(concat!("../web/", $name)))
@@ -116,21 +118,21 @@ pub(crate) static ASSETS: [Asset; 63] = [
     ),
     asset("swagger-ui.css", CSS, include_bytes!("../web/vendor/swagger-ui/swagger-ui.css")),
 ];
-/// The pages that are the same for everybody.
+/// The HTML pages that have no dynamic content.
 pub(crate) static ADMIN: Asset = asset("admin.html", HTML, include_bytes!("../web/admin.html"));
 pub(crate) static DOCS: Asset = asset("docs.html", HTML, include_bytes!("../web/docs.html"));
 pub(crate) static REDOC: Asset = asset("redoc.html", HTML, include_bytes!("../web/redoc.html"));
 
-/// The file of this name.
+/// Returns the asset with the given name.
 pub(crate) fn find(name: &str) -> Option<&'static Asset> {
     ASSETS.iter().find(|asset| asset.name == name)
 }
 
-/// A file as an answer. Browsers keep it and ask each time whether it is still the same: a file that was replaced with the server
-/// must not meet the page of another version.
+/// Returns the response for an asset. Browsers may cache it but must revalidate it on every use, so
+/// that a page never loads a file from a different server version.
 ///
 /// # Errors
-/// 412 where another version is wanted.
+/// Returns 412 if `If-Match` does not match the asset's ETag.
 pub(crate) fn asset_response(
     asset: &'static Asset,
     headers: &HeaderMap,
@@ -140,7 +142,7 @@ pub(crate) fn asset_response(
     if precondition == Precondition::Failed {
         return Err(Problem::new(
             Kind::PreconditionFailed,
-            "The condition did not hold: the file has another ETag.",
+            "The precondition failed: the file has a different ETag.",
         ));
     }
     let unchanged = precondition == Precondition::NotModified;
@@ -163,14 +165,14 @@ pub(crate) fn asset_response(
     Ok(response)
 }
 
-/// An ETag that tells the content.
+/// Returns an ETag derived from the file's content.
 fn content_etag(bytes: &[u8]) -> HeaderValue {
     let hash = blake3::hash(bytes).to_hex();
     let text = format!("\"{}\"", hash.get(..32).unwrap_or_default());
     HeaderValue::from_maybe_shared(Bytes::from(text)).unwrap_or(HeaderValue::from_static("\"\""))
 }
 
-/// Lets a page load nothing but what its policy names.
+/// Sets a page's content security policy and disables the `Referer` header.
 pub(crate) fn with_security_headers(mut response: Response, policy: &'static str) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(policy));

@@ -1,4 +1,4 @@
-//! From a request's method and path to its operation, by the route table (`operation.rs`).
+//! Maps a request's method and path to an operation, using the route table in `operation.rs`.
 
 use http::{Method, Uri};
 
@@ -14,16 +14,17 @@ const MEMBER: &str = "/kv-store/v1/cluster/members/{id}/";
 const TOKEN: &str = "/kv-store/v1/tokens/{name}/";
 const ASSET: &str = "/kv-store/assets/{file}";
 
-/// Why a request has no operation.
+/// The reason why a request matches no route.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum NoRoute {
-    /// No such path.
+    /// The path does not exist.
     Path,
-    /// The path does not take the method; these it takes.
+    /// The path does not support the method. Contains the value for the `Allow` header.
     Method(String),
 }
 
-/// The operation of a request. With `?key=`, what is at `/kv/` is of that key.
+/// Returns the operation for a request. A request to `/kv/` that has `?key=` maps to the single-key
+/// operation.
 pub(crate) fn operation(method: &Method, uri: &Uri) -> Result<Operation, NoRoute> {
     let path = route_template(method, uri.path()).ok_or(NoRoute::Path)?;
     let found = ROUTES.iter().find(|route| route.path == path && route.method == *method);
@@ -42,7 +43,8 @@ pub(crate) fn operation(method: &Method, uri: &Uri) -> Result<Operation, NoRoute
     }
 }
 
-/// A request's path as the document writes it. A key named `batch` is a key like any other: only a POST is the batch.
+/// Returns the route template that matches `path`. `/kv/batch/` is the batch endpoint only for
+/// POST, so `batch` remains a valid key.
 fn route_template(method: &Method, path: &str) -> Option<&'static str> {
     if let Some(rest) = path.strip_prefix(KV) {
         return Some(match rest {
@@ -95,7 +97,7 @@ mod tests {
         );
     }
 
-    /// Monitors that probe by HEAD reported an outage (RFC 9110, 9.1).
+    /// A monitor that probes with HEAD would otherwise report an outage (RFC 9110, 9.1).
     #[test]
     fn every_get_route_supports_head() {
         for route in ROUTES.iter().filter(|route| route.method == Method::GET) {

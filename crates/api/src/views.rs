@@ -1,4 +1,5 @@
-//! The views, a file each: parse, one service call, serialize. Beside each stands its description for the OpenAPI document, with examples.
+//! The request handlers. Each handler parses the request, makes one service call, and serializes
+//! the response. Its OpenAPI description and examples are defined next to it.
 
 mod access;
 mod archive;
@@ -39,11 +40,11 @@ use crate::{
 
 macro_rules! define {
     ($($operation:ident $view:ident $class:ident $routes:tt $problems:tt)+) => {
-        /// Calls the view of an operation.
+        /// Calls the handler for `operation`.
         pub(crate) async fn call(api: &Api<'_>, operation: Operation, request: Request) -> Result<Response, Problem> {
             match operation {
                 $(Operation::$operation => $view(api, request).await,)+
-                Operation::Unknown => Err(Problem::new(Kind::UnknownPath, "There is nothing at this path.")),
+                Operation::Unknown => Err(Problem::new(Kind::UnknownPath, "This path does not exist.")),
             }
         }
     };

@@ -1,5 +1,5 @@
-//! Bodies that note in their connection's `RequestTracker` what it waits for: the client, to go on
-//! with a request, or the end of an answer.
+//! Body wrappers that report progress to the connection, so it knows when it is waiting for the
+//! client and when a response has ended.
 
 use std::{
     pin::Pin,
@@ -13,11 +13,11 @@ use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use kvstore_net::RequestTracker;
 
-/// The body of a request, which tells when the client is waited for.
+/// A request body that records when the server is waiting for more data from the client.
 pub(crate) struct WatchedRequestBody {
     body: Incoming,
     watch: Arc<RequestTracker>,
-    /// Whether another request may come behind it.
+    /// Whether another request may follow on this connection.
     keeps_alive: bool,
 }
 
@@ -62,7 +62,7 @@ impl Drop for WatchedRequestBody {
     }
 }
 
-/// The body of an answer, which tells the connection's seat when there is no more of it.
+/// A response body that notifies the connection state when it is dropped.
 pub(crate) struct WatchedResponseBody {
     body: Body,
     watch: Arc<RequestTracker>,

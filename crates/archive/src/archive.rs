@@ -1,4 +1,5 @@
-//! `Archive`: the requests to a place, in the archive's own terms. Each one is counted. Reads may be repeated here; the archiver repeats its own steps.
+//! Wraps an object store with the operations that the archive needs, and counts every request in a
+//! metric. Reads can be retried here, whereas the archiver retries its own steps.
 
 use std::{
     collections::HashMap,
@@ -31,16 +32,17 @@ use crate::{
     object::{ArchiveObject, LOG, ParsedPath, STORE_SUBDIRS, is_store, log_offset},
 };
 
-/// The marker object of an archive. Its absence after the first start means an unmounted or emptied place.
+/// The marker object of an archive. If it is missing after the first startup, the location was
+/// unmounted or emptied.
 pub(crate) const MARKER: &str = "kvstore-archive";
 pub(crate) const REQUESTS_METRIC: &str = "kvstore_archive_requests_total";
 
-/// The archive at one place. Cheap to clone.
+/// A handle to the archive at one location. It is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Archive {
     objects: Arc<dyn ObjectStore>,
     location: Arc<str>,
-    /// Whether a read that failed so is repeated.
+    /// Returns whether a read that failed with this error should be retried.
     is_transient: fn(&object_store::Error) -> bool,
     has_responded: Arc<AtomicBool>,
     is_directory: bool,
@@ -50,7 +52,7 @@ pub struct Archive {
 #[derive(Debug, Default)]
 pub(crate) struct StoredFiles {
     pub(crate) by_hash: HashMap<String, StoredFile>,
-    /// The path of each claim, and when it was written.
+    /// The path of each claim and the time when it was written.
     pub(crate) claims: Vec<(String, Timestamp)>,
 }
 
@@ -67,20 +69,20 @@ pub(crate) struct TopLevel {
 }
 
 impl StoredFiles {
-    /// Whether a file is there with its length.
+    /// Checks that a file from a manifest exists and has the expected size.
     pub(crate) fn verify(&self, file: &ManifestFile) -> Result<(), ArchiveError> {
         match self.by_hash.get(&file.blake3).map(|stored| stored.bytes) {
             None => Err(ArchiveError::Missing(file.label())),
             Some(bytes) if bytes != file.bytes => Err(ArchiveError::corrupt(
                 &file.label(),
-                &format!("it has {bytes} of {} bytes", file.bytes),
+                &format!("its size is {bytes} bytes instead of {}", file.bytes),
             )),
             Some(_) => Ok(()),
         }
     }
 }
 
-/// Whether a directory of this machine looks like an archive, whole or not.
+/// Returns whether a local directory looks like an archive, even an incomplete one.
 #[must_use]
 pub fn is_archive(dir: &std::path::Path) -> bool {
     let names = |dir: &std::path::Path| {
@@ -97,7 +99,8 @@ pub fn is_archive(dir: &std::path::Path) -> bool {
 }
 
 impl Archive {
-    /// `place` is how messages name it, and how a start knows it again.
+    /// Creates a handle. `location` identifies the archive in messages, and is stored so that later
+    /// startups can recognize it.
     #[must_use]
     pub fn new(objects: Arc<dyn ObjectStore>, location: &str) -> Self {
         Self {
@@ -109,7 +112,8 @@ impl Archive {
         }
     }
 
-    /// Marks the location as a directory. An empty directory may be a mount point without its disk, so it is not treated as emptied.
+    /// Marks the location as a directory. An empty directory may be a mount point without its disk,
+    /// so it is not treated as emptied.
     #[must_use]
     pub fn in_directory(self) -> Self {
         Self { is_directory: true, ..self }
@@ -119,13 +123,14 @@ impl Archive {
         self.is_directory
     }
 
-    /// The same for a restore or a check, which takes long: once the storage has answered, a read that fails so is repeated for a while.
+    /// Enables retries of transient read errors, for long operations such as a restore or a check.
+    /// Retries only start after the object store has responded once, and are limited in time.
     #[must_use]
     pub fn retrying(self, is_transient: fn(&object_store::Error) -> bool) -> Self {
         Self { is_transient, ..self }
     }
 
-    /// Whether a start of this store is the first one with the place.
+    /// Returns whether this store has not used this location before.
     #[must_use]
     pub fn is_new_to(&self, source: &dyn ArchiveSource) -> bool {
         source.saved_location().as_deref() != Some(self.location())
@@ -139,23 +144,24 @@ impl Archive {
         }
     }
 
-    /// As messages name it.
+    /// Returns the location as it appears in messages.
     #[must_use]
     pub fn location(&self) -> &str {
         &self.location
     }
 
-    /// All objects but files. Folders that are no store's are not looked into.
+    /// Lists all objects except those in `files/`. Skips prefixes that do not belong to a store.
     pub(crate) async fn list(&self) -> Result<Vec<ArchiveObject>, ArchiveError> {
         self.read("list", || self.list_once(Vec::push)).await
     }
 
-    /// Like [`list`](Self::list), but merges consecutive log objects so that a large archive needs little memory.
+    /// Like [`list`](Self::list), but merges consecutive log objects so that a large archive needs
+    /// little memory.
     pub(crate) async fn list_merged(&self) -> Result<Vec<ArchiveObject>, ArchiveError> {
         self.read("list", || self.list_once(push_merging)).await
     }
 
-    /// Lists the first page of a store's log objects that begin at this record or later.
+    /// Lists the first page of a store's log objects that start at `first_record` or later.
     pub(crate) async fn list_log_from(
         &self,
         store: &Arc<str>,
@@ -188,7 +194,7 @@ impl Archive {
         })
     }
 
-    /// Whether `files/` contains an object that is named like one of an archive's files.
+    /// Returns whether `files/` contains an object that is named like an archive file.
     pub(crate) async fn has_files(&self) -> Result<bool, ArchiveError> {
         count_request("list");
         let prefix = Path::from(FILES);
@@ -259,7 +265,7 @@ impl Archive {
         Ok(self.objects.put_multipart(&path.into()).await?)
     }
 
-    /// Deletes objects in their order. One that is not there is no error.
+    /// Deletes objects in the given order, ignoring those that do not exist.
     pub(crate) async fn delete(&self, paths: Vec<String>) -> Result<(), ArchiveError> {
         if paths.is_empty() {
             return Ok(());
@@ -277,7 +283,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Deletes objects in their order. A merged object is first expanded to the stored objects that it represents.
+    /// Deletes objects in the given order. A merged object is first expanded to the stored objects
+    /// that it represents.
     pub(crate) async fn delete_objects(
         &self,
         objects: &[&ArchiveObject],
@@ -311,7 +318,7 @@ impl Archive {
         SnapshotManifest::decode(object, &self.get(&object.to_string()).await?)
     }
 
-    /// The records of these objects, in their order; several are downloaded at one time.
+    /// Streams the records of the given objects in order, downloading several objects concurrently.
     pub(crate) fn read_logs(
         &self,
         objects: Vec<ArchiveObject>,
@@ -323,7 +330,8 @@ impl Archive {
         }))
     }
 
-    /// All parts of these files, in their order; several are downloaded at one time. [`parts`] says which belong to a file.
+    /// Streams the parts of the given files in order, downloading several parts concurrently. Use
+    /// [`parts`] to determine which parts belong to each file.
     pub(crate) fn read_files(
         &self,
         files: Vec<ManifestFile>,
@@ -390,7 +398,7 @@ impl Archive {
     }
 }
 
-/// The parts of a file of this length.
+/// Returns the byte ranges of the parts of a file with this size.
 pub(crate) fn parts(bytes: u64) -> impl Iterator<Item = Range<u64>> {
     (0..bytes.div_ceil(PART_BYTES))
         .map(move |part| part * PART_BYTES..bytes.min((part + 1) * PART_BYTES))
@@ -400,7 +408,8 @@ pub(crate) fn count_request(operation: &'static str) {
     metrics::counter!(REQUESTS_METRIC, "operation" => operation).increment(1);
 }
 
-/// Runs downloads as tasks, so that they go on while their reader writes to its disk.
+/// Runs downloads as separate tasks, so that they continue while the consumer writes to disk.
+/// Yields the results in order.
 fn in_order<T: Send + 'static>(
     downloads: impl Iterator<Item = impl Future<Output = Result<T, ArchiveError>> + Send + 'static>,
 ) -> impl Stream<Item = Result<T, ArchiveError>> {
@@ -409,7 +418,8 @@ fn in_order<T: Send + 'static>(
     tasks.buffered(DOWNLOADS_IN_FLIGHT).map(|joined| joined.map_err(ArchiveError::local)?)
 }
 
-/// Parses an object in the folder of a store. Returns `None` for an object that kvstore did not write.
+/// Parses an object under the prefix of a store. Returns `None` for an object that kvstore did not
+/// write.
 fn parse(
     store: &Arc<str>,
     prefix: &Path,

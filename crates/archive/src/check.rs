@@ -1,5 +1,6 @@
-//! The check of an archive: every object is downloaded and held against its checksum, and the log against its links. It needs no disk, and
-//! changes nothing. What the tables hold was checked before they were uploaded.
+//! Checks an archive by downloading every object, verifying its checksum, and checking that the log
+//! is contiguous. The check uses no local disk and modifies nothing. The content of the SST files
+//! was already checked before they were uploaded.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -19,22 +20,27 @@ use crate::{
     restore::receive,
 };
 
-/// A server takes a file for sound that has its name and its length.
-const FILE_REMEDY: &str = "Later snapshots would reuse the corrupt file. Delete it and restart the server, or delete it and run `kvstore archive snapshot`";
+/// The advice for a corrupt file. It must be deleted, because a server assumes that a file with the
+/// right name and size is intact.
+const FILE_REMEDY: &str = "Later snapshots would reuse the corrupt file. Delete it and restart \
+    the server, or delete it and run `kvstore archive snapshot`";
 const LATEST_IS_RESTORABLE: &str =
-    "This affects only earlier points in time, and it ends when they expire";
-const SNAPSHOT_REMEDY: &str = "Run `kvstore archive snapshot`, so that restores of the latest state no longer need this object";
+    "This only affects earlier points in time, and the problem disappears when they expire";
+const SNAPSHOT_REMEDY: &str = "Run `kvstore archive snapshot`, so that restores of the latest \
+    state no longer need this object";
 
-/// What was read of an archive.
+/// The result of checking an archive.
 #[derive(Debug, Clone, Default)]
 pub struct CheckedArchive {
-    /// Its items are objects.
+    /// The number of objects and bytes that were read.
     pub read: CheckProgress,
-    /// What can be restored without the objects at fault: the newest history first, and of each the oldest span.
+    /// The ranges that can be restored without the corrupt or missing objects. They are ordered by
+    /// history, newest first, and then by time.
     pub ranges: Vec<RestorableRange>,
 }
 
-/// An object that can't be used, and the paths of the log objects or lists that are of no use without it.
+/// An error in one object, and the paths of the log objects or manifests that are unusable because
+/// of it.
 struct ObjectError {
     error: ArchiveError,
     affected: Vec<String>,
@@ -47,10 +53,12 @@ struct ArchiveChecker<'a> {
     errors: Vec<ObjectError>,
 }
 
-/// Reads all of an archive. Damage is a finding, not an error. A server may write to it meanwhile.
+/// Reads and verifies an entire archive. Corruption is reported as a finding, not as an error. A
+/// server may write to the archive concurrently.
 ///
 /// # Errors
-/// The storage fails, or the place has no archive that this version reads.
+/// Returns an error if the object store fails, or if the location contains no archive that this
+/// version can read.
 pub async fn check(
     archive: &Archive,
     observer: &mut dyn CheckObserver,
@@ -67,7 +75,8 @@ pub async fn check(
     check.log(log).await?;
     let ArchiveChecker { observer, read, mut errors, .. } = check;
 
-    // What retention has deleted meanwhile is no loss, nor is what a listing missed beside an upload.
+    // List the archive again, to ignore objects that retention deleted during the check and objects
+    // that the first listing missed because of a concurrent upload.
     let later = archive.list().await?;
     let (paths, later_losses): (HashSet<_>, _) =
         (later.iter().map(ArchiveObject::to_string).collect(), losses(&histories(&later)));
@@ -157,7 +166,8 @@ impl ArchiveChecker<'_> {
         Ok(())
     }
 
-    /// Notes a fault of one object, and passes any other error on.
+    /// Records an error that affects only one object and returns `None`. Any other error is
+    /// propagated.
     fn record_error<T>(
         &mut self,
         result: Result<T, ArchiveError>,
@@ -179,7 +189,7 @@ impl ArchiveChecker<'_> {
     }
 }
 
-/// What is missing that no marker accounts for.
+/// Describes the missing log records that no gap marker explains.
 fn losses(histories: &[History<'_>]) -> Vec<String> {
     let mut losses: Vec<_> = histories.iter().flat_map(History::losses).collect();
     if histories
@@ -187,7 +197,9 @@ fn losses(histories: &[History<'_>]) -> Vec<String> {
         .is_some_and(|newest| newest.bases_of(newest.end.last.number).next().is_none())
     {
         losses.push(
-            "no snapshot leads to the newest log: it is not finished yet, or was deleted".into(),
+            "there is no snapshot to restore the newest log from, because it is not complete yet \
+             or was deleted"
+                .into(),
         );
     }
     losses.dedup();
@@ -201,14 +213,16 @@ fn notes(histories: &[History<'_>]) -> Vec<String> {
             (history.id(), history.holes().into_iter().filter(|(_, is_marked)| *is_marked));
         let gap = |(first, last)| {
             format!(
-                "history {id} has a gap: records {first} to {last} had left its server's log before they were archived"
+                "history {id} has a gap: records {first} to {last} had left its server's log \
+                 before they were archived"
             )
         };
         notes.extend(marked.map(|(records, _)| gap(records.into_inner())));
         let rivals = histories.iter().skip(at + 1).filter(|other| history.conflicts_with(other));
         notes.extend(rivals.map(|other| {
             format!(
-                "the histories {id} and {} were written side by side, or either may be the newer one; a restore needs --history",
+                "the histories {id} and {} were written side by side, or either may be the newer \
+                 one; a restore needs --history",
                 other.id()
             )
         }));

@@ -1,8 +1,10 @@
-//! Claims record which objects in `files/` kvstore wrote, so that retention never deletes an object of another application.
+//! Claims record which objects in `files/` kvstore wrote, so that retention never deletes an object
+//! of another application.
 //!
-//! A manifest proves that its files belong to kvstore. A claim provides the same proof while no manifest does: before a snapshot is
-//! published, and after its manifest has been deleted. If either operation is interrupted, a later cleanup finds the files through the
-//! claim. A claim contains one hash per line and is named after the BLAKE3 hash of its contents.
+//! A manifest proves that its files belong to kvstore. A claim provides the same proof while no
+//! manifest does: before a snapshot is published, and after its manifest has been deleted. If
+//! either operation is interrupted, a later cleanup finds the files through the claim. A claim
+//! contains one hash per line and is named after the BLAKE3 hash of its contents.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +28,8 @@ pub(crate) async fn write(
     Ok(Some(path))
 }
 
-/// Returns the hashes in a claim, or `None` if the object no longer exists or is not an intact claim.
+/// Returns the hashes in a claim, or `None` if the object no longer exists or is not an intact
+/// claim.
 pub(crate) async fn read(
     archive: &Archive,
     path: &str,

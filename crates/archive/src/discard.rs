@@ -1,4 +1,5 @@
-//! Deletes one history from an archive at an operator's request. Everything that another history needs is kept.
+//! Deletes one history from an archive at an operator's request. Everything that another history
+//! needs is kept.
 
 use std::{cmp::Reverse, collections::HashSet, ptr};
 
@@ -21,13 +22,15 @@ pub struct DiscardPlan {
     pub history: HistoryId,
     /// The first and last revision that no other history contains, if there are any.
     pub revisions: Option<(Revision, Revision)>,
-    /// Whether no other history has received a later upload, in which case a running server is probably using this one.
+    /// Whether no other history has received a later upload, in which case a running server is
+    /// probably using this one.
     pub is_newest: bool,
     /// When the history last received an upload.
     pub last_upload: Timestamp,
     /// The objects that belong only to this history.
     exclusive: Vec<ArchiveObject>,
-    /// Log objects in which another history branches off, each with the last record that is still needed.
+    /// Log objects in which another history branches off, each with the last record that is still
+    /// needed.
     shared: Vec<(ArchiveObject, u64)>,
 }
 
@@ -35,7 +38,8 @@ impl DiscardPlan {
     /// Plans the deletion of a history without changing anything.
     ///
     /// # Errors
-    /// The object store fails, the history does not exist, or no other history can be restored.
+    /// Returns an error if the object store fails, the history does not exist, or no other history
+    /// can be restored.
     pub async fn plan(archive: &Archive, id: HistoryId) -> Result<Self, ArchiveError> {
         Self::from_scan(archive, &ArchiveScan::read(archive, archive.list().await?).await?, id)
             .await
@@ -44,13 +48,15 @@ impl DiscardPlan {
     /// Deletes the history and returns the number of deleted objects.
     ///
     /// # Errors
-    /// The object store fails, or the history has changed since the plan was made.
+    /// Returns an error if the object store fails, or if the history has changed since it was
+    /// planned.
     pub async fn apply(self, archive: &Archive) -> Result<usize, ArchiveError> {
         let scan = ArchiveScan::read(archive, archive.list().await?).await?;
         let current = Self::from_scan(archive, &scan, self.history).await?;
         if (&current.exclusive, &current.shared) != (&self.exclusive, &self.shared) {
             let reason = format!(
-                "history {} has changed, so a server is still writing to it. Stop that server first",
+                "history {} has changed, so a server is still writing to it. Stop that server \
+                 first",
                 self.history
             );
             return Err(ArchiveError::Rejected(reason));
@@ -58,7 +64,8 @@ impl DiscardPlan {
         for (object, last) in &self.shared {
             store_prefix(archive, object, *last).await?;
         }
-        // Deleting the newest records first leaves a shorter history, not a broken one, if the command is interrupted.
+        // Deleting the newest records first leaves a shorter history, not a broken one, if the
+        // command is interrupted.
         let mut objects: Vec<_> =
             self.exclusive.iter().chain(self.shared.iter().map(|(object, _)| object)).collect();
         objects.sort_by_key(|object| Reverse(object.last.number));
@@ -75,13 +82,15 @@ impl DiscardPlan {
             histories.iter().partition(|history| history.id() == id);
         let Some(target) = target.first() else {
             return Err(ArchiveError::Rejected(format!(
-                "{location} has no history {id}. Run `kvstore archive status` to list its histories"
+                "{location} has no history {id}. Run `kvstore archive status` to list its \
+                 histories"
             )));
         };
         if others.iter().all(|other| scan.restorable(other).is_empty()) {
             return Err(ArchiveError::Rejected(format!(
-                "history {id} is the only restorable history in {location}, so it was not discarded. If a server reports that it lacks writes \
-                 of this history, write any key to that server first, which gives the server a separate history"
+                "history {id} is the only restorable history in {location}, so it was not \
+                 discarded. If a server reports that it lacks writes of this history, write any \
+                 key to that server first, which gives the server a separate history"
             )));
         }
         let kept: HashSet<_> =

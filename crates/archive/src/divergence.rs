@@ -1,7 +1,8 @@
 //! Finds archived writes that a store lacks.
 //!
-//! This happens if a server starts on a stale volume, or if another server keeps writing after the store was copied or restored. kvstore
-//! never chooses between the two histories. It reports the writes and keeps them until an operator discards them.
+//! This happens if a server starts on a stale volume, or if another server keeps writing after the
+//! store was copied or restored. kvstore never chooses between the two histories. It reports the
+//! writes and keeps them until an operator discards them.
 
 use std::fmt;
 
@@ -36,18 +37,20 @@ pub(crate) struct Ancestry<'a> {
     pub(crate) history: Option<&'a History<'a>>,
     /// The number of that record.
     pub(crate) record: u64,
-    /// The ends of the histories that point-in-time restores deliberately left behind.
+    /// The last records of the histories that point-in-time restores deliberately abandoned.
     pub(crate) abandoned: &'a [RecordId],
 }
 
 impl Ancestry<'_> {
-    /// The writes of `other` that the store lacks, unless an operator deliberately left them behind.
+    /// Returns the writes of `other` that the store lacks, unless an operator deliberately
+    /// abandoned them.
     pub(crate) async fn missing_writes(
         &self,
         archive: &Archive,
         other: &History<'_>,
     ) -> Result<Option<MissingWrites>, ArchiveError> {
-        // A history that received uploads after it was left behind still has a running server.
+        // If a history received uploads after it was abandoned, a server is still writing to it, so
+        // report it.
         if self.abandoned.contains(&other.end.last)
             && self.history.is_none_or(|own| other.written <= own.diverged_at(other))
         {
@@ -87,7 +90,8 @@ impl Ancestry<'_> {
         if number == object.last.number {
             return Ok(object.position.revision);
         }
-        // The histories separate within this object. If it cannot be read, all of its writes are reported.
+        // The histories diverge within this object. If it cannot be read, all of its writes are
+        // reported.
         let records = match archive.read_log(object).await {
             Err(error) if error.affects_one_object() => Vec::new(),
             read => read?,
@@ -102,11 +106,12 @@ impl Ancestry<'_> {
     }
 }
 
-/// Returns the archived writes that directly follow the last record of a stopped store, which exist only if its data directory is stale.
-/// If the store was restored and has not been archived since, the comparison starts from the point to which it was `restored`.
+/// Returns the archived writes that directly follow the last record of a stopped store. Such writes
+/// only exist if its data directory is stale. If the store was restored and has not been archived
+/// since, the comparison starts from the restore point in `restored`.
 ///
 /// # Errors
-/// The archive cannot be listed.
+/// Returns an error if the archive cannot be listed.
 pub async fn writes_after(
     archive: &Archive,
     store: &str,

@@ -1,36 +1,39 @@
-//! `ArchiveError`: why an archive can't be written, read or restored.
+//! The errors that can occur while writing, reading or restoring an archive.
 
 use std::io;
 
-/// Each text says what happened, and what to do where something can be done.
+/// An archive error. Each message describes the problem and, if possible, how to fix it.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// A request failed.
+    /// A request to the object store failed.
     #[error("{}", storage_message(.0))]
     Storage(object_store::Error),
-    /// The place is in use by a store that this one was not made from.
+    /// The location is used by an unrelated store.
     #[error(
-        "{location} holds another store, last written at {written}; restore it (`kvstore restore {location} --data-dir DIR`), or name a place of its own"
+        "{location} already contains the archive of a different store (last write: {written}); \
+         restore that store with `kvstore restore {location} --data-dir DIR`, or set --archive to \
+         a different location"
     )]
     OtherStore { location: String, written: String },
-    #[error("{0} holds no archive; name the place that `serve --archive` was given")]
+    #[error("{0} contains no archive; specify the location that was passed to `serve --archive`")]
     Empty(String),
-    /// An object has a form that this version does not know.
+    /// An object has a format that this version does not support.
     #[error(
-        "{0} was written by a newer version, or is no part of an archive; use a newer kvstore. Move it only if no kvstore wrote it"
+        "{0} was written by a newer version or does not belong to the archive; use a newer \
+         kvstore, or move the object if kvstore did not write it"
     )]
     Newer(String),
     #[error("{0} is missing")]
     Missing(String),
-    #[error("{object} is damaged: {reason}")]
+    #[error("{object} is corrupt: {reason}")]
     Corrupt { object: String, reason: String },
-    /// What was asked for is not in the archive, or is ambiguous.
+    /// The request is ambiguous or cannot be satisfied by this archive.
     #[error("{0}")]
     Rejected(String),
-    /// What was asked for should be in the archive, and can't be restored.
+    /// The requested state should be in the archive but cannot be restored.
     #[error("{0}")]
     Incomplete(String),
-    /// The data directory or the store itself failed.
+    /// An operation on the data directory or the local store failed.
     #[error("{0}")]
     Local(String),
 }
@@ -46,11 +49,12 @@ impl ArchiveError {
 
     pub(crate) fn unwritable(error: io::Error) -> Self {
         Self::Local(format!(
-            "the data directory can't be written: {error}; what was written so far has been removed"
+            "cannot write to the data directory: {error}; the partially restored data was removed"
         ))
     }
 
-    /// Whether the fault is confined to one object, so that a restore can try another snapshot.
+    /// Returns whether the error affects only one object, so that a restore can try another
+    /// snapshot.
     pub(crate) const fn affects_one_object(&self) -> bool {
         matches!(self, Self::Missing(_) | Self::Corrupt { .. })
     }
@@ -62,7 +66,7 @@ impl From<object_store::Error> for ArchiveError {
     }
 }
 
-/// The error without the words that the library puts before it.
+/// Returns the error message without the prefix that `object_store` adds.
 fn storage_message(error: &object_store::Error) -> String {
     match error {
         object_store::Error::Generic { source, .. } => source.to_string(),

@@ -1,7 +1,11 @@
-//! Histories: the branches of an archive, found from the names of its objects. Pure.
+//! Reconstructs the histories of an archive from the names of its objects, without any I/O. A
+//! history is one timeline of revisions.
 //!
-//! The records of a run are one line, and its first object names the record that it goes on from. So runs form trees. A history is the way from
-//! a root to a run's end that no other run goes on from. A clone, a volume that was set back and a restore to an earlier moment each add one.
+//! Each incarnation of the log writer produces a linear sequence of records, and its first object
+//! names the record that it continues from. Incarnations therefore form trees. A history is the
+//! path from a root to the end of an incarnation that no other incarnation continues. Cloning a
+//! store, rolling back its volume, or restoring to an earlier point in time each creates a new
+//! history.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -19,7 +23,7 @@ use crate::{
     object::{ArchiveObject, ObjectKind},
 };
 
-/// The name of a history: its last run.
+/// The ID of a history, which is the ID of its last incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HistoryId(pub(crate) u64);
 
@@ -34,43 +38,44 @@ impl FromStr for HistoryId {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         u64::from_str_radix(text, 16).map(Self).map_err(
-            |_| "a history is named by 16 hex digits, as `kvstore archive status` shows them",
+            |_| "a history ID consists of 16 hex digits, as shown by `kvstore archive status`",
         )
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct History<'a> {
-    /// The object with its last record.
+    /// The object that contains the history's last record.
     pub(crate) end: &'a ArchiveObject,
-    /// When its last run was last written, by the clock of the storage.
+    /// The time of the last upload of its last incarnation, according to the object store's clock.
     pub(crate) written: Timestamp,
-    /// The same by the clock of the store.
+    /// The time of its last write or snapshot, according to the store clock.
     pub(crate) time: Timestamp,
-    /// In their order. Records are missing between each two.
+    /// The contiguous ranges of records, in order. Records are missing between any two ranges.
     pub(crate) ranges: Vec<ContiguousRange<'a>>,
-    /// Its runs, each with the last record that it has of them.
+    /// The incarnations in this history, each with the number of its last record that belongs to
+    /// the history.
     limits: BTreeMap<u64, u64>,
 }
 
-/// Objects that have all records from one to another.
+/// A group of objects that covers a range of records without gaps.
 #[derive(Debug)]
 pub(crate) struct ContiguousRange<'a> {
-    /// It has the records after this one.
+    /// The range starts with the record after this one.
     pub(crate) after: u64,
     pub(crate) last: u64,
-    /// In the order of their first records. They may overlap.
+    /// The objects, ordered by their first record. They may overlap.
     pub(crate) objects: Vec<&'a ArchiveObject>,
 }
 
-/// The objects of one run.
+/// The objects of one writer incarnation.
 struct Incarnation<'a> {
     objects: Vec<&'a ArchiveObject>,
-    /// The one that reaches furthest.
+    /// The object with the highest record number.
     end: &'a ArchiveObject,
 }
 
-/// All histories, the one that was written last first.
+/// Returns all histories, starting with the most recently written one.
 pub(crate) fn histories(objects: &[ArchiveObject]) -> Vec<History<'_>> {
     let mut incarnations: BTreeMap<u64, Incarnation<'_>> = BTreeMap::new();
     for object in objects {
@@ -102,20 +107,22 @@ pub(crate) fn histories(objects: &[ArchiveObject]) -> Vec<History<'_>> {
 }
 
 impl Incarnation<'_> {
-    /// The record that it goes on from, if the archive has that run.
+    /// Returns the record that this incarnation continues from, if the archive contains the
+    /// incarnation that wrote it.
     fn parent(&self, incarnations: &BTreeMap<u64, Self>) -> Option<RecordId> {
         let links = self.objects.iter().filter_map(|object| Some((*object, object.before()?)));
         let links = links.filter(|(_, before)| {
             before.incarnation != self.end.last.incarnation
                 && incarnations.contains_key(&before.incarnation)
         });
-        // The log knows its predecessor; a gap's marker may guess it.
+        // Prefer a log object, which knows its predecessor. A gap marker may only contain a guess.
         let (object, guess) =
             match links.max_by_key(|(object, before)| (object.is_log(), before.number)) {
                 Some((object, before)) if object.is_log() => return Some(before),
                 Some(link) => link,
                 None => {
-                    // The object with the link is lost. What its store wrote before comes before it, so that the loss is seen.
+                    // The object that named the predecessor is lost. Assume that the same store's
+                    // earlier objects precede this incarnation, so that the loss is detected.
                     let first = self.objects.iter().min_by_key(|object| object.after())?;
                     let written = self.objects.iter().map(|object| object.written).min()?;
                     let ends = incarnations.values().map(|incarnation| incarnation.end);
@@ -127,7 +134,8 @@ impl Incarnation<'_> {
                     (*first, earlier.map(|end| end.last).max_by_key(|last| last.number)?)
                 }
             };
-        // Data that is older than that record was set back. Taken as its successor, it would hide the moments in between.
+        // If this incarnation's data is older than the guessed record, it was rolled back. Treating
+        // it as a successor would hide the points in time in between.
         let is_rolled_back = incarnations
             .get(&guess.incarnation)?
             .last_write_until(guess.number)
@@ -135,7 +143,7 @@ impl Incarnation<'_> {
         (!is_rolled_back).then_some(guess)
     }
 
-    /// The time of the last write in the objects that end up to this record.
+    /// Returns the time of the last write in the objects that end at or before this record.
     fn last_write_until(&self, record: u64) -> Option<Timestamp> {
         let with_writes = self
             .objects
@@ -174,7 +182,7 @@ impl<'a> History<'a> {
         history
     }
 
-    /// The same with some of its objects alone.
+    /// Returns a view of this history with only the objects that match a predicate.
     pub(crate) fn retaining(&self, predicate: impl Fn(&ArchiveObject) -> bool) -> Self {
         Self {
             ranges: self.build_ranges(self.objects().filter(|object| predicate(object))),
@@ -213,14 +221,16 @@ impl<'a> History<'a> {
         self.limits.get(&record.incarnation).is_some_and(|limit| record.number <= *limit)
     }
 
-    /// Whether both have a run in common, other than the empty beginning of every store.
+    /// Returns whether the histories share an incarnation, other than the empty initial state of
+    /// every store.
     pub(crate) fn is_related_to(&self, other: &Self) -> bool {
         self.limits
             .iter()
             .any(|(incarnation, limit)| *limit > 0 && other.limits.contains_key(incarnation))
     }
 
-    /// The last record that it has of an object: a branch may begin within one.
+    /// Returns the last record of an object that belongs to this history. A history can branch off
+    /// in the middle of an object.
     pub(crate) fn last_of(&self, object: &ArchiveObject) -> RecordId {
         let limit = self.limits.get(&object.last.incarnation).copied().unwrap_or_default();
         RecordId { number: object.last.number.min(limit), ..object.last }
@@ -230,17 +240,17 @@ impl<'a> History<'a> {
         self.ranges.iter().flat_map(|range| range.objects.iter().copied())
     }
 
-    /// Oldest first.
+    /// Returns the snapshots, oldest first.
     pub(crate) fn snapshots(&self) -> impl DoubleEndedIterator<Item = &'a ArchiveObject> {
         self.objects().filter(|object| object.is_snapshot())
     }
 
-    /// The stretch with this record.
+    /// Returns the contiguous range that contains a record.
     pub(crate) fn range_of(&self, record: u64) -> Option<&ContiguousRange<'a>> {
         self.ranges.iter().find(|range| (range.after..=range.last).contains(&record))
     }
 
-    /// The snapshots from which the log leads to a record, oldest first.
+    /// Returns the snapshots from which the log can be replayed up to a record, oldest first.
     pub(crate) fn bases_of(
         &self,
         record: u64,
@@ -250,7 +260,8 @@ impl<'a> History<'a> {
         objects.filter(move |object| object.is_snapshot() && object.last.number <= record)
     }
 
-    /// The records that are missing after the oldest snapshot, each range with whether it is marked as given up.
+    /// Returns the ranges of records that are missing after the oldest snapshot, and whether each
+    /// range has a gap marker.
     pub(crate) fn holes(&self) -> Vec<(RangeInclusive<u64>, bool)> {
         let oldest = self.snapshots().next().map_or(u64::MAX, |oldest| oldest.last.number);
         let pairs = self
@@ -267,7 +278,7 @@ impl<'a> History<'a> {
             .collect()
     }
 
-    /// A sentence for each hole that no marker accounts for.
+    /// Describes each range of missing records that has no gap marker.
     pub(crate) fn losses(&self) -> impl Iterator<Item = String> + use<> {
         let unmarked = self.holes().into_iter().filter(|(_, is_marked)| !is_marked);
         unmarked.map(|(records, _)| {
@@ -275,26 +286,30 @@ impl<'a> History<'a> {
         })
     }
 
-    /// When the first object was written that the other history does not have, by the clock of the storage.
+    /// Returns the upload time of the first object that is not part of the other history, according
+    /// to the object store's clock.
     pub(crate) fn diverged_at(&self, other: &Self) -> Timestamp {
         let own = self.objects().filter(|object| !other.contains(self.last_of(object)));
         own.map(|object| object.written).min().unwrap_or(self.written)
     }
 
-    /// Whether both were written side by side, and neither has been quiet for a day since.
+    /// Returns whether the histories were written concurrently, and their last uploads are less
+    /// than a day apart.
     pub(crate) fn is_concurrent_with(&self, other: &Self) -> bool {
         let (earlier, later) =
             if self.written <= other.written { (self, other) } else { (other, self) };
         earlier.written > later.diverged_at(earlier) && earlier.written > minus(later.written, DAY)
     }
 
-    /// Whether it is in doubt that this history has replaced one that was written before it.
+    /// Returns whether it is uncertain that this history supersedes one whose last upload is older.
     pub(crate) fn conflicts_with(&self, older: &Self) -> bool {
-        // A copy of an archive has new dates in any order, so the store's own times have to agree with them.
+        // Copying an archive assigns new upload times in arbitrary order, so the store clock
+        // timestamps must agree with them.
         self.is_concurrent_with(older) || older.time > self.time || self.resumed_after(older)
     }
 
-    /// Whether the other is a store that was restored from this one and served in its place, as when a lost machine boots again.
+    /// Returns whether `other` was restored from this history and replaced it, after which this
+    /// history resumed. This happens if a lost machine boots again.
     fn resumed_after(&self, other: &Self) -> bool {
         let is_restored = other.end.store != self.end.store
             && other.objects().any(|object| object.store == self.end.store);

@@ -1,27 +1,30 @@
-//! The continuous archive: a store's log and snapshots of its tables in object storage, from which
-//! any moment can be restored.
+//! Continuously archives a store's log and snapshots to object storage, so that the store can be
+//! restored to any point in time.
 //!
 //! ```text
-//! kvstore-archive         left by the first start with the place; empty
-//! files/<BLAKE3>          a file of the tables, once, by its content
-//! files/<BLAKE3>.claim    the names of files that a server may leave without a snapshot (`claim.rs`)
-//! <store>/log/...         records of one run (`log_object.rs`)
-//! <store>/snapshots/...   the list of a snapshot's files (`manifest.rs`)
-//! <store>/gaps/...        records that were given up; empty
+//! kvstore-archive         empty marker, written when the location is first used
+//! files/<BLAKE3>          a storage engine file, deduplicated by content hash
+//! files/<BLAKE3>.claim    a list of files that may be left without a snapshot (`claim.rs`)
+//! <store>/log/...         log records from one writer incarnation (`log_object.rs`)
+//! <store>/snapshots/...   the manifest of a snapshot (`manifest.rs`)
+//! <store>/gaps/...        empty marker for records that were never archived
 //! ```
 //!
-//! 1. A name says what is in its object (`object.rs`): a second write changes nothing, and two
-//!    servers never collide. There is no lock.
-//! 2. A snapshot exists once its list does, and the list is written last: after its files, and
-//!    after the log up to it.
-//! 3. From the oldest snapshot on, the log has no gap that is not marked.
-//! 4. Nothing waits for the archive, except the first start with a place.
-//! 5. Retention removes nothing that a moment in its window needs.
-//! 6. Retention deletes only objects that kvstore wrote, and nothing at all while the archive has
-//!    writes that the server lacks.
+//! The archive maintains these invariants:
 //!
-//! It knows the traits `ObjectStore`, `ArchiveSource` and `RestoreSink`: no storage service, no
-//! engine, and not what a record holds.
+//! 1. An object's name determines its content (`object.rs`). Writing an object twice is therefore
+//!    harmless, two servers never conflict, and no lock is needed.
+//! 2. A snapshot exists once its manifest exists. The manifest is written last, after the
+//!    snapshot's files and after the log up to the snapshot.
+//! 3. After the oldest snapshot, every gap in the log has a gap marker.
+//! 4. The server never waits for the archive, except on the first startup with a given location.
+//! 5. Retention never deletes an object that is needed to restore a point in time within the
+//!    retention period.
+//! 6. Retention only deletes objects that kvstore wrote. It deletes nothing while the archive
+//!    contains writes that the server lacks.
+//!
+//! This crate depends only on the `ObjectStore`, `ArchiveSource` and `RestoreSink` traits. It is
+//! independent of the object storage provider, the storage engine and the content of log records.
 
 mod archive;
 mod archiver;

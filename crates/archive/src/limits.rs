@@ -1,74 +1,89 @@
-//! Limits of the archive.
+//! The size limits, rates and intervals of the archive.
 
 use std::time::Duration;
 
-/// Records of one log object, in bytes; a larger record has an object of its own. As many unarchived bytes begin an upload.
+/// The maximum size of the records in one log object. A larger record gets a separate object. This
+/// many unarchived bytes also trigger an upload.
 pub(crate) const LOG_OBJECT_BYTES: u64 = 8 << 20;
-/// The same where the memory budget has no room: this much is read without asking.
+/// The size of a log object if the memory budget is exhausted. This much is read without a
+/// reservation.
 pub(crate) const LOG_OBJECT_BYTES_MIN: u64 = 512 << 10;
 /// Files are uploaded and downloaded in parts of this size.
 pub(crate) const PART_BYTES: u64 = 8 << 20;
-/// Parts of a file that are uploaded at one time. Cloudflare R2 takes no more.
+/// The number of parts of a file that are uploaded concurrently. Cloudflare R2 does not accept
+/// more.
 pub(crate) const PARTS_IN_FLIGHT: usize = 2;
-/// Downloads of a restore or a check at one time.
+/// The number of concurrent downloads during a restore or a check.
 pub(crate) const DOWNLOADS_IN_FLIGHT: usize = 16;
-/// For how long such a download is repeated while the storage is away, and the wait between two attempts.
+/// How long such a download is retried while the object store is unavailable.
 pub(crate) const READ_RETRY_MAX: Duration = Duration::from_secs(60);
 pub(crate) const READ_RETRY_WAIT: Duration = Duration::from_millis(500);
-/// How fast a snapshot is read for its check and its hashes.
+/// The rate limit for reading a checkpoint to check and hash it.
 pub(crate) const READ_BYTES_PER_SECOND: u64 = 64 << 20;
-/// How fast its files are uploaded: answers need the network too.
+/// The rate limit for uploading snapshot files, which leaves network bandwidth for client
+/// responses.
 pub(crate) const UPLOAD_BYTES_PER_SECOND: u64 = 32 << 20;
-/// Attempts to upload one file, before its snapshot is begun again.
+/// The maximum number of attempts to upload one file before the snapshot is restarted.
 pub(crate) const FILE_ATTEMPTS_MAX: u32 = 5;
-/// Plans of a restore that are made after objects turned out to be missing or damaged.
+/// The maximum number of times that a restore is planned again because objects are missing or
+/// corrupt.
 pub(crate) const RESTORE_ATTEMPTS_MAX: usize = 32;
-/// More revisions than the writes of one sync take.
+/// An upper bound on the number of revisions that the writes of one sync can use.
 pub(crate) const REVISIONS_PER_SYNC_MAX: i128 = 1_000_000;
-/// A snapshot is due once the log after the previous snapshot is this many times as large as that snapshot.
+/// A snapshot is due once the log after the previous snapshot is this many times as large as that
+/// snapshot.
 pub(crate) const SNAPSHOT_LOG_FACTOR: u64 = 4;
 /// Less log than this replays quickly enough that it never triggers a snapshot.
 pub(crate) const SNAPSHOT_LOG_BYTES_MIN: u64 = 256 << 20;
 /// This much log always triggers a snapshot.
 pub(crate) const SNAPSHOT_LOG_BYTES_MAX: u64 = 32 << 30;
-/// Below that maximum, the size of the log triggers at most one snapshot in this interval, because every scan reads every manifest.
+/// Below that maximum, the size of the log triggers at most one snapshot in this interval, because
+/// every scan reads every manifest.
 pub(crate) const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(3_600);
-/// The age at which a store with writes takes a new snapshot, and at which the files of an unfinished snapshot are deleted.
+/// The age at which a store with writes takes a new snapshot, and at which the files of an
+/// unfinished snapshot are deleted.
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
-/// Retention trusts the clock only after this long, which gives the operator time to correct a wrong clock.
+/// Retention trusts the clock only after this long, which gives the operator time to correct a
+/// wrong clock.
 pub(crate) const CLOCK_TRUST_DELAY: Duration = Duration::from_secs(3_600);
 /// The longest time between two scans of the whole archive.
 pub(crate) const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(6 * 3_600);
-/// The first wait before the next scan while uploads or deletions fail. Each further wait is twice as long.
+/// The first wait before the next scan while uploads or deletions fail. Each further wait is twice
+/// as long.
 pub(crate) const SCAN_RETRY_WAIT_MIN: Duration = Duration::from_secs(600);
-/// A store that receives writes verifies its archive after this many upload intervals, and at least every `VERIFY_INTERVAL`.
+/// A store that receives writes verifies its archive after this many upload intervals, and at least
+/// every `VERIFY_INTERVAL`.
 pub(crate) const VERIFY_EVERY_UPLOADS: u32 = 4;
 pub(crate) const VERIFY_INTERVAL: Duration = Duration::from_secs(40);
 /// How often an idle store verifies its archive.
 pub(crate) const VERIFY_INTERVAL_IDLE: Duration = Duration::from_secs(3_600);
 /// A shutdown waits at most this long for its verification of the archive.
 pub(crate) const FINAL_VERIFICATION_MAX: Duration = Duration::from_secs(5);
-/// For this long after startup, even an idle store watches for writes of the server that it may have replaced.
+/// For this long after startup, even an idle store watches for writes of the server that it may
+/// have replaced.
 pub(crate) const OVERLAP_WINDOW: Duration = Duration::from_secs(600);
-/// A verification lists at most this many log objects of a store, which is one page of an S3 listing.
+/// A verification lists at most this many log objects of a store, which is one page of an S3
+/// listing.
 pub(crate) const LOG_TAIL_OBJECTS_MAX: usize = 1_000;
-/// Health reports a lost snapshot for at least this long, so that monitoring sees the loss even if it is repaired at once.
+/// Health reports a lost snapshot for at least this long, so that monitoring sees the loss even if
+/// it is repaired at once.
 pub(crate) const LOSS_REPORT_MIN: Duration = Duration::from_secs(60);
-/// A server's listing keeps this many objects individually. After that, it merges consecutive log objects to save memory.
+/// A server's listing keeps this many objects individually. After that, it merges consecutive log
+/// objects to save memory.
 pub(crate) const UNMERGED_OBJECTS_MAX: usize = 10_000;
 pub(crate) const OBJECTS_PER_MERGE_MAX: u32 = 256;
-/// Snapshots that are kept whatever their age.
+/// The minimum number of snapshots that are kept regardless of their age.
 pub(crate) const SNAPSHOTS_KEPT_MIN: usize = 2;
-/// The first wait after a failure. Each one is twice as long as the one before.
+/// The delay after the first failure. It doubles with each further failure.
 pub(crate) const RETRY_WAIT_MIN: Duration = Duration::from_secs(1);
 pub(crate) const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
-/// The longest wait after a snapshot that failed late.
+/// The maximum delay after a snapshot attempt that ran for a long time before it failed.
 pub(crate) const SNAPSHOT_RETRY_WAIT_MAX: Duration = Duration::from_secs(900);
-/// The wait after a failure while the server stops.
+/// The retry delay during shutdown.
 pub(crate) const STOP_RETRY_WAIT: Duration = Duration::from_millis(250);
-/// How often the end of the log is compared with the archive, at least.
+/// The maximum interval between checks for unarchived log.
 pub(crate) const TICK_MAX: Duration = Duration::from_millis(250);
-/// The same while the server stops.
+/// The interval between those checks during shutdown.
 pub(crate) const STOP_TICK: Duration = Duration::from_millis(10);
-/// Uploads that are so much later than they were due are a problem, also without an error.
+/// An upload that is overdue by this much is reported as a problem, even if no error has occurred.
 pub(crate) const LAG_MAX: Duration = Duration::from_secs(60);

@@ -1,7 +1,9 @@
-//! The contents of a log object: `kvsarc 1`, one zstd frame, and the checksum (`seal.rs`).
+//! Encodes and decodes log objects. An object consists of the header `kvsarc 1`, one zstd frame,
+//! and a checksum (`seal.rs`).
 //!
-//! The frame has each record as its revision, its time, its heads and its values. Integers are LEB128, times eight bytes, and heads and values
-//! are preceded by their length. Numbers and run are in the name.
+//! The frame contains each record's revision, timestamp, headers and values. Integers are LEB128,
+//! timestamps take eight bytes, and the headers and values are length-prefixed. The record numbers
+//! and the incarnation are stored in the object's name.
 
 use std::sync::Arc;
 
@@ -19,12 +21,14 @@ use crate::{
 };
 
 const FORMAT: &[u8] = b"kvsarc 1";
-/// zstd's fastest ordinary level: the processor is for requests.
+/// The fastest regular zstd level, which leaves the CPU to client requests.
 const LEVEL: i32 = 1;
-/// A record's position and lengths, and the object's format and checksum, at most.
+/// An upper bound on the framing of one record (position and lengths), and on that of the object
+/// (header and checksum).
 const FRAMING_BYTES: usize = 80;
 
-/// The object of records that follow a record and its position; `None` without records.
+/// Encodes the records that follow `before` as a log object. Returns `None` if there are no
+/// records.
 pub(crate) fn encode(
     store: &Arc<str>,
     (before, mut position): (RecordId, Position),
@@ -58,7 +62,7 @@ pub(crate) fn encode(
     Ok(Some((object, sealed)))
 }
 
-/// All records of an object, each with its position.
+/// Decodes all records of an object, including their positions.
 pub(crate) fn decode(
     object: &ArchiveObject,
     sealed: &[u8],
@@ -72,7 +76,7 @@ pub(crate) fn decode(
         .and_then(|length| usize::try_from(length).ok());
     let mut uncompressed = Vec::new();
     if length.is_none_or(|length| uncompressed.try_reserve_exact(length).is_err()) {
-        return Err(ArchiveError::corrupt(object, &"its length can't be"));
+        return Err(ArchiveError::corrupt(object, &"its uncompressed size is invalid"));
     }
     zstd_safe::decompress(&mut uncompressed, frame)
         .map_err(|code| ArchiveError::corrupt(object, &zstd_safe::get_error_name(code)))?;

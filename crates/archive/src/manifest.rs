@@ -1,4 +1,5 @@
-//! The list of a snapshot: JSON that names each file of the tables with its length and its BLAKE3, and the checksum (`seal.rs`).
+//! The manifest of a snapshot. It is a JSON document that lists each storage engine file with its
+//! size and BLAKE3 hash, followed by a checksum (`seal.rs`).
 
 use std::time::Duration;
 
@@ -12,24 +13,27 @@ use crate::{
     seal::{seal, unseal},
 };
 
-/// It rises with the form of the list, and with that of the tables.
+/// The format version. Increment it if the format of the manifest or of the storage engine files
+/// changes.
 const FORMAT: u32 = 1;
-/// The folder of files in a place.
+/// The prefix of the files in an archive.
 pub(crate) const FILES: &str = "files";
-/// The end of the name of a claim in that folder (see `claim.rs`).
+/// The suffix of a claim's name under that prefix (see `claim.rs`).
 pub(crate) const CLAIM_SUFFIX: &str = ".claim";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotManifest {
     format: u32,
-    /// The version that wrote it.
+    /// The kvstore version that wrote the manifest.
     kvstore: String,
-    /// The stores that this one was made from.
+    /// The stores that this store was restored from.
     pub(crate) origins: Vec<String>,
-    /// The ends of the histories that point-in-time restores deliberately left behind, each as a record number and a run.
+    /// The last records of the histories that point-in-time restores deliberately abandoned, each
+    /// as a record number and an incarnation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     abandoned: Vec<(u64, u64)>,
-    /// The retention period of the server, which a restored server adopts unless it is given another one.
+    /// The server's retention period, which a restored server adopts unless it is configured with
+    /// another one.
     #[serde(default)]
     keep_seconds: Option<u64>,
     pub(crate) files: Vec<ManifestFile>,
@@ -43,18 +47,18 @@ pub(crate) struct ManifestFile {
 }
 
 impl ManifestFile {
-    /// Its path in the place.
+    /// Returns the file's path relative to the archive location.
     pub(crate) fn path(&self) -> String {
         format!("{FILES}/{}", self.blake3)
     }
 
-    /// Its path and its name, for messages.
+    /// Returns the file's path and original name, for messages.
     pub(crate) fn label(&self) -> String {
         format!("{} ({})", self.path(), self.name)
     }
 }
 
-/// Whether a name is the hex digits of a BLAKE3.
+/// Returns whether a name is a BLAKE3 hash in hex.
 pub(crate) fn is_hash(name: &str) -> bool {
     blake3::Hash::from_hex(name).is_ok()
 }
@@ -85,13 +89,13 @@ impl SnapshotManifest {
         self.keep_seconds.map(Duration::from_secs)
     }
 
-    /// The total size of the snapshot's files.
+    /// Returns the total size of the snapshot's files.
     pub(crate) fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
     pub(crate) fn encode(&self, object: &ArchiveObject) -> Vec<u8> {
-        // Texts and numbers always have a JSON form.
+        // Serializing strings and numbers cannot fail.
         seal(object, serde_json::to_vec_pretty(self).unwrap_or_default())
     }
 
@@ -109,7 +113,7 @@ impl SnapshotManifest {
         match manifest.files.iter().find(|file| !is_plain(&file.name) || !is_hash(&file.blake3)) {
             Some(file) => Err(ArchiveError::corrupt(
                 object,
-                &format!("{:?} is not the name of a file", file.label()),
+                &format!("{:?} is not a valid file name", file.label()),
             )),
             None => Ok(manifest),
         }

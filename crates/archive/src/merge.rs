@@ -1,14 +1,16 @@
 //! Keeps a running server's listing of the archive small by merging consecutive log objects.
 //!
-//! A week of log can consist of 600,000 objects, but health and retention only need to know which ranges of records exist. A merged object
-//! describes such a range and cannot be downloaded, so restores and checks use the full listing. This module performs no I/O.
+//! A week of log can consist of 600,000 objects, but health and retention only need to know which
+//! ranges of records exist. A merged object describes such a range and cannot be downloaded, so
+//! restores and checks use the full listing. This module performs no I/O.
 
 use crate::{
     limits::{OBJECTS_PER_MERGE_MAX, UNMERGED_OBJECTS_MAX},
     object::{ArchiveObject, ObjectKind},
 };
 
-/// Appends the next object of a listing. The last object of a run is never merged, so its path remains valid.
+/// Appends the next object of a listing. The last object of an incarnation is never merged, so its
+/// path remains valid.
 pub(crate) fn push_merging(objects: &mut Vec<ArchiveObject>, next: ArchiveObject) {
     if objects.len() > UNMERGED_OBJECTS_MAX
         && let [.., merged, last] = objects.as_mut_slice()

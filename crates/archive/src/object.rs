@@ -1,13 +1,14 @@
-//! `Object`: a log object, a snapshot's list or a gap's marker, as a listing shows it. Names have all that a plan needs, so none is downloaded
-//! for one.
+//! Formats and parses the names of log objects, snapshot manifests and gap markers, without any
+//! I/O. The names contain everything needed to plan a restore, so planning only requires a listing.
 //!
 //! ```text
-//! log/<first record>-<last record>-<run>-<run of the record before>-<last revision>-<last time>-<first revision>-<earliest time>
-//! gaps/<first record>-<last record>-<run>-<run of the record before>-<last revision>-<last time>
-//! snapshots/<record>-<run>-<revision>-<time>-<time when it was taken>
+//! log/<first record>-<last record>-<incarnation>-<previous incarnation>-<last revision>-<last time>-<first revision>-<earliest time>
+//! gaps/<first record>-<last record>-<incarnation>-<previous incarnation>-<last revision>-<last time>
+//! snapshots/<record>-<incarnation>-<revision>-<time>-<creation time>
 //! ```
 //!
-//! The first number has 20 digits, runs have 16 hex digits, and times are microseconds since 1970. No I/O.
+//! The previous incarnation is that of the record before the first one. The first number has 20
+//! digits, incarnations have 16 hex digits, and times are microseconds since the Unix epoch.
 
 use std::{fmt, sync::Arc};
 
@@ -24,25 +25,27 @@ const FIRST_DIGITS: usize = 20;
 pub(crate) struct ArchiveObject {
     pub(crate) store: Arc<str>,
     pub(crate) kind: ObjectKind,
-    /// Its last record, and the position after that.
+    /// The object's last record. `position` is the store position after that record.
     pub(crate) last: RecordId,
     pub(crate) position: Position,
-    /// When it was stored, by the clock of the storage. No part of the name.
+    /// The upload time, according to the object store's clock. It is not part of the name.
     pub(crate) written: Timestamp,
-    /// Its size. No part of the name.
+    /// The size of the object. It is not part of the name.
     pub(crate) bytes: u64,
-    /// The number of stored objects that this value represents. If it is more than one, the path does not exist (see `merge.rs`).
+    /// The number of stored objects that this value represents. If it is more than one, the path
+    /// does not exist (see `merge.rs`).
     pub(crate) count: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ObjectKind {
-    /// The records after `before`. `lowest` has their first revision and their earliest time: store time can go back.
+    /// Contains the records after `before`. `lowest` has their first revision and their earliest
+    /// timestamp, which may not be the first one because the store clock can move backward.
     Log {
         before: RecordId,
         lowest: Position,
     },
-    /// The records after `before` were given up.
+    /// Marks that the records after `before` were never archived.
     Gap {
         before: RecordId,
     },
@@ -51,10 +54,11 @@ pub(crate) enum ObjectKind {
     },
 }
 
-/// What a path in a store's folder is.
+/// The result of parsing a path under a store's prefix.
 pub(crate) enum ParsedPath {
     Object(ArchiveObject),
-    /// It begins like an object's name. To pass over it could hide the newest writes.
+    /// The name starts like an object name but cannot be parsed. Skipping it could hide the newest
+    /// writes.
     Unknown,
     Foreign,
 }
@@ -77,7 +81,7 @@ impl ArchiveObject {
         }
     }
 
-    /// Reads a path below the folder of a store.
+    /// Parses a path relative to the prefix of a store.
     pub(crate) fn parse(store: &Arc<str>, path: &str) -> ParsedPath {
         let Some((subdir, name)) = path.split_once('/') else { return ParsedPath::Foreign };
         match parse_fields(store, subdir, name) {
@@ -98,7 +102,7 @@ impl ArchiveObject {
             && self.before().is_none_or(|before| before.number < self.last.number)
     }
 
-    /// The record that it goes on from.
+    /// Returns the record that this object continues from.
     pub(crate) const fn before(&self) -> Option<RecordId> {
         match self.kind {
             ObjectKind::Log { before, .. } | ObjectKind::Gap { before } => Some(before),
@@ -106,7 +110,8 @@ impl ArchiveObject {
         }
     }
 
-    /// The number of the record after which it has all up to its last one. That is its last one, unless it is log.
+    /// Returns the record number after which this object's contiguous range starts. For a snapshot
+    /// or a gap marker, that is its last record.
     pub(crate) const fn after(&self) -> u64 {
         match self.kind {
             ObjectKind::Log { before, .. } => before.number,
@@ -114,17 +119,17 @@ impl ArchiveObject {
         }
     }
 
-    /// The number of the first record that it names in its run.
+    /// Returns the number of the first record that this object covers.
     pub(crate) const fn first(&self) -> u64 {
         if self.is_log() { self.after() + 1 } else { self.last.number }
     }
 
-    /// Its first revision, and its earliest time.
+    /// Returns the object's first revision and earliest timestamp.
     pub(crate) const fn lowest(&self) -> Position {
         if let ObjectKind::Log { lowest, .. } = self.kind { lowest } else { self.position }
     }
 
-    /// Whether it shows that the archive has come up to this record.
+    /// Returns whether this object shows that the archive has reached a record.
     pub(crate) const fn covers(&self, record: RecordId) -> bool {
         self.last.incarnation == record.incarnation
             && self.first() <= record.number
@@ -139,13 +144,13 @@ impl ArchiveObject {
         matches!(self.kind, ObjectKind::Snapshot { .. })
     }
 
-    /// When it was taken, if it is a snapshot.
+    /// Returns the creation time, if this is a snapshot.
     pub(crate) const fn taken(&self) -> Option<Timestamp> {
         if let ObjectKind::Snapshot { taken } = self.kind { Some(taken) } else { None }
     }
 }
 
-/// Its path in the place.
+/// Formats the object's path relative to the archive location.
 impl fmt::Display for ArchiveObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (store, RecordId { number, incarnation: run }) = (&self.store, self.last);
@@ -214,12 +219,14 @@ fn parse_fields(store: &Arc<str>, subdir: &str, name: &str) -> Option<ArchiveObj
     Some(ArchiveObject::new(store, kind, last, position))
 }
 
-/// A path that sorts directly before all log objects of a store that begin at this record or later.
+/// Returns a path that sorts directly before all log objects of a store that start at
+/// `first_record` or later.
 pub(crate) fn log_offset(store: &str, first_record: u64) -> String {
     format!("{store}/{LOG}/{first_record:020}")
 }
 
-/// Whether a folder at the top of a place is that of a store: 32 hex digits, or `cluster-` and 8.
+/// Returns whether a top-level prefix is the name of a store: 32 hex digits, or `cluster-` followed
+/// by 8 hex digits.
 pub(crate) fn is_store(name: &str) -> bool {
     let (digits, length) = name.strip_prefix("cluster-").map_or((name, 32), |digits| (digits, 8));
     digits.len() == length && digits.bytes().all(|byte| byte.is_ascii_hexdigit())

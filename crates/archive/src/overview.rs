@@ -1,5 +1,5 @@
-//! Summarizes the histories of an archive and their restorable ranges. It reads only listings and manifests, so it does not detect
-//! corruption inside an object.
+//! Summarizes the histories of an archive and their restorable ranges. It reads only listings and
+//! manifests, so it does not detect corruption inside an object.
 
 use kvstore_types::Timestamp;
 
@@ -18,23 +18,25 @@ pub struct HistoryOverview {
     pub id: HistoryId,
     /// The store that wrote its last record.
     pub store: String,
-    /// Whether a restore without `--history` follows this history. No history is the default if two of them compete.
+    /// Whether a restore without `--history` uses this history. There is no default if two
+    /// histories conflict.
     pub is_default: bool,
-    /// When it last received an upload, by the clock of the object store.
+    /// The time of the last upload, according to the object store's clock.
     pub last_upload: Timestamp,
     pub snapshots: usize,
     /// The ranges that can be restored, oldest first.
     pub restorable: Vec<RestorableRange>,
     /// Whether its last record can be restored.
     pub is_end_restorable: bool,
-    /// Describes an object that is missing from it.
+    /// Describes an object that is missing from this history.
     pub loss: Option<String>,
 }
 
-/// Returns all histories, starting with the one that was written last.
+/// Returns all histories, starting with the most recently written one.
 ///
 /// # Errors
-/// The object store fails, or the location contains no archive that this version can read.
+/// Returns an error if the object store fails, or if the location contains no archive that this
+/// version can read.
 pub async fn overview(archive: &Archive) -> Result<Vec<HistoryOverview>, ArchiveError> {
     let scan = ArchiveScan::read(archive, archive.list().await?).await?;
     let histories = histories(&scan.objects);

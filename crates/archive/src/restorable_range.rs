@@ -1,5 +1,5 @@
-//! `RestorableRange`: from when to when every moment of a history can be restored, as people are
-//! shown it.
+//! The ranges of a history within which every point in time can be restored, and how they are
+//! displayed.
 
 use std::fmt;
 
@@ -27,7 +27,8 @@ impl fmt::Display for RestorableRange {
     }
 }
 
-/// The spans of a history by the names of its objects, oldest first.
+/// Returns the restorable ranges of a history, oldest first, based only on the names of its
+/// objects.
 pub(crate) fn restorable_ranges(history: &History<'_>) -> Vec<RestorableRange> {
     let restorable_ranges = history.ranges.iter().filter_map(|range| {
         let from = history.bases_of(range.last).next()?;
@@ -38,7 +39,7 @@ pub(crate) fn restorable_ranges(history: &History<'_>) -> Vec<RestorableRange> {
     restorable_ranges.collect()
 }
 
-/// A time as `updated_at` shows it.
+/// Formats a timestamp in the same way as the `updated_at` field.
 #[must_use]
 pub fn format_time(time: Timestamp) -> String {
     jiff::Timestamp::from_microsecond(time.as_micros())

@@ -1,5 +1,6 @@
-//! Restore: the files of a snapshot and the log after it, handed to a sink. Where an object is missing or damaged, it plans again without
-//! that one, and never for an earlier record than was asked for.
+//! Restores a store by passing the files of a snapshot and the subsequent log to a sink. If an
+//! object is missing or corrupt, the restore is planned again without that object, but it never
+//! falls back to an earlier record than the requested one.
 
 use std::{
     collections::HashSet,
@@ -30,7 +31,7 @@ use crate::{
     },
 };
 
-/// What a sink was given.
+/// The result of a successful restore.
 #[derive(Debug)]
 pub struct RestoreOutcome<S> {
     pub sink: S,
@@ -39,28 +40,29 @@ pub struct RestoreOutcome<S> {
     /// Writes in other histories that the restored history does not contain.
     pub missing: Vec<MissingWrites>,
     pub files: usize,
-    /// Records after the snapshot.
+    /// The number of records after the snapshot.
     pub records: u64,
-    /// Bytes that were downloaded for it.
+    /// The number of bytes downloaded.
     pub bytes: u64,
-    /// What was missing or damaged, and could be done without.
+    /// Describes the missing or corrupt objects that the restore was able to avoid.
     pub avoided_errors: Vec<String>,
 }
 
-/// Bytes of a restore. A new plan begins at 0.
+/// The download progress of a restore. It restarts at 0 if the restore is planned again.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RestoreProgress {
     pub bytes: u64,
     pub bytes_expected: u64,
 }
 
-/// An error, and the object that a new plan has to do without.
+/// An error, and the object that the next plan must avoid.
 type DownloadFailure = (ArchiveError, ArchiveObject);
 
-/// Restores what is wanted into a sink, which is opened once there is a plan. `now` is the time of this machine. It blocks while it writes.
+/// Restores the requested state into a sink, which is opened once a plan exists. `now` is the local
+/// time. Writing to the sink blocks the calling thread.
 ///
 /// # Errors
-/// See [`ArchiveError`]. An error of `open` is passed on.
+/// See [`ArchiveError`]. An error from `open` is propagated.
 pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
     archive: &Archive,
     (request, now): (RestoreRequest, Timestamp),
@@ -74,7 +76,8 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
         let objects = archive.list().await?;
         let histories = histories(&objects);
         let target = match find_target(archive, &histories, request, now).await {
-            // A listing is not of one moment: a server may have added or deleted objects meanwhile.
+            // Retry once, because a listing is not atomic and a server may have added or deleted
+            // objects concurrently.
             Err(ArchiveError::Incomplete(_) | ArchiveError::Missing(_))
                 if !std::mem::replace(&mut has_relisted, true) =>
             {
@@ -110,7 +113,7 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
             Err((error, object)) if error.affects_one_object() => {
                 if let ObjectKind::Log { lowest, .. } = object.kind {
                     advice = format!(
-                        " `--at {}` restores what came before.",
+                        " Use `--at {}` to restore the state before that object.",
                         lowest.revision.0.saturating_sub(1)
                     );
                 }
@@ -124,13 +127,13 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
     let errors = messages(&errors);
     let (location, errors) = (
         archive.location(),
-        if errors.is_empty() {
-            "its objects do not fit together".into()
-        } else {
-            errors.join("; ")
-        },
+        if errors.is_empty() { "its objects are inconsistent".into() } else { errors.join("; ") },
     );
-    Err(ArchiveError::Incomplete(format!("{location} can't be restored: {errors}.{advice} `kvstore check {location}` finds all damage")).into())
+    Err(ArchiveError::Incomplete(format!(
+        "cannot restore {location}: {errors}.{advice} Run `kvstore check {location}` to find all \
+         corruption"
+    ))
+    .into())
 }
 
 fn restore_point(target: &RestoreTarget<'_>, objects: &[ArchiveObject]) -> RestorePoint {
@@ -177,20 +180,23 @@ async fn find_target<'a>(
     if histories.is_empty() {
         return Err(ArchiveError::Empty(archive.location().to_owned()));
     }
-    // Store time may be ahead of this machine.
+    // Also compare with the archive's own timestamps, because the store clock may be ahead of this
+    // machine.
     if let Some(PointInTime::Time(time)) = request.at
         && histories.iter().all(|history| time > history.time.max(now))
     {
         let (time, now) = (format_time(time), format_time(now));
         return Err(ArchiveError::Rejected(format!(
-            "{time} is in the future: it is {now} now. Without --at the newest state is restored"
+            "{time} is in the future (the current time is {now}). Omit --at to restore the latest \
+             state"
         )));
     }
     let unix_time = request.at.and_then(|at| at.as_unix_time(now));
     let reject = |obstacle: &SelectionError<'_>| {
         selection_error(archive.location(), histories, (request, unix_time), obstacle)
     };
-    // In a directory, a clock that was far ahead has dated the objects too.
+    // In a directory, the upload times come from the server's clock. If they are far in the future,
+    // the order of the histories is unreliable.
     if let ([newest, other, ..], None) = (histories, request.history)
         && minus(newest.written, DAY) > now
     {
@@ -218,53 +224,61 @@ async fn find_target<'a>(
     }
 }
 
-/// `unix_time`: what the wanted revision would be as a time.
+/// Converts a selection failure to an error that lists the restorable ranges. `unix_time` is the
+/// requested revision interpreted as a Unix time, if that is plausible.
 fn selection_error(
     location: &str,
     histories: &[History<'_>],
     (request, unix_time): (RestoreRequest, Option<Timestamp>),
     obstacle: &SelectionError<'_>,
 ) -> ArchiveError {
-    let at = request.at.map_or("its end".into(), |at| at.to_string());
+    let at = request.at.map_or("the latest state".into(), |at| at.to_string());
     let choose = "choose one with --history";
     let description = match obstacle {
         SelectionError::Unread(object) => format!("{object} was not read"),
         SelectionError::UnknownHistory => format!(
-            "{location} has no such history; one gets a new name at each start of its server"
+            "{location} has no such history; a history gets a new ID each time its server starts"
         ),
         SelectionError::SideBySide(one, other) => {
             format!(
-                "{location} has the histories {one} and {other}, and either may be the newer one; {choose}"
+                "{location} has the histories {one} and {other}, and it is unclear which is \
+                 newer; {choose}"
             )
         }
         SelectionError::BetweenBranches(newer, older) => {
             format!(
-                "{at} lies between two branches: history {newer} is the newer one, and {older} has other writes up to then; {choose}"
+                "{at} is ambiguous, because history {newer} is newer but history {older} has \
+                 different writes up to that point; {choose}"
             )
         }
         SelectionError::BeforeFirstSnapshot => {
             format!("{at} is before the first snapshot in {location}")
         }
-        SelectionError::AfterLastRevision => format!("{at} is after the last one in {location}"),
+        SelectionError::AfterLastRevision => {
+            format!("{at} is after the last revision in {location}")
+        }
         SelectionError::SkippedRevision => format!("{at} was skipped by the store in {location}"),
         SelectionError::InGap => {
             format!(
-                "{location} has a gap before {at}: the server's log did not reach back to the archive's end; choose a moment with --at"
+                "{location} has a gap before {at}, because the server purged its log before it \
+                 was archived; choose another point in time with --at"
             )
         }
         SelectionError::Lost(first, last) => {
             format!(
-                "records {first} to {last} are missing from the log in {location}, before {at}; choose a moment with --at"
+                "records {first} to {last} are missing from the log in {location} before {at}; \
+                 choose another point in time with --at"
             )
         }
         SelectionError::NoSnapshot => format!(
-            "no snapshot leads to the newest log in {location}: it was never finished, or was deleted"
+            "there is no snapshot in {location} to restore the newest log from, because it was \
+             never completed or was deleted"
         ),
     };
     let spans: Vec<_> =
         histories.iter().flat_map(restorable_ranges).map(|span| span.to_string()).collect();
     let advice = unix_time
-        .map(|time| format!(". If that number is a Unix time, give --at {}", format_time(time)))
+        .map(|time| format!(". If that number is a Unix time, use --at {}", format_time(time)))
         .unwrap_or_default();
     let text = format!(
         "{description}{advice}. Restorable: {}",
@@ -277,7 +291,8 @@ fn selection_error(
     }
 }
 
-/// Gives the number of files, and of bytes. `faults`: what earlier attempts have met.
+/// Downloads a plan into the sink and returns the number of files and bytes. `errors` contains the
+/// errors of earlier attempts.
 async fn download(
     archive: &Archive,
     RestorePlan { snapshot, log }: &RestorePlan<'_>,
@@ -290,7 +305,8 @@ async fn download(
         let (manifest, stored) =
             (archive.read_manifest(snapshot).await?, archive.list_files().await?);
         manifest.files.iter().try_for_each(|file| stored.verify(file))?;
-        // Snapshots share files: a damaged one is not waited for again.
+        // Snapshots share files, so fail early instead of downloading a file that is known to be
+        // corrupt.
         let known = errors.iter().find_map(|failure| match failure {
             ArchiveError::Corrupt { object, reason }
                 if manifest.files.iter().any(|file| file.label() == *object) =>
@@ -354,7 +370,8 @@ async fn write_file(
     out.sync_all().map_err(ArchiveError::unwritable)
 }
 
-/// Takes all parts of the next file off a stream of downloads, also after an error, and compares its BLAKE3.
+/// Consumes all parts of the next file from a download stream, even after an error, and verifies
+/// the file's BLAKE3 hash.
 pub(crate) async fn receive(
     file: &ManifestFile,
     mut downloads: Pin<&mut impl Stream<Item = Result<Bytes, ArchiveError>>>,
@@ -375,7 +392,7 @@ pub(crate) async fn receive(
     failure
         .or_else(|| {
             (!is_intact).then(|| {
-                ArchiveError::corrupt(&file.label(), &"its contents do not have that BLAKE3")
+                ArchiveError::corrupt(&file.label(), &"its content does not match its BLAKE3 hash")
             })
         })
         .map_or(Ok(()), Err)

@@ -1,7 +1,10 @@
-//! Retention: which objects no moment in the window needs. Pure.
+//! Determines which objects are not needed to restore any point in time within the retention
+//! period. This module performs no I/O.
 //!
-//! Kept are, of each history that was served in the window, the newest snapshot from before it and all that follows, and two snapshots at least.
-//! Something is old only by the clock of the storage and by that of the store: either may have been wrong.
+//! For each history that was in use during the retention period, it keeps the newest snapshot from
+//! before the period and everything after that snapshot, and at least two snapshots. An object only
+//! counts as old if both the object store's clock and the store clock agree, because either one may
+//! have been wrong.
 
 use std::{collections::HashSet, ptr, time::Duration};
 
@@ -14,20 +17,22 @@ use crate::{
     object::ArchiveObject,
 };
 
-/// The server that deletes.
+/// The state of the server that runs retention.
 pub(crate) struct RetentionContext<'a> {
-    /// Its last archived record.
+    /// The server's last archived record.
     pub(crate) record: RecordId,
-    /// Its store, and those that it was made from. Histories of other stores are left alone, unless they branch off its own.
+    /// The server's store and the stores that it was restored from. Histories of other stores are
+    /// never deleted, unless they branch off the server's history.
     pub(crate) stores: &'a [String],
     pub(crate) now: Timestamp,
     pub(crate) keep: Duration,
-    /// Whether a snapshot has its list and its files.
+    /// Returns whether a snapshot's manifest and files all exist.
     pub(crate) is_intact: &'a dyn Fn(&ArchiveObject) -> bool,
 }
 
-/// The objects that may be deleted, in the order in which to do that: lists first, the oldest first. The caller must have verified
-/// that the archive has no writes that this server lacks, because all other histories expire with the window.
+/// Returns the objects that may be deleted, in deletion order: manifests first, and older objects
+/// before newer ones. The caller must have verified that the archive has no writes that this server
+/// lacks, because all other histories expire after the retention period.
 pub(crate) fn expired<'a>(
     histories: &[History<'a>],
     context: &RetentionContext<'_>,
@@ -37,13 +42,14 @@ pub(crate) fn expired<'a>(
     };
     let is_old =
         |written, time, age| written < minus(own.written, age) && time < minus(context.now, age);
-    // Of each history, the record from which on it is kept.
+    // For each history, the first record to keep.
     let mut kept_from: Vec<u64> = histories
         .iter()
         .map(|history| {
             let is_ours = history.is_related_to(own)
                 || context.stores.iter().any(|store| **store == *history.end.store);
-            // A quiet history was served until this one began.
+            // An idle history remained in use until this one started, even if it received no
+            // uploads.
             let served_until = history.written.max(own.diverged_at(history));
             if !is_ours {
                 0
@@ -68,7 +74,8 @@ pub(crate) fn expired<'a>(
             history.objects().filter(|object| is_needed(history, object, *from))
         });
         let kept: HashSet<_> = kept.map(ptr::from_ref).collect();
-        // A snapshot that stays for one history must not be followed by a hole in another.
+        // If a snapshot is kept for one history, every other history that contains it must keep the
+        // log after it too.
         let before = kept_from.clone();
         for (history, from) in
             histories.iter().zip(&mut kept_from).filter(|(_, from)| **from < u64::MAX)

@@ -1,5 +1,6 @@
-//! A scan is a listing of the whole archive together with the manifests of its snapshots. It shows what can be restored without
-//! downloading any data, and it knows which files become unused when snapshots are deleted.
+//! A scan is a listing of the entire archive together with the manifests of its snapshots. It shows
+//! what can be restored without downloading any data, and determines which files become unused when
+//! snapshots are deleted.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -19,12 +20,13 @@ use crate::{
 pub(crate) struct ArchiveScan {
     pub(crate) objects: Vec<ArchiveObject>,
     pub(crate) files: StoredFiles,
-    /// Indexed by path. An error explains why that manifest cannot be read.
+    /// The manifests by path. An error explains why a manifest cannot be read.
     manifests: HashMap<String, Result<SnapshotManifest, String>>,
 }
 
 impl ArchiveScan {
-    /// Lists the files last, because a snapshot's files are uploaded before its manifest.
+    /// Reads the manifests and then lists the files. The files are listed last, because a
+    /// snapshot's files are uploaded before its manifest.
     pub(crate) async fn read(
         archive: &Archive,
         objects: Vec<ArchiveObject>,
@@ -44,7 +46,8 @@ impl ArchiveScan {
         self.manifests.get(&snapshot.to_string())?.as_ref().ok()
     }
 
-    /// Explains why a snapshot cannot be restored. Returns `None` for a usable snapshot and for any other kind of object.
+    /// Explains why a snapshot cannot be restored. Returns `None` for a usable snapshot and for any
+    /// other kind of object.
     pub(crate) fn defect(&self, snapshot: &ArchiveObject) -> Option<String> {
         match self.manifests.get(&snapshot.is_snapshot().then(|| snapshot.to_string())?)? {
             Ok(manifest) => manifest
@@ -64,18 +67,21 @@ impl ArchiveScan {
             .or_else(|| history.snapshots().find_map(|snapshot| self.defect(snapshot)))
     }
 
-    /// The ranges of a history that can be restored from its usable snapshots, oldest first.
+    /// Returns the ranges of a history that can be restored from its usable snapshots, oldest
+    /// first.
     pub(crate) fn restorable(&self, history: &History<'_>) -> Vec<RestorableRange> {
         restorable_ranges(&history.retaining(|object| self.defect(object).is_none()))
     }
 
-    /// The ends of the histories that point-in-time restores deliberately left behind.
+    /// Returns the last records of the histories that point-in-time restores deliberately
+    /// abandoned.
     pub(crate) fn abandoned(&self) -> impl Iterator<Item = RecordId> {
         self.manifests.values().flatten().flat_map(SnapshotManifest::abandoned)
     }
 
-    /// Deletes objects in their order, followed by the files that only they referred to. Also deletes the unused files of all claims that
-    /// were written before `claimed_before`. Returns the number of deleted objects.
+    /// Deletes objects in the given order, followed by the files that only they referred to. Also
+    /// deletes the unused files of all claims that were written before `claimed_before`. Returns
+    /// the number of deleted objects.
     pub(crate) async fn delete(
         &self,
         archive: &Archive,
@@ -106,7 +112,8 @@ impl ArchiveScan {
             .flat_map(|manifest| &manifest.files);
         let mut garbage: BTreeSet<_> =
             released.map(|file| file.blake3.clone()).filter(is_garbage).collect();
-        // A full object store rejects the claim, and that must not prevent the deletions that free space.
+        // A full object store rejects the claim, and that must not prevent the deletions that free
+        // space.
         let mut claims = Vec::from_iter(claim::write(archive, &garbage).await.ok().flatten());
         archive.delete_objects(&snapshots).await?;
         archive.delete_objects(&log).await?;

@@ -1,9 +1,9 @@
-//! The checksum that ends a log object and a list: a line with the BLAKE3 of the object's path and of all bytes before it. So an object under
-//! another name is found out too.
+//! Appends and verifies the checksum at the end of a log object or manifest. The checksum is a line
+//! with the BLAKE3 hash of the object's path and content, so it also detects a renamed object.
 
 use crate::{error::ArchiveError, object::ArchiveObject};
 
-/// The hex digits, between two newlines.
+/// The length of the checksum line: 64 hex digits between two newlines.
 const LINE_BYTES: usize = 66;
 
 pub(crate) fn seal(object: &ArchiveObject, mut contents: Vec<u8>) -> Vec<u8> {
@@ -12,17 +12,14 @@ pub(crate) fn seal(object: &ArchiveObject, mut contents: Vec<u8>) -> Vec<u8> {
     contents
 }
 
-/// The contents, if they are as they were written.
+/// Verifies the checksum and returns the content without it.
 pub(crate) fn unseal<'a>(
     object: &ArchiveObject,
     sealed: &'a [u8],
 ) -> Result<&'a [u8], ArchiveError> {
     match sealed.split_last_chunk::<LINE_BYTES>() {
         Some((contents, found)) if found == line(object, contents).as_bytes() => Ok(contents),
-        _ => Err(ArchiveError::corrupt(
-            object,
-            &"it does not have the checksum that it was written with",
-        )),
+        _ => Err(ArchiveError::corrupt(object, &"its checksum does not match its content")),
     }
 }
 

@@ -1,6 +1,6 @@
-//! Selection: which history a restore follows, up to which record, and by which objects. Pure.
+//! Selects the history, the target record and the objects for a restore, without any I/O.
 //!
-//! Where the answer could be another one, there is none: the user names a history.
+//! If the choice is ambiguous, selection fails and the user must specify a history.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -18,7 +18,8 @@ use crate::{
     restorable_range::format_time,
 };
 
-/// A moment of a history. It means the last record that is not later.
+/// A point in a history, given as a time or a revision. It selects the last record at or before
+/// that point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PointInTime {
     Time(Timestamp),
@@ -26,7 +27,8 @@ pub enum PointInTime {
 }
 
 impl PointInTime {
-    /// How far a position is before it; negative for a later one.
+    /// Returns how far a position is before this point. The result is negative for a later
+    /// position.
     fn distance(self, position: Position) -> i128 {
         match self {
             Self::Time(time) => {
@@ -36,7 +38,8 @@ impl PointInTime {
         }
     }
 
-    /// The time of the last year that a revision would be as Unix seconds, milliseconds or microseconds.
+    /// Interprets a revision as Unix seconds, milliseconds or microseconds, if that gives a time
+    /// within the last year.
     pub(crate) fn as_unix_time(self, now: Timestamp) -> Option<Timestamp> {
         let Self::Revision(Revision(number)) = self else { return None };
         let times = [1_000_000, 1_000, 1]
@@ -47,7 +50,8 @@ impl PointInTime {
             .find(|time| minus(now, 365 * DAY) < *time && minus(*time, DAY) < now)
     }
 
-    /// Whether more revisions lie between it and an earlier position than one sync has.
+    /// Returns whether this is a revision that is further past `position` than the writes of one
+    /// sync can account for.
     pub(crate) fn is_far_after(self, position: Position) -> bool {
         matches!(self, Self::Revision(_)) && self.distance(position) > REVISIONS_PER_SYNC_MAX
     }
@@ -63,7 +67,10 @@ impl FromStr for PointInTime {
         };
         let point =
             text.parse().map(|revision| Self::Revision(Revision(revision))).or_else(|_| time());
-        point.map_err(|_| "give a revision, or a time with its zone, such as 2026-12-21T12:00:00Z or 2026-12-21T13:00:00+01:00")
+        point.map_err(|_| {
+            "expected a revision, or a time with a time zone, such as 2026-12-21T12:00:00Z or \
+             2026-12-21T13:00:00+01:00"
+        })
     }
 }
 
@@ -76,48 +83,49 @@ impl fmt::Display for PointInTime {
     }
 }
 
-/// What to restore. By default the end of the newest history.
+/// The state to restore. The default is the end of the newest history.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RestoreRequest {
     pub at: Option<PointInTime>,
     pub history: Option<HistoryId>,
 }
 
-/// The positions of all records in the log objects that were downloaded, by path.
+/// The positions of all records in each downloaded log object, by path.
 pub(crate) type Positions = HashMap<String, Vec<Position>>;
 
-/// A record of a history.
+/// The record that a restore ends with.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RestoreTarget<'a> {
     pub(crate) history: &'a History<'a>,
-    /// An object that has it.
+    /// An object that contains the record.
     pub(crate) object: &'a ArchiveObject,
     pub(crate) record: RecordId,
     pub(crate) position: Position,
 }
 
-/// Why there is no target.
+/// The reason why no target could be selected.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SelectionError<'a> {
-    /// The positions in this object decide.
+    /// This object must be downloaded, because the result depends on the positions of its records.
     Unread(&'a ArchiveObject),
     UnknownHistory,
-    /// Either of the two may be the newer one.
+    /// It is unclear which of the two histories is newer.
     SideBySide(HistoryId, HistoryId),
-    /// The first is the newer one, and the second has other writes up to the moment.
+    /// The first history is newer, but the second has different writes up to the requested point.
     BetweenBranches(HistoryId, HistoryId),
     BeforeFirstSnapshot,
     AfterLastRevision,
-    /// The revision lies far within those that a restore has skipped.
+    /// The revision is far inside a range of revisions that an earlier restore skipped.
     SkippedRevision,
-    /// The records were given up, or no snapshot followed that.
+    /// The requested point is in a marked gap, or after a gap but before the next snapshot.
     InGap,
-    /// These records are missing, and no marker says so.
+    /// These records are missing and have no gap marker.
     Lost(u64, u64),
     NoSnapshot,
 }
 
-/// The record that is wanted, where a snapshot and the log lead to it. `histories` are in their order, and not empty.
+/// Selects the requested record, provided that it can be restored from a snapshot and the log.
+/// `histories` must be non-empty and sorted newest first.
 pub(crate) fn select<'a>(
     histories: &'a [History<'a>],
     request: RestoreRequest,
@@ -168,7 +176,7 @@ pub(crate) fn select<'a>(
         }
     }
     let target = reachable(*target, Some(at))?;
-    // The moment may lie among the records that an older branch lacks.
+    // The requested point may be among the records that are missing from an older branch.
     let ends_at_hole = |other: &&RestoreTarget<'_>| {
         matches!(
             reachable(**other, Some(at)),
@@ -183,7 +191,7 @@ pub(crate) fn select<'a>(
     }
 }
 
-/// The last record of a history that is not later than a moment.
+/// Returns the last record of a history at or before a point in time.
 fn last_at<'a>(
     history: &'a History<'a>,
     at: PointInTime,
@@ -221,7 +229,8 @@ fn last_at<'a>(
     Ok(found)
 }
 
-/// Refuses a target that no snapshot leads to, and a moment that may lie in the missing records after it.
+/// Rejects a target that cannot be reached from a snapshot, and a requested point that may be among
+/// the missing records after the target.
 fn reachable<'a>(
     target: RestoreTarget<'a>,
     at: Option<PointInTime>,
@@ -254,7 +263,8 @@ fn reachable<'a>(
     }
 }
 
-/// A restorable object that ends at the same moment as a later target: the records between them wrote nothing, as when a cluster was begun.
+/// Finds an earlier restorable object that represents the same state as the target, because the
+/// records in between contain no writes. This happens when a cluster is bootstrapped.
 fn equivalent_before_gap<'a>(
     target: &RestoreTarget<'a>,
     at: Option<PointInTime>,
@@ -274,15 +284,15 @@ fn equivalent_before_gap<'a>(
     same.max_by_key(|object| object.last.number)
 }
 
-/// A snapshot, and the log objects that lead from it to a target.
+/// A snapshot and the log objects to replay from it to reach a target.
 #[derive(Debug)]
 pub(crate) struct RestorePlan<'a> {
     pub(crate) snapshot: &'a ArchiveObject,
-    /// Each with the last record that is taken of it.
+    /// The log objects, each with the last record to apply from it.
     pub(crate) log: Vec<(&'a ArchiveObject, u64)>,
 }
 
-/// The shortest route to a target without the objects at these paths.
+/// Returns the shortest plan that reaches a target without using the objects in `avoided`.
 pub(crate) fn plan_restore<'a>(
     target: &RestoreTarget<'a>,
     avoided: &HashSet<String>,
@@ -295,7 +305,8 @@ pub(crate) fn plan_restore<'a>(
         let (mut reached, mut log) = (snapshot.last, Vec::new());
         for object in objects.iter().copied().filter(|object| object.is_log()).filter(is_usable) {
             let last = history.last_of(object).number.min(goal.number);
-            // By ids, not by numbers: records are never applied to the state of another branch.
+            // Compare record IDs instead of numbers, so that records are never applied to the state
+            // of another branch.
             if last > reached.number && (object.before() == Some(reached) || object.covers(reached))
             {
                 reached = RecordId { number: last, ..object.last };

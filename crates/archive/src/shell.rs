@@ -1,6 +1,7 @@
-//! Quotes arguments in the commands that messages suggest, so that an operator can paste them into a shell.
+//! Quotes arguments in the commands that messages suggest, so that an operator can paste them into
+//! a shell.
 
-/// Returns the text as a single shell word, with quotes only if it needs them.
+/// Returns the string as a single shell argument, quoting it only if necessary.
 #[must_use]
 pub fn shell_quote(text: &str) -> String {
     let is_plain =

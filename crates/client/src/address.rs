@@ -1,51 +1,54 @@
-//! `ServerAddress`: where a server is, and the URL of each of its resources. The one place that
-//! spells paths.
+//! Parses a server's base URL and builds the URL of each resource. All request paths are defined
+//! here.
 
 use kvstore_types::Key;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use url::{Host, Url};
 
-/// All but the unreserved characters of RFC 3986 is encoded, slashes too: what is left is rewritten by no proxy.
+/// Encodes everything except the unreserved characters of RFC 3986, including slashes, so that
+/// proxies have nothing to rewrite.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// The text is not the address of a server.
+/// The server URL or another connection setting is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
-    /// No scheme: it can't be told from a host name with a port.
-    #[error("the server's URL {0:?} has no scheme; write it as http://{0}")]
+    /// The URL has no scheme.
+    #[error("the server URL {0:?} has no scheme; write it as http://{0}")]
     NoScheme(String),
-    /// A scheme that the client does not speak.
+    /// The URL has an unsupported scheme.
     #[error(
-        "the server's URL {url:?} has the scheme {scheme:?}; only http:// and https:// are spoken"
+        "the server URL {url:?} has the scheme {scheme:?}; only http:// and https:// are \
+         supported"
     )]
     Scheme {
-        /// The text.
+        /// The rejected URL.
         url: String,
-        /// Its scheme.
+        /// The unsupported scheme.
         scheme: String,
     },
-    /// Not a URL, or one with parts that an address does not have.
-    #[error("the server's URL {url:?} can't be used: {reason}; write it as http://host:port")]
+    /// The URL cannot be parsed, or it contains credentials, a query or a fragment.
+    #[error("the server URL {url:?} is invalid: {reason}; write it as http://host:port")]
     Malformed {
-        /// The text.
+        /// The rejected URL.
         url: String,
-        /// What is wrong.
+        /// Why the URL is invalid.
         reason: String,
     },
-    /// The authorities can't be used.
+    /// The trusted certificates cannot be loaded.
     #[error("{0}")]
     Authorities(String),
-    /// The proxy can't be used.
-    #[error("the proxy for https:// can't be used: {0}; write its URL as http://host:port")]
+    /// The proxy setting is invalid.
+    #[error("the HTTPS proxy is invalid: {0}; write its URL as http://host:port")]
     Proxy(String),
-    /// The token can't be sent in a header.
+    /// The token cannot be sent in an HTTP header.
     #[error(
-        "the token holds characters that can't be sent in a header; use visible ASCII characters"
+        "the token contains characters that cannot be sent in a header; use only visible ASCII \
+         characters"
     )]
     Token,
 }
 
-/// The base URL of a server, without a slash at its end.
+/// The base URL of a server, without a trailing slash.
 #[derive(Debug, Clone)]
 pub(crate) struct ServerAddress(String);
 
@@ -62,13 +65,13 @@ impl ServerAddress {
             return Err(AddressError::Scheme { url: text.into(), scheme: url.scheme().into() });
         }
         if !url.username().is_empty() || url.password().is_some() {
-            return Err(malformed("it holds a user name or password"));
+            return Err(malformed("it contains a user name or password"));
         }
         if url.query().is_some() || url.fragment().is_some() {
             return Err(malformed("it has a query or a fragment"));
         }
         let base = url.as_str().trim_end_matches('/');
-        // The URL that the server prints for itself ends with the base path; it names the same server.
+        // Also accept the URL that the server prints at startup, which ends with the base path.
         Ok(Self(base.strip_suffix("/kv-store/v1").unwrap_or(base).into()))
     }
 
@@ -84,7 +87,8 @@ impl ServerAddress {
         &self.0
     }
 
-    /// The URL of a key. Paths that clients and proxies rewrite are avoided: such keys travel in the query.
+    /// Returns the URL of a key. If clients or proxies might normalize the key as a path, it is
+    /// sent in the query instead.
     pub(crate) fn key(&self, key: &Key, query: &[(&str, String)]) -> String {
         let encoded = utf8_percent_encode(key.as_str(), ENCODED);
         if is_unsafe_in_path(key.as_str()) {
@@ -134,22 +138,22 @@ impl ServerAddress {
         format!("{}/readyz", self.0)
     }
 
-    /// The nodes of the cluster, or one of them by its id.
+    /// Returns the URL of one cluster member, or of all members if `id` is empty.
     pub(crate) fn members(&self, id: &str) -> String {
         self.resource_url("cluster/members", id)
     }
 
-    /// The leader of the cluster.
+    /// Returns the URL of the cluster's leader resource.
     pub(crate) fn leader(&self) -> String {
         self.resource_url("cluster/leader", "")
     }
 
-    /// All tokens, or one of them by its name.
+    /// Returns the URL of one token, or of all tokens if `name` is empty.
     pub(crate) fn tokens(&self, name: &str) -> String {
         self.resource_url("tokens", name)
     }
 
-    /// The caller's own rights.
+    /// Returns the URL of the caller's own permissions.
     pub(crate) fn access(&self) -> String {
         self.resource_url("access", "")
     }
@@ -172,7 +176,7 @@ impl ServerAddress {
     }
 }
 
-/// A key as `KV-Key` carries it.
+/// Decodes a key from the `KV-Key` header.
 pub(crate) fn decode_key(header: &str) -> Option<String> {
     percent_encoding::percent_decode_str(header).decode_utf8().ok().map(Into::into)
 }
@@ -232,7 +236,7 @@ mod tests {
         for text in ["http://", "http://u:p@h", "http://h?x=1", "http://h:99999"] {
             assert!(
                 matches!(ServerAddress::parse(text), Err(AddressError::Malformed { .. })),
-                "{text} was taken"
+                "{text} was accepted"
             );
         }
     }

@@ -6,7 +6,8 @@ use crate::{
 };
 
 impl Client {
-    /// Starts an archive snapshot and returns without waiting for it. [`Client::health`] reports when the snapshot is complete.
+    /// Starts an archive snapshot and returns without waiting for it. [`Client::health`] reports
+    /// when the snapshot is complete.
     ///
     /// # Errors
     /// See [`ClientError`].

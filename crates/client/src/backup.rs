@@ -1,10 +1,10 @@
-//! Backing a server up: the archive as it arrives, piece by piece. What is in it is for the caller to read.
+//! Downloads a backup as a stream of chunks. The caller is responsible for parsing the archive.
 
 use bytes::Bytes;
 
 use crate::{Client, ClientError};
 
-/// A backup on its way.
+/// A backup that is being downloaded.
 #[derive(Debug)]
 pub struct BackupStream {
     client: Client,
@@ -12,8 +12,9 @@ pub struct BackupStream {
 }
 
 impl Client {
-    /// Asks for a backup: a tar archive of the form that `kvstore_types::backup` describes. `rate_mb` is in MiB per second; 0 is for as
-    /// fast as it comes, `None` leaves it to the server.
+    /// Requests a backup, which is a tar archive in the format described in
+    /// `kvstore_types::backup`. `rate_mb` limits the transfer rate in MiB per second. Use 0 for no
+    /// limit, or `None` for the server's default.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -25,7 +26,8 @@ impl Client {
 }
 
 impl BackupStream {
-    /// The next piece; `None` at the end. The archive is whole only with its last entry.
+    /// Returns the next chunk, or `None` at the end of the stream. The archive is complete only if
+    /// it contains its final entry.
     ///
     /// # Errors
     /// See [`ClientError`].

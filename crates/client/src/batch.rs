@@ -1,4 +1,4 @@
-//! Storing many values, all or nothing.
+//! Writes multiple values atomically.
 
 use std::borrow::Cow;
 
@@ -13,27 +13,27 @@ use crate::{
     send::{AcceptedStatus, RetrySafety},
 };
 
-/// One value of a batch.
+/// One item of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BatchItem {
-    /// Its key; each occurs once in a batch.
+    /// The key, which must be unique within the batch.
     pub key: Key,
     /// The value.
     pub value: Bytes,
-    /// When it expires.
+    /// The TTL, if the entry should expire.
     pub ttl: Option<Ttl>,
-    /// What must hold of the key.
+    /// The precondition that the key must satisfy.
     pub condition: Option<Condition>,
 }
 
-/// A batch took effect.
+/// The result of a successful batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchAnswer {
-    /// How many items it has.
+    /// The number of items in the batch.
     pub count: usize,
-    /// The revision that they share; `None` where nothing changed.
+    /// The revision that all items share, or `None` if nothing changed.
     pub revision: Option<Revision>,
-    /// Whether this is the answer to an earlier request under the same idempotency key.
+    /// Whether this is the replayed response to an earlier request with the same idempotency key.
     pub replayed: bool,
 }
 
@@ -54,7 +54,8 @@ struct WireItem<'a> {
     if_match: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     if_none_match: Option<&'static str>,
-    /// Servers refuse it in a batch, which is better than a condition that is left out.
+    /// The server rejects this condition in a batch. Sending it anyway is safer than silently
+    /// dropping it.
     #[serde(skip_serializing_if = "Option::is_none")]
     if_unmodified_since: Option<String>,
 }
@@ -89,18 +90,19 @@ impl<'a> From<&'a BatchItem> for WireItem<'a> {
 }
 
 impl BatchItem {
-    /// Appends the item in its wire form; see [`EncodedItems`].
+    /// Appends the item as JSON. See [`EncodedItems`].
     pub fn write_to(&self, out: &mut Vec<u8>) {
-        // Texts and numbers always have a JSON form, and writing to a Vec can't fail.
+        // Serializing strings and numbers to a `Vec` cannot fail.
         let _ = serde_json::to_writer(out, &WireItem::from(self));
     }
 }
 
 impl Client {
-    /// Stores many values, all or nothing.
+    /// Writes multiple values atomically.
     ///
     /// # Errors
-    /// See [`ClientError`]; [`ClientError::outcome`] tells whether the batch may have taken effect.
+    /// See [`ClientError`]. [`ClientError::outcome`] reports whether the batch may have been
+    /// applied.
     pub async fn batch(
         &self,
         items: &[BatchItem],
@@ -109,10 +111,10 @@ impl Client {
         self.send_batch(encode(items)?, items.len(), idempotency).await
     }
 
-    /// Stores many values, all or nothing, that are in their wire form already.
+    /// Like [`Client::batch`], but for items that are already encoded as JSON.
     ///
     /// # Errors
-    /// As for [`Client::batch`].
+    /// Fails like [`Client::batch`].
     pub async fn batch_encoded(
         &self,
         items: &EncodedItems,
@@ -141,7 +143,7 @@ impl Client {
         let wire: WireBatchResponse = response.json()?;
         if wire.count != count {
             return Err(ClientError::BadAnswer(format!(
-                "{count} items were sent, and {} are answered",
+                "{count} items were sent, but the response reports {}",
                 wire.count
             )));
         }
@@ -155,7 +157,7 @@ impl Client {
 
 fn encode(items: &[BatchItem]) -> Result<Bytes, ClientError> {
     let batch = WireBatch { items: items.iter().map(WireItem::from).collect() };
-    // Texts and numbers always have a JSON form; if serde thinks otherwise, nothing was sent.
+    // Serializing strings and numbers should never fail. If it does, nothing has been sent.
     serde_json::to_vec(&batch)
         .map(Into::into)
         .map_err(|error| ClientError::BadAnswer(error.to_string()))

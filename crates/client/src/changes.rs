@@ -1,4 +1,4 @@
-//! Following what is written: a position in the history of a store, from which each call reads on.
+//! Reads the change feed. Each call continues from the cursor that the previous call returned.
 
 use kvstore_types::{Key, Revision};
 use serde::Deserialize;
@@ -12,18 +12,18 @@ use crate::{
     send::{AcceptedStatus, RetrySafety},
 };
 
-/// What became of a key.
+/// A change to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// It was written.
+    /// The key was written.
     Put(Entry),
-    /// It was deleted, by the batch of this revision.
+    /// The key was deleted by the batch with this revision.
     Deleted(Key, Revision),
-    /// Its entry of this revision had expired, and was removed.
+    /// The key's entry with this revision expired and was deleted.
     Expired(Key, Revision),
 }
 
-/// The changes of keys, in the order of their commits.
+/// A reader of the change feed, which returns changes in commit order.
 #[derive(Debug)]
 pub struct Changes {
     client: Client,
@@ -34,7 +34,7 @@ pub struct Changes {
     is_current: bool,
     is_reset: bool,
     backoff: Backoff,
-    /// After a failure: no request is sent before.
+    /// After a failure, the earliest time at which to send the next request.
     paused_until: Option<Instant>,
 }
 
@@ -48,7 +48,7 @@ struct WireChanges {
     next_cursor: String,
 }
 
-/// What all changes have.
+/// The fields that all changes have.
 #[derive(Deserialize)]
 struct WireChange {
     r#type: String,
@@ -57,7 +57,8 @@ struct WireChange {
 }
 
 impl Client {
-    /// The changes of keys that begin with `prefix`, after a cursor, or from the first call on.
+    /// Returns a reader for changes to keys that start with `prefix`. It starts after `cursor`, or
+    /// at the time of its first request if there is no cursor.
     #[must_use]
     pub fn changes(
         &self,
@@ -80,34 +81,40 @@ impl Client {
 }
 
 impl Changes {
-    /// Begins with the entries that are there, as puts, and again where the changes after the cursor are not kept any more.
+    /// Makes the reader first return all existing entries as puts. It starts over in the same way
+    /// if the changes after its cursor are no longer retained.
     #[must_use]
     pub fn from_beginning(self) -> Self {
         Self { from_beginning: true, ..self }
     }
 
-    /// Whether the last call came up to what there was, of a reader from the beginning.
+    /// Returns whether a reader created with [`from_beginning`](Self::from_beginning) had caught up
+    /// after the last call.
     #[must_use]
     pub const fn is_current(&self) -> bool {
         self.is_current
     }
 
-    /// Whether the last call began anew: entries that were known before it do not count, unless they come again.
+    /// Returns whether the last call started over. If so, discard all previously received entries,
+    /// because those that still exist are sent again.
     #[must_use]
     pub const fn is_reset(&self) -> bool {
         self.is_reset
     }
 
-    /// The next changes. Waits for them for a while; then there are none. After an error the same can be asked for again, and nothing is
-    /// missed or given twice; that call pauses first, for as long as the server asked.
+    /// Returns the next changes, or an empty list if none arrive within the long-poll timeout.
+    /// After an error, you can call this again without missing or duplicating changes. That call
+    /// first backs off, for at least as long as the server requested.
     ///
     /// # Errors
-    /// See [`ClientError`]. The status 410 means that the changes after the cursor are not kept any more.
+    /// See [`ClientError`]. Status 410 means that the changes after the cursor are no longer
+    /// retained.
     pub async fn next(&mut self) -> Result<Vec<Change>, ClientError> {
         if let Some(until) = self.paused_until {
             tokio::time::sleep_until(until).await;
         }
-        // The server is silent meanwhile.
+        // The server sends nothing while it waits, so the wait must be shorter than the read
+        // timeout.
         let wait = (self.client.timeout.as_secs() / 2).clamp(1, CLIENT_CHANGES_WAIT_SECONDS_MAX);
         let mut query = vec![("wait", wait.to_string())];
         query.extend(self.prefix.clone().map(|prefix| ("prefix", prefix)));
@@ -130,7 +137,9 @@ impl Changes {
         Ok(changes)
     }
 
-    /// The place after all changes that were given, for [`Client::changes`]. There is none before the first call.
+    /// Returns the cursor after the changes returned so far, which you can pass to
+    /// [`Client::changes`] to resume. A reader that was created without a cursor has none until its
+    /// first call.
     #[must_use]
     pub fn cursor(&self) -> Option<&str> {
         self.cursor.as_deref()
@@ -139,7 +148,7 @@ impl Changes {
 
 impl Change {
     fn parse(document: &RawValue) -> Result<Self, ClientError> {
-        let bad = |error: String| ClientError::BadAnswer(format!("a change: {error}"));
+        let bad = |error: String| ClientError::BadAnswer(format!("invalid change: {error}"));
         let WireChange { r#type, key, revision } =
             serde_json::from_str(document.get()).map_err(|error| bad(error.to_string()))?;
         let key = || Key::new(&key).map_err(|error| bad(error.to_string()));
@@ -151,7 +160,7 @@ impl Change {
             }
             "delete" => Ok(Self::Deleted(key()?, Revision(revision))),
             "expire" => Ok(Self::Expired(key()?, Revision(revision))),
-            other => Err(bad(format!("its type is {other:?}"))),
+            other => Err(bad(format!("unknown type {other:?}"))),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `Client`: one server, one pool of connections.
+//! The [`Client`] type, which holds a connection pool for one server.
 
 use std::{
     path::PathBuf,
@@ -19,33 +19,37 @@ use crate::{
     retries::Retries,
 };
 
-/// A client of one server. Cheap to clone; clones share their connections.
+/// A client for one server. Cloning is cheap, and clones share their connections.
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(crate) address: ServerAddress,
     pub(crate) http: reqwest::Client,
-    /// After so much silence a request is given up.
+    /// A request times out if the server sends nothing for this long.
     pub(crate) timeout: Duration,
-    /// The address of the proxy on the way, if there is one.
+    /// The address of the proxy, if one is used.
     pub(crate) proxy: Option<String>,
     pub(crate) retries: Retries,
-    /// Once it has, a refused connection is an outage, and no wrong address.
+    /// Whether the server has ever responded. If it has, a refused connection indicates an outage
+    /// instead of a wrong address.
     pub(crate) has_responded: Arc<AtomicBool>,
 }
 
-/// How a client speaks to its server.
+/// Connection options for a [`Client`].
 #[derive(Debug, Clone)]
 pub struct ClientOptions {
-    /// Is sent with each request.
+    /// The API token to send with each request.
     pub token: Option<String>,
-    /// A request is given up when the server has been silent for so long, and a call is repeated for so long.
+    /// A request times out if the server sends nothing for this long. This also limits how long a
+    /// call is retried.
     pub timeout: Duration,
-    /// For `https://`: a PEM file with the authorities that are trusted, in place of those of the machine.
+    /// For `https://`, a PEM file with the CA certificates to trust instead of the system's.
     pub ca_file: Option<PathBuf>,
-    /// For `https://`: a PEM file with the certificate of the server itself. It is trusted by whatever name it is reached, and no other is
-    /// but those that `ca_file` vouches for.
+    /// For `https://`, a PEM file with the server's own certificate. That certificate is trusted
+    /// regardless of the host name. Any other certificate is trusted only if a CA in `ca_file`
+    /// issued it.
     pub certificate: Option<PathBuf>,
-    /// For `https://`: the proxy that connects to the server (CONNECT), unless that is on loopback.
+    /// For `https://`, the proxy to tunnel through with `CONNECT`. It is not used for loopback
+    /// addresses.
     pub proxy: Option<HttpsProxy>,
 }
 
@@ -62,10 +66,11 @@ impl Default for ClientOptions {
 }
 
 impl Client {
-    /// A client of the server at `url` (`http://host:port`, or `https://`), which sends `token` with each request. Nothing is connected yet.
+    /// Creates a client for the server at `url` (`http://host:port` or `https://host:port`) that
+    /// sends `token` with each request. This does not connect yet.
     ///
     /// # Errors
-    /// The URL or the token can't be used.
+    /// Fails if the URL or the token is invalid.
     pub fn new(url: &str, token: Option<&str>) -> Result<Self, ClientError> {
         Self::with_options(
             url,
@@ -73,10 +78,10 @@ impl Client {
         )
     }
 
-    /// The same, which gives up on a request when its server has been silent for so long.
+    /// Like [`Client::new`], but a request times out if the server sends nothing for `timeout`.
     ///
     /// # Errors
-    /// The URL or the token can't be used.
+    /// Fails if the URL or the token is invalid.
     pub fn with_timeout(
         url: &str,
         token: Option<&str>,
@@ -88,20 +93,21 @@ impl Client {
         )
     }
 
-    /// The same, with more to choose.
+    /// Like [`Client::new`], but with all [`ClientOptions`].
     ///
     /// # Errors
-    /// The URL, the token or the authorities can't be used.
+    /// Fails if the URL, the token, the proxy or the certificates are invalid.
     pub fn with_options(url: &str, options: &ClientOptions) -> Result<Self, ClientError> {
         let address = ServerAddress::parse(url)?;
         let tls = tls(&address, options);
         Self::build(address, options, tls)
     }
 
-    /// A client that takes any certificate, and has no token: for the health check of a server on the same machine.
+    /// Creates a client that accepts any certificate and sends no token. It is meant for health
+    /// checks of a server on the same machine.
     ///
     /// # Errors
-    /// The URL can't be used.
+    /// Fails if the URL is invalid.
     pub fn unverified(url: &str, timeout: Duration) -> Result<Self, ClientError> {
         Self::build(
             ServerAddress::parse(url)?,
@@ -110,7 +116,7 @@ impl Client {
         )
     }
 
-    /// The same client, which repeats calls in another way.
+    /// Returns this client with a different retry policy.
     #[must_use]
     pub fn with_retries(self, retries: Retries) -> Self {
         Self { retries, ..self }
@@ -140,11 +146,12 @@ impl Client {
             .connect_timeout(options.timeout.min(Duration::from_millis(CLIENT_CONNECT_MS_MAX)))
             .read_timeout(options.timeout)
             .pool_idle_timeout(Duration::from_millis(CLIENT_IDLE_MS_MAX))
-            // A redirect would send a write, and the token, to a place that nobody chose.
+            // Do not follow redirects, which could send a write and the token to an unintended
+            // host.
             .redirect(reqwest::redirect::Policy::none())
-            // What is sent again is decided in send.rs alone.
+            // All retries are handled in `send.rs`.
             .retry(reqwest::retry::never())
-            // Proxies come from the environment, which only the binary may read.
+            // Ignore proxy variables, because only the binary may read the environment.
             .no_proxy();
         let http = match proxy {
             Some(proxy) => http.proxy(proxy),
@@ -164,7 +171,7 @@ impl Client {
         })
     }
 
-    /// The server's URL.
+    /// Returns the server's URL.
     #[must_use]
     pub fn url(&self) -> &str {
         self.address.as_str()

@@ -1,4 +1,4 @@
-//! Deleting one key.
+//! Deletes a single key.
 
 use kvstore_types::{Condition, IdempotencyKey, Key};
 
@@ -8,20 +8,21 @@ use crate::{
     send::{AcceptedStatus, RetrySafety},
 };
 
-/// What goes with a delete.
+/// Options for [`Client::delete`].
 #[derive(Debug, Clone, Default)]
 pub struct DeleteOptions {
-    /// What must hold of the key.
+    /// The precondition that the key must satisfy.
     pub condition: Option<Condition>,
-    /// Makes repeating safe; the client then repeats by itself, a few times.
+    /// An idempotency key, which makes retries safe. The client then retries automatically.
     pub idempotency: Option<IdempotencyKey>,
 }
 
 impl Client {
-    /// Deletes a key. `false` where it was absent.
+    /// Deletes a key. Returns `false` if the key did not exist.
     ///
     /// # Errors
-    /// See [`ClientError`]; [`ClientError::outcome`] tells whether the delete may have taken effect.
+    /// See [`ClientError`]. [`ClientError::outcome`] reports whether the delete may have been
+    /// applied.
     pub async fn delete(&self, key: &Key, options: &DeleteOptions) -> Result<bool, ClientError> {
         let url = self.address.key(key, &[]);
         let build = || {

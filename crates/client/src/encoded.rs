@@ -1,15 +1,15 @@
-//! `EncodedItems`: items of a batch that are in their wire form already, for callers that move many of them.
+//! Batch items that are already encoded as JSON, which avoids re-encoding during bulk transfers.
 
-/// Items as JSON, one after the other. What is in it was checked by whoever put it in.
+/// A sequence of JSON-encoded items. The caller is responsible for their validity.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EncodedItems {
     json: Vec<u8>,
-    /// Where each item ends in `json`, without the comma after it.
+    /// The end offset of each item in `json`, excluding the separating comma.
     ends: Vec<usize>,
 }
 
 impl EncodedItems {
-    /// Adds an item: a JSON object, as [`ImportLine`](crate::ImportLine) writes it.
+    /// Adds an item, which must be a JSON object such as [`ImportLine`](crate::ImportLine) writes.
     pub fn push(&mut self, item: &[u8]) {
         if !self.json.is_empty() {
             self.json.push(b',');
@@ -18,25 +18,25 @@ impl EncodedItems {
         self.ends.push(self.json.len());
     }
 
-    /// How many items there are.
+    /// Returns the number of items.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no items.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
 
-    /// Bytes of their JSON.
+    /// Returns the size of the encoded items in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.json.len()
     }
 
-    /// Those items for which `keep` says so of their positions.
+    /// Returns the items for whose index `keep` returns `true`.
     #[must_use]
     pub fn filter(&self, mut keep: impl FnMut(usize) -> bool) -> Self {
         let mut kept = Self {
@@ -53,7 +53,8 @@ impl EncodedItems {
         kept
     }
 
-    /// The body of a request that holds them, after these first bytes of an object.
+    /// Builds a request body with these items. `prefix` is the start of the JSON object, up to the
+    /// `items` field.
     pub(crate) fn body(&self, prefix: &str) -> Vec<u8> {
         let mut body = Vec::with_capacity(self.json.len() + prefix.len() + 16);
         body.extend_from_slice(prefix.as_bytes());

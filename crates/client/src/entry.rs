@@ -1,4 +1,4 @@
-//! `Entry`: a key with its value, version, revision and times.
+//! An [`Entry`] is a key with its value, version, revision and timestamps.
 
 use std::borrow::Cow;
 
@@ -8,42 +8,44 @@ use kvstore_types::{Key, MediaType, Revision, Text, WireEntry, json_fault};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeMap};
 use serde_json::value::RawValue;
 
-/// The name of the encoding of bytes that are not text.
+/// The name of the encoding for values that are not valid UTF-8.
 const BASE64: &str = "base64";
 
-/// A key with its state. Times are RFC 3339 texts in UTC, as the server wrote them: their order as texts is their order in time.
+/// A key with its value and metadata. Timestamps are RFC 3339 strings in UTC, exactly as the server
+/// sent them, and they sort chronologically as strings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// The key.
     pub key: Key,
-    /// The value's bytes; `None` where only keys were asked for. Of JSON they are its text.
+    /// The value's bytes, or `None` if only keys were requested. For a JSON value, this is the JSON
+    /// text.
     pub value: Option<Bytes>,
     /// The value's media type, if it has one.
     pub content_type: Option<String>,
-    /// 1 at creation, one more at each update.
+    /// The version, which starts at 1 and increases with each update.
     pub version: u64,
-    /// The batch that wrote this state: what `if_match` takes.
+    /// The revision of the batch that last wrote the entry. Use it in an `if_match` condition.
     pub revision: Revision,
     /// When the key was created.
     pub created_at: String,
-    /// When it was last written.
+    /// When the entry was last written.
     pub updated_at: String,
-    /// When it expires, where that is set.
+    /// When the entry expires, if it has a TTL.
     pub expires_at: Option<String>,
 }
 
-/// The bytes of a value, with what the headers tell of it.
+/// The raw bytes of a value, with the metadata from the response headers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RawEntry {
     /// The value.
     pub value: Bytes,
-    /// 1 at creation, one more at each update.
+    /// The version, which starts at 1 and increases with each update.
     pub version: u64,
-    /// The batch that wrote this state.
+    /// The revision of the batch that last wrote the entry.
     pub revision: Revision,
 }
 
-/// The JSON form of the wire contract.
+/// Serializes the entry in the API's JSON format.
 impl Serialize for Entry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut fields = serializer.serialize_map(None)?;
@@ -57,7 +59,7 @@ impl Serialize for Entry {
         {
             fields.serialize_entry("value", document)?;
         } else if let Some(value) = &self.value {
-            // Without `encoding` a string would be one among JSON values.
+            // Without `encoding`, the string would be mistaken for a JSON value.
             let (text, encoding) = if is_json {
                 (STANDARD.encode(value).into(), Some(BASE64))
             } else {
@@ -80,7 +82,8 @@ impl Serialize for Entry {
     }
 }
 
-/// An entry in an answer. `Entry` itself is not `Deserialize`, since this works for JSON in memory alone.
+/// An entry in a response. `Entry` does not implement `Deserialize` itself, because this
+/// implementation works only for JSON that is borrowed from memory.
 #[derive(Debug)]
 pub(crate) struct ResponseEntry(pub(crate) Entry);
 
@@ -101,7 +104,7 @@ fn entry_from_wire(wire: &WireEntry<'_>) -> Result<Entry, String> {
         (encoding, _) => decode_value(parse_field(Some(raw), "value")?, encoding),
     });
     Ok(Entry {
-        key: Key::new(&name).map_err(|error| format!("it names {name:?}, and {error}"))?,
+        key: Key::new(&name).map_err(|error| format!("invalid key {name:?}: {error}"))?,
         value: value.transpose().map_err(|reason| format!("the value of {name:?}: {reason}"))?,
         content_type,
         version: parse_field(wire.version, "version")?,
@@ -112,18 +115,20 @@ fn entry_from_wire(wire: &WireEntry<'_>) -> Result<Entry, String> {
     })
 }
 
-/// A member as its type. An absent one is `null`, which an `Option` alone takes.
+/// Parses a field. A missing field is treated as `null`, which only an `Option` accepts.
 fn parse_field<'a, T: Deserialize<'a>>(raw: Option<&'a RawValue>, name: &str) -> Result<T, String> {
     serde_json::from_str(raw.map_or("null", RawValue::get))
         .map_err(|error| format!("`{name}`: {}", json_fault(&error)))
 }
 
-/// A document that can stand among others, a line each. One with line breaks must not be rewritten: it has another form there.
+/// Returns a JSON document if it can be embedded in an NDJSON line. A document with line breaks
+/// must not be reformatted, so the caller encodes it as base64 instead.
 fn single_line_json(document: &str) -> Option<&RawValue> {
     if document.contains(['\n', '\r']) { None } else { serde_json::from_str(document).ok() }
 }
 
-/// A value's JSON on a line among others: one with line breaks is base64, with its name beside it.
+/// Formats a JSON value for an NDJSON line. A value with line breaks is encoded as base64 and
+/// followed by an `encoding` field.
 pub(crate) fn ndjson_value(value: &str) -> Cow<'_, str> {
     if value.contains(['\n', '\r']) {
         format!("\"{}\",\"encoding\":\"{BASE64}\"", STANDARD.encode(value)).into()
@@ -132,7 +137,8 @@ pub(crate) fn ndjson_value(value: &str) -> Cow<'_, str> {
     }
 }
 
-/// A value as JSON carries it: text as text, other bytes as base64 with its name beside it.
+/// Returns a value as a string for JSON, with the name of its encoding. UTF-8 is passed through,
+/// and other bytes are encoded as base64.
 pub(crate) fn wire_value(value: &[u8]) -> (Cow<'_, str>, Option<&'static str>) {
     match std::str::from_utf8(value) {
         Ok(text) => (text.into(), None),
@@ -140,14 +146,14 @@ pub(crate) fn wire_value(value: &[u8]) -> (Cow<'_, str>, Option<&'static str>) {
     }
 }
 
-/// The bytes of a value from its JSON form.
+/// Decodes a value from its JSON string and encoding.
 pub(crate) fn decode_value(text: String, encoding: Option<&str>) -> Result<Bytes, String> {
     match encoding {
         None => Ok(text.into()),
         Some("base64") => STANDARD
             .decode(text)
             .map(Bytes::from)
-            .map_err(|error| format!("it is not base64: {error}")),
-        Some(other) => Err(format!("its encoding is {other:?}; only \"base64\" is known")),
+            .map_err(|error| format!("it is not valid base64: {error}")),
+        Some(other) => Err(format!("its encoding is {other:?}; only \"base64\" is supported")),
     }
 }

@@ -1,4 +1,5 @@
-//! Errors of the client. Each tells what became of a write, so that a caller knows whether it may repeat it.
+//! Client errors. Each one reports the outcome of a write, so that the caller knows whether a retry
+//! is safe.
 
 use std::time::Duration;
 
@@ -7,78 +8,81 @@ use serde::{Deserialize, Serialize};
 
 use crate::AddressError;
 
-/// What is known of a write that got an error.
+/// The outcome of a write that returned an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteOutcome {
-    /// It took no effect, and never will.
+    /// The write was not applied and never will be.
     NotApplied,
-    /// It may have taken effect, or may yet: read before repeating it, or repeat it under its idempotency key.
+    /// The write may have been applied, or may still be. Read the key before you retry, or retry
+    /// with the same idempotency key.
     Unknown,
 }
 
 /// A call to the server failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
-    /// The address or token can't be used.
+    /// The URL, the token or another connection setting is invalid.
     #[error(transparent)]
     Address(#[from] AddressError),
-    /// No connection: the request was not sent.
-    #[error("can't reach the server at {url}: {reason}")]
+    /// The client could not connect, so the request was not sent.
+    #[error("cannot reach the server at {url}: {reason}")]
     Connect {
-        /// The server.
+        /// The server's URL.
         url: String,
-        /// What the system said.
+        /// The underlying error message.
         reason: String,
     },
-    /// TLS found something wrong, mostly with the certificate: the request was not sent.
-    #[error("there is no safe connection to {url}: {reason}")]
+    /// The TLS handshake failed, usually because of the certificate, so the request was not sent.
+    #[error("cannot establish a secure connection to {url}: {reason}")]
     Untrusted {
-        /// The server.
+        /// The server's URL.
         url: String,
-        /// What is wrong, and what to do.
+        /// The problem and how to fix it.
         reason: String,
     },
-    /// The connection broke, or the answer did not come in time, after the request was sent.
-    #[error("the answer from {url} did not arrive: {reason}")]
+    /// The request was sent, but the connection was lost or the response timed out.
+    #[error("no response was received from {url}: {reason}")]
     Interrupted {
-        /// The server.
+        /// The server's URL.
         url: String,
-        /// What happened.
+        /// The underlying error message.
         reason: String,
     },
-    /// A condition of the write did not hold.
+    /// A precondition of the write failed.
     #[error("{}{}", problem.detail, problem.error_list())]
     ConditionFailed {
-        /// What the server said; for a batch its `errors` point at the items.
+        /// The server's problem document. For a batch, its `errors` identify the failed items.
         problem: Box<Problem>,
-        /// The revision that the key has now, if it is there (writes of one key).
+        /// For a single-key write, the key's current revision if the key exists.
         current: Option<Revision>,
     },
-    /// The server refused the request (4xx). Sending it again unchanged is of no use, unless the status is 429.
+    /// The server rejected the request (4xx). Retrying it unchanged will not help, unless the
+    /// status is 429.
     #[error("{problem}")]
     Refused {
-        /// What the server said.
+        /// The server's problem document.
         problem: Box<Problem>,
     },
-    /// The server can't or could not do it (5xx).
+    /// The server failed to process the request (5xx).
     #[error("{problem}")]
     Failed {
-        /// What the server said.
+        /// The server's problem document.
         problem: Box<Problem>,
-        /// What it said of the write; unknown where it said nothing.
+        /// The outcome that the server reported, or `Unknown` if it reported none.
         outcome: WriteOutcome,
-        /// How long it asks to wait.
+        /// How long the server asks the client to wait before retrying.
         retry_after: Option<Duration>,
     },
-    /// The answer is not one that kvstore gives.
+    /// The response is not a valid kvstore response.
     #[error(
-        "the answer does not follow kvstore's contract: {0}; is another server, or a proxy that rewrites paths, at this URL?"
+        "the response is not a valid kvstore response: {0}; check that this URL is not served by \
+         another server or by a proxy that rewrites paths"
     )]
     BadAnswer(String),
 }
 
 impl ClientError {
-    /// What became of the write that got this error.
+    /// Returns the outcome of the write that failed with this error.
     #[must_use]
     pub const fn outcome(&self) -> WriteOutcome {
         match self {
@@ -92,8 +96,8 @@ impl ClientError {
         }
     }
 
-    /// Whether the same request may succeed later. Repeating a write is safe only if its outcome is
-    /// [`NotApplied`](WriteOutcome::NotApplied) or it has an idempotency key.
+    /// Returns whether the same request may succeed later. Retrying a write is safe only if its
+    /// outcome is [`NotApplied`](WriteOutcome::NotApplied) or it has an idempotency key.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         match self {
@@ -104,7 +108,7 @@ impl ClientError {
         }
     }
 
-    /// How long the server asks to wait before the next attempt.
+    /// Returns how long the server asks the client to wait before retrying.
     #[must_use]
     pub const fn retry_after(&self) -> Option<Duration> {
         match self {
@@ -114,7 +118,7 @@ impl ClientError {
         }
     }
 
-    /// The HTTP status of the answer, if there was one that could be read.
+    /// Returns the HTTP status, if a valid error response was received.
     #[must_use]
     pub const fn status(&self) -> Option<u16> {
         match self {
@@ -126,46 +130,46 @@ impl ClientError {
     }
 }
 
-/// A problem document (RFC 9457) as the server sends it.
+/// An RFC 9457 problem document from the server.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 pub struct Problem {
-    /// The kind of problem, as a URI reference.
+    /// The problem type, as a URI reference.
     #[serde(rename = "type", default)]
     pub kind: String,
-    /// Its name.
+    /// A short summary of the problem type.
     #[serde(default)]
     pub title: String,
     /// The HTTP status.
     pub status: u16,
-    /// A sentence that a person can act on.
+    /// A human-readable explanation of what went wrong and what to do.
     #[serde(default)]
     pub detail: String,
-    /// Single faults, each with its place in the request.
+    /// The individual validation errors, each with its location in the request.
     #[serde(default)]
     pub errors: Vec<Fault>,
-    /// `not_applied` or `unknown`, on a 5xx to a write.
+    /// For a 5xx response to a write, either `not_applied` or `unknown`.
     #[serde(default)]
     pub outcome: Option<String>,
-    /// By which the server's log can be searched.
+    /// The ID of the request in the server's log.
     #[serde(default)]
     pub request_id: Option<String>,
-    /// The `Retry-After` of a 429.
+    /// The `Retry-After` delay of a 429 response.
     #[serde(skip)]
     pub retry_after: Option<Duration>,
 }
 
-/// One fault in a request.
+/// One validation error in a request.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Fault {
     /// A JSON pointer into the request, or the name of a parameter or header.
     #[serde(default)]
     pub pointer: Option<String>,
-    /// What is wrong there.
+    /// A description of the error.
     #[serde(default)]
     pub detail: String,
 }
 
-/// Faults that a message names; the rest are counted.
+/// The number of validation errors that a message lists. The rest are only counted.
 const ERRORS_SHOWN: usize = 5;
 
 impl std::fmt::Display for Problem {
@@ -180,14 +184,14 @@ impl std::fmt::Display for Problem {
 }
 
 impl Problem {
-    /// The faults that the detail does not tell itself.
+    /// Returns the validation errors that `detail` does not already include.
     fn error_list(&self) -> ErrorList<'_> {
         let is_in_detail = matches!(&self.errors[..], [only] if self.detail.contains(&only.detail));
         ErrorList(if is_in_detail { &[] } else { &self.errors })
     }
 }
 
-/// Faults, each in a line of its own.
+/// Formats validation errors, one per line.
 struct ErrorList<'a>(&'a [Fault]);
 
 impl std::fmt::Display for ErrorList<'_> {

@@ -1,4 +1,4 @@
-//! Reading one key.
+//! Reads a single key.
 
 use kvstore_types::Key;
 
@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl Client {
-    /// Reads a key. `None` where it is absent.
+    /// Reads a key. Returns `None` if the key does not exist.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -25,14 +25,14 @@ impl Client {
         let ResponseEntry(entry) = response.json()?;
         if entry.key != *key {
             return Err(ClientError::BadAnswer(format!(
-                "{key:?} was asked for, and the answer is about {:?}",
+                "the request was for {key:?}, but the response is for {:?}",
                 entry.key
             )));
         }
         Ok(Some(entry))
     }
 
-    /// Reads the bytes of a key's value. `None` where the key is absent.
+    /// Reads the raw bytes of a key's value. Returns `None` if the key does not exist.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -52,7 +52,7 @@ impl Client {
 
 fn raw_entry(response: BufferedResponse) -> Result<RawEntry, ClientError> {
     let missing =
-        |name: &str| ClientError::BadAnswer(format!("it has no {name} header that can be read"));
+        |name: &str| ClientError::BadAnswer(format!("the {name} header is missing or invalid"));
     let revision = response.revision().ok_or_else(|| missing("ETag"))?;
     let version = response
         .header("kv-version")

@@ -1,4 +1,4 @@
-//! Health of a node.
+//! Health and readiness checks.
 
 use serde_json::Value;
 
@@ -7,27 +7,27 @@ use crate::{
     send::{AcceptedStatus, RetrySafety},
 };
 
-/// What a node says of itself.
+/// The health that a node reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Health {
-    /// Whether it can serve.
+    /// Whether the node can serve requests.
     pub healthy: bool,
-    /// The whole document.
+    /// The complete health document.
     pub document: Value,
 }
 
-/// What a node answers to a probe.
+/// A node's response to a readiness probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Readiness {
-    /// Whether it can serve.
+    /// Whether the node can serve requests.
     pub ready: bool,
-    /// Its word for how it is, such as `ready` or `unreachable`.
+    /// The node's state, such as `ready` or `unreachable`.
     pub state: String,
 }
 
 impl Client {
-    /// Asks the node whether it can serve. It is the question of a load balancer: cheaper than [`Client::health`], and without a token.
-    /// A node that says no is an answer, not an error.
+    /// Checks whether the node can serve requests, as a load balancer would. This is cheaper than
+    /// [`Client::health`] and needs no token. A node that is not ready does not cause an error.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -40,13 +40,13 @@ impl Client {
             && state.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
         if !is_state_name {
             return Err(ClientError::BadAnswer(
-                "what it says of its state is no word of a kvstore".into(),
+                "the readiness response is not a kvstore state".into(),
             ));
         }
         Ok(Readiness { ready: response.status == 200, state: state.to_owned() })
     }
 
-    /// Asks the node how it is. A node that says it is unhealthy is an answer, not an error.
+    /// Returns the node's health. An unhealthy node does not cause an error.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -1,6 +1,8 @@
-//! A line of NDJSON as an item of a batch: `{"key", "value", "encoding"?, "content_type"?, "ttl"?}`, or an entry as the server writes it.
+//! Converts an NDJSON line into a batch item. A line is either
+//! `{"key", "value", "encoding"?, "content_type"?, "ttl"?}` or a complete entry as the server
+//! exports it.
 //!
-//! Values are not taken out of their JSON and put back: what needs no change is copied as it stands.
+//! Values are copied as raw JSON, without being decoded and encoded again.
 
 use std::{borrow::Cow, str};
 
@@ -9,30 +11,33 @@ use serde_json::value::RawValue;
 
 use crate::entry::decode_value;
 
-/// A line is not an item.
+/// A line is not a valid item.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ImportLineError(String);
 
-/// What lines are to become.
+/// How to import lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lines {
-    /// Puts: they get versions, revisions and times of their own. An expiry is turned into a time to live as of this moment.
+    /// As puts, which get new versions, revisions and timestamps. An expiry time is converted to a
+    /// TTL relative to this time.
     Puts(Timestamp),
-    /// Entries with all their metadata, to be restored as they were.
+    /// As complete entries, which are restored with all their metadata.
     Entries,
 }
 
-/// A line that was read, and can be written as an item.
+/// A parsed line that can be written as a batch item.
 #[derive(Debug, Clone)]
 pub struct ImportLine<'a> {
     /// The item's key.
     pub key: Key,
-    /// Whether the entry had expired by the moment that puts are counted from: there is nothing to store.
+    /// Whether the entry had already expired at the reference time for puts, so that it should be
+    /// skipped.
     pub has_expired: bool,
-    /// Whether its time to live was longer than the longest, which it gets instead.
+    /// Whether the TTL exceeded the maximum and was reduced to it.
     pub expires_earlier: bool,
-    /// Whether members of a later version were passed over. Only a line with `revision`, as a server writes it, may have any.
+    /// Whether unknown fields from a newer version were ignored. They are allowed only in a line
+    /// that has a `revision`, as exported lines do.
     pub has_later_members: bool,
     contents: LineContents<'a>,
 }
@@ -50,21 +55,22 @@ enum LineContents<'a> {
 }
 
 impl<'a> ImportLine<'a> {
-    /// Reads a line, without its line break.
+    /// Parses a line without its line break.
     ///
     /// # Errors
-    /// Says what is wrong with it.
+    /// Returns a description of why the line is invalid.
     pub fn parse(line: &'a [u8], lines: Lines) -> Result<Self, ImportLineError> {
         let text = str::from_utf8(line).map_err(|error| {
-            line_error(format!("it is not UTF-8 from byte {} on", error.valid_up_to() + 1))
+            line_error(format!("it is not valid UTF-8 at byte {}", error.valid_up_to() + 1))
         })?;
         if text.trim_start().starts_with('[') {
             return Err(line_error(
-                "it is not an item but an array, which is taken where it is all of the input"
+                "it is an array instead of an item; an array is accepted only if it is the entire \
+                 input"
                     .into(),
             ));
         }
-        let invalid_item = |reason: String| line_error(format!("it is not an item: {reason}"));
+        let invalid_item = |reason: String| line_error(format!("it is not a valid item: {reason}"));
         let (mut ttl, mut unknown) = (None, None);
         let parsed = WireEntry::parse(text, |name, raw| {
             match name {
@@ -104,7 +110,9 @@ impl<'a> ImportLine<'a> {
                 let has_expired = expires_at.is_some_and(|at| at <= now);
                 if let Some(at) = expires_at.filter(|_| !has_expired) {
                     if seconds.is_some() {
-                        return Err(line_error("it has both ttl and expires_at; give one".into()));
+                        return Err(line_error(
+                            "it has both ttl and expires_at; specify only one".into(),
+                        ));
                     }
                     seconds = Some(at.as_micros().abs_diff(now.as_micros()).div_ceil(1_000_000));
                 }
@@ -129,7 +137,7 @@ impl<'a> ImportLine<'a> {
                 })
             }
             Lines::Entries if ttl.is_some() => {
-                Err(line_error("it has ttl; an entry that is restored has expires_at".into()))
+                Err(line_error("it has a ttl, but a restored entry must use expires_at".into()))
             }
             Lines::Entries => {
                 check_metadata(&parsed)?;
@@ -144,7 +152,7 @@ impl<'a> ImportLine<'a> {
         }
     }
 
-    /// Appends the item in its wire form.
+    /// Appends the item as JSON.
     pub fn write_to(&self, out: &mut Vec<u8>) {
         match &self.contents {
             LineContents::Entry(entry) => {
@@ -179,12 +187,12 @@ impl<'a> ImportLine<'a> {
 
 fn check_metadata(entry: &WireEntry<'_>) -> Result<(), ImportLineError> {
     let missing =
-        |name: &str| line_error(format!("it has no {name}: was it exported with --with-metadata?"));
+        |name: &str| line_error(format!("it has no {name}; was it exported with --with-metadata?"));
     for (name, raw) in [("version", entry.version), ("revision", entry.revision)] {
         let text = raw.ok_or_else(|| missing(name))?.get();
-        // The server takes it as it stands.
+        // The field is sent unchanged, so it must be a plain integer.
         text.parse::<u64>()
-            .map_err(|_| line_error(format!("{name} must be a whole number; got {text}")))?;
+            .map_err(|_| line_error(format!("{name} must be an integer; got {text}")))?;
     }
     for (name, raw) in [("created_at", entry.created_at), ("updated_at", entry.updated_at)] {
         time(name, raw.ok_or_else(|| missing(name))?)?;
@@ -192,7 +200,7 @@ fn check_metadata(entry: &WireEntry<'_>) -> Result<(), ImportLineError> {
     Ok(())
 }
 
-/// A JSON string's text. One without escapes is borrowed.
+/// Returns the contents of a JSON string, borrowed if it has no escapes.
 fn string(raw: &RawValue) -> Result<Cow<'_, str>, String> {
     let text = raw.get();
     match text.strip_prefix('"').and_then(|text| text.strip_suffix('"')) {
@@ -204,11 +212,11 @@ fn string(raw: &RawValue) -> Result<Cow<'_, str>, String> {
     }
 }
 
-/// What the server would refuse without saying in which line it is.
+/// Validates a value locally, because the server's error would not identify the line.
 fn check_value(value: &RawValue, encoding: Option<&str>) -> Result<(), String> {
     if !value.get().starts_with('"') {
         return if encoding.is_some() {
-            Err("only a string has an encoding".into())
+            Err("only a string can have an encoding".into())
         } else {
             Value::json(value.get()).map(drop)
         };
@@ -217,9 +225,9 @@ fn check_value(value: &RawValue, encoding: Option<&str>) -> Result<(), String> {
     if encoding.is_some() { decode_value(text.into_owned(), encoding).map(drop) } else { Ok(()) }
 }
 
-/// A whole number in any form that spreadsheets give it: `3600`, `3600.0`, `"3600"`.
+/// Parses an integer in any form that spreadsheets produce, such as `3600`, `3600.0` or `"3600"`.
 fn parse_integer(name: &str, raw: &RawValue) -> Result<u64, ImportLineError> {
-    /// From here on such numbers have gaps.
+    /// Above this, `f64` cannot represent every integer.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
     let text = raw.get().trim_matches('"').trim();
     let number = text
@@ -227,10 +235,11 @@ fn parse_integer(name: &str, raw: &RawValue) -> Result<u64, ImportLineError> {
         .ok()
         .filter(|number| number.fract() == 0.0 && (0.0..EXACT_MAX).contains(number));
     let found = text.parse().ok().or_else(|| number.map(|number| number as u64));
-    found.ok_or_else(|| line_error(format!("{name} must be a whole number; got {}", raw.get())))
+    found.ok_or_else(|| line_error(format!("{name} must be an integer; got {}", raw.get())))
 }
 
-/// What a parser says, without the names that types have in this program, and without the line: each item is one.
+/// Formats a parser error without Rust type names or the line number, which is always 1 within an
+/// item.
 fn describe_json_error(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let text = text.split(" at line ").next().unwrap_or_default();
@@ -246,9 +255,9 @@ fn describe_json_error(error: &serde_json::Error) -> String {
 
 fn time(name: &str, raw: &RawValue) -> Result<Timestamp, ImportLineError> {
     let text = string(raw).map_err(|reason| line_error(format!("{name}: {reason}")))?;
-    let parsed: jiff::Timestamp = text
-        .parse()
-        .map_err(|_| line_error(format!("{name} is no time like 2026-11-22T21:00:00.000000Z")))?;
+    let parsed: jiff::Timestamp = text.parse().map_err(|_| {
+        line_error(format!("{name} must be a timestamp such as 2026-11-22T21:00:00.000000Z"))
+    })?;
     Ok(Timestamp::from_micros(parsed.as_microsecond()))
 }
 
@@ -276,7 +285,7 @@ mod tests {
         assert_eq!(
             item(listed).as_deref(),
             Ok(r#"{"key":"k\u00e9","value":"a\nb"}"#),
-            "what the server gives anew is left out"
+            "metadata that the server assigns should be omitted"
         );
         let document = r#"{"key":"k","value":{"a":1.10},"content_type":"application/json"}"#;
         assert_eq!(item(document).as_deref(), Ok(document));
@@ -297,7 +306,7 @@ mod tests {
         );
         let (late, longest) =
             (expiring("2126-11-22T21:00:00Z"), r#"{"key":"k","value":"v","ttl":315360000}"#);
-        assert_eq!(item(&late).as_deref(), Ok(longest), "more than the longest");
+        assert_eq!(item(&late).as_deref(), Ok(longest), "the TTL should be capped at the maximum");
         assert!(
             ImportLine::parse(late.as_bytes(), Lines::Puts(NOW)).expect("an item").expires_earlier
         );
@@ -342,7 +351,7 @@ mod tests {
             let invalid = complete.replace(part, replacement);
             assert!(
                 ImportLine::parse(invalid.as_bytes(), Lines::Entries).is_err(),
-                "{invalid} was taken"
+                "{invalid} was accepted"
             );
         }
     }
@@ -395,7 +404,7 @@ mod tests {
             (r#"{"key":"k","value":"v","ttl":1,"expires_at":"2026-11-22T21:01:00Z"}"#, "both"),
         ] {
             let error = item(line).expect_err(line).to_string();
-            assert!(error.contains(reason), "{line} said {error}");
+            assert!(error.contains(reason), "{line} failed with {error}");
         }
         let error = ImportLine::parse(b"{\"key\":\"k\",\"value\":\"\xff\"}", Lines::Puts(NOW))
             .expect_err("bad bytes")

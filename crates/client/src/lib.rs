@@ -1,7 +1,9 @@
-//! The Rust client of kvstore: the outgoing side of the wire contract, for the command line, tests and tools.
+//! The Rust client for kvstore's REST API, used by the command line, tests and tools.
 //!
-//! It knows HTTP and the data model's types, and nothing of how the server is built. It reads no environment, and no files but those of trusted authorities.
-//! A call is repeated where that is safe ([`Retries`]); every error tells what became of the write.
+//! It depends on HTTP and the data model's types, but not on server internals. It reads no
+//! environment variables, and the only files that it reads are trusted certificates. Calls are
+//! retried when that is safe (see [`Retries`]), and every error reports whether a write may have
+//! been applied.
 
 #![warn(missing_docs)]
 

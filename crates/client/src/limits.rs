@@ -1,18 +1,21 @@
 //! Limits of the client.
 
-/// An answer to a probe: a problem document at most, where another server answers.
+/// The maximum size of a probe response. It is large enough for a problem document from a different
+/// server.
 pub(crate) const CLIENT_PROBE_BYTES_MAX: usize = 4 << 10;
-/// Repeats of a request to a server that has never answered, and of a write with an idempotency key whatever time is left.
+/// The maximum retries against a server that has never responded. A write with an idempotency key
+/// also gets this many retries after its time has run out.
 pub(crate) const CLIENT_BRIEF_RETRIES_MAX: u32 = 4;
-/// The first pause between two attempts, of which the second half is random.
+/// The initial delay between attempts. The second half of each delay is random jitter.
 pub(crate) const CLIENT_RETRY_WAIT_MS_MIN: u64 = 100;
-/// The longest such pause, beside what `Retry-After` asks for.
+/// The maximum delay between attempts, not counting `Retry-After`.
 pub(crate) const CLIENT_RETRY_WAIT_MS_MAX: u64 = 2_000;
-/// The longest `Retry-After` that is believed.
+/// The longest `Retry-After` that the client honors.
 pub(crate) const CLIENT_RETRY_AFTER_SECONDS_MAX: u64 = 86_400;
 /// How long the client waits for a connection.
 pub(crate) const CLIENT_CONNECT_MS_MAX: u64 = 5_000;
-/// How long the client keeps an idle connection: less than the server does, so that a request seldom meets a closed one.
+/// How long the client keeps an idle connection. This is shorter than the server's idle timeout, so
+/// a request rarely uses a closed connection.
 pub(crate) const CLIENT_IDLE_MS_MAX: u64 = 15_000;
-/// How long a call waits for changes. Less than time-outs on the way mostly are.
+/// The longest long-poll wait for changes. This is shorter than the timeouts of most proxies.
 pub(crate) const CLIENT_CHANGES_WAIT_SECONDS_MAX: u64 = 20;

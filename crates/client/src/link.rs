@@ -1,4 +1,4 @@
-//! Connections between the nodes of a cluster: a request that asks for another protocol.
+//! Opens peer connections between cluster nodes with an HTTP upgrade request.
 
 use std::io;
 
@@ -9,14 +9,15 @@ use reqwest::{
 
 use crate::Client;
 
-/// The protocol's name in the `Upgrade` field.
+/// The protocol name in the `Upgrade` header.
 const PROTOCOL: &str = "kvstore-link";
 
 impl Client {
-    /// Connects to the server as another node of its cluster.
+    /// Connects to the server as a peer in its cluster.
     ///
     /// # Errors
-    /// It can't be reached, or is no node of a cluster. One of the kind `Unsupported` says that it may speak HTTPS.
+    /// Fails if the server is unreachable or is not a cluster node. An error of kind `Unsupported`
+    /// means that the server may require HTTPS.
     pub async fn link(&self) -> io::Result<Upgraded> {
         let request = self
             .http
@@ -29,11 +30,11 @@ impl Client {
             StatusCode::SWITCHING_PROTOCOLS => response.upgrade().await.map_err(io::Error::other),
             StatusCode::BAD_REQUEST if !self.address.is_encrypted() => Err(io::Error::new(
                 io::ErrorKind::Unsupported,
-                "it refuses plain HTTP: give its URL with https://",
+                "it rejects plain HTTP; use an https:// URL",
             )),
-            status => {
-                Err(io::Error::other(format!("it answers {status}: it is no node of a cluster")))
-            }
+            status => Err(io::Error::other(format!(
+                "it responded with {status}, so it is not a cluster node"
+            ))),
         }
     }
 }

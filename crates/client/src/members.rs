@@ -1,4 +1,4 @@
-//! The nodes of a cluster.
+//! Cluster membership and leadership.
 
 use serde::Deserialize;
 
@@ -7,50 +7,51 @@ use crate::{
     send::{AcceptedStatus, RetrySafety},
 };
 
-/// A node of a cluster.
+/// A member of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct ClusterMember {
-    /// What tells it from all others.
+    /// The node's unique ID.
     pub id: String,
-    /// Where the others reach it.
+    /// The URL at which the other nodes reach this node.
     pub url: String,
-    /// `leader`, `follower` or `learner`.
+    /// The node's role: `leader`, `follower` or `learner`.
     pub role: String,
-    /// Entries of the log that it has still to apply, as far as that is known.
+    /// The number of log entries that the node has not applied yet, if known.
     pub lag: Option<u64>,
-    /// How long ago it answered; `None` of one that never did.
+    /// The milliseconds since the node last responded, or `None` if it never has.
     pub last_contact_ms: Option<u64>,
 }
 
-/// A cluster, as one of its nodes sees it. What an earlier version of the server does not report is `None`.
+/// The health of a cluster as seen by one of its nodes. Fields that an older server does not report
+/// are `None`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterHealth {
-    /// Its nodes; the one that is asked comes first.
+    /// The members, starting with the node that served the request.
     pub members: Vec<MemberHealth>,
-    /// Whether that node reaches a leader and a majority.
+    /// Whether the responding node can reach a leader and a quorum.
     pub has_leader: Option<bool>,
-    /// How many more nodes may fail before writes stop.
+    /// The failure tolerance, which is how many more nodes can fail without stopping writes.
     pub nodes_to_spare: Option<u32>,
-    /// What is wrong with the cluster as a whole.
+    /// A description of any problem that affects the entire cluster.
     pub problem: Option<String>,
 }
 
-/// A node of a cluster, with its health.
+/// A cluster member and its health.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct MemberHealth {
-    /// The node.
+    /// The member's identity and role.
     #[serde(flatten)]
     pub member: ClusterMember,
-    /// Whether it answers the node that was asked.
+    /// Whether the node that served the request can reach this member.
     pub reachable: Option<bool>,
-    /// What is wrong with it, and what to do.
+    /// A description of any problem with this member and how to fix it.
     pub problem: Option<String>,
 }
 
 impl Client {
-    /// The nodes of the cluster; the one that is asked comes first.
+    /// Returns the cluster members, starting with the node that served the request.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -58,7 +59,7 @@ impl Client {
         Ok(self.cluster_health().await?.members.into_iter().map(|health| health.member).collect())
     }
 
-    /// The same, with what is wrong.
+    /// Returns the cluster members together with their health.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -67,7 +68,7 @@ impl Client {
         self.send(RetrySafety::Read, AcceptedStatus::Success, || self.http.get(&url)).await?.json()
     }
 
-    /// Hands the lead to a node.
+    /// Transfers leadership to the node with this ID.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -80,8 +81,9 @@ impl Client {
         .map(drop)
     }
 
-    /// Takes an empty node into the cluster, in place of a lost one where that is named. It takes as long as copying the data does. Of a member
-    /// the URL is its new address.
+    /// Adds the empty node at `url` to the cluster, optionally replacing the lost node with the ID
+    /// `replaces`. The call returns once the data has been copied. If the node at `url` is already
+    /// a member, this updates its address.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -98,7 +100,7 @@ impl Client {
         .map(drop)
     }
 
-    /// Lets a node of the cluster go.
+    /// Removes a member from the cluster.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -1,4 +1,4 @@
-//! Reading a range of keys, a page at a time.
+//! Reads a range of keys one page at a time.
 
 use kvstore_types::Key;
 use serde::Deserialize;
@@ -9,28 +9,30 @@ use crate::{
     send::{AcceptedStatus, RetrySafety},
 };
 
-/// Which keys, and how.
+/// The range, filter and options of a paginated read.
 #[derive(Debug, Clone, Default)]
 pub struct PageQuery {
     /// The first key, inclusive.
     pub start: Option<Key>,
     /// The last key, inclusive.
     pub end: Option<Key>,
-    /// A key that was seen already, there or not: the first page begins after it.
+    /// An exclusive starting point. The first page starts after this key, whether or not it exists.
     pub after: Option<Key>,
-    /// What the keys begin with.
+    /// Returns only keys that start with this prefix.
     pub prefix: Option<String>,
-    /// What they contain, character by character. A page may be empty then, though others follow.
+    /// Returns only keys that contain this exact substring. A page may then be empty even though
+    /// more pages follow.
     pub contains: Option<String>,
-    /// Entries in one page, at most; the server has a limit of its own.
+    /// The maximum number of entries per page. The server also enforces its own limit.
     pub page_entries_max: Option<usize>,
-    /// From the greatest key down.
+    /// Returns keys in descending order.
     pub reverse: bool,
-    /// Without values.
+    /// Omits the values.
     pub keys_only: bool,
 }
 
-/// The pages of a range, in order. No key that is there throughout is skipped or repeated.
+/// A paginated reader of a key range. A key that exists for the entire scan is returned exactly
+/// once.
 #[derive(Debug)]
 pub struct Pages {
     pub(crate) client: Client,
@@ -39,7 +41,7 @@ pub struct Pages {
     pub(crate) next: NextPage,
 }
 
-/// Where the next page begins.
+/// Where the next page starts.
 #[derive(Debug)]
 pub(crate) enum NextPage {
     First,
@@ -53,7 +55,7 @@ impl NextPage {
             (false, None) => Ok(Self::End),
             (true, Some(cursor)) => Ok(Self::After(cursor)),
             (_, _) => Err(ClientError::BadAnswer(
-                "has_more and next_cursor of a page do not agree".into(),
+                "a page has inconsistent has_more and next_cursor fields".into(),
             )),
         }
     }
@@ -68,7 +70,7 @@ struct WirePage {
 }
 
 impl Client {
-    /// The pages of a range. Nothing is sent until the first is asked for.
+    /// Returns a paginated reader of a key range. No request is sent until you read the first page.
     #[must_use]
     pub fn pages(&self, query: &PageQuery) -> Pages {
         let next = query
@@ -80,7 +82,8 @@ impl Client {
 }
 
 impl Pages {
-    /// The next page; it may be empty though others follow. `None` at the end. After an error the same page can be asked for again.
+    /// Returns the next page, or `None` after the last one. A page may be empty even though more
+    /// pages follow. After an error, you can call this again to retry the same page.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -93,7 +96,7 @@ impl Pages {
         let page: WirePage = response.json()?;
         if page.count != page.results.len() {
             return Err(ClientError::BadAnswer(format!(
-                "a page says count {} and holds {}",
+                "a page has count {} but contains {} entries",
                 page.count,
                 page.results.len()
             )));
@@ -102,7 +105,7 @@ impl Pages {
         Ok(Some(page.results.into_iter().map(|entry| entry.0).collect()))
     }
 
-    /// From here on, at most so many entries in a page.
+    /// Sets the maximum number of entries for all following pages.
     pub fn limit(&mut self, page_entries_max: usize) {
         self.limit = Some(page_entries_max);
     }

@@ -1,4 +1,4 @@
-//! Changing a part of an entry: a merge, an increment, another expiry.
+//! Partially updates an entry with a JSON merge, an increment or a new expiry.
 
 use kvstore_types::{Condition, Edit, Expiry, IdempotencyKey, Key, Ttl};
 
@@ -9,31 +9,32 @@ use crate::{
     send::{AcceptedStatus, RetrySafety},
 };
 
-/// What goes with a patch.
+/// Options for [`Client::patch`].
 #[derive(Debug, Clone, Default)]
 pub struct PatchOptions {
-    /// What must hold of the key.
+    /// The precondition that the key must satisfy.
     pub condition: Option<Condition>,
-    /// Makes repeating safe; the client then repeats by itself, a few times.
+    /// An idempotency key, which makes retries safe. The client then retries automatically.
     pub idempotency: Option<IdempotencyKey>,
 }
 
-/// A part of an entry was changed.
+/// The result of a successful patch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PatchAnswer {
-    /// The entry after the patch. A repeat has no value, but that of an increment.
+    /// The entry after the patch. A replayed response includes the value only for an increment.
     pub entry: Entry,
-    /// Whether the key was absent before.
+    /// Whether the patch created the key.
     pub created: bool,
-    /// Whether this is the answer to an earlier request under the same idempotency key.
+    /// Whether this is the replayed response to an earlier request with the same idempotency key.
     pub replayed: bool,
 }
 
 impl Client {
-    /// Changes a part of an entry.
+    /// Partially updates an entry.
     ///
     /// # Errors
-    /// See [`ClientError`]. The status 404 means that there is nothing to change, 409 that the patch does not fit the value.
+    /// See [`ClientError`]. Status 404 means that the key does not exist, and 409 means that the
+    /// patch cannot be applied to the current value.
     pub async fn patch(
         &self,
         key: &Key,

@@ -1,4 +1,4 @@
-//! All keys that begin with the same text: how many there are, and deleting them.
+//! Counts or deletes all keys that start with a prefix.
 
 use serde::Deserialize;
 
@@ -16,7 +16,7 @@ struct WireCount {
     next_cursor: Option<String>,
 }
 
-/// Keys that begin with the same text, a part of them at a time.
+/// Counts or deletes the keys with a prefix, one batch at a time.
 #[derive(Debug)]
 pub struct Prefix {
     client: Client,
@@ -25,7 +25,7 @@ pub struct Prefix {
 }
 
 impl Client {
-    /// The keys that begin with this text. Nothing is asked for yet.
+    /// Returns a handle for the keys that start with `text`. This does not send a request yet.
     #[must_use]
     pub fn prefix(&self, text: &str) -> Prefix {
         Prefix { client: self.clone(), text: text.to_owned(), next: NextPage::First }
@@ -33,7 +33,7 @@ impl Client {
 }
 
 impl Prefix {
-    /// Counts the next keys. `None` at the end.
+    /// Counts the next batch of keys. Returns `None` after the last batch.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -46,10 +46,11 @@ impl Prefix {
         self.advance(response.json()?)
     }
 
-    /// Deletes the next keys, all or none of them, and says how many there were. `None` at the end.
+    /// Atomically deletes the next batch of keys and returns their number. Returns `None` after the
+    /// last batch.
     ///
     /// # Errors
-    /// See [`ClientError`]. After one it can be asked for again: what is gone is gone.
+    /// See [`ClientError`]. After an error, you can call this again to delete the remaining keys.
     pub async fn delete_next(&mut self) -> Result<Option<u64>, ClientError> {
         let Some(url) = self.url(&[]) else { return Ok(None) };
         let response = self

@@ -1,5 +1,6 @@
-//! `HttpsProxy`: the proxy that connects to an `https://` server, and the hosts that are reached without it. The rules are those of curl,
-//! but loopback is never asked for through a proxy: that would be the proxy's own.
+//! The proxy for `https://` servers and the hosts that bypass it. The rules match curl's, except
+//! that loopback addresses always bypass the proxy, because they would refer to the proxy's own
+//! machine.
 
 use std::net::IpAddr;
 
@@ -8,7 +9,7 @@ use url::{Host, Url};
 
 use crate::AddressError;
 
-/// A proxy that connects to servers (CONNECT). It sees their names, and nothing of what is sent.
+/// A proxy that tunnels connections with `CONNECT`. It sees the server's name but not the traffic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpsProxy {
     url: String,
@@ -16,8 +17,9 @@ pub struct HttpsProxy {
 }
 
 impl HttpsProxy {
-    /// A proxy by its URL or `host:port`, and hosts that are reached without it: names, each with the names below it, addresses, networks
-    /// such as `10.0.0.0/8`, or `*`, with commas or spaces between them.
+    /// Creates a proxy setting from a URL or `host:port`. `except` lists the hosts that bypass the
+    /// proxy, separated by commas or spaces. Each is a domain name (including its subdomains), an
+    /// IP address, a network such as `10.0.0.0/8`, or `*`.
     #[must_use]
     pub fn new(url: &str, except: &str) -> Self {
         let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
@@ -31,7 +33,7 @@ impl HttpsProxy {
         }
     }
 
-    /// Whether a host is reached without the proxy.
+    /// Returns whether connections to `host` bypass the proxy.
     pub(crate) fn is_bypassed_for(&self, host: Option<Host<String>>) -> bool {
         host.is_some_and(|host| {
             is_loopback(&host)
@@ -42,11 +44,12 @@ impl HttpsProxy {
         })
     }
 
-    /// The proxy as requests take it, and its address without the password that may be in the URL.
+    /// Returns the proxy for `reqwest`, and its address for display, without any password from the
+    /// URL.
     pub(crate) fn resolve(&self) -> Result<(Proxy, String), AddressError> {
         let url = Url::parse(&self.url).map_err(|error| AddressError::Proxy(error.to_string()))?;
         if !matches!(url.scheme(), "http" | "https") {
-            return Err(AddressError::Proxy(format!("{}:// is not spoken", url.scheme())));
+            return Err(AddressError::Proxy(format!("{}:// is not supported", url.scheme())));
         }
         let port = url.port_or_known_default().map(|port| format!(":{port}")).unwrap_or_default();
         let address = format!("{}{port}", url.host_str().unwrap_or_default());
@@ -62,7 +65,7 @@ fn is_loopback(host: &Host<String>) -> bool {
     }
 }
 
-/// Whether a host is the one that an exception names, is below it, or is in its network.
+/// Returns whether a host equals an exception, is one of its subdomains, or is in its network.
 fn matches_exception(host: &Host<String>, except: &str) -> bool {
     let address: IpAddr = match host {
         Host::Domain(name) => {
@@ -83,7 +86,7 @@ fn matches_exception(host: &Host<String>, except: &str) -> bool {
         && bits.is_some_and(|bits| (address ^ network).checked_shr(width - bits).unwrap_or(0) == 0)
 }
 
-/// An address as a number, and how many bits it has.
+/// Returns an IP address as an integer, and its width in bits.
 fn address_bits(address: IpAddr) -> (u128, u32) {
     match address {
         IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
@@ -117,7 +120,7 @@ mod tests {
             ("", "[::1]"),
             ("fd00::/8", "[fd12::1]"),
         ] {
-            assert!(is_bypassed_for(except, host), "{except:?} does not except {host}");
+            assert!(is_bypassed_for(except, host), "{except:?} should match {host}");
         }
         for (except, host) in [
             ("", "localhost.example"),
@@ -128,7 +131,7 @@ mod tests {
             ("127.0.0.1", "notlocalhost"),
             ("::/0", "10.1.2.3"),
         ] {
-            assert!(!is_bypassed_for(except, host), "{except:?} excepts {host}");
+            assert!(!is_bypassed_for(except, host), "{except:?} should not match {host}");
         }
     }
 

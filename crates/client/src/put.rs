@@ -1,4 +1,4 @@
-//! Storing one value.
+//! Writes a single value.
 
 use bytes::Bytes;
 use kvstore_types::{Condition, IdempotencyKey, Key, MediaType, Timestamp, Ttl};
@@ -10,29 +10,29 @@ use crate::{
     send::{AcceptedStatus, RetrySafety},
 };
 
-/// What goes with a put.
+/// Options for [`Client::put`].
 #[derive(Debug, Clone, Default)]
 pub struct PutOptions {
-    /// When the entry expires; without it an earlier expiry is cleared.
+    /// The TTL of the entry. If this is `None`, any existing expiry is cleared.
     pub ttl: Option<Ttl>,
-    /// Leaves an earlier expiry as it is. It takes no `ttl` beside it.
+    /// Keeps the existing expiry. If this is set, `ttl` is ignored.
     pub keeps_expiry: bool,
-    /// What the value is. One that is `application/json` must be that.
+    /// The media type of the value. With `application/json`, the value must be valid JSON.
     pub media_type: Option<MediaType>,
-    /// What must hold of the key.
+    /// The precondition that the key must satisfy.
     pub condition: Option<Condition>,
-    /// Makes repeating safe; the client then repeats by itself, a few times.
+    /// An idempotency key, which makes retries safe. The client then retries automatically.
     pub idempotency: Option<IdempotencyKey>,
 }
 
-/// A value was stored.
+/// The result of a successful put.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutAnswer {
     /// The entry after the write.
     pub entry: Entry,
-    /// Whether the key was absent before.
+    /// Whether the put created the key.
     pub created: bool,
-    /// Whether this is the answer to an earlier request under the same idempotency key.
+    /// Whether this is the replayed response to an earlier request with the same idempotency key.
     pub replayed: bool,
 }
 
@@ -40,7 +40,8 @@ impl Client {
     /// Stores a value under a key.
     ///
     /// # Errors
-    /// See [`ClientError`]; [`ClientError::outcome`] tells whether the write may have taken effect.
+    /// See [`ClientError`]. [`ClientError::outcome`] reports whether the write may have been
+    /// applied.
     pub async fn put(
         &self,
         key: &Key,
@@ -54,7 +55,7 @@ impl Client {
         };
         let media_type =
             options.media_type.as_ref().map_or("application/octet-stream", MediaType::as_str);
-        // Without this a JSON body is an envelope.
+        // Without `raw=true`, the server would parse a JSON body as an envelope around the value.
         let query: Vec<_> =
             ttl.into_iter().map(|ttl| ("ttl", ttl)).chain([("raw", "true".to_owned())]).collect();
         let url = self.address.key(key, &query);
@@ -72,7 +73,7 @@ impl Client {
     }
 }
 
-/// A time as headers have it (RFC 9110, 5.6.7), to the second.
+/// Formats a time as an HTTP date (RFC 9110, 5.6.7), which has a resolution of one second.
 pub(crate) fn http_date(time: Timestamp) -> String {
     let instant = jiff::Timestamp::from_microsecond(time.as_micros()).unwrap_or_default();
     jiff::fmt::rfc2822::DateTimePrinter::new()
@@ -80,7 +81,7 @@ pub(crate) fn http_date(time: Timestamp) -> String {
         .unwrap_or_default()
 }
 
-/// Adds the headers of a condition and of an idempotency key.
+/// Adds the headers for a precondition and an idempotency key.
 pub(crate) fn with_conditions(
     mut request: RequestBuilder,
     condition: Option<Condition>,

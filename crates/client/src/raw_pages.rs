@@ -1,4 +1,5 @@
-//! Pages whose entries stay in their JSON: for whoever only hands them on, in the order of keys and as fast as they come.
+//! Pages whose entries remain raw JSON, for callers that only forward entries and need maximum
+//! throughput.
 
 use std::borrow::Cow;
 
@@ -14,31 +15,33 @@ use crate::{
     send::{AcceptedStatus, RetrySafety},
 };
 
-/// A page as it came. Where it ends is known before its entries are looked at, so that the next one can be asked for meanwhile.
+/// A page as it was received. Its cursor is extracted without parsing the entries, so the next page
+/// can be requested while this one is processed.
 #[derive(Debug, Clone)]
 pub struct RawPage {
     body: Bytes,
     has_more: bool,
 }
 
-/// An entry of a raw page: its members as they stand in the answer.
+/// An entry of a raw page, as the JSON text from the response.
 #[derive(Debug, Clone, Copy)]
 pub struct PageEntry<'a> {
     json: &'a str,
 }
 
-/// The entries of a page.
+/// The entries of a raw page.
 #[derive(Debug, Clone)]
 pub struct RawEntries<'a>(Vec<&'a RawValue>);
 
-/// What another store needs to have the same values under the same keys: no versions, revisions or times, but when they expire.
+/// The keys, values and expiry times of a page, which are enough to copy its data to another store.
+/// Versions, revisions and other timestamps are omitted.
 #[derive(Debug)]
 pub struct RawValues<'a> {
     page: &'a str,
     entries: Vec<WireEntry<'a>>,
 }
 
-/// One of them.
+/// One item of [`RawValues`].
 #[derive(Debug)]
 pub struct PageValue<'a> {
     page: &'a str,
@@ -68,8 +71,9 @@ fn parse_key(entry: &WireEntry<'_>) -> Result<Key, ClientError> {
 }
 
 impl Pages {
-    /// The next page, with its entries unread; it may be empty though others follow. `None` at the end. After an error the same page
-    /// can be asked for again.
+    /// Returns the next page without parsing its entries, or `None` after the last one. A page may
+    /// be empty even though more pages follow. After an error, you can call this again to retry the
+    /// same page.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -80,7 +84,8 @@ impl Pages {
             .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(&url))
             .await?;
         let text = utf8(&response.body)?;
-        // The members after the entries are found from the end: a quote inside a string is escaped, so this text is a member's name.
+        // Search from the end for the fields that follow the entries. Quotes inside strings are
+        // escaped, so a match is always a field name.
         let tail = text
             .rfind("\"has_more\":")
             .and_then(|at| text.get(at..))
@@ -101,30 +106,30 @@ impl Pages {
 }
 
 impl RawPage {
-    /// Bytes of the whole answer.
+    /// Returns the size of the response body in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.body.len()
     }
 
-    /// Whether another page follows.
+    /// Returns whether another page follows.
     #[must_use]
     pub const fn has_more(&self) -> bool {
         self.has_more
     }
 
-    /// Finds its entries.
+    /// Splits the page into its entries.
     ///
     /// # Errors
-    /// The answer is not a page.
+    /// Fails if the response is not a valid page.
     pub fn entries(&self) -> Result<RawEntries<'_>, ClientError> {
         self.parse().map(RawEntries)
     }
 
-    /// Finds what another store needs of its entries.
+    /// Extracts the keys, values and expiry times of the page.
     ///
     /// # Errors
-    /// The answer is not a page.
+    /// Fails if the response is not a valid page.
     pub fn values(&self) -> Result<RawValues<'_>, ClientError> {
         let entries: Vec<WireEntry<'_>> = self.parse()?;
         if entries.iter().any(|entry| entry.key.is_none()) {
@@ -133,12 +138,12 @@ impl RawPage {
         Ok(RawValues { page: utf8(&self.body)?, entries })
     }
 
-    /// Reads each entry as it is wanted, in one pass.
+    /// Parses all entries as type `E` in one pass.
     fn parse<'a, E: Deserialize<'a>>(&'a self) -> Result<Vec<E>, ClientError> {
         let page: WirePage<'a, E> = parse(utf8(&self.body)?)?;
         if page.count != page.results.len() || page.has_more != self.has_more {
             return Err(ClientError::BadAnswer(format!(
-                "a page says count {} and holds {}",
+                "a page has count {} but contains {} entries",
                 page.count,
                 page.results.len()
             )));
@@ -148,32 +153,33 @@ impl RawPage {
 }
 
 impl<'a> RawEntries<'a> {
-    /// How many there are.
+    /// Returns the number of entries.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no entries.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Them, in order.
+    /// Iterates over the entries in order.
     pub fn iter(&self) -> impl Iterator<Item = PageEntry<'a>> {
         self.0.iter().map(|raw| PageEntry { json: raw.get() })
     }
 }
 
 impl<'a> PageEntry<'a> {
-    /// The whole entry as the server wrote it. A JSON value in it may have line breaks.
+    /// Returns the complete entry as the server sent it. A JSON value in it may contain line
+    /// breaks.
     #[must_use]
     pub const fn json(&self) -> &'a str {
         self.json
     }
 
-    /// Appends the whole entry as the server wrote it, on one line.
+    /// Appends the complete entry as a single line. A value with line breaks is encoded as base64.
     pub fn write(&self, out: &mut Vec<u8>) {
         let value = if self.json.contains(['\n', '\r']) {
             parse::<WireEntry<'_>>(self.json).ok().and_then(|entry| entry.value)
@@ -190,44 +196,44 @@ impl<'a> PageEntry<'a> {
         out.extend_from_slice(after.as_bytes());
     }
 
-    /// Its key.
+    /// Returns the entry's key.
     ///
     /// # Errors
-    /// It is not an entry.
+    /// Fails if the JSON is not a valid entry.
     pub fn key(&self) -> Result<Key, ClientError> {
         parse_key(&parse(self.json)?)
     }
 }
 
 impl RawValues<'_> {
-    /// How many there are.
+    /// Returns the number of values.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no values.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Them, in order.
+    /// Iterates over the values in order.
     pub fn iter(&self) -> impl Iterator<Item = PageValue<'_>> {
         self.entries.iter().map(|entry| PageValue { page: self.page, entry })
     }
 }
 
 impl PageValue<'_> {
-    /// Its key.
+    /// Returns the item's key.
     ///
     /// # Errors
-    /// It is none.
+    /// Fails if the key is invalid.
     pub fn key(&self) -> Result<Key, ClientError> {
         parse_key(self.entry)
     }
 
-    /// Appends it as an object.
+    /// Appends the item as a JSON object.
     pub fn write(&self, out: &mut Vec<u8>) {
         let WireEntry { key, value, encoding, content_type, expires_at, .. } = self.entry;
         out.extend_from_slice(b"{\"key\":");
@@ -252,8 +258,8 @@ impl PageValue<'_> {
     }
 }
 
-/// What stands before a value, the value, and what comes after it. The white space around a document is a part of it, and the server
-/// writes none of its own.
+/// Splits `json` into the text before `value`, the value, and the text after it. Whitespace around
+/// the value counts as part of it, because the server adds no whitespace itself.
 fn split_around_value<'a>(json: &'a str, value: &RawValue) -> Option<(&'a str, &'a str, &'a str)> {
     let from = value.get().as_ptr().addr().checked_sub(json.as_ptr().addr())?;
     let before = json.get(..from)?.trim_ascii_end();
@@ -262,10 +268,11 @@ fn split_around_value<'a>(json: &'a str, value: &RawValue) -> Option<(&'a str, &
 }
 
 fn utf8(body: &[u8]) -> Result<&str, ClientError> {
-    std::str::from_utf8(body).map_err(|_| ClientError::BadAnswer("it is not UTF-8".into()))
+    std::str::from_utf8(body)
+        .map_err(|_| ClientError::BadAnswer("the body is not valid UTF-8".into()))
 }
 
 fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, ClientError> {
     serde_json::from_str(text)
-        .map_err(|error| ClientError::BadAnswer(format!("its body can't be read: {error}")))
+        .map_err(|error| ClientError::BadAnswer(format!("the body cannot be parsed: {error}")))
 }

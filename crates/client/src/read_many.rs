@@ -1,4 +1,4 @@
-//! Reading many keys from one snapshot.
+//! Reads multiple keys from one snapshot.
 
 use kvstore_types::Key;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ struct WireResults {
 }
 
 impl Client {
-    /// Reads many keys (up to 1,000) from one snapshot; the answers stand in the order of the keys.
+    /// Reads up to 1,000 keys from one snapshot. The results are in the same order as `keys`.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -33,7 +33,7 @@ impl Client {
         let WireResults { results } = response.json()?;
         if results.len() != keys.len() {
             return Err(ClientError::BadAnswer(format!(
-                "{} keys were asked for, and {} are answered",
+                "{} keys were requested, but the response has {} results",
                 keys.len(),
                 results.len()
             )));

@@ -1,4 +1,4 @@
-//! Restoring entries with all their metadata.
+//! Restores entries with all their metadata.
 
 use kvstore_types::Revision;
 use serde::Deserialize;
@@ -8,12 +8,12 @@ use crate::{
     send::{AcceptedStatus, RetrySafety},
 };
 
-/// Entries were restored.
+/// The result of a successful restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestoreAnswer {
-    /// How many of those that were sent are there: all of them.
+    /// The number of restored entries, which always equals the number sent.
     pub count: usize,
-    /// The store's last applied revision: what the next batch expects.
+    /// The store's last applied revision. Pass it as `expected` with the next batch.
     pub applied_revision: Revision,
 }
 
@@ -24,8 +24,9 @@ struct WireRestoreResponse {
 }
 
 impl Client {
-    /// Restores entries, all or none, if the store's last applied revision is the one expected: 0 in an empty store, then what the last
-    /// answer said. Sending the same entries again is safe, so a lost answer is asked for again.
+    /// Atomically restores entries if the store's last applied revision is `expected`. Use 0 for an
+    /// empty store, and then the revision from the previous response. The request is idempotent, so
+    /// it is retried if the response is lost.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -43,14 +44,15 @@ impl Client {
             .send(RetrySafety::Idempotent, AcceptedStatus::Success, build)
             .await
             .map_err(|error| match error {
-                // It is the store that has moved on, and no key: reading one again does not help.
+                // The precondition applies to the store and not to a key, so rereading a key would
+                // not help.
                 ClientError::ConditionFailed { problem, .. } => ClientError::Refused { problem },
                 error => error,
             })?;
         let wire: WireRestoreResponse = response.json()?;
         if wire.count != items.len() {
             return Err(ClientError::BadAnswer(format!(
-                "{} entries were sent, and {} are answered",
+                "{} entries were sent, but the response reports {}",
                 items.len(),
                 wire.count
             )));

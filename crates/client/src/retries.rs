@@ -1,4 +1,5 @@
-//! The retry policy: which requests are sent again, for how long, and the exponential backoff with jitter between attempts.
+//! The retry policy, which decides which requests are retried and for how long, and the exponential
+//! backoff with jitter between attempts.
 
 use std::time::{Duration, Instant};
 
@@ -9,29 +10,33 @@ use crate::{
     limits::{CLIENT_BRIEF_RETRIES_MAX, CLIENT_RETRY_WAIT_MS_MAX, CLIENT_RETRY_WAIT_MS_MIN},
 };
 
-/// How often a call is sent again after a lost connection, 429, 502, 503 or 504.
+/// How often a call is retried after a lost connection or a 429, 502, 503 or 504 response.
 ///
-/// Only what is safe is repeated: reads, writes with an idempotency key, and writes that were certainly not applied. No attempt begins
-/// before `Retry-After`, or after the client's time-out, but for a few of a keyed write whose answer was lost. A server that has never answered the client is not waited for.
+/// Only safe requests are retried: reads, writes with an idempotency key, and writes that were
+/// definitely not applied. No attempt starts before `Retry-After` has passed. No attempt starts
+/// after the client's timeout either, except for a few retries of a write with an idempotency key
+/// whose response was lost. The client does not wait for a server that has never responded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Retries {
-    /// Until the time-out has passed.
+    /// Retries until the client's timeout has passed.
     #[default]
     UntilTimeout,
-    /// So often at most. A 429 is not counted; with 0 nothing is repeated.
+    /// Retries at most this many times, not counting 429 responses. Zero disables all retries.
     AtMost(u32),
-    /// Writes with an idempotency key alone, a few times: for a caller that turns to another node, or records each failure.
+    /// Retries only writes with an idempotency key, and only a few times. This suits a caller that
+    /// fails over to another node or records each failure.
     KeyedWrites,
 }
 
-/// The pauses between the attempts of one request.
+/// Computes the delays between the attempts of one request.
 #[derive(Debug, Default)]
 pub struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
-    /// The pause after this error: what the server asked for, and a random part that doubles with each failure, up to a limit.
+    /// Returns the delay after `error`. It is the server's `Retry-After` plus a random delay that
+    /// doubles with each failure, up to a limit.
     pub fn after(&mut self, error: &ClientError) -> Duration {
         let longest = CLIENT_RETRY_WAIT_MS_MIN
             .saturating_mul(2_u64.saturating_pow(self.failures))
@@ -44,16 +49,16 @@ impl Backoff {
     }
 }
 
-/// Whether a request may be sent again after an error.
+/// Determines whether it is safe to retry a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RetrySafety {
-    /// A probe: its failure is the answer.
+    /// A health probe, which is never retried because a failure is a meaningful result.
     Probe,
-    /// It changes nothing.
+    /// A read, which is always safe to retry.
     Read,
-    /// A write of which a second one would take effect too: never, unless the first was not applied.
+    /// A non-idempotent write, which is retried only if it was definitely not applied.
     NonIdempotent,
-    /// It carries an idempotency key: a repeat gets the first answer.
+    /// An idempotent write. A retry returns the response of the first attempt.
     Idempotent,
 }
 
@@ -63,7 +68,7 @@ impl RetrySafety {
     }
 }
 
-/// The attempts of one call.
+/// The retry state of one call.
 pub(crate) struct Attempts {
     retries: Retries,
     safety: RetrySafety,
@@ -85,7 +90,7 @@ impl Attempts {
         }
     }
 
-    /// The pause before the next attempt; `None` where there is none.
+    /// Returns the delay before the next attempt, or `None` if the call should not be retried.
     pub(crate) fn next_delay(
         &mut self,
         error: &ClientError,
@@ -111,7 +116,8 @@ impl Attempts {
             return None;
         }
         let next_delay = self.backoff.after(error);
-        // A write with a key gets its few repeats even where the first attempt took all the time: they tell its outcome.
+        // An idempotent write gets a few retries even after the timeout, because a retry reveals
+        // its outcome.
         let has_grace_retry = is_keyed
             && self.counted <= CLIENT_BRIEF_RETRIES_MAX
             && matches!(error, ClientError::Interrupted { .. });

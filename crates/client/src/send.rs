@@ -1,4 +1,4 @@
-//! Sending requests, with retries where a repeat is safe.
+//! Sends requests and retries them when that is safe.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -15,27 +15,29 @@ use crate::{
     retries::Attempts,
 };
 
-/// An answer, read to its end.
+/// A response whose body has been read completely.
 pub(crate) struct BufferedResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
 }
 
-/// What counts as an answer, beside success.
+/// The statuses other than 2xx that a call accepts as a valid result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AcceptedStatus {
     Success,
-    /// A 404 that says that the key is absent. One that says anything else comes from a wrong path, or from another server.
+    /// A 404 that reports a missing key. Any other 404 indicates a wrong path or a different
+    /// server.
     KeyNotFound,
     /// A 503 with a health document.
     Unhealthy,
-    /// A 503 with the word of a probe.
+    /// A 503 with the plain-text state of a readiness probe.
     Unready,
 }
 
 impl AcceptedStatus {
-    /// A probe's answer is a word, whoever gives it.
+    /// Returns the body size limit. A probe's response should be a single word, so its limit is
+    /// small.
     const fn body_bytes_max(self) -> usize {
         match self {
             Self::Unready => CLIENT_PROBE_BYTES_MAX,
@@ -44,11 +46,12 @@ impl AcceptedStatus {
     }
 }
 
-/// The `type` of the problem that tells of an absent key.
+/// The problem `type` for a missing key.
 const KEY_NOT_FOUND: &str = "urn:kvstore:problem:key-not-found";
 
 impl Client {
-    /// Sends a request that `build` makes for each attempt, and sorts the answer.
+    /// Sends a request with retries and converts error responses into errors. `build` creates the
+    /// request for each attempt.
     pub(crate) async fn send(
         &self,
         safety: RetrySafety,
@@ -61,7 +64,8 @@ impl Client {
         .await
     }
 
-    /// Sends a read whose answer is too large to be held. An answer that is no success is read and sorted as any other.
+    /// Sends a read whose response is too large to buffer. Error responses are read and converted
+    /// as usual.
     pub(crate) async fn send_streamed(
         &self,
         build: impl Fn() -> RequestBuilder,
@@ -75,7 +79,9 @@ impl Client {
             self.read(response, AcceptedStatus::Success)
                 .await?
                 .check_status(AcceptedStatus::Success)?;
-            Err(ClientError::BadAnswer(format!("status {status} where an archive should come")))
+            Err(ClientError::BadAnswer(format!(
+                "expected a backup archive, but got status {status}"
+            )))
         };
         self.send_with_retries(RetrySafety::Read, attempt).await
     }
@@ -98,7 +104,8 @@ impl Client {
             let Some(pause) =
                 attempts.next_delay(&error, self.has_responded.load(Ordering::Relaxed))
             else {
-                // That the last attempt was not applied says nothing of an earlier one that may have been.
+                // If an earlier attempt may have been applied, return its error, even if the last
+                // attempt was not applied.
                 let is_undecided =
                     error.is_retryable() || matches!(error, ClientError::Untrusted { .. });
                 return Err(uncertain
@@ -133,7 +140,9 @@ impl Client {
             response.chunk().await.map_err(|error| self.transport_error(&error))?
         {
             if body.len() + chunk.len() > limit {
-                return Err(ClientError::BadAnswer(format!("it is longer than {limit} bytes")));
+                return Err(ClientError::BadAnswer(format!(
+                    "the body is longer than {limit} bytes"
+                )));
             }
             body.extend_from_slice(&chunk);
         }
@@ -141,13 +150,13 @@ impl Client {
     }
 
     pub(crate) fn transport_error(&self, error: &reqwest::Error) -> ClientError {
-        // The innermost cause is the one that says something ("Connection refused").
+        // The innermost cause is the most informative, for example "Connection refused".
         let mut cause: &dyn std::error::Error = error;
         while let Some(inner) = cause.source() {
             cause = inner;
         }
         let reason =
-            if error.is_timeout() { "it took too long".to_owned() } else { cause.to_string() };
+            if error.is_timeout() { "the request timed out".to_owned() } else { cause.to_string() };
         let url = self.url().to_owned();
         if error.is_connect()
             && let Some(tls_error) = kvstore_tls::tls_error(error)
@@ -163,7 +172,7 @@ impl Client {
         }
         if error.is_connect() || error.is_builder() {
             let reason = match &self.proxy {
-                Some(proxy) => format!("the proxy {proxy} did not connect: {reason}"),
+                Some(proxy) => format!("could not connect through the proxy {proxy}: {reason}"),
                 None => reason,
             };
             ClientError::Connect { url, reason }
@@ -201,7 +210,7 @@ impl BufferedResponse {
                 current: self.revision(),
             }),
             (429, problem) => {
-                let detail = "something before the server takes no more requests for now".into();
+                let detail = "a proxy in front of the server is limiting the request rate".into();
                 let problem =
                     problem.unwrap_or_else(|| Problem { status, detail, ..Problem::default() });
                 Err(ClientError::Refused {
@@ -209,14 +218,15 @@ impl BufferedResponse {
                 })
             }
             (400..500, Some(problem)) => Err(ClientError::Refused { problem: problem.into() }),
-            // A server of ours says what its limit is.
+            // A kvstore server would have sent a problem document with its limit.
             (413, None) => {
-                let detail = "something before the server takes no body of this size".into();
+                let detail =
+                    "a proxy in front of the server rejected the request body as too large".into();
                 Err(ClientError::Refused {
                     problem: Problem { status, detail, ..Problem::default() }.into(),
                 })
             }
-            // A port with TLS says so where it is asked without.
+            // A TLS port explains in plain text that it received a plain HTTP request.
             (400, None) if self.has_media_type("text/plain") => {
                 let detail = String::from_utf8_lossy(&self.body).trim().to_owned();
                 Err(ClientError::Refused {
@@ -233,7 +243,7 @@ impl BufferedResponse {
     fn failed(&self, problem: Option<Problem>) -> ClientError {
         let problem = problem.unwrap_or_else(|| Problem {
             status: self.status,
-            detail: "the server, or a proxy before it, failed without saying why".into(),
+            detail: "the server or a proxy in front of it failed without giving a reason".into(),
             ..Problem::default()
         });
         let not_applied = problem.outcome.as_deref() == Some("not_applied");
@@ -244,7 +254,8 @@ impl BufferedResponse {
         }
     }
 
-    /// `Retry-After`: seconds, or a date by the clock of its sender (RFC 9110, 10.2.3).
+    /// Parses `Retry-After`, which is either a number of seconds or a date on the sender's clock
+    /// (RFC 9110, 10.2.3).
     fn retry_after(&self) -> Option<Duration> {
         let date = |name| DateTimeParser::new().parse_timestamp(self.header(name)?).ok();
         let until = || {
@@ -276,7 +287,7 @@ impl BufferedResponse {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// The revision in the `ETag`, of either form.
+    /// Returns the revision from the `ETag`, with or without the `-raw` suffix.
     pub(crate) fn revision(&self) -> Option<Revision> {
         let tag = self.header("etag")?.trim_matches('"');
         tag.strip_suffix("-raw").unwrap_or(tag).parse().ok().map(Revision)
@@ -288,18 +299,19 @@ impl BufferedResponse {
 
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         serde_json::from_slice(&self.body)
-            .map_err(|error| ClientError::BadAnswer(format!("its body can't be read: {error}")))
+            .map_err(|error| ClientError::BadAnswer(format!("the body cannot be parsed: {error}")))
     }
 
-    /// Refuses an answer to a write of another key than was asked for: something on the way rewrote the path.
+    /// Fails if the response is for a different key than the request, which means that a proxy
+    /// rewrote the path.
     pub(crate) fn check_key(&self, key: &Key) -> Result<(), ClientError> {
         let returned_key = self.header("kv-key").and_then(address::decode_key);
         match returned_key {
             Some(returned_key) if returned_key == key.as_str() => Ok(()),
             Some(returned_key) => Err(ClientError::BadAnswer(format!(
-                "{key:?} was asked for, and the answer is about {returned_key:?}"
+                "the request was for {key:?}, but the response is for {returned_key:?}"
             ))),
-            None => Err(ClientError::BadAnswer("it names no key (KV-Key)".into())),
+            None => Err(ClientError::BadAnswer("the KV-Key header is missing".into())),
         }
     }
 }

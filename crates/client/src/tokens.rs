@@ -1,4 +1,4 @@
-//! Tokens with rights of their own.
+//! Manages API tokens and their permissions.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,66 +7,66 @@ use crate::{
     send::{AcceptedStatus, RetrySafety},
 };
 
-/// A token to make.
+/// The settings for a new token.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct NewToken {
-    /// Tells it from others.
+    /// The token's unique name.
     pub name: String,
-    /// Of `read`, `write`, `admin` and `metrics`.
+    /// The token's permissions: any of `read`, `write`, `admin` and `metrics`.
     pub rights: Vec<String>,
-    /// What the keys begin with that it is good for; empty for all keys.
+    /// The key prefixes that the token may access, or empty for all keys.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub prefixes: Vec<String>,
-    /// Seconds after which it ends.
+    /// The number of seconds after which the token expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl: Option<u64>,
-    /// The rate that each node allows.
+    /// The rate limit, which each node enforces separately.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub requests_per_second: Option<u32>,
 }
 
-/// Rights over the keys with one of some prefixes.
+/// A set of permissions for the keys that start with any of the given prefixes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Grant {
-    /// Of `read`, `write`, `admin` and `metrics`.
+    /// The permissions: any of `read`, `write`, `admin` and `metrics`.
     pub rights: Vec<String>,
-    /// The key prefixes; empty for all keys.
+    /// The key prefixes, or empty for all keys.
     pub prefixes: Vec<String>,
 }
 
-/// The rights of the token that a client sends.
+/// The permissions of the client's own token.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct Access {
-    /// The token's name; `-` for the server's own, or where none is needed.
+    /// The token's name, or `-` for the root token or if no token is required.
     pub name: String,
-    /// Whether the server asks for a token.
+    /// Whether the server requires a token.
     pub token_required: bool,
-    /// The client may do what any of them allows.
+    /// The token's grants. A request is allowed if any grant allows it.
     pub grants: Vec<Grant>,
-    /// When the token ends, if it does.
+    /// When the token expires, if it does.
     pub expires_at: Option<String>,
-    /// The rate that each node allows, if there is one.
+    /// The rate limit that each node enforces, if there is one.
     pub requests_per_second: Option<u32>,
 }
 
-/// A token.
+/// An API token.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Token {
-    /// Tells it from others.
+    /// The token's unique name.
     pub name: String,
-    /// The rights of the first grant.
+    /// The permissions of the first grant.
     pub rights: Vec<String>,
-    /// The prefixes of the first grant; empty for all keys.
+    /// The prefixes of the first grant, or empty for all keys.
     pub prefixes: Vec<String>,
-    /// All grants; empty from a server of a version without them.
+    /// All grants. This is empty if the server predates grants.
     #[serde(default)]
     pub grants: Vec<Grant>,
-    /// When it ends, if it does.
+    /// When the token expires, if it does.
     pub expires_at: Option<String>,
-    /// The rate that each node allows, if there is one.
+    /// The rate limit that each node enforces, if there is one.
     pub requests_per_second: Option<u32>,
-    /// What its bearer sends: known once, when it is made.
+    /// The secret to send as the bearer token. It is returned only once, when the token is created.
     pub token: Option<String>,
 }
 
@@ -76,7 +76,7 @@ struct WireTokens {
 }
 
 impl Client {
-    /// All tokens, but what their bearers send.
+    /// Returns all tokens, without their secrets.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -89,7 +89,7 @@ impl Client {
         Ok(wire.tokens)
     }
 
-    /// Makes a token.
+    /// Creates a token.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -102,7 +102,8 @@ impl Client {
         .json()
     }
 
-    /// Makes a token whose rights differ by prefix. The rights and prefixes of `token`, if it has any, are its first grant.
+    /// Creates a token with different permissions for different prefixes. If `token` has
+    /// permissions or prefixes, they form the first grant.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -126,7 +127,7 @@ impl Client {
         .json()
     }
 
-    /// The rights of this client's own token.
+    /// Returns the permissions of this client's own token.
     ///
     /// # Errors
     /// See [`ClientError`].

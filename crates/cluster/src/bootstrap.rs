@@ -1,4 +1,5 @@
-//! A cluster that begins with what one node has: the data of a single node, or what is left of a cluster whose majority is lost.
+//! Bootstraps a cluster from the data of one node, which is either a standalone node or the
+//! survivor of a cluster that has lost its quorum.
 
 use std::{fs, path::Path};
 
@@ -16,20 +17,20 @@ use crate::raft::{
     state_machine::StateMachine,
 };
 
-/// The number by which nodes know each other: the first half of what tells their data from all others.
+/// Returns the Raft node ID, which is the first half of the data directory's identity.
 pub(crate) fn node_id(identity: &str) -> Result<u64, OpenError> {
     let id = identity.get(..16).and_then(|half| u64::from_str_radix(half, 16).ok());
-    id.ok_or_else(|| OpenError::Other("its identity is no number".into()))
+    id.ok_or_else(|| OpenError::Other("its identity is not a hexadecimal number".into()))
 }
 
 fn open_error(error: impl std::fmt::Display) -> OpenError {
     OpenError::Other(error.to_string())
 }
 
-/// What an engine keeps of a cluster, by names.
+/// The cluster metadata that an engine stores, as pairs of names and values.
 pub(crate) type ClusterMeta = Vec<(String, Vec<u8>)>;
 
-/// What an engine keeps of a cluster that begins with this node alone.
+/// Returns the metadata for a new cluster whose only member is this node.
 pub(crate) fn single_node_meta(identity: &str, url: &str) -> Result<ClusterMeta, OpenError> {
     let id = node_id(identity)?;
     let membership = Membership::new(
@@ -42,17 +43,21 @@ pub(crate) fn single_node_meta(identity: &str, url: &str) -> Result<ClusterMeta,
     Ok(vec![(MEMBERSHIP_NAME.to_owned(), membership), (CLUSTER_NAME.to_owned(), number)])
 }
 
-/// What to do where a member's tables end before its log begins.
-const LOG_GAP_ADVICE: &str = "Never put back a member's disk, or a part of it, from an older copy. If the other nodes serve without this one, \
-    empty its data directory, start it, and have it replaced (`kvstore cluster replace`). If they do not, keep the directory as it is";
-/// The same where no other node is known.
-const LOG_GAP_ADVICE_SINGLE_NODE: &str = "By its tables this is the only node of its cluster, so keep its data directory as it is. Bring back the \
-    tables (db-*) that belong to this log, or restore a backup into a new directory. Never put back a part of a member's disk from an older copy";
+/// Advice for a member that has a gap between its storage engine and the start of its log.
+const LOG_GAP_ADVICE: &str = "Never restore a member's disk, or any part of it, from an older \
+    copy. If the other nodes can serve without this one, empty its data directory, start it, and \
+    replace it with `kvstore cluster replace`. If they cannot, leave the directory unchanged";
+/// Advice for the same situation if no other member is known.
+const LOG_GAP_ADVICE_SINGLE_NODE: &str = "According to its database, this is the only node of its \
+    cluster, so leave its data directory unchanged. Put back the database directory (db-*) that \
+    belongs to this log, or restore a backup into a new directory. Never restore part of a \
+    member's disk from an older copy";
 
-/// Applies entries of a node's log up to before an index, piece by piece.
+/// Applies the entries of the Raft log whose index is less than `end`, one chunk at a time.
 ///
 /// # Errors
-/// [`OpenError::Incomplete`] where the tables end before the log begins.
+/// Returns [`OpenError::Incomplete`] if there is a gap between the storage engine and the start of
+/// the log.
 pub(crate) fn catch_up(
     replica: &dyn Replica,
     log: &RaftLog,
@@ -60,13 +65,20 @@ pub(crate) fn catch_up(
     end: u64,
 ) -> Result<(), OpenError> {
     loop {
-        // Also where nothing is known to be committed: the read finds a hole.
+        // Read the log even if no entry is known to be committed, because the read detects a gap.
         let mut chunk = log.read_chunk(replica.applied().number..u64::MAX).map_err(|error| {
             if !is_purged(&error) {
                 return open_error(error);
             }
-            let advice = if state.membership().voter_ids().count() == 1 { LOG_GAP_ADVICE_SINGLE_NODE } else { LOG_GAP_ADVICE };
-            OpenError::Incomplete(format!("this node's tables are older than its log, so a part of the data is missing: {error}. {advice}"))
+            let advice = if state.membership().voter_ids().count() == 1 {
+                LOG_GAP_ADVICE_SINGLE_NODE
+            } else {
+                LOG_GAP_ADVICE
+            };
+            OpenError::Incomplete(format!(
+                "this node's database is older than its log, so some data is missing: {error}. \
+                 {advice}"
+            ))
         })?;
         chunk.retain(|entry| entry.log_id.index < end);
         if chunk.is_empty() || state.diverged_at().is_some() {
@@ -76,14 +88,16 @@ pub(crate) fn catch_up(
     }
 }
 
-/// The URL of a node by its own tables. After a `recover` that failed they name it by another id.
+/// Returns this node's URL from its stored membership. After a failed `recover`, the membership
+/// lists the node under a different ID.
 pub(crate) fn own_url(state: &StateMachine, id: u64) -> Option<String> {
     let members = state.membership();
     let own = members.nodes().find(|(member, _)| **member == id || members.log_id().is_none());
     own.map(|(_, node)| node.addr.clone())
 }
 
-/// Whether the tables are those of a `recover` that did not get to give the node its new id.
+/// Returns whether a `recover` updated the storage engine but was interrupted before it assigned
+/// the node its new ID.
 pub(crate) fn is_half_recovered(replica: &dyn Replica, id: u64) -> bool {
     let members = replica
         .meta(MEMBERSHIP_NAME)
@@ -93,7 +107,8 @@ pub(crate) fn is_half_recovered(replica: &dyn Replica, id: u64) -> bool {
     members.is_some_and(|members| members.log_id().is_none() && members.get_node(&id).is_none())
 }
 
-/// Gives such a node a cluster of its own, and sets the log aside once the tables need it no more. After a failure it can be done again.
+/// Converts the node into a single-node cluster, and quarantines the old Raft log once the storage
+/// engine no longer needs it. This can be retried after a failure.
 pub(crate) fn convert_to_single_node_cluster(
     replica: &dyn Replica,
     meta: ClusterMeta,
@@ -102,7 +117,7 @@ pub(crate) fn convert_to_single_node_cluster(
     let RecordId { number, incarnation } = replica.applied();
     let mut record = replica.noop_record();
     record.meta.extend(meta);
-    // The lost nodes may have given later revisions, which clients still hold.
+    // Skip ahead, because the lost nodes may have issued later revisions that clients still hold.
     if !mutant::is("recovers-without-a-skip") {
         record.position.revision.0 =
             record.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
@@ -111,10 +126,11 @@ pub(crate) fn convert_to_single_node_cluster(
         .apply_next(RecordId { number: number + 1, incarnation }, &record)
         .map_err(open_error)?;
     replica.flush().map_err(open_error)?;
-    // A flush takes a full disk for success.
+    // A flush reports success even if the disk is full.
     if replica.persisted().map_err(open_error)?.number <= number {
         return Err(OpenError::DiskFull(
-            "the tables could not be written; make room, and run `kvstore cluster recover` again"
+            "the database could not be written; free up disk space and run `kvstore cluster \
+             recover` again"
                 .into(),
         ));
     }

@@ -1,7 +1,10 @@
-//! `ClusterClock`: the time by which entries expire. Each node counts it with its monotonic clock and corrects it after every poll.
+//! Defines `ClusterClock`, which determines when entries expire in a cluster. Each node advances it
+//! with its monotonic clock and corrects it after every poll.
 //!
-//! It changes only if the system clocks of a majority of the voters are all later or all earlier, so it follows their median and one wrong
-//! clock has no effect. It steps forward if a majority agrees on the time. Otherwise it changes its speed by half, and it never runs backwards.
+//! The clock is corrected only if the system clocks of a majority of the voters are all ahead of it
+//! or all behind it. It therefore follows their median, and one wrong clock has no effect. It jumps
+//! forward if a majority agrees on the time. Otherwise it runs 50% faster or slower until it
+//! converges. It never runs backwards.
 
 #[cfg(test)]
 mod tests;
@@ -15,18 +18,18 @@ use kvstore_storage::Clock;
 use kvstore_types::Timestamp;
 use parking_lot::Mutex;
 
-/// Clocks that differ by at most this many microseconds agree.
+/// Clocks that differ by at most this many microseconds are considered to agree.
 const TOLERANCE: i64 = 5_000_000;
 
 pub(crate) struct ClusterClock {
-    /// The machine's clock, whose monotonic count carries the corrections.
+    /// The local clock. Corrections are applied to its monotonic time.
     pub(crate) machine: Arc<dyn Clock>,
     state: Mutex<ClusterClockState>,
 }
 
 #[derive(Default)]
 struct ClusterClockState {
-    /// `None` until the first correction. Before it, the count is only this machine's time.
+    /// `None` until the first correction. Until then, the clock reflects only this machine's time.
     corrected_at: Option<Instant>,
     /// The latest time that was reported or stored.
     latest: Timestamp,
@@ -38,7 +41,7 @@ pub(crate) struct ClockReadings {
     /// The earliest and the latest possible value of the system clock of each voter that responds.
     pub(crate) voters: Vec<(i64, i64)>,
     pub(crate) majority: usize,
-    /// The cluster clock of the leader, if another node leads.
+    /// The leader's cluster clock, if another node is the leader.
     pub(crate) leader: Option<i64>,
     /// The timestamp of the last applied entry.
     pub(crate) stamp: i64,
@@ -53,7 +56,7 @@ impl ClusterClock {
         Self { machine, state: Mutex::default() }
     }
 
-    /// The cluster's time, or `None` until this node has heard from a leader or a majority.
+    /// Returns the cluster time, or `None` until this node has heard from a leader or a majority.
     pub(crate) fn now(&self) -> Option<Timestamp> {
         let mut state = self.state.lock();
         state.corrected_at?;
@@ -61,7 +64,7 @@ impl ClusterClock {
         Some(state.latest)
     }
 
-    /// Describes the error of this machine's system clock, if it has one.
+    /// Describes the problem with this machine's system clock, if there is one.
     pub(crate) fn problem(&self) -> Option<String> {
         self.state.lock().problem.clone()
     }
@@ -77,13 +80,18 @@ impl ClusterClock {
         self.machine.correct(time - now);
         state.corrected_at = Some(at);
         metrics::gauge!("kvstore_clock_ahead_seconds").set((time - wall) as f64 / 1e6);
-        // A clock that agrees with a majority is not at fault, even while the cluster clock is still converging.
+        // A clock that agrees with a majority is not at fault, even while the cluster clock is
+        // still converging.
         let agreeing =
             readings.voters.iter().filter(|(other, _)| (other - wall).abs() <= TOLERANCE).count();
-        let problem = ((wall - time).abs() > TOLERANCE && agreeing < readings.majority).then(|| {
-            let seconds = (wall - time).abs() / 1_000_000;
-            format!("the clock of this machine differs by {seconds} seconds from the cluster's time; check its time synchronization")
-        });
+        let problem =
+            ((wall - time).abs() > TOLERANCE && agreeing < readings.majority).then(|| {
+                let seconds = (wall - time).abs() / 1_000_000;
+                format!(
+                    "the clock of this machine differs by {seconds} seconds from the cluster's \
+                     time; check its time synchronization"
+                )
+            });
         if problem.is_some() && state.problem.is_none() {
             tracing::error!(
                 ahead_seconds = (wall - time) / 1_000_000,
@@ -95,12 +103,14 @@ impl ClusterClock {
 }
 
 impl ClockReadings {
-    /// The new value of a cluster clock that shows `now` and was last corrected `elapsed` ago.
+    /// Returns the corrected value of a cluster clock that reads `now` and was last corrected
+    /// `elapsed` ago.
     fn corrected(&self, now: i64, elapsed: Option<Duration>) -> Option<i64> {
         let (mut earliest, mut latest): (Vec<_>, Vec<_>) = self.voters.iter().copied().unzip();
         earliest.sort_unstable();
         latest.sort_unstable();
-        // A majority of the clocks shows at least `lower`, and a majority shows at most `upper`. If all voters respond, both are the median.
+        // A majority of the clocks shows at least `lower`, and a majority shows at most `upper`. If
+        // all voters respond, both are the median.
         let (lower, upper) = (
             earliest.iter().nth_back(self.majority - 1).copied(),
             latest.get(self.majority - 1).copied(),

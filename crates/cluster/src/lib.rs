@@ -1,10 +1,12 @@
 //! Clusters: several nodes with an engine each, which agree by Raft on one log and apply it.
 //!
-//! The leader evaluates a group of writes as a single node does, and its `CommitRecord` goes through Raft as it is. One is under way at a time,
-//! and nothing in memory changes before it is applied: so a refused one needs no undoing. Every node answers any client: writes are sent on to
+//! The leader evaluates a group of writes as a single node does, and its `CommitRecord` goes
+//! through Raft as it is. One is under way at a time, and nothing in memory changes before it is
+//! applied: so a refused one needs no undoing. Every node answers any client: writes are sent on to
 //! the leader, and reads wait until what was committed before them is applied here.
 //!
-//! This crate builds on the engine of `kvstore-embedded`, through [`kvstore_embedded::replication`]. `open.rs` starts a node.
+//! This crate builds on the engine of `kvstore-embedded`, through
+//! [`kvstore_embedded::replication`]. `open.rs` starts a node.
 
 mod bootstrap;
 mod clock;

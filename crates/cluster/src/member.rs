@@ -1,5 +1,5 @@
-//! `Member`: a node of a cluster. It applies what the nodes have agreed on, has the leader order its clients' writes, and orders those of all
-//! while it leads itself.
+//! Defines `Member`, a cluster node. It applies committed entries and forwards its clients' writes
+//! to the leader. While it is the leader, it orders the writes of all nodes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -40,10 +40,11 @@ use crate::{
     },
 };
 
-/// How long the answer to a write waits until this node has applied it too.
+/// How long the response to a forwarded write is delayed until this node has applied the write too.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
-/// Says why new connections to this node fail, while they do.
+/// A callback that returns the reason why this node cannot accept new connections, or `None` if it
+/// can.
 pub type ListenerProblem = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
 pub(crate) struct Member<E: Replica> {
@@ -63,7 +64,7 @@ pub(crate) struct Member<E: Replica> {
     pub(crate) timing: Timing,
     pub(crate) change_retention: ChangeRetention,
     pub(crate) clock: ClusterClock,
-    /// What keeps the first formation of the cluster.
+    /// The reason why the cluster cannot be bootstrapped yet.
     pub(crate) bootstrap_blocker: Mutex<Option<String>>,
     /// Held while this node changes the voters.
     pub(crate) changing_voters: tokio::sync::Mutex<()>,
@@ -71,19 +72,19 @@ pub(crate) struct Member<E: Replica> {
     pub(crate) checked_leader: Mutex<Option<Vote>>,
     /// Set while no responding majority has enough disk space. Only deletes are accepted then.
     pub(crate) quorum_shortage: Mutex<Option<DiskShortage>>,
-    /// Memory for what is in flight.
+    /// The memory budget for in-flight data.
     pub(crate) budget: Budget,
     pub(crate) leader: watch::Sender<Leader>,
-    /// There is one while this node leads.
+    /// The writer, which exists only while this node is the leader.
     pub(crate) writer: watch::Sender<Option<Arc<Writer<E>>>>,
     pub(crate) stopping: CancellationToken,
-    /// The cluster's nodes as they were named when this one was started.
+    /// The node URLs that this node was configured with at startup.
     pub(crate) nodes: Vec<String>,
     pub(crate) listener_problem: Option<ListenerProblem>,
 }
 
 impl<E: Replica> Member<E> {
-    /// Has the leader order a batch, wherever it is.
+    /// Submits a batch to the leader, which may be this node or another one.
     pub(crate) async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
         let forward = |leader| self.forward(leader, WRITE, batch.weight(), || encode_batch(&batch));
         self.submit(
@@ -94,7 +95,8 @@ impl<E: Replica> Member<E> {
         .await
     }
 
-    /// The same for entries that are restored: those that are there already are not written again.
+    /// Submits a restore batch to the leader. It is always safe to retry, because entries that
+    /// already exist are not written again.
     pub(crate) async fn restore(
         &self,
         batch: Arc<RestoreBatch>,
@@ -130,7 +132,8 @@ impl<E: Replica> Member<E> {
         if let Some(shortage) = self.quorum_shortage.lock().clone().filter(|_| !only_deletes) {
             return WriteReply::Done(Err(shortage.into()));
         }
-        // A write that an ending writer rejects was not applied, so it may be sent to the next leader.
+        // If a writer rejects a write because it is stopping, the write was not applied and can be
+        // sent to the next leader.
         let is_stopping = |reason| {
             matches!(reason, Reason::NoLeader | Reason::StoreFailed | Reason::ShuttingDown)
         };
@@ -144,7 +147,7 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// The membership that is in effect here.
+    /// Returns the membership that is in effect on this node.
     pub(crate) fn membership(&self) -> Arc<StoredMembership> {
         Arc::clone(&self.raft.server_metrics().borrow_watched().membership_config)
     }
@@ -153,12 +156,12 @@ impl<E: Replica> Member<E> {
         self.membership().voter_ids().collect()
     }
 
-    /// Whether a node is a voter or a learner.
+    /// Returns whether the node with this ID is a voter or a learner.
     pub(crate) fn is_member(&self, id: u64) -> bool {
         self.membership().get_node(&id).is_some()
     }
 
-    /// The number of this node's cluster, or 0 until it has joined one.
+    /// Returns the number of this node's cluster, or 0 until it has joined one.
     pub(crate) fn cluster(&self) -> u32 {
         self.log.feed.end().store
     }
@@ -167,13 +170,14 @@ impl<E: Replica> Member<E> {
         matches!(*self.leader.borrow(), Leader::Local(_))
     }
 
-    /// This node's writer, while it leads and may serve.
+    /// Returns this node's writer if this node is the leader and is allowed to serve.
     pub(crate) fn local_writer(&self) -> Option<Arc<Writer<E>>> {
         let writer = self.writer.borrow().clone()?;
         (self.is_leader() && self.exclusion.rejection_reason().is_none()).then_some(writer)
     }
 
-    /// The committer can't tell a missing majority from a slow disk: corrects its reason where no majority has answered lately.
+    /// Changes the reason of `error` to `NoMajority` if no quorum has replied recently. The
+    /// committer cannot distinguish a lost quorum from a slow disk.
     fn attribute_to_quorum_loss(&self, error: StoreError) -> StoreError {
         let acknowledged = self.raft.metrics().borrow_watched().last_quorum_acked;
         match error.rejection_reason() {
@@ -182,13 +186,14 @@ impl<E: Replica> Member<E> {
                 Reason::NoMajority.into()
             }
             None if !error.is_not_applied() => {
-                Reason::NoMajority.outcome_unknown("the write was proposed, and not confirmed")
+                Reason::NoMajority.outcome_unknown("the write was proposed but not confirmed")
             }
             _ => error,
         }
     }
 
-    /// Tries a write here or at the leader until it has an outcome. A repeatable write is applied only once, however often it is sent.
+    /// Retries a write locally or on the leader until it has an outcome. Set `is_idempotent` if the
+    /// write is applied at most once, no matter how often it is sent.
     async fn submit<T, H, F>(
         &self,
         is_idempotent: bool,
@@ -214,7 +219,7 @@ impl<E: Replica> Member<E> {
                 WriteReply::Done(Err(error @ StoreError::Unknown(_))) if is_idempotent => {
                     uncertain = Some(error)
                 }
-                // That a repeat was not applied says nothing of the first try.
+                // Even if the retry was not applied, the first attempt may have been.
                 WriteReply::Done(Err(error)) => return Err(uncertain.unwrap_or(error)),
                 WriteReply::Done(result) => return result,
                 WriteReply::NotLeader => {}
@@ -237,29 +242,32 @@ impl<E: Replica> Member<E> {
             return WriteReply::Done(Err(Reason::MemoryFull.into()));
         };
         match self.peers.call(id, &url, ConnectionPurpose::Writes, kind, encode()).await {
-            // The leader could not read the call, and has done nothing: it has an older version, which lacks this form of write.
+            // The leader could not decode the request and did nothing, because it runs an older
+            // version that does not support this kind of write.
             Err(CallError::Rejected(reason)) => {
                 WriteReply::Done(Err(Reason::LeaderOutdated.caused_by(reason)))
             }
-            Ok(reply) => match decode_write_reply(&reply) {
-                Ok((reply, applied)) => {
-                    // So that the client finds here what it wrote here, also by reads that ask no other node.
-                    let mut local_applied = self.state.applied();
-                    let _ = timeout(
-                        CATCH_UP_MAX,
-                        local_applied.wait_for(|local_applied| *local_applied >= applied),
-                    )
-                    .await;
-                    if let WriteReply::Done(Err(error)) = reply {
-                        WriteReply::Done(Err(error.at_node(&url)))
-                    } else {
-                        reply
+            Ok(reply) => {
+                match decode_write_reply(&reply) {
+                    Ok((reply, applied)) => {
+                        // Wait until the write is applied locally, so that the client sees its own
+                        // write even in stale reads on this node.
+                        let mut local_applied = self.state.applied();
+                        let _ = timeout(
+                            CATCH_UP_MAX,
+                            local_applied.wait_for(|local_applied| *local_applied >= applied),
+                        )
+                        .await;
+                        if let WriteReply::Done(Err(error)) = reply {
+                            WriteReply::Done(Err(error.at_node(&url)))
+                        } else {
+                            reply
+                        }
                     }
+                    Err(error) => WriteReply::Done(Err(Reason::LeaderUnreachable
+                        .outcome_unknown(format!("invalid reply: {error}")))),
                 }
-                Err(error) => WriteReply::Done(Err(
-                    Reason::LeaderUnreachable.outcome_unknown(format!("its answer: {error}"))
-                )),
-            },
+            }
             Err(CallError::NotSent(_)) => WriteReply::NotLeader,
             Err(CallError::Lost) if mutant::is("errors-mean-not-applied") => WriteReply::NotLeader,
             Err(error @ CallError::Lost) => {

@@ -1,4 +1,5 @@
-//! Entry points: opening a cluster node, and the offline operations that create a cluster, recover it, and check its Raft log.
+//! Entry points: opening a cluster node, and the offline operations that create a cluster, recover
+//! it, and check its Raft log.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -30,7 +31,8 @@ use crate::{
 /// The default election timeout of a cluster.
 pub const ELECTION_TIMEOUT_MS_DEFAULT: u64 = 1_000;
 
-/// Opens, or makes, a node of a cluster in a data directory, and gives what takes connections of the other nodes. Blocks while the log is read.
+/// Opens or creates a cluster node in a data directory. Returns the store and the handler for
+/// incoming peer connections. Blocks while the log is read.
 ///
 /// # Errors
 /// See [`OpenError`].
@@ -47,7 +49,7 @@ pub fn open_cluster(
     )
 }
 
-/// Like [`open_cluster`], but with another election timeout.
+/// Like [`open_cluster`], but with a custom election timeout.
 ///
 /// # Errors
 /// See [`OpenError`].
@@ -59,7 +61,8 @@ pub fn open_cluster_with_timeout(
 ) -> Result<(Arc<dyn Store>, Accept), OpenError> {
     if config.data_dir.join(ACCEPT_LOSS_FILE).exists() {
         tracing::warn!(
-            "ACCEPT_LOSS is for a single node and changes nothing here: a node of a cluster that lost something has to be replaced"
+            "ignoring ACCEPT_LOSS, which applies only to standalone nodes. A cluster node that \
+             has lost data must be replaced"
         );
     }
     let (engine, OpenedLog { log, raft_log, applied, is_bootstrap }) =
@@ -67,12 +70,12 @@ pub fn open_cluster_with_timeout(
     let id = node_id(engine.id())?;
     if is_half_recovered(&engine, id) {
         return Err(OpenError::Incomplete(
-            "a `kvstore cluster recover` was not finished here; run it again".into(),
+            "an earlier `kvstore cluster recover` did not finish; run it again".into(),
         ));
     }
     match entry_id(applied).filter(|_| raft_log.is_new()) {
         Some(last) if is_bootstrap => raft_log.start_after(last, id),
-        // It has forgotten its vote, and what it promised to keep.
+        // Without its log, the node has forgotten its vote and the entries that it acknowledged.
         Some(_) => return Err(log_is_missing(&config.data_dir)),
         None => {}
     }
@@ -90,19 +93,21 @@ pub fn open_cluster_with_timeout(
     Ok((store, accept))
 }
 
-/// What to do where a node's log is not what it was.
-const LOST_LOG_ADVICE: &str = "If the other nodes serve without this one, move its data directory away, start it empty, and run `kvstore cluster replace`; \
-    never restore a member's disk from an older image. If this is the last node, or a `kvstore cluster recover` failed, keep the directory: move \
-    what is left of raft/ out of it, and run `kvstore cluster recover`, which goes on with what the tables have";
+/// Advice for a node whose Raft log is missing or corrupt.
+const LOST_LOG_ADVICE: &str = "If the other nodes are serving without this one, move its data \
+    directory away, start it with an empty one, and run `kvstore cluster replace`. Never restore \
+    a member's disk from an older image. If this is the last node or `kvstore cluster recover` \
+    failed, keep the directory, move any remains of raft/ out of it, and run `kvstore cluster \
+    recover`, which continues from the data in the storage engine";
 
-/// What an opening does where a member's log is gone.
+/// What to do if a cluster node's Raft log is missing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MissingLog {
     Fail,
     UseStoredData,
 }
 
-/// What was opened beside a node's engine.
+/// The log state that is opened together with a cluster node's engine.
 struct OpenedLog {
     log: Arc<QuorumLog>,
     raft_log: RaftLog,
@@ -112,7 +117,7 @@ struct OpenedLog {
 
 fn log_is_missing(root: &Path) -> OpenError {
     OpenError::Incomplete(format!(
-        "the cluster's log in {} is missing. Nothing was changed. {LOST_LOG_ADVICE}",
+        "the Raft log in {} is missing. Nothing was changed. {LOST_LOG_ADVICE}",
         root.join(RAFT_DIR).display()
     ))
 }
@@ -125,7 +130,8 @@ fn open_cluster_engine(
     let engine = RocksEngine::open_cluster_node(
         config,
         &mut |OpenLogParams { root, identity, applied, is_bootstrap }| {
-            // The first start made it before it named the database. Also a node that has nothing in tables yet may have promised something.
+            // The first startup creates the log before it writes `CURRENT`, so the log must exist.
+            // Even a node with an empty storage engine may have voted or acknowledged entries.
             if !is_bootstrap
                 && root.join("CURRENT").exists()
                 && !root.join(RAFT_DIR).exists()
@@ -141,10 +147,10 @@ fn open_cluster_engine(
             );
             let raft_log = raft_log.map_err(|error| match error.kind() {
                 std::io::ErrorKind::InvalidData => OpenError::Corrupt(format!(
-                    "the cluster's log in {}: {error}. Nothing was changed. {LOST_LOG_ADVICE}",
+                    "the Raft log in {}: {error}. Nothing was changed. {LOST_LOG_ADVICE}",
                     root.join(RAFT_DIR).display()
                 )),
-                _ => OpenError::Other(format!("the cluster's log can't be opened: {error}")),
+                _ => OpenError::Other(format!("the Raft log cannot be opened: {error}")),
             })?;
             let end = FeedCursor {
                 record: applied.number,
@@ -161,11 +167,11 @@ fn open_cluster_engine(
             Ok(log)
         },
     )?;
-    Ok((engine, opened.ok_or_else(|| OpenError::Other("its log was not opened".into()))?))
+    Ok((engine, opened.ok_or_else(|| OpenError::Other("the Raft log was not opened".into()))?))
 }
 
-/// Makes the data of a single node, which no process uses, those of the first node of a cluster: that node serves alone until others are taken in.
-/// `url` is where they reach it. Blocks.
+/// Converts the data of a stopped standalone node into the first node of a cluster. That node is
+/// the only member until others are added, and they reach it at `url`. Blocks.
 ///
 /// # Errors
 /// See [`OpenError`].
@@ -179,8 +185,9 @@ pub fn bootstrap_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenE
     engine.bootstrap_cluster(engine.id(), engine.id()).map_err(other)
 }
 
-/// Makes what one node of a cluster has, which no process uses, the beginning of a new cluster: for when a majority of the others is lost for
-/// good. `url` is where others will reach it; without it, where they did. After a failure it can be run again. Blocks.
+/// Creates a new single-node cluster from the data of a stopped cluster node, after a permanent
+/// loss of quorum. Other nodes will reach it at `url`, which defaults to its previous URL. This can
+/// be retried after a failure. Blocks.
 ///
 /// # Errors
 /// See [`OpenError`].
@@ -202,15 +209,19 @@ pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(),
             .map_err(other)?;
     catch_up(&*replica, &raft_log, &state, u64::MAX)?;
     let url = url.map(str::to_owned).or_else(|| own_url(&state, old_node_id));
-    let url = url.ok_or_else(|| OpenError::Other("it was never a part of a cluster".into()))?;
+    let url = url
+        .ok_or_else(|| OpenError::Other("this node has never been a member of a cluster".into()))?;
     let origin = cluster_name(log.feed.end().store);
     convert_to_single_node_cluster(&*replica, single_node_meta(&id, &url)?, &config.data_dir)?;
     engine.bootstrap_cluster(&id, &origin).map_err(|error| {
-        OpenError::Other(format!("{error}; mend that, and run `kvstore cluster recover` again"))
+        OpenError::Other(format!(
+            "{error}; fix the problem and run `kvstore cluster recover` again"
+        ))
     })
 }
 
-/// Checks the Raft log of a stopped node and returns the number of its entries. Pass this function to `check_embedded`.
+/// Checks the Raft log of a stopped node and returns the number of its entries. Pass this function
+/// to `check_embedded`.
 ///
 /// # Errors
 /// The log is damaged, cannot be read, or starts after `applied`.
@@ -218,12 +229,13 @@ pub fn check_log(dir: &Path, identity: &str, applied: RecordId) -> std::io::Resu
     check(dir, identity, entry_id(applied).as_ref())
 }
 
-/// A cluster begins with what is there, and not with nothing.
+/// Fails unless the directory contains a store, because these operations must not create an empty
+/// one.
 fn require_existing_store(config: &EmbeddedConfig) -> Result<(), OpenError> {
     let (path, exists) = (config.data_dir.clone(), config.data_dir.join("IDENTITY").exists());
     if exists {
         Ok(())
     } else {
-        Err(OpenError::Unusable { path, reason: "there is no store in it".into() })
+        Err(OpenError::Unusable { path, reason: "it does not contain a store".into() })
     }
 }

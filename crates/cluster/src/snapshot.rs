@@ -1,12 +1,14 @@
-//! Snapshots: copies of a node's contents, for nodes that need older entries than the log has.
+//! Raft snapshots, which bring a node up to date if it needs entries that have been purged from the
+//! log.
 //!
-//! A copy is a checkpoint of the database. It is made once a node needs it, and so it may hold more than was announced: it says itself what it
-//! holds. Each call is answered before the next one is sent:
+//! A snapshot is a database checkpoint. It is only created when a node needs it, so it may contain
+//! more entries than Raft announced. The sender therefore reads the metadata from the checkpoint
+//! itself. The sender waits for the reply to each message before it sends the next one:
 //!
 //! ```text
-//! offer   size of the tables                        the node has room for them beside its own
-//! piece   session, file name, offset, bytes         meanwhile the sender verifies its files
-//! end     session, vote, last entry, membership     the node verifies what it got, and installs it
+//! offer   size of the SST files                    the receiver checks its free disk space
+//! chunk   session, file name, offset, bytes        the sender verifies its files concurrently
+//! end     session, vote, last entry, membership    the receiver verifies and installs the files
 //! ```
 
 mod inbox;
@@ -40,20 +42,20 @@ use crate::{
 
 pub(crate) type Snapshot = SnapshotOf<Types, SnapshotData>;
 
-/// What a snapshot is made of.
+/// The source of a snapshot's data.
 #[derive(Clone)]
 pub(crate) enum SnapshotData {
-    /// The contents of the node that made it, whatever they are once they are copied.
+    /// The live data of the local node. The checkpoint is only created when it is needed.
     Live(Snapshots),
-    /// Files that came from another node.
+    /// Files received from another node.
     Received(Arc<SnapshotDir>),
 }
 
-/// Makes copies of a node's contents, and takes those of others.
+/// Creates and sends this node's snapshots, and receives snapshots from other nodes.
 #[derive(Clone)]
 pub(crate) struct Snapshots {
     replica: Arc<dyn Replica>,
-    /// Where copies lie until they are sent or installed.
+    /// The directory that holds snapshots until they are sent or installed.
     dir: PathBuf,
     pub(crate) inbox: Arc<Inbox>,
 }
@@ -64,7 +66,7 @@ impl Snapshots {
         Self { inbox: Arc::new(Inbox::new(Arc::clone(&replica), dir.clone())), replica, dir }
     }
 
-    /// Makes a copy. Blocks.
+    /// Creates a checkpoint of this node's data. Blocks.
     pub(crate) fn checkpoint(&self) -> io::Result<SnapshotDir> {
         create_private_dir(&self.dir)?;
         let checkpoint = SnapshotDir {
@@ -76,7 +78,8 @@ impl Snapshots {
         Ok(checkpoint)
     }
 
-    /// Sends a copy to a node, and gives that node's vote. Raft goes on with the entry after `announced`, so the log is held from there.
+    /// Sends a snapshot to a node and returns that node's vote. Raft resumes replication with the
+    /// entry after `announced`, so the log is retained from there.
     pub(crate) async fn send(
         &self,
         vote: Vote,
@@ -84,7 +87,8 @@ impl Snapshots {
         log: &RaftLog,
         mut recipient: Recipient<'_>,
     ) -> io::Result<Vote> {
-        // A checkpoint flushes the write buffers: none is made for a node that is away or has no room.
+        // A checkpoint flushes the write buffers, so first check that the node is reachable and has
+        // enough disk space.
         recipient.ping().await?;
         let retention_guard = log.followers().begin_snapshot_transfer(announced);
         let bytes = self
@@ -99,7 +103,9 @@ impl Snapshots {
         let sent = tokio::select! {
             sent = sent => sent,
             () = log.followers().wait_until_discarded(announced) => {
-                Err(io::Error::other("the log outgrew what is kept for a copy: writes come faster than the link takes them, or this disk is short of room"))
+                Err(io::Error::other("the log exceeded its retention limit during the snapshot \
+                    transfer: either writes arrive faster than the connection can transfer them, \
+                    or this node is low on disk space"))
             }
         };
         match &sent {
@@ -120,7 +126,7 @@ impl Snapshots {
     ) -> io::Result<Vote> {
         if let Some(corruption) = self.replica.corruption() {
             return Err(io::Error::other(format!(
-                "this node is damaged ({corruption}), and gives no copy"
+                "this node cannot send a snapshot because its data is corrupt ({corruption})"
             )));
         }
         let snapshots = self.clone();
@@ -134,7 +140,7 @@ impl Snapshots {
             node,
             entries,
             bytes,
-            "another node gets a copy of the contents: the log does not reach back to where it is"
+            "sending a snapshot to a node that needs entries that are no longer in the log"
         );
         tokio::try_join!(
             checkpoint.verify(&self.replica, SnapshotOrigin::ThisNode),
@@ -165,7 +171,8 @@ impl Snapshots {
         })
     }
 
-    /// The snapshot that has come, once it is on disk and verified, and the vote of the node that sent it.
+    /// Completes a transfer by syncing and verifying the received files. Returns the sender's vote
+    /// and the snapshot.
     pub(crate) async fn finish(&self, body: &Bytes) -> io::Result<(Vote, Snapshot)> {
         let rest = &mut &body[..];
         let checkpoint = Arc::new(tokio::task::block_in_place(|| self.inbox.take_snapshot(rest))?);
@@ -173,7 +180,8 @@ impl Snapshots {
         let last_log_id = take_log_id(rest).map_err(invalid_data)?;
         let last_membership = decode_stored_membership(rest).map_err(invalid_data)?;
         if let Err(error) = checkpoint.verify(&self.replica, SnapshotOrigin::OtherNode).await {
-            tracing::error!(%error, "a copy from another node fails its check, and is not installed");
+            tracing::error!(%error, "a snapshot from another node failed verification and was not \
+                installed");
             return Err(error);
         }
         Ok((

@@ -1,4 +1,4 @@
-//! `ClusterStore`: a Store over a `Member`.
+//! Implements the `Store` trait for a cluster node.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -40,37 +40,40 @@ use crate::{
     },
 };
 
-/// The last answers to other nodes need so long.
+/// The time that shutdown allows for the last replies to reach other nodes.
 const REPLY_DRAIN_DELAY: Duration = Duration::from_millis(100);
 
-/// Takes connections of other nodes.
+/// Accepts connections from other nodes.
 pub type Accept = Arc<dyn Fn(BoxStream) + Send + Sync>;
 
-/// How a node is a part of its cluster.
+/// The settings that a node needs to bootstrap or join a cluster.
 #[derive(Clone)]
 pub struct Membership {
-    /// The URLs of all nodes that are to form it, this one included.
+    /// The URLs of all initial nodes, including this one.
     pub nodes: Vec<String>,
-    /// What all of them know, and nobody else.
+    /// The shared secret that cluster nodes use to authenticate each other.
     pub secret: String,
-    /// A second secret that other nodes may have, while it is rotated.
+    /// A second secret that is also accepted from other nodes during a rotation.
     pub secret_also: Option<String>,
-    /// Why this node must not form a new cluster, if it must not. It may still join one.
+    /// The reason why this node must not bootstrap a new cluster, if any. The node may still join
+    /// an existing cluster.
     pub bootstrap_blocker: Option<String>,
-    /// For faults that the other nodes can't see, since their connections outlast them: an expired certificate.
+    /// Reports listener problems, such as an expired certificate. The other nodes cannot detect
+    /// these, because their existing connections keep working.
     pub listener_problem: Option<ListenerProblem>,
-    /// The way to the others.
+    /// Opens a connection to another node.
     pub connect: Connect,
 }
 
 pub(crate) struct ClusterStore<E: Replica> {
     member: Arc<Member<E>>,
-    /// Raft and the links that it uses: requests must not keep it from sending heartbeats.
+    /// A dedicated runtime for Raft and its connections, so that client requests cannot delay
+    /// heartbeats.
     runtime: Option<Runtime>,
 }
 
 impl<E: Replica> ClusterStore<E> {
-    /// Starts the node's part in the cluster.
+    /// Starts Raft and the node's background tasks.
     pub(crate) fn start(
         id: u64,
         (engine, log): (Arc<E>, Arc<QuorumLog>),
@@ -100,7 +103,8 @@ impl<E: Replica> ClusterStore<E> {
             Arc::clone(&log.proposals),
         )
         .map_err(io::Error::other)?;
-        // The library would read 64 entries at once, however large they are.
+        // Apply the committed entries here, because openraft would read 64 entries at a time
+        // regardless of their size.
         catch_up(&*engine, &raft_log, &state, raft_log.committed_end())
             .map_err(io::Error::other)?;
         let snapshots = Snapshots::new(Arc::clone(&engine) as _);
@@ -117,7 +121,8 @@ impl<E: Replica> ClusterStore<E> {
             raft_log,
             state.clone(),
         );
-        // This may be a thread of another runtime, which must not wait for this one by itself.
+        // Use a separate thread, because the current thread may belong to another runtime, where
+        // `block_on` is not allowed.
         let raft = std::thread::scope(|scope| scope.spawn(|| runtime.block_on(create_raft)).join());
         let raft =
             raft.map_err(|_| io::Error::other("Raft panicked"))?.map_err(io::Error::other)?;
@@ -154,7 +159,7 @@ impl<E: Replica> ClusterStore<E> {
         describe_metrics();
         let handle = runtime.handle().clone();
         let _enter = handle.enter();
-        // It ends its writer itself when the node stops.
+        // This task is not canceled at shutdown, because it has to stop its writer first.
         tokio::spawn(Arc::clone(&member).run_writer_while_leader(config.reclaim_interval));
         member.spawn(Member::track_leader);
         member.spawn(Member::run_election_timer);
@@ -171,7 +176,8 @@ impl<E: Replica> ClusterStore<E> {
         Ok((Arc::new(Self { member, runtime: Some(runtime) }), accept))
     }
 
-    /// The time that expiry follows: that of the last entry, on which all nodes agree.
+    /// Returns the time that is used for expiration. It is the timestamp of the last applied entry,
+    /// so all nodes agree on it.
     fn now(&self) -> Timestamp {
         self.member.engine.position().stamp
     }
@@ -188,7 +194,7 @@ impl<E: Replica> ClusterStore<E> {
 
 impl<E: Replica> Member<E> {
     fn archive_role(&self) -> ArchiveRole {
-        // A former leader whose disk has stalled learns about its successor only from the polls.
+        // A former leader whose disk has stalled only learns about its successor from the polls.
         let has_successor =
             self.contacts.last_round().iter().any(|other| {
                 other.node.time.is_some() && other.node.term >= self.log.raft_log.term()
@@ -214,7 +220,8 @@ impl<E: Replica> Store for ClusterStore<E> {
         projection: Projection,
         consistency: Consistency,
     ) -> Result<Option<Entry>, StoreError> {
-        // Without its tokens, a diverged node could not serve the metrics that carry its alarm.
+        // The access document stays readable, because a diverged node needs the tokens to serve the
+        // metrics that report its alarm.
         let is_exempt = consistency == Consistency::Stale && key.is_of_access_document();
         let now = if is_exempt { self.now() } else { self.prepare_read(consistency).await? };
         self.member.reads.read(key, projection, now).await
@@ -284,7 +291,7 @@ impl<E: Replica> Store for ClusterStore<E> {
 
     fn changes_end(&self) -> Result<FeedCursor, StoreError> {
         let end = self.member.log.feed.end();
-        // Without a cluster there is no history that a cursor could belong to.
+        // Until the cluster is bootstrapped, there is no history that a cursor could refer to.
         self.member
             .exclusion
             .rejection_reason()
@@ -297,7 +304,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         query: FeedQuery,
         wait: Duration,
     ) -> Result<Reserved<FeedPage>, StoreError> {
-        // The place may come from a node that is ahead of this one.
+        // The cursor may come from a node that is ahead of this one.
         if query.after.record > self.member.log.feed.end().record {
             self.member.wait_for_read_barrier().await?;
         }
@@ -349,14 +356,15 @@ impl<E: Replica> Store for ClusterStore<E> {
         };
         member.record_log_ends(std::iter::empty());
         member.transfer_leadership().await;
-        // Writes that other nodes sent here are done, and their answers on the way: without them the clients are told "unknown".
+        // Forwarded writes have completed, but their replies are still in flight. If those replies
+        // were lost, the clients would get an unknown outcome.
         tokio::time::sleep(REPLY_DRAIN_DELAY).await;
         member.peers.endpoint.close_all.cancel();
         member.log.stop();
         member.engine.stop_waiting();
         member.log.feed.close();
         finished?;
-        // It says how it ended to those who wait for it.
+        // The result can be ignored, because Raft reports it to the tasks that wait for Raft.
         let _ = timeout(Duration::from_millis(CLOSE_MS_MAX), member.raft.shutdown()).await;
         let member = Arc::clone(member);
         let flush = tokio::task::spawn_blocking(move || {
@@ -366,12 +374,12 @@ impl<E: Replica> Store for ClusterStore<E> {
         match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
             Ok(Ok(flushed)) => flushed.map_err(|error| Reason::StoreFailed.caused_by(error)),
             Ok(Err(panicked)) => Err(Reason::StoreFailed.caused_by(panicked)),
-            Err(_) => Err(Reason::StoreFailed.caused_by("the last flush does not end")),
+            Err(_) => Err(Reason::StoreFailed.caused_by("the final flush timed out")),
         }
     }
 
     async fn failed(&self) -> String {
-        // The state machine owns the sender, so the wait ends only with a failure.
+        // The state machine owns the sender, so this wait only ends if there is a failure.
         let mut failure = self.member.state.failure();
         failure
             .wait_for(Option::is_some)

@@ -1,4 +1,4 @@
-//! Checkpoints of an engine, for backups and archives.
+//! Creates engine checkpoints for backups and archives.
 
 use kvstore_storage::{Checkpoint, EngineError, Reason, StoreError};
 
@@ -7,9 +7,11 @@ use crate::{
     engine::{Engine, WriteAvailability},
 };
 
-const NO_HARD_LINKS_MESSAGE: &str = "the file system of the data directory has no hard links, which a backup is made with; `kvstore export` writes all entries to a file";
+const NO_HARD_LINKS_MESSAGE: &str = "backups require hard links, which the file system of the \
+    data directory does not support; use `kvstore export` to write all entries to a file instead";
 
-/// Refuses a checkpoint that the disk has no room for: memory is written to disk first, and what a copy holds on to can't be freed.
+/// Rejects a checkpoint if disk space is low or the data is corrupt. A checkpoint needs space
+/// because it flushes in-memory data first and keeps the files that it links to from being freed.
 pub(crate) fn check_disk_space(engine: &impl Engine) -> Result<(), StoreError> {
     match engine.write_availability() {
         WriteAvailability::Available => Ok(()),
@@ -20,13 +22,14 @@ pub(crate) fn check_disk_space(engine: &impl Engine) -> Result<(), StoreError> {
     }
 }
 
-/// Blocks while the engine writes what it only has in memory.
+/// Creates a checkpoint. Blocks while the engine flushes its in-memory data.
 pub(crate) fn create(engine: &impl Engine) -> Result<Checkpoint, StoreError> {
     let (Some(parent_dir), Some(identity)) = (engine.checkpoint_dir(), engine.identity()) else {
         return Err(StoreError::NotSupported("this store has no files to copy"));
     };
     Checkpoint::create(&parent_dir, identity, |dir| {
-        // Asked before: what was applied up to here is in the copy, and some of what comes now may be.
+        // Read the position first. The checkpoint then contains everything up to this position, and
+        // possibly some later writes.
         let position = engine.position();
         engine.checkpoint(dir).map(|()| position).map_err(|error| match error {
             EngineError::Corrupt(detail) => StoreError::Corrupt(detail),

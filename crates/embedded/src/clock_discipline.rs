@@ -1,14 +1,18 @@
-//! The clock discipline: how far store time follows the machine's clock, which people, programs and flat batteries set wrong.
+//! Controls how closely the store clock follows the system clock, which can be wrong because of an
+//! operator, a program or a dead battery.
 //!
-//! Store time is counted by the monotonic clock that goes on while the machine sleeps (`CLOCK_BOOTTIME`). Once a second it is compared
-//! with the machine's clock. Where it is behind by up to 15 minutes, it follows at once; a larger jump ahead is logged, and followed at
-//! the next start. Where it is ahead, it goes at half its pace until both agree: so it never stands still, and a time to live lasts
-//! twice as long at most.
+//! The store clock is based on `CLOCK_BOOTTIME`, a monotonic clock that keeps running while the
+//! machine is suspended. It is compared with the system clock once per second. If the store clock
+//! is behind by at most 15 minutes, it catches up immediately. A larger forward jump is logged and
+//! takes effect at the next startup. If the store clock is ahead, it runs at half speed until the
+//! two clocks agree, so it never stops and a TTL lasts at most twice as long as requested.
 //!
-//! Nobody counts while the store is off. Where a start finds the clock more than 15 minutes past the last write, the clock is on
-//! *trial* for an hour: entries that expired in between are hidden and not removed. If the clock is set back meanwhile, or before the
-//! next start, it was wrong: store time goes back with it, and what it had hidden is there again. In no other case does store time go
-//! back.
+//! The store cannot measure time while it is shut down. If the system clock is more than 15 minutes
+//! past the last write at startup, the system clock is put on *probation* for an hour. During
+//! probation, entries that expired in the gap are hidden but not deleted. If the system clock is
+//! set back during probation or before the next startup, it is assumed to have been wrong. The
+//! store clock then moves back too, and the hidden entries become visible again. This is the only
+//! case in which the store clock moves backward.
 
 use std::sync::Arc;
 
@@ -17,19 +21,19 @@ use kvstore_types::{DecodeError, Revision, Timestamp, limits::CLOCK_DOUBT_SECOND
 
 use crate::{engine::ExpiredEntry, limits::CLOCK_PROBATION_SECONDS};
 
-/// The name under which an engine keeps [`ClockRecord`].
+/// The metadata key under which the engine stores the [`ClockRecord`].
 pub(crate) const CLOCK_METADATA_KEY: &str = "clock";
 
 const MICROS: i64 = 1_000_000;
 const JUMP_THRESHOLD_MICROS: i64 = CLOCK_DOUBT_SECONDS as i64 * MICROS;
 const PROBATION_MICROS: i64 = CLOCK_PROBATION_SECONDS as i64 * MICROS;
 
-/// What is kept beside the data.
+/// The clock state that is persisted alongside the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ClockRecord {
-    /// While the clock is on trial: the time that store time had certainly reached when the trial began.
+    /// The time that the store clock is known to have reached. Set only during probation.
     pub(crate) confirmed: Option<Timestamp>,
-    /// The latest stamp that was given before store time went back.
+    /// The latest timestamp that was assigned before the store clock moved back.
     pub(crate) latest: Timestamp,
 }
 
@@ -54,33 +58,34 @@ impl ClockRecord {
     }
 }
 
-/// What a look at the clock asks for.
+/// The result of comparing the store clock with the system clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ClockVerdict {
-    /// Nothing but what was done.
+    /// The caller has nothing to do.
     NoAction,
-    /// The clock has held for long enough.
+    /// Probation has ended, and the system clock is now trusted.
     Trusted,
-    /// The clock was wrong: store time has to go back to this.
+    /// The system clock was wrong, so the store clock must move back to this time.
     Rewind(Timestamp),
 }
 
 pub struct ClockDiscipline {
     clock: Arc<dyn Clock>,
     probation: Option<Probation>,
-    /// See [`ClockRecord`].
+    /// See [`ClockRecord::latest`].
     latest: Timestamp,
-    /// What the clock had counted to at the last look.
+    /// The store clock's time at the previous check.
     last_checked: Timestamp,
     jump_was_logged: bool,
 }
 
 struct Probation {
-    /// Store time has certainly reached this.
+    /// The time that the store clock is known to have reached.
     confirmed: Timestamp,
-    /// Microseconds until the clock is trusted.
+    /// Microseconds until the system clock is trusted.
     remaining_micros: i64,
-    /// The last revision before this start: later entries were written by this clock, and end by it.
+    /// The last revision before this startup. Later entries were written under the current clock,
+    /// so that clock also decides when they expire.
     startup_revision: Revision,
 }
 
@@ -93,8 +98,9 @@ const fn add_micros(time: Timestamp, micros: i64) -> Timestamp {
 }
 
 impl ClockDiscipline {
-    /// Judges the clock at a start. Says at which time store time begins: before the last stamp only if a clock that was on trial turned
-    /// out to be wrong.
+    /// Evaluates the system clock at startup and returns the initial time of the store clock. That
+    /// time precedes the last write's timestamp only if a clock on probation turned out to be
+    /// wrong.
     pub(crate) fn start(
         clock: Arc<dyn Clock>,
         last: Position,
@@ -119,12 +125,14 @@ impl ClockDiscipline {
         } else if micros_between(system_time, time) > JUMP_THRESHOLD_MICROS {
             tracing::warn!(
                 seconds = micros_between(system_time, time) / MICROS,
-                "the system clock is behind the last write: store time goes on from that write, at half its pace until both agree. Check the clock of this machine"
+                "the system clock is behind the last write, so the store clock resumes from that \
+                 write and runs at half speed until the two agree. Check the system clock"
             );
         } else if is_on_probation {
             tracing::info!(
                 seconds = unverified_micros / MICROS,
-                "much time has passed since the last write, if the system clock is right: what expired meanwhile is hidden, and removed in an hour"
+                "according to the system clock, a long time has passed since the last write. \
+                 Entries that expired since then are hidden and will be deleted in an hour"
             );
         }
         (Self { last_checked: clock.now(), clock, probation, latest, jump_was_logged: false }, time)
@@ -137,7 +145,7 @@ impl ClockDiscipline {
         }
     }
 
-    /// Compares store time with the machine's clock, and corrects it.
+    /// Compares the store clock with the system clock and adjusts the store clock.
     pub(crate) fn check(&mut self) -> ClockVerdict {
         let now = self.clock.now();
         let elapsed = micros_between(self.last_checked, now).max(0);
@@ -156,7 +164,9 @@ impl ClockDiscipline {
         if is_jump && !self.jump_was_logged {
             tracing::error!(
                 jump_seconds = -ahead / MICROS,
-                "the system clock jumped. Set ahead, it is followed at the next start; set back, store time goes at half its pace until both agree. Check the clock of this machine"
+                "the system clock jumped. A forward jump takes effect at the next startup. After \
+                 a backward jump, the store clock runs at half speed until the two agree. Check \
+                 the system clock"
             );
         }
         self.jump_was_logged = is_jump;
@@ -186,7 +196,8 @@ impl ClockDiscipline {
         ClockVerdict::Trusted
     }
 
-    /// Takes note that store time goes back, as [`Self::look`] asked. `last` is the last stamp that was given.
+    /// Records that the store clock moves back, as requested by [`Self::check`]. `last` is the most
+    /// recently assigned timestamp.
     pub(crate) fn rewind(&mut self, to: Timestamp, last: Timestamp) {
         log_rewind(micros_between(to, self.clock.now()));
         self.latest = self.latest.max(last);
@@ -197,12 +208,14 @@ impl ClockDiscipline {
             .filter(|probation| micros_between(probation.confirmed, to) > JUMP_THRESHOLD_MICROS);
     }
 
-    /// The time that store time has certainly reached: `now`, unless the clock is on trial.
+    /// Returns the time that the store clock is known to have reached, which is `now` except during
+    /// probation.
     pub(crate) fn confirmed(&self, now: Timestamp) -> Timestamp {
         self.probation.as_ref().map_or(now, |probation| probation.confirmed.min(now))
     }
 
-    /// Whether an expired entry may be removed: not if it might not have expired by the right clock.
+    /// Returns whether an expired entry may be deleted. The entry must be kept if its expiry
+    /// depends on a clock that is still on probation.
     pub(crate) fn may_remove(&self, entry: &ExpiredEntry) -> bool {
         self.probation.as_ref().is_none_or(|probation| {
             entry.revision > probation.startup_revision || entry.expires_at <= probation.confirmed
@@ -213,7 +226,9 @@ impl ClockDiscipline {
 fn log_rewind(micros: i64) {
     tracing::error!(
         seconds = micros / MICROS,
-        "the system clock was ahead, and was set right: store time goes back with it. Entries that it had hidden are there again; those written meanwhile with a time to live end later by as much"
+        "the system clock was ahead and has been corrected, so the store clock moved back too. \
+         Entries that appeared expired are visible again. TTLs set while the clock was wrong are \
+         extended by the size of the error"
     );
 }
 

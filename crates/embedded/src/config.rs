@@ -1,4 +1,4 @@
-//! `EmbeddedConfig`: what an embedded store needs to know.
+//! Configuration of the embedded store.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -8,12 +8,13 @@ use kvstore_types::limits::{
     MEMORY_MB_DEFAULT,
 };
 
-/// Which changes are kept beyond those that a start may have to replay: the newest, as far as both limits go.
+/// Retention limits for log records that are no longer needed for replay at startup. The newest
+/// records that fit within both limits are retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChangeRetention {
-    /// Bytes of the log's files.
+    /// The maximum total size of the log files.
     pub bytes: u64,
-    /// Time since a file was written to.
+    /// The maximum time since a log file was last written.
     pub age: Duration,
 }
 
@@ -30,15 +31,16 @@ impl Default for ChangeRetention {
 pub struct EmbeddedConfig {
     pub data_dir: PathBuf,
     pub memory: MemoryPlan,
-    /// What is read is taken out of this: the answers' part of the budget of all requests in flight.
+    /// The share of the in-flight memory budget that is reserved for responses. Reads are charged
+    /// against it.
     pub budget: Budget,
-    /// Below this much free space, writes other than deletes are refused.
+    /// The free-space threshold below which all writes except deletes are rejected.
     pub min_free_space_bytes: u64,
-    /// Which changes are kept for those who follow them.
+    /// How much log to retain for change feed readers.
     pub change_retention: ChangeRetention,
-    /// With a continuous archive: how much log is held, at most, while the archive lacks it.
+    /// The maximum amount of unarchived log to retain. Set only if continuous archiving is enabled.
     pub archive_retention_bytes: Option<u64>,
-    /// How often expired entries are deleted; `None` for never.
+    /// How often expired entries are deleted, or `None` to never delete them.
     pub reclaim_interval: Option<Duration>,
 }
 

@@ -1,8 +1,9 @@
-//! `Engine`: what the committer and the readers call. Its calls block, and those that write come
-//! from one thread at a time.
+//! The [`Engine`] trait, which the committer and the readers call. Its methods block, and only one
+//! thread at a time calls the methods that write.
 //!
-//! There are two: `durable/`, which is served, and `memory.rs`, the specification. A new storage
-//! engine is no third one: it implements [`StorageEngine`](crate::StorageEngine).
+//! There are two implementations: `durable/` is used in production, and `memory.rs` is the
+//! reference model. To add a storage engine, implement [`StorageEngine`](crate::StorageEngine)
+//! instead of this trait.
 
 use std::{
     path::{Path, PathBuf},
@@ -20,36 +21,41 @@ use kvstore_types::{
 use crate::log::change_feed::ChangeFeed;
 pub use crate::read_tier::ReadTier;
 
-/// A batch on its way into an engine.
+/// A write batch that is submitted to an engine.
 #[derive(Debug, Clone)]
 pub struct Proposal {
     pub batch: Arc<WriteBatch>,
-    /// Headers loaded before it queued, so that ordering writes does not wait for the disk.
+    /// Headers that were read before the batch was queued, so that the committer does not have to
+    /// wait for the disk.
     pub headers: Option<PrefetchedHeaders>,
 }
 
-/// Stored headers of a batch's keys as they were at a revision.
+/// The stored headers of a batch's keys as of a specific revision.
 #[derive(Debug, Clone)]
 pub struct PrefetchedHeaders {
-    /// The contents that they were read from: installing a snapshot makes others.
+    /// The database generation that the headers were read from. Installing a snapshot starts a new
+    /// generation.
     pub generation: u64,
-    /// All changes up to this revision are in `headers`; later ones may be.
+    /// `headers` reflects all changes up to this revision, and possibly later ones.
     pub as_of: Revision,
-    /// What is stored under each item's key, expired entries included.
+    /// The stored header of each item's key, including expired entries.
     pub headers: Vec<Option<Header>>,
-    /// The values under the keys that the batch patches. They hold the memory that making the new ones takes.
+    /// The current values of the keys that the batch patches. They hold the memory reservation for
+    /// building the patched values.
     pub values: HashMap<Key, Value>,
 }
 
 impl Proposal {
-    /// Bytes that it takes in a group, about: a patched value is written whole.
+    /// Returns the approximate size of the batch in a commit group. A patched value counts in full
+    /// because it is rewritten.
     pub(crate) fn weight(&self) -> usize {
         let values = self.headers.iter().flat_map(|prefetched| prefetched.values.values());
         self.batch.weight() + values.map(Value::len).sum::<usize>()
     }
 }
 
-/// An expired entry that may be deleted, if the key still holds this revision. Ordered as they expire.
+/// An expired entry, which may be deleted if the key is still at this revision. Entries sort by
+/// expiry time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ExpiredEntry {
     pub expires_at: Timestamp,
@@ -60,52 +66,57 @@ pub struct ExpiredEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReclaimCounts {
     pub entries: usize,
-    /// Idempotency records that had ended, a thousand at most.
+    /// The number of expired idempotency records that were deleted, at most 1,000.
     pub requests: usize,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteAvailability {
     Available,
-    /// Hardly any room is left: deletes are taken, nothing else.
+    /// Disk space is low, so only deletes are accepted.
     Low(DiskShortage),
-    /// A write that is in the log waits for room on the disk: until it is applied, nothing is taken.
+    /// A logged write is waiting for disk space. No writes are accepted until it has been applied.
     Full(DiskShortage),
-    /// Damage was found in the background: nothing is written until the engine is opened again. See [`Engine::damage`].
+    /// Background work found corruption. No writes are accepted until the engine is reopened. See
+    /// [`Engine::corruption`].
     Corrupt,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskUsage {
-    /// Bytes that are free to this process.
+    /// The free space available to this process.
     pub free_bytes: u64,
     pub used_bytes: u64,
 }
 
-/// Gauges of an engine, for metrics: names as in the documentation, values as they are now.
+/// The current values of an engine's gauges, keyed by their documented metric names.
 pub type EngineStats = Vec<(&'static str, f64)>;
 
-/// Says whether this node is the one that archives.
+/// A callback that reports whether this node is responsible for archiving.
 pub type ArchiveRoleFn = Box<dyn Fn() -> ArchiveRole + Send + Sync>;
 
-/// A storage engine that keeps clauses E1 to E3 of the [`contract`](kvstore_storage::contract), and under a committer all others.
+/// An engine that satisfies clauses E1 to E3 of the [`contract`](kvstore_storage::contract).
+/// Combined with a committer, it satisfies all other clauses too.
 pub trait Engine: Send + Sync + 'static {
     fn name(&self) -> &'static str;
 
-    /// Evaluates the batches in order, each against what the ones before it left, and applies those that pass in one atomic
-    /// write. An answer for each batch, in order.
+    /// Evaluates the batches in order, so that each one sees the effects of the earlier ones.
+    /// Applies the batches that pass in one atomic write, and returns one result per batch in the
+    /// same order.
     ///
     /// # Errors
-    /// An outer [`EngineError::Write`] means that the write or sync failed: whether any of the group will be found after a restart is
-    /// unknown. After any other outer error nothing was written. An inner error is that batch's alone, and it was not applied.
+    /// An outer [`EngineError::Write`] means that the write or sync failed, and it is unknown
+    /// whether the group will be present after a restart. Any other outer error means that nothing
+    /// was written. An inner error affects only its batch, which was not applied.
     fn apply(
         &self,
         group: &[Proposal],
         proposed: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError>;
 
-    /// Deletes entries that are still the expired ones named, and idempotency records that had ended at `certain`, in one atomic write with
-    /// its own stamp. Errors are as for `apply`.
+    /// Deletes the given entries unless they have been overwritten, along with the idempotency
+    /// records that had expired by `confirmed`. This is one atomic write with a new timestamp.
+    /// Fails like `apply`.
     fn reclaim(
         &self,
         expired: &[ExpiredEntry],
@@ -113,15 +124,16 @@ pub trait Engine: Send + Sync + 'static {
         proposed: Timestamp,
     ) -> Result<ReclaimCounts, EngineError>;
 
-    /// Restores entries as [`kvstore_types::evaluate_restore`] decides, in one atomic write. Errors are as for `apply`.
+    /// Restores entries in one atomic write, following [`kvstore_types::evaluate_restore`]. Fails
+    /// like `apply`.
     fn restore(
         &self,
         batch: &RestoreBatch,
         proposed: Timestamp,
     ) -> Result<RestoreOutcome, EngineError>;
 
-    /// Expired entries at this store time in their order, from the first `after` one that was seen before. What was deleted before that one is
-    /// not gone through again.
+    /// Returns entries that have expired at `now`, in order of expiry. The scan starts after the
+    /// entry `after`, so that it does not revisit entries that were already deleted.
     fn expired_entries(
         &self,
         after: Option<&ExpiredEntry>,
@@ -129,13 +141,15 @@ pub trait Engine: Send + Sync + 'static {
         limit: usize,
     ) -> Result<Vec<ExpiredEntry>, EngineError>;
 
-    /// Sets the last stamp, also back, in one synced write with `meta`: for a clock that turned out to be wrong.
+    /// Sets the timestamp of the last write, even to an earlier time, and stores `meta` in the same
+    /// synced write. This is used when the clock turns out to have been wrong.
     fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError>;
 
-    /// Reads a key as it is at this store time. A value over 4 KiB holds its share of the memory budget.
+    /// Reads a key as of `now` on the store clock. A value over 4 KiB holds a reservation in the
+    /// memory budget.
     ///
     /// # Errors
-    /// A read failed, or would block, or the budget is used up.
+    /// Fails if the read fails or would block, or if the budget is exhausted.
     fn get(
         &self,
         key: &Key,
@@ -144,8 +158,8 @@ pub trait Engine: Send + Sync + 'static {
         tier: ReadTier,
     ) -> Result<Option<Entry>, EngineError>;
 
-    /// Shows the small values that the entry cache has, up to the first key that needs [`Self::get`], and counts them. `None` where `show`
-    /// wants no more.
+    /// Passes small cached values to `show`, stopping at the first key that requires [`Self::get`].
+    /// Returns the number of keys handled, or `None` if `show` asked to stop.
     fn visit_cached(
         &self,
         _keys: &[&str],
@@ -155,28 +169,30 @@ pub trait Engine: Send + Sync + 'static {
         Some(0)
     }
 
-    /// Loads what `apply` would otherwise read for this batch.
+    /// Reads in advance the data that `apply` needs for this batch.
     fn prefetch(
         &self,
         batch: &WriteBatch,
         tier: ReadTier,
     ) -> Result<PrefetchedHeaders, EngineError>;
 
-    /// Reads many keys from one snapshot, at this store time or at that of the last write in the snapshot, whichever is later: the write may
-    /// rest on one of the entries having expired.
+    /// Reads several keys from one snapshot. Expiry is evaluated at `now` or at the time of the
+    /// snapshot's last write, whichever is later, because that write may depend on an entry having
+    /// expired.
     ///
     /// # Errors
-    /// A read failed, the values are more than an answer may hold, or the budget is used up.
+    /// Fails if a read fails, the values exceed the response size limit, or the budget is
+    /// exhausted.
     fn get_many(
         &self,
         keys: &[Key],
         now: Timestamp,
     ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError>;
 
-    /// The same from what this tier has.
+    /// Like [`Self::get_many`], but reads only from the given tier.
     ///
     /// # Errors
-    /// As for [`Self::get_many`], or it would block.
+    /// Fails like [`Self::get_many`], or if the read would block.
     fn get_many_from_memory(
         &self,
         _keys: &[Key],
@@ -186,10 +202,11 @@ pub trait Engine: Send + Sync + 'static {
         Err(EngineError::WouldBlock)
     }
 
-    /// Reads a page from one snapshot, within the limits of a page, at the same time as `get_many`.
+    /// Reads a page from one snapshot, subject to the page limits. Expiry is evaluated as in
+    /// `get_many`.
     ///
     /// # Errors
-    /// A read failed, or would block, or the budget has no room for the first entry.
+    /// Fails if the read fails or would block, or if the first entry does not fit in the budget.
     fn read_range(
         &self,
         scan: &RangeQuery,
@@ -197,73 +214,76 @@ pub trait Engine: Send + Sync + 'static {
         tier: ReadTier,
     ) -> Result<Reserved<Page>, EngineError>;
 
-    /// The position after the last applied group.
+    /// Returns the position after the last applied group.
     fn position(&self) -> Position;
 
-    /// A value that was stored beside the data, as by `set_stamp`.
+    /// Returns a metadata value, such as one stored by `set_stamp`.
     fn meta(&self, key: &str) -> Result<Option<Bytes>, EngineError>;
 
-    /// The feed of its changes; `None` for an engine that keeps no log.
+    /// Returns the change feed, or `None` if the engine has no log.
     fn change_feed(&self) -> Option<Arc<ChangeFeed>> {
         None
     }
 
-    /// Makes all that was applied durable in its final place.
+    /// Flushes all applied writes to permanent storage, so that they no longer depend on the log.
     fn flush(&self) -> Result<(), EngineError>;
 
-    /// Writes a consistent copy to a directory that does not exist yet.
+    /// Writes a consistent checkpoint to a directory that does not exist yet.
     fn checkpoint(&self, _dir: &Path) -> Result<(), EngineError> {
         Err(EngineError::Write("this engine has no files to copy".into()))
     }
 
-    /// Where checkpoints that are not kept can be made; `None` for an engine without a disk.
+    /// Returns the directory for temporary checkpoints, or `None` if the engine does not use a
+    /// disk.
     fn checkpoint_dir(&self) -> Option<PathBuf> {
         None
     }
 
-    /// What a continuous archive reads; `None` for an engine that was opened without one.
+    /// Returns the source for continuous archiving, or `None` if the engine was opened without an
+    /// archive.
     fn archive_source(self: Arc<Self>, _role: ArchiveRoleFn) -> Option<Arc<dyn ArchiveSource>> {
         None
     }
 
-    /// What tells these data from all others, if they have a place of their own.
+    /// Returns the unique ID of the store, if it has a data directory.
     fn identity(&self) -> Option<String> {
         None
     }
 
-    /// Whether the disk has room for writes; cheap.
+    /// Returns which writes the engine can currently accept. This call is cheap.
     fn write_availability(&self) -> WriteAvailability {
         WriteAvailability::Available
     }
 
-    /// Why the last write was refused, if the disk had no room for it.
+    /// Returns the reason if the last write failed for lack of disk space.
     fn last_write_shortage(&self) -> Option<DiskShortage> {
         None
     }
 
-    /// To be called about once a second. Finds out whether a full disk takes writes again, and has what is kept for listeners give way to
-    /// writes.
+    /// Checks whether a full disk accepts writes again, and deletes log files that are retained
+    /// only for watchers if writes need the space. Call this about once per second.
     ///
     /// # Errors
-    /// It takes none any more until it is opened again.
+    /// Fails if the engine cannot accept writes until it is reopened.
     fn maintain_disk(&self) -> Result<(), EngineError> {
         Ok(())
     }
 
-    /// Whether it refuses writes for good, and would take them if it were opened again.
+    /// Returns whether the engine will keep rejecting writes until it is reopened.
     fn is_stuck(&self) -> bool {
         false
     }
 
-    /// Ends a wait for room on the disk: the store is to stop.
+    /// Cancels any wait for disk space, because the store is shutting down.
     fn stop_waiting(&self) {}
 
-    /// What the engine found damaged in the background, in a few words: a file, if it is one.
+    /// Returns a short description of any corruption that background work found, such as the name
+    /// of the file.
     fn corruption(&self) -> Option<String> {
         None
     }
 
-    /// What the disk that holds the data has and gives, if there is one.
+    /// Returns the free and used disk space, or `None` if the engine does not use a disk.
     fn disk_usage(&self) -> Option<DiskUsage> {
         None
     }

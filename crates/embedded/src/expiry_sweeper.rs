@@ -1,9 +1,11 @@
-//! A background thread that removes expired entries, keeps store time to the machine's clock, and publishes the engine's gauges.
+//! A background thread that deletes expired entries, keeps the store clock in step with the system
+//! clock, and publishes the engine's gauges.
 //!
-//! It finds expired entries by itself, in the order in which they expired, and has the committer delete them in turn with all other
-//! writes, never behind the log's back. A turn deletes twice as many as were written since the turn before: so they go faster than they
-//! can come. After each turn the expiry sweeper rests for as long as it took, so that writes have the committer for half of the time at
-//! least.
+//! The sweeper finds expired entries in order of expiry and submits their deletion to the
+//! committer, so the deletions are logged and ordered like any other write. Each pass deletes up to
+//! twice as many entries as were written since the previous pass, which lets the sweeper keep up
+//! with any write rate. After each pass it sleeps for as long as the pass took, so that client
+//! writes get at least half of the committer's time.
 
 use std::{
     sync::{
@@ -26,10 +28,10 @@ use crate::{
     store_clock::StoreClock,
 };
 
-/// From time to time the search begins at the oldest again: for entries that were kept while the clock was on trial, and for restored ones that had
-/// expired before.
+/// How often the search restarts from the oldest entry. A restart finds entries that were skipped
+/// while the clock was on probation, and restored entries that had already expired.
 const RESTART_INTERVAL: Duration = Duration::from_secs(60);
-/// How often a wait for the committer looks whether the thread is to end.
+/// How often the sweeper checks for shutdown while it waits for the committer.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) struct ExpirySweeper {
@@ -38,7 +40,7 @@ pub(crate) struct ExpirySweeper {
 }
 
 impl ExpirySweeper {
-    /// Starts the thread; with no interval there is none, and nothing is reclaimed.
+    /// Starts the thread. If `interval` is `None`, no thread is started and nothing is reclaimed.
     pub(crate) fn start<E: Engine>(
         engine: &Arc<E>,
         committer: &Arc<Committer>,
@@ -60,7 +62,8 @@ impl ExpirySweeper {
         Ok(Self { signal, thread: Mutex::new(thread) })
     }
 
-    /// Ends the thread and waits for it: it may hold the engine for a moment, and with it the data directory.
+    /// Stops the thread and joins it, because it may briefly hold the engine and therefore the data
+    /// directory lock.
     pub(crate) fn stop(&self) {
         self.signal.stop();
         let Some(thread) = self.thread.lock().take() else { return };
@@ -70,14 +73,14 @@ impl ExpirySweeper {
     }
 }
 
-/// The thread's side.
+/// The state owned by the sweeper thread.
 struct SweeperThread<E> {
     engine: Weak<E>,
     committer: Weak<Committer>,
     time: Arc<StoreClock>,
     signal: Arc<StopSignal>,
     discipline: Option<ClockDiscipline>,
-    /// The last expired entry that was seen.
+    /// The last expired entry that the search has seen.
     last: Option<ExpiredEntry>,
     restarted_at: Instant,
 }
@@ -103,7 +106,8 @@ impl<E: Engine> SweeperThread<E> {
         }
     }
 
-    /// `None` once the store is gone, or is to end.
+    /// Runs maintenance until no expired entries are left. Returns `None` if the store has been
+    /// dropped or is shutting down.
     fn run_maintenance(&mut self, interval: Duration) -> Option<()> {
         let mut published = None::<Instant>;
         loop {
@@ -111,7 +115,8 @@ impl<E: Engine> SweeperThread<E> {
                 published = Some(Instant::now());
                 let engine = self.engine.upgrade()?;
                 if let Err(error) = engine.maintain_disk() {
-                    // It ends the store. Where the queue is full, the next look does.
+                    // This task makes the store fail. If the queue is full, the next check tries
+                    // again.
                     if self.committer.upgrade()?.submit_task(Box::new(|| Err(error))).is_ok() {
                         return None;
                     }
@@ -125,7 +130,8 @@ impl<E: Engine> SweeperThread<E> {
                 Ok(SweepProgress::Finished) => return Some(()),
                 Ok(SweepProgress::More) => {}
                 Err(error) => {
-                    tracing::warn!(%error, "expired entries can't be read, so their space is not freed");
+                    tracing::warn!(%error, "could not read expired entries, so their space is not \
+                        being reclaimed");
                     return Some(());
                 }
             }
@@ -135,7 +141,7 @@ impl<E: Engine> SweeperThread<E> {
         }
     }
 
-    /// Removes a turn's worth of what has expired.
+    /// Runs one pass that deletes a bounded number of expired entries.
     fn reclaim(&mut self) -> Option<Result<SweepProgress, EngineError>> {
         let (engine, committer) = (self.engine.upgrade()?, self.committer.upgrade()?);
         if self.restarted_at.elapsed() >= RESTART_INTERVAL {
@@ -173,7 +179,7 @@ impl<E: Engine> SweeperThread<E> {
         }))
     }
 
-    /// Corrects store time, and keeps what has to be known at the next start.
+    /// Corrects the store clock and persists the clock state for the next startup.
     fn adjust_clock(&mut self) -> Option<()> {
         let Some(discipline) = &mut self.discipline else { return Some(()) };
         let to = match discipline.check() {
@@ -198,12 +204,13 @@ impl<E: Engine> SweeperThread<E> {
             Ok(())
         })?;
         if let Err(error) = result {
-            tracing::warn!(%error, "what is known of the system clock can't be kept");
+            tracing::warn!(%error, "could not persist the clock state");
         }
         Some(())
     }
 
-    /// Has the committer do something between two groups, and waits for it. `None` if that is not to be waited for any more.
+    /// Runs `action` on the committer thread between two groups and waits for the result. Returns
+    /// `None` if the store is shutting down.
     fn run_on_committer<T: Send + 'static>(
         &self,
         committer: &Committer,
@@ -215,7 +222,7 @@ impl<E: Engine> SweeperThread<E> {
             let task = move || {
                 let result = action();
                 let failure = result.as_ref().err().cloned();
-                // The sweeper may have gone away.
+                // Sending fails only if the sweeper is no longer waiting.
                 let _ = reply.send(result);
                 failure.map_or(Ok(()), Err)
             };

@@ -1,8 +1,9 @@
-//! A first-in-first-out queue with removal from the middle. Whoever gives up waiting frees what it had queued, and its place.
+//! A FIFO queue that supports removal from the middle, so that a caller who stops waiting can free
+//! its job immediately.
 
 use std::collections::BTreeMap;
 
-/// A queue in the order of arrival. Places are numbers that are never reused.
+/// A FIFO queue in which each job has a ticket number that is never reused.
 pub(crate) struct Fifo<J> {
     jobs: BTreeMap<u64, J>,
     next: u64,
@@ -15,7 +16,7 @@ impl<J> Default for Fifo<J> {
 }
 
 impl<J> Fifo<J> {
-    /// Puts a job at the end, and gives its place.
+    /// Appends a job and returns its ticket.
     pub(crate) fn push(&mut self, job: J) -> u64 {
         let ticket = self.next;
         self.next += 1;
@@ -23,17 +24,17 @@ impl<J> Fifo<J> {
         ticket
     }
 
-    /// Takes the first job, if it is one that `fits`.
+    /// Removes the first job if it satisfies `fits`.
     pub(crate) fn pop_if(&mut self, fits: impl FnOnce(&J) -> bool) -> Option<J> {
         self.jobs.first_entry().filter(|first| fits(first.get())).map(|first| first.remove())
     }
 
-    /// Takes the last job.
+    /// Removes the last job.
     pub(crate) fn pop_newest(&mut self) -> Option<J> {
         self.jobs.pop_last().map(|(_, job)| job)
     }
 
-    /// Takes a job out of the queue. `None` where its turn has come before.
+    /// Removes a job by its ticket. Returns `None` if the job has already left the queue.
     pub(crate) fn remove(&mut self, ticket: u64) -> Option<J> {
         self.jobs.remove(&ticket)
     }
@@ -56,13 +57,13 @@ mod tests {
         let mut queue = Fifo::default();
         let tickets: Vec<_> = ["a", "b", "c", "d"].into_iter().map(|job| queue.push(job)).collect();
         assert_eq!(queue.remove(tickets[1]), Some("b"));
-        assert_eq!(queue.remove(tickets[1]), None, "it has left already");
-        assert_eq!(queue.pop_if(|job| *job == "c"), None, "it is not the first");
+        assert_eq!(queue.remove(tickets[1]), None, "the job was already removed");
+        assert_eq!(queue.pop_if(|job| *job == "c"), None, "the job is not at the front");
         assert_eq!(
             std::iter::from_fn(|| queue.pop_if(|_| true)).collect::<Vec<_>>(),
             ["a", "c", "d"]
         );
-        assert_eq!(queue.remove(tickets[3]), None, "its turn has come");
+        assert_eq!(queue.remove(tickets[3]), None, "the job was already dequeued");
         assert!(queue.is_empty());
     }
 }

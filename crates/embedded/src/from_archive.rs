@@ -1,7 +1,9 @@
-//! Builds a data directory from an archive: the files of a snapshot, followed by the log records after that snapshot.
+//! Builds a data directory from an archive: the files of a snapshot, followed by the log records
+//! after that snapshot.
 //!
-//! Records are applied directly to the storage engine in bounded batches and are never written to a log. A restore therefore needs about
-//! as much disk space as the data, regardless of how much log it replays. This module must not know where the archive is stored.
+//! Records are applied directly to the storage engine in bounded batches and are never written to a
+//! log. A restore therefore needs about as much disk space as the data, regardless of how much log
+//! it replays. This module must not know where the archive is stored.
 
 use std::{
     io,
@@ -42,9 +44,11 @@ use crate::{
 /// Records are collected in memory up to this size before they are written to the storage engine.
 const BATCH_BYTES: usize = 16 << 20;
 
-/// A data directory that is being restored. Dropping it before [`finish`](Self::finish) removes everything that was written.
+/// A data directory that is being restored. Dropping it before [`finish`](Self::finish) removes
+/// everything that was written.
 pub struct ArchiveRestore<T> {
-    /// Declared before the target, so that the storage engine is closed before its files are removed.
+    /// Declared before the target, so that the storage engine is closed before its files are
+    /// removed.
     replay: Option<Replay<T>>,
     target: RestoreTarget,
     root: PathBuf,
@@ -55,7 +59,8 @@ impl<T: StorageEngine> ArchiveRestore<T> {
         Ok(Self { replay: None, target: RestoreTarget::begin::<T>(root)?, root: root.to_owned() })
     }
 
-    /// Gives the directory a new identity and opens the store once, which fails if the data ends before `point`. Blocks.
+    /// Gives the directory a new identity and opens the store once, which fails if the data ends
+    /// before `point`. Blocks.
     ///
     /// # Errors
     /// The directory cannot be written or opened.
@@ -68,7 +73,8 @@ impl<T: StorageEngine> ArchiveRestore<T> {
         let unwritable = |source| BackupError::Write { path: root.clone(), source };
         replay.map_or(Ok(()), Replay::finish).map_err(startup_error)?;
         let access_document = read_only::access_document::<T>(&target.database())?;
-        // The archive knows nothing of an earlier restore that was served without it. The random offset keeps the two stores apart.
+        // The archive has no record of an earlier restore that ran without archiving. The random
+        // offset keeps the revisions of the two stores apart.
         let offset = getrandom::u64().map_err(|error| unwritable(io::Error::other(error)))?
             % RESTORED_REVISIONS_RANDOM_MAX;
         let lineage = Lineage {
@@ -125,7 +131,7 @@ impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
     }
 }
 
-/// The open storage engine, with the records that it has not received yet.
+/// The open storage engine and the records that have not been written to it yet.
 struct Replay<T> {
     storage: T,
     tip: Tip,
@@ -165,7 +171,8 @@ impl<T: StorageEngine> Replay<T> {
         self.storage.write(&std::mem::take(&mut self.batch))
     }
 
-    /// Makes all records durable. A flush can miss the last write if another flush was already running, so the result is checked.
+    /// Makes all records durable. A flush can miss the last write if another flush was already
+    /// running, so the result is checked.
     fn finish(mut self) -> Result<(), EngineError> {
         self.write_batch()?;
         for _ in 0..FLUSHES_MAX {

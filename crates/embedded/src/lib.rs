@@ -1,8 +1,9 @@
-//! The embedded store, in which a process owns its data directory: alone, or as a node of a
-//! cluster.
+//! The embedded store, in which one process owns the data directory, either as a standalone server
+//! or as a cluster node.
 //!
-//! It implements [`kvstore_storage::Store`], and knows nothing of HTTP, settings or the command
-//! line. `open.rs` puts the parts together, and a storage engine implements [`StorageEngine`].
+//! This crate implements [`kvstore_storage::Store`] and does not depend on HTTP, settings or the
+//! command line. `open.rs` assembles the components. A storage engine plugs in by implementing
+//! [`StorageEngine`].
 
 mod checkpoint;
 mod clock_discipline;

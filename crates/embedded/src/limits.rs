@@ -1,45 +1,57 @@
 //! Limits of the embedded store and the cluster.
 
-/// Records of one page whose blocks are kept in the cache: a longer page is part of a walk through the data, mostly. It is not read by an async
-/// worker either, which has other requests to answer.
+/// The number of records per page that are read through the block cache. A longer page is usually
+/// part of a full scan, so the rest bypasses the cache. Such a page is never read on an async
+/// worker, because it would delay other requests.
 pub(crate) const SCAN_CACHED_RECORDS_MAX: usize = 1_000;
-/// Memory for a look at a database that nobody serves from, in MiB.
+/// The memory for inspecting a database that is not being served, in MiB.
 pub const CHECK_MEMORY_MB: u64 = 256;
-/// Log that a start has to replay, about, since write buffers of this size are flushed: it is done in well under a second.
+/// The approximate limit on how much log startup must replay, enforced by flushing write buffers at
+/// this size. Replaying it takes well under a second.
 pub(crate) const LOG_BYTES_MAX: u64 = 64 << 20;
-/// How long a group may be under way before the node says that it takes no writes.
+/// How long a commit group may run before the node reports that writes are stalled.
 pub(crate) const WRITE_STALL_SECONDS: u64 = 30;
-/// How long a stopping node waits for a group that is under way, once nobody waits for its outcome.
+/// How long shutdown waits for a running commit group once no client is waiting for its outcome.
 pub const CLOSE_MS_MAX: u64 = 5_000;
-/// Slots of the table in which the committer finds whether a key changed since its header was loaded, 8 bytes each. Batches that wait
-/// with tens of thousands of keys leave most slots free.
+/// The number of 8-byte slots in the hash table that the committer uses to detect stale prefetched
+/// headers. The table stays sparse even if queued batches contain tens of thousands of keys.
 pub(crate) const RECENT_CHANGE_SLOTS: usize = 1 << 19;
-/// Expired entries that the committer deletes in one turn, at least: a write that comes meanwhile waits for a few milliseconds.
+/// The minimum batch size for deleting expired entries. A batch of this size delays a concurrent
+/// write by a few milliseconds.
 pub(crate) const RECLAIM_PASS_ITEMS_MIN: usize = 1_000;
-/// For each item that was written since the last turn it deletes so many, so that expired entries go faster than they can come.
+/// How many expired entries the sweeper may delete per item written since its previous pass, so
+/// that it keeps up with the write rate.
 pub(crate) const RECLAIM_ITEMS_PER_WRITTEN: usize = 2;
-/// Revisions that a store leaves out when it is first opened after a restore: more than the original gives in half a year of
-/// 50,000 batches a second.
+/// The revisions that a store skips when it is first opened after a restore. This is more than the
+/// original store would use in half a year at 50,000 batches per second.
 pub const RESTORED_REVISIONS_SKIPPED: u64 = 1_000_000_000_000;
 /// A restore from an archive also skips a random number of revisions below this limit.
 pub(crate) const RESTORED_REVISIONS_RANDOM_MAX: u64 = 100_000_000_000;
-/// The number of flushes after which a checkpoint or a restore fails if the last write is still not durable in the storage engine.
+/// The number of flushes after which a checkpoint or a restore fails if the last write is still not
+/// durable in the storage engine.
 pub(crate) const FLUSHES_MAX: u32 = 10;
-/// Revisions that a store leaves out when the end of its log could not be read: more than a segment of the log has room for.
+/// The revisions that a store skips if the tail of its log was unreadable. This is more than one
+/// log segment can hold.
 pub(crate) const TRUNCATED_REVISIONS_SKIPPED: u64 = 1_000_000;
-/// Entries that one look-up in memory, on an async worker, may take; more are read by a thread of their own.
+/// The maximum number of entries that one in-memory read may return on an async worker. Larger
+/// reads run on a reader thread.
 pub(crate) const INLINE_READ_ENTRIES_MAX: usize = 128;
-/// Threads that read single keys from disk.
+/// The number of threads that read single keys from disk.
 pub(crate) const READ_THREADS: usize = 16;
-/// Threads that read pages, or many keys, from disk; each may hold a page in memory.
+/// The number of threads that read pages or multiple keys from disk. Each may hold one page in
+/// memory.
 pub(crate) const SCAN_THREADS: usize = 8;
-/// Threads that read changes from the log. After a restart all listeners are behind at once, and lists must not wait for them.
+/// The number of threads that read changes from the log. They form a separate pool because all
+/// watchers must catch up at once after a restart, and that must not delay list requests.
 pub(crate) const CHANGES_THREADS: usize = 2;
-/// How long a listener that is behind has such a thread, before the next one's turn.
+/// The time slice that a lagging watcher gets on one of those threads.
 pub(crate) const CHANGES_SLICE_MS_MAX: u64 = 20;
-/// Records that a turn reads however long it takes, so that a busy machine does not hand out pages of one change.
+/// The minimum number of records read per time slice, so that a busy machine does not return pages
+/// with a single change.
 pub(crate) const CHANGES_SLICE_RECORDS_MIN: u64 = 64;
-/// How long one request looks through changes that are not for it. Its answer is empty then, and moves its cursor on.
+/// How long one request may scan changes that do not match its prefix. The request then returns an
+/// empty page with an advanced cursor.
 pub(crate) const CHANGES_SEARCH_MS_MAX: u64 = 3_000;
-/// How long a clock that is far past the last write must hold after a start until expired entries are removed by it.
+/// The probation period for a system clock that is far ahead of the last write at startup. Entries
+/// that expired according to that clock are deleted only afterward.
 pub(crate) const CLOCK_PROBATION_SECONDS: u64 = 60 * 60;

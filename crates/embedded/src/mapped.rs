@@ -1,7 +1,9 @@
-//! Large values in memory mappings (mmap) of their own, which go back to the system when they are freed.
+//! Stores large values in dedicated anonymous memory mappings, which are returned to the operating
+//! system as soon as they are freed.
 //!
-//! One thread reads a value, another one frees it when it is sent. An allocator keeps such memory for the first thread until that
-//! allocates again, so idle readers would hold more than the budget. A mapping goes back to the system at once.
+//! One thread reads a value, and another frees it after it has been sent. The allocator would keep
+//! that memory for the first thread until the thread allocates again, so idle reader threads could
+//! hold more memory than the budget allows.
 
 use std::io;
 
@@ -11,7 +13,7 @@ use memmap2::MmapMut;
 /// Smaller values are not worth a system call.
 const MAPPED_BYTES_MIN: usize = 128 << 10;
 
-/// A copy that is given back as soon as it is dropped, by whichever thread.
+/// Copies a value into memory that any thread can release immediately.
 pub(crate) fn copy(value: &[u8]) -> Bytes {
     let mapped = map(value.len()).map(|mut map| {
         map.copy_from_slice(value);
@@ -20,7 +22,7 @@ pub(crate) fn copy(value: &[u8]) -> Bytes {
     mapped.unwrap_or_else(|| Bytes::copy_from_slice(value))
 }
 
-/// The same for so many bytes that are read.
+/// Like [`copy`], but reads `length` bytes from a reader.
 pub(crate) fn read(length: usize, mut from: impl io::Read) -> io::Result<Bytes> {
     if let Some(mut map) = map(length) {
         from.read_exact(&mut map)?;
@@ -31,7 +33,8 @@ pub(crate) fn read(length: usize, mut from: impl io::Read) -> io::Result<Bytes> 
     Ok(bytes.into())
 }
 
-/// `None` where it is not worth it, or the process has too many.
+/// Returns `None` if the length is too small to be worth a mapping, or if the process has too many
+/// mappings.
 fn map(length: usize) -> Option<MmapMut> {
     if length < MAPPED_BYTES_MIN { None } else { MmapMut::map_anon(length).ok() }
 }

@@ -1,5 +1,5 @@
-//! `MemoryEngine`: the executable specification of [`Engine`]. Maps under one lock, and nothing clever: other engines are held
-//! against it. It keeps no files, ignores prefetched headers, and never waits for a disk.
+//! The reference model of [`Engine`], against which other engines are tested. It is deliberately
+//! simple: it keeps maps under one lock, has no files, and ignores prefetched headers.
 
 mod contents;
 mod records;
@@ -29,7 +29,7 @@ pub(crate) struct MemoryEngine {
 }
 
 impl MemoryEngine {
-    /// One that takes what it reads out of a budget.
+    /// Creates an engine that charges its reads against `budget`.
     pub(crate) fn with_budget(budget: Budget) -> Self {
         Self { budget, ..Self::default() }
     }

@@ -1,21 +1,25 @@
-//! The hit rate of reads in memory, which decides whether a read asks memory first or goes to the disk at once.
+//! Tracks the hit rate of in-memory reads, to decide whether a read should try memory before going
+//! to a disk reader thread.
 //!
-//! A look-up in memory that ends at a block which is not there has done most of a read's work, and the disk's thread does it
-//! again. Where that happens nearly always, since the data is far larger than memory, it is better to go to the disk at once. So
-//! the share of look-ups that memory answered is followed, and where it is small only one read in some asks memory still.
+//! An in-memory lookup that misses the block cache has already done most of the work of a read, and
+//! the reader thread then repeats that work. If the data is much larger than memory, almost every
+//! lookup misses, and it is cheaper to skip the attempt. So when the hit rate is low, only an
+//! occasional read still tries memory.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The share is kept in these units.
+/// The fixed-point representation of a 100% hit rate.
 const ONE: u32 = 1 << 16;
-/// Below this share memory is not worth asking.
+/// Below this hit rate, trying memory first is not worthwhile.
 const MIN_HIT_RATE: u32 = ONE / 3;
-/// Each look-up moves the share by this part of the difference.
+/// Each lookup moves the average by `1 / WEIGHT` of the difference.
 const WEIGHT: i64 = 32;
-/// One read in so many asks all the same, so that a change is noticed.
+/// While the hit rate is low, one in this many reads still tries memory, so that an improvement is
+/// noticed.
 const SAMPLE_INTERVAL: u32 = 32;
 
-/// The share of look-ups that memory answered lately. Races between readers blur it a little, which does no harm.
+/// A moving average of the in-memory hit rate. Races between readers make it slightly inexact,
+/// which is harmless.
 pub(crate) struct MemoryHitRate {
     rate: AtomicU32,
     skipped: AtomicU32,
@@ -50,11 +54,14 @@ mod tests {
     #[test]
     fn memory_is_skipped_while_the_hit_rate_is_low() {
         let hit_rate = MemoryHitRate::default();
-        assert!(hit_rate.should_try_memory(), "at first it is asked");
+        assert!(hit_rate.should_try_memory(), "memory should be tried initially");
         (0..200).for_each(|_| hit_rate.record(false));
         let attempts = (0..SAMPLE_INTERVAL * 10).filter(|_| hit_rate.should_try_memory()).count();
-        assert_eq!(attempts, 10, "one in {SAMPLE_INTERVAL} tries all the same");
+        assert_eq!(attempts, 10, "one in {SAMPLE_INTERVAL} reads should still try memory");
         (0..100).for_each(|_| hit_rate.record(true));
-        assert!((0..100).all(|_| hit_rate.should_try_memory()), "what it answers it is asked for");
+        assert!(
+            (0..100).all(|_| hit_rate.should_try_memory()),
+            "memory should be tried again once it hits"
+        );
     }
 }

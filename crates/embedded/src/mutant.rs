@@ -1,12 +1,13 @@
-//! Mutants: servers with one deliberate fault, by which a test of clusters is tested itself. Only a build with the feature `mutants` has them.
+//! Mutants are servers with one deliberate bug, used to verify that the cluster tests detect bugs.
+//! They exist only in builds with the `mutants` feature.
 
 #[cfg(feature = "mutants")]
 static NAME: std::sync::OnceLock<String> = std::sync::OnceLock::new();
 
-/// Makes this process the mutant of this name.
+/// Enables the named mutant for this process.
 #[cfg(feature = "mutants")]
 pub fn mutate(name: String) {
-    // It is done once.
+    // Only the first call has an effect.
     let _ = NAME.set(name);
 }
 

@@ -1,4 +1,5 @@
-//! Opening a store: the one place of this crate that names concrete backends.
+//! Functions that open a store. This is the only module in the crate that selects concrete
+//! backends.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -28,10 +29,11 @@ pub use crate::{
     rocksdb::{CheckLog, check_database, check_embedded},
 };
 
-/// Opens, or makes, the embedded store in a data directory. Blocks while the log is checked and replayed.
+/// Opens or creates the embedded store in a data directory. Blocks while the log is checked and
+/// replayed.
 ///
 /// # Errors
-/// See [`OpenError`]; nothing is changed on disk then.
+/// See [`OpenError`]. Nothing on disk is changed after an error.
 pub fn open_embedded(
     config: &EmbeddedConfig,
     clock: Arc<dyn Clock>,
@@ -39,7 +41,7 @@ pub fn open_embedded(
     open_embedded_on::<RocksStorage>(config, clock)
 }
 
-/// The same on the tables of any storage engine.
+/// Like [`open_embedded`], but with any storage engine.
 pub fn open_embedded_on<T: StorageEngine>(
     config: &EmbeddedConfig,
     clock: Arc<dyn Clock>,
@@ -50,10 +52,11 @@ pub fn open_embedded_on<T: StorageEngine>(
     Ok(store)
 }
 
-/// A store in memory alone: the executable specification. For tests and trials; it forgets everything.
+/// Opens an in-memory store that uses the reference engine. It persists nothing and is meant for
+/// tests and experiments.
 ///
 /// # Errors
-/// The system gives no thread.
+/// Fails if a thread cannot be spawned.
 pub fn open_memory(
     clock: Arc<dyn Clock>,
     reclaim_every: Option<Duration>,
@@ -62,10 +65,10 @@ pub fn open_memory(
     Ok(store)
 }
 
-/// The same with a memory budget, out of which it takes what it reads.
+/// Like [`open_memory`], but charges reads against `budget`.
 ///
 /// # Errors
-/// The system gives no thread.
+/// Fails if a thread cannot be spawned.
 pub fn open_memory_with_budget(
     budget: Budget,
     clock: Arc<dyn Clock>,
@@ -74,16 +77,17 @@ pub fn open_memory_with_budget(
     Ok(store)
 }
 
-/// Opens, or makes, the engine in a data directory, without a committer: for the suite of engines.
+/// Opens or creates the engine in a data directory without a committer, for the engine conformance
+/// suite.
 ///
 /// # Errors
-/// See [`OpenError`]; nothing is changed on disk then.
+/// See [`OpenError`]. Nothing on disk is changed after an error.
 pub fn open_engine(config: &EmbeddedConfig) -> Result<Arc<dyn Engine>, OpenError> {
     Ok(Arc::new(RocksEngine::open(config)?))
 }
 
-/// The position of a database that lies in this directory, such as a checkpoint's. It is opened to find out, for reading alone:
-/// nothing in the directory changes. Blocks.
+/// Returns the position of the database in a directory, such as a checkpoint. The database is
+/// opened read-only. Blocks.
 ///
 /// # Errors
 /// See [`OpenError`].
@@ -91,10 +95,12 @@ pub fn read_position(database: &Path) -> Result<Position, OpenError> {
     Ok(read_only::applied_position::<RocksStorage>(database)?.position)
 }
 
-/// Makes a data directory from a backup. `progress` is told the bytes of each piece. Blocks.
+/// Creates a data directory from a backup. Calls `progress` with the size of each copied chunk.
+/// Blocks.
 ///
 /// # Errors
-/// The backup is damaged, the directory holds data or is in use, or it can't be written. What was made is removed then.
+/// Fails if the backup is corrupt, or if the directory contains data, is in use or cannot be
+/// written. Any restored files are then deleted.
 pub fn restore_embedded(
     backup: &BackupDir,
     data_dir: &Path,
@@ -108,7 +114,7 @@ pub fn restore_embedded(
     if position.revision < backup.manifest().revision() {
         let (found, expected) = (position.revision, backup.manifest().revision());
         return Err(BackupError::Corrupt(format!(
-            "it ends at revision {found}, and was written with {expected}"
+            "it ends at revision {found}, but its manifest specifies revision {expected}"
         )));
     }
     backup.copy_to(&target.database(), progress)?;
@@ -119,31 +125,32 @@ pub fn restore_embedded(
     Ok(RestoredStore { identity, position, access_document })
 }
 
-/// Begins to make a data directory from an archive. Blocks.
+/// Starts restoring a data directory from an archive. Blocks.
 ///
 /// # Errors
-/// The directory holds data, is in use, or can't be written.
+/// Fails if the directory contains data, is in use or cannot be written.
 pub fn begin_restore(
     data_dir: &Path,
 ) -> Result<ArchiveRestore<impl StorageEngine + use<>>, OpenError> {
     ArchiveRestore::<RocksStorage>::new(data_dir)
 }
 
-/// Whether a directory holds a store that is in use, or was ever written to. Blocks.
+/// Returns whether a directory contains a store that is in use or has ever been written to. Blocks.
 #[must_use]
 pub fn contains_store(data_dir: &Path) -> bool {
     data_dir::contains_store::<RocksStorage>(data_dir)
 }
 
-/// The names that the store of a single node, and those that it was made from, have in an archive. None without a store. Blocks.
+/// Returns the archive names of a standalone store and of the stores that it descends from. The
+/// list is empty if the directory contains no store. Blocks.
 #[must_use]
 pub fn archive_names(data_dir: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(data_dir.join("IDENTITY")).unwrap_or_default();
     check_identity(data_dir, &text, None).into_iter().chain(Lineage::parse(&text).origins).collect()
 }
 
-/// The last record of a stopped single node, and the revision after that record. Returns `None` for a cluster node, for a directory that
-/// is in use, and for one that cannot be read. Blocks.
+/// Returns the last record of a stopped standalone node and the revision after that record. Returns
+/// `None` for a cluster node and for a directory that is in use or unreadable. Blocks.
 #[must_use]
 pub fn last_record(data_dir: &Path) -> Option<(RecordId, Revision)> {
     check_identity(
@@ -155,7 +162,8 @@ pub fn last_record(data_dir: &Path) -> Option<(RecordId, Revision)> {
     read_only::last_record::<RocksStorage>(data_dir)
 }
 
-/// The record and revision to which a store was restored from an archive, and the history that the restore left behind. Blocks.
+/// Returns the record and revision to which a store was restored from an archive, and the history
+/// that the restore abandoned. Blocks.
 #[must_use]
 pub fn restore_point(data_dir: &Path) -> Option<RestorePoint> {
     let text = std::fs::read_to_string(data_dir.join("IDENTITY")).ok()?;
@@ -165,20 +173,20 @@ pub fn restore_point(data_dir: &Path) -> Option<RestorePoint> {
     Some(point)
 }
 
-/// The place in which the store of a data directory is archived. Blocks.
+/// Returns the archive location of the store in a data directory. Blocks.
 #[must_use]
 pub fn archive_location(data_dir: &Path) -> Option<String> {
     archive_retention::read(data_dir).map(|progress| progress.location)
 }
 
-/// When the store in a data directory that no process uses was last written, by the clock of then; `None` where that can't be told. Nothing
-/// is changed. Blocks.
+/// Returns the timestamp of the last write to a data directory that is not in use, or `None` if it
+/// cannot be determined. Does not modify the directory. Blocks.
 #[must_use]
 pub fn last_write(data_dir: &Path) -> Option<Timestamp> {
     read_only::last_write::<RocksStorage>(data_dir)
 }
 
-/// A damaged database in a backup is a damaged backup.
+/// Reports a corrupt database inside a backup as a corrupt backup.
 fn corrupt_backup_error(error: OpenError) -> BackupError {
     match error {
         OpenError::Corrupt(reason) | OpenError::Other(reason) => BackupError::Corrupt(reason),
@@ -186,7 +194,7 @@ fn corrupt_backup_error(error: OpenError) -> BackupError {
     }
 }
 
-/// An engine in memory alone.
+/// Opens an in-memory engine.
 #[must_use]
 pub fn open_memory_engine() -> Arc<dyn Engine> {
     Arc::new(MemoryEngine::default())

@@ -1,13 +1,14 @@
-//! `ReadTier`: what a read may wait for.
+//! Limits the storage tiers that a read may access, and therefore how long it may block.
 
-/// How far a read may go.
+/// The slowest tier that a read may access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadTier {
-    /// The cache of entries only. [`WouldBlock`](kvstore_storage::EngineError::WouldBlock) where it does not know the key.
+    /// Only the entry cache. Returns [`WouldBlock`](kvstore_storage::EngineError::WouldBlock) on a
+    /// cache miss.
     Cache,
-    /// Memory only: fit for an async worker, as long as it is asked for a few entries. [`WouldBlock`](kvstore_storage::EngineError::WouldBlock) where that does
-    /// not do.
+    /// Only data in memory, which is safe on an async worker for a small number of entries. Returns
+    /// [`WouldBlock`](kvstore_storage::EngineError::WouldBlock) if the read needs the disk.
     Memory,
-    /// The disk too: for a blocking thread.
+    /// Memory and disk. Use this only on a thread that may block.
     Disk,
 }

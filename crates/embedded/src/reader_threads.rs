@@ -1,15 +1,18 @@
-//! A thread pool for reads that wait for the disk, so that no async worker does.
+//! A small thread pool for disk reads, which keeps async workers from blocking.
 //!
-//! They are few. A thread that is done takes the next read that waits, and of the sleeping ones one is woken at a time, which wakes
-//! the next if more reads wait once it is there: waking costs about as much as a read that the system's page cache answers, and
-//! until the first one runs a busy thread may have done what it was woken for.
-//! The last to fall asleep is the first to be woken: a walk through the data then stays on one thread, with its warm caches and
-//! its allocator's memory, where taking turns would leave memory with every thread.
-//! A thread that has read a large answer ends, and another takes its place: the allocator keeps what a thread had, also once the answer is
-//! sent, until that thread allocates again or ends.
-//! Reads are served in their order until callers give up waiting. The oldest read is then the next to be given up, and a disk that
-//! serves it works for no client, so newer ones go first (adaptive LIFO).
-//! They know nothing of engines; a read brings what it needs, so that an idle thread keeps no data directory open.
+//! - **Threads are woken one at a time**, and each one wakes the next if reads are still queued. A
+//!   wakeup costs about as much as a read from the page cache, and a busy thread may finish the
+//!   queued work before the woken thread runs.
+//! - **The most recently idle thread is woken first.** A sequential scan then stays on one thread
+//!   with warm caches, instead of leaving allocator memory behind on every thread.
+//! - **A thread is replaced after a large read.** The allocator would otherwise keep that memory,
+//!   even after the response is sent, until the thread allocates again or exits.
+//! - **The queue uses adaptive LIFO.** Reads are served in order until callers start to time out.
+//!   Newer reads then go first, because the oldest read would probably be abandoned before it
+//!   completes.
+//!
+//! The pool does not depend on any engine. Each read owns what it needs, so an idle thread never
+//! keeps a data directory open.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,17 +25,19 @@ use tokio::{sync::oneshot, time::timeout};
 
 use crate::fifo::Fifo;
 
-/// Says how many bytes were read.
+/// A read that returns the number of bytes it loaded.
 type Job = Box<dyn FnOnce() -> u64 + Send>;
 
-/// What a thread may have read and go on. A page of many small entries takes less: a walk through the data stays on one thread.
+/// A thread is replaced after reading more than this. A page of small entries is below the limit,
+/// so a scan stays on one thread.
 const LARGE_READ_BYTES: u64 = 4 << 20;
-/// Reads that are served newest first for each one that was given up.
+/// How many reads are served newest first for each abandoned read.
 const LIFO_READS_PER_ABANDONED: usize = 4;
-/// One turn in so many goes to the oldest read all the same, so that a patient caller does not starve.
+/// In LIFO mode, one in this many reads is still taken from the front of the queue, so that a
+/// patient caller does not starve.
 const FIFO_INTERVAL: usize = 16;
 
-/// A bounded number of threads, and the queue before them.
+/// A fixed number of reader threads and their queue.
 pub(crate) struct ReaderThreads(Arc<PoolState>);
 
 #[derive(Default)]
@@ -43,11 +48,12 @@ struct PoolState {
 #[derive(Default)]
 struct ReadQueue {
     jobs: Fifo<Job>,
-    /// The sleeping threads, the last to fall asleep at the end. Whoever wakes one takes it out.
+    /// The idle threads, with the most recently idle one last. Waking a thread removes it from this
+    /// list.
     asleep: Vec<Arc<Condvar>>,
-    /// A thread was woken and has not taken a read yet.
+    /// Whether a thread has been woken but is not running yet.
     waking: bool,
-    /// Reads still to be served newest first.
+    /// How many more reads to serve newest first.
     lifo_reads: usize,
     dequeue_count: usize,
     stopped: bool,
@@ -62,8 +68,8 @@ impl ReaderThreads {
         Ok(readers)
     }
 
-    /// Runs a read on one of the threads. A caller that goes away before its turn takes the read with it, and what it holds. `size` tells
-    /// how many bytes it brought.
+    /// Runs a read on a pool thread. If the caller is canceled before the read starts, the read is
+    /// removed from the queue and dropped. `size` returns the number of bytes in a result.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         size: fn(&T) -> u64,
@@ -76,7 +82,7 @@ impl ReaderThreads {
             }
             let outcome = read();
             let bytes = outcome.as_ref().map_or(0, size);
-            // Whoever asked may have gone away meanwhile.
+            // Sending fails only if the caller is no longer waiting.
             let _ = reply.send(outcome);
             bytes
         };
@@ -87,22 +93,22 @@ impl ReaderThreads {
         }
         match received {
             Ok(Ok(outcome)) => outcome.map_err(StoreError::from),
-            Ok(Err(_)) => Err(StoreError::Read("the read broke off".into())),
+            Ok(Err(_)) => Err(StoreError::Read("the read was interrupted".into())),
             Err(_) => Err(Reason::ReadTimeout.into()),
         }
     }
 }
 
-/// A read's place in the queue. The read leaves with it.
+/// A handle to a queued read. Dropping it removes the read from the queue.
 struct QueueSlot<'a> {
     shared: &'a PoolState,
-    /// `None` once the read was made.
+    /// `None` once the read has completed.
     number: Option<u64>,
 }
 
 impl Drop for QueueSlot<'_> {
     fn drop(&mut self) {
-        // Freed after the lock is given back.
+        // The read is dropped after the lock is released.
         let _read = self.number.and_then(|number| self.shared.state.lock().abandon(number));
     }
 }
@@ -111,7 +117,7 @@ impl Drop for ReaderThreads {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.stopped = true;
-        // Nobody waits for these any more.
+        // No caller is waiting for these reads anymore.
         state.jobs = Fifo::default();
         for thread in state.asleep.drain(..) {
             thread.notify_one();
@@ -120,7 +126,7 @@ impl Drop for ReaderThreads {
 }
 
 impl ReadQueue {
-    /// Takes out a read whose caller has gone, unless it has begun.
+    /// Removes a read whose caller has stopped waiting, unless it has already started.
     fn abandon(&mut self, number: u64) -> Option<Job> {
         let job = self.jobs.remove(number);
         self.lifo_reads = (self.lifo_reads + LIFO_READS_PER_ABANDONED).min(self.jobs.len());
@@ -134,7 +140,8 @@ impl ReadQueue {
         if is_lifo { self.jobs.pop_newest() } else { self.jobs.pop_if(|_| true) }
     }
 
-    /// Takes out the thread to wake, unless one is on its way: that one wakes the next if there is need.
+    /// Selects a thread to wake, unless one is already waking up. That thread will wake the next
+    /// one if needed.
     fn wake(&mut self) -> Option<Arc<Condvar>> {
         if self.waking {
             return None;
@@ -178,7 +185,7 @@ impl PoolState {
                 if let Some(sleeper) = sleeper {
                     sleeper.notify_one();
                 }
-                // A panic is the caller's, who sees the read break off; the thread goes on.
+                // A panic fails only this read, and the thread keeps running.
                 let bytes =
                     std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).unwrap_or(0);
                 if bytes > LARGE_READ_BYTES && self.start_thread(name.clone()).is_ok() {
@@ -207,20 +214,20 @@ mod tests {
             .run(|_| 0, || -> Result<(), EngineError> { panic!("a read that panics") })
             .await;
         assert!(matches!(broken, Err(StoreError::Read(_))), "{broken:?}");
-        assert_eq!(readers.run(|_| 0, || Ok(7)).await.expect("an answer"), 7);
+        assert_eq!(readers.run(|_| 0, || Ok(7)).await.expect("a result"), 7);
     }
 
     #[tokio::test]
     async fn thread_is_replaced_after_a_large_read() {
         let readers = ReaderThreads::start("test", 1).expect("a thread");
         let read = |size: fn(&_) -> u64| readers.run(size, || Ok(std::thread::current().id()));
-        let first = read(|_| LARGE_READ_BYTES).await.expect("an answer");
+        let first = read(|_| LARGE_READ_BYTES).await.expect("a result");
         assert_eq!(
-            read(|_| LARGE_READ_BYTES + 1).await.expect("an answer"),
+            read(|_| LARGE_READ_BYTES + 1).await.expect("a result"),
             first,
-            "it goes on after what is not large"
+            "the thread should survive a read that is not above the limit"
         );
-        assert_ne!(read(|_| 0).await.expect("an answer"), first);
+        assert_ne!(read(|_| 0).await.expect("a result"), first);
     }
 
     #[tokio::test]
@@ -242,13 +249,14 @@ mod tests {
             let all = futures_util::future::try_join_all((0..THREADS).map(|_| one()));
             timeout(Duration::from_secs(10), all)
                 .await
-                .expect("none waits for another's end")
+                .expect("the reads should run concurrently")
                 .expect("no error");
         }
     }
 
-    /// Of the reads that a disk makes at one a tick, each taking 16, the share that ends in time; and the longest wait of a read.
-    /// `clients` ask again after an answer, and after `patience` ticks without one; the first of them never gives up.
+    /// Simulates a disk that starts one read per tick and takes 16 ticks per read. Returns the
+    /// fraction of reads that finish in time, and the longest wait. Each client sends a new read
+    /// after a response, or after `patience` ticks without one. The first client never times out.
     fn simulate(clients: usize, patience: usize) -> (f64, usize) {
         const TICKS: usize = 6_000;
         let (mut queue, mut at_disk) = (ReadQueue::default(), std::collections::VecDeque::new());
@@ -289,13 +297,13 @@ mod tests {
             let (goodput, longest) = simulate(clients, 200);
             assert!(
                 goodput > 0.8 && longest <= 400,
-                "{clients} clients: goodput {goodput}, the patient one waited {longest}"
+                "{clients} clients: goodput {goodput}, the patient client waited {longest}"
             );
         }
         let (goodput, longest) = simulate(100, 200);
         assert!(
             goodput > 0.99 && longest <= 116,
-            "without time-outs: goodput {goodput}, the longest wait {longest}"
+            "without timeouts: goodput {goodput}, longest wait {longest}"
         );
     }
 
@@ -307,13 +315,13 @@ mod tests {
         let block = readers.run(
             |_| 0,
             move || {
-                started.send(()).expect("the test waits");
+                started.send(()).expect("the test should be waiting");
                 released.recv().map_err(|error| EngineError::Read(error.to_string()))
             },
         );
         tokio::pin!(block);
         assert!(futures_util::poll!(&mut block).is_pending());
-        has_started.recv().expect("the read starts");
+        has_started.recv().expect("the read should start");
         let held = Arc::new(());
         let read = || {
             let held = Arc::clone(&held);
@@ -330,17 +338,17 @@ mod tests {
             matches!(&rejected, Err(error) if error.rejection_reason() == Some(Reason::ReadQueueFull)),
             "{rejected:?}"
         );
-        // Whoever waits goes away: its reads must not be made, nor held until their turn comes.
+        // Cancel all waiting callers. Their reads must be dropped immediately and never run.
         drop(waiting);
         assert_eq!(
             Arc::strong_count(&held),
             1,
-            "a read that nobody waits for holds what it was given"
+            "abandoned reads should release what they captured"
         );
-        assert_eq!(readers.0.state.lock().jobs.len(), 0, "it has no place in the queue");
-        release.send(()).expect("the read waits");
-        block.await.expect("the first read ends");
+        assert_eq!(readers.0.state.lock().jobs.len(), 0, "abandoned reads should leave the queue");
+        release.send(()).expect("the read should be waiting");
+        block.await.expect("the first read should finish");
         let result = timeout(Duration::from_secs(10), readers.run(|_| 0, || Ok(7))).await;
-        assert_eq!(result.expect("an answer in time").expect("an answer"), 7);
+        assert_eq!(result.expect("a result in time").expect("a result"), 7);
     }
 }

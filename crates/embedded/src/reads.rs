@@ -1,8 +1,9 @@
-//! `EngineReader`: reading an engine from async tasks: the entry cache and what the engine has in
-//! memory on the async worker, then the disk on a thread of a pool.
+//! Reads from an engine on behalf of async tasks. A read first tries the entry cache and the
+//! engine's in-memory data on the async worker, and then falls back to a disk read on a thread
+//! pool.
 //!
-//! It must not know who writes, nor what time it is: each read is given the store time that expiry
-//! follows.
+//! This module must not depend on the write path or the clock. Each read receives the store clock
+//! time at which to evaluate expiry.
 
 use std::{
     sync::Arc,
@@ -28,12 +29,13 @@ use crate::{
 
 pub struct EngineReader<E: Engine> {
     engine: Arc<E>,
-    /// For single keys, and for pages, which hold more memory each.
+    /// Single-key reads and scans use separate pools, because each scan holds more memory.
     reads: ReaderThreads,
     scans: ReaderThreads,
-    /// For listeners that are behind.
+    /// The pool for watchers that have fallen behind.
     changes: ReaderThreads,
-    /// For the access document: tokens are refused if its read waits long behind those of clients.
+    /// The pool for the access document, because tokens would be rejected if its read were stuck
+    /// behind client reads.
     tokens: ReaderThreads,
     read_hits: MemoryHitRate,
     many_hits: MemoryHitRate,
@@ -52,7 +54,7 @@ impl<E: Engine> EngineReader<E> {
         Ok(Self { engine, reads, scans, changes, tokens, read_hits, many_hits, scan_hits })
     }
 
-    /// Runs a read of single keys where it need not wait.
+    /// Attempts a single-key read without blocking.
     fn read_from_memory<T>(
         &self,
         read: impl Fn(ReadTier) -> Result<T, EngineError>,
@@ -73,7 +75,7 @@ impl<E: Engine> EngineReader<E> {
         readers.run(size, move || read(&engine)).await
     }
 
-    /// What the committer would have to read, loaded by the request's own task.
+    /// Prefetches on the request's own task what the committer would otherwise have to read.
     pub(crate) async fn prefetch(
         &self,
         batch: &Arc<WriteBatch>,
@@ -116,7 +118,8 @@ impl<E: Engine> EngineReader<E> {
         }
     }
 
-    /// `now` is asked again after each wait: an entry may be renewed, or expire, meanwhile.
+    /// Passes each key's value to `show`. `now` is called again after each wait, because an entry
+    /// may be renewed or expire during the wait.
     pub async fn read_each(
         &self,
         mut keys: &[&str],
@@ -233,10 +236,10 @@ impl<E: Engine> EngineReader<E> {
         }
     }
 
-    /// Reads something small, and says how long it took.
+    /// Performs a small read and returns how long it took.
     pub async fn probe(&self) -> Result<Duration, StoreError> {
         let start = Instant::now();
-        // Not through the readers' queue: an overloaded node is still healthy.
+        // Bypass the reader queue, because an overloaded node is still healthy.
         let engine = Arc::clone(&self.engine);
         tokio::task::spawn_blocking(move || engine.meta("probe"))
             .await
@@ -245,28 +248,30 @@ impl<E: Engine> EngineReader<E> {
     }
 }
 
-/// A listener's search through changes that are not for it.
+/// The limits on a watcher's scan through changes that do not match its prefix.
 struct SearchLimits {
-    /// The last record when it began.
+    /// The last record when the scan started.
     end: u64,
-    /// A listener that is far behind has an answer then, which moves its cursor on.
+    /// At this time, a lagging watcher gets an empty page that advances its cursor.
     until: Instant,
 }
 
 impl SearchLimits {
-    /// Whether there was nothing up to this place is an answer: before the end only once it took long, and after that once the listener
-    /// does not wait any more.
+    /// Returns whether to respond with an empty page at `next`. Before the end of the log, that
+    /// happens once the scan has run out of time. At the end, it happens once the watcher's
+    /// deadline has passed.
     fn is_over(&self, next: &FeedCursor, deadline: Instant) -> bool {
         Instant::now() >= if next.record < self.end { self.until } else { deadline }
     }
 }
 
-/// What reading an entry took: a large value is there as a block from disk, unpacked, and as a copy.
+/// Estimates the memory used to read an entry. A large value exists three times: as a disk block,
+/// decompressed, and as a copy.
 fn value_bytes(entry: &Option<Entry>) -> u64 {
     entry.as_ref().and_then(|entry| entry.value.as_ref()).map_or(0, |value| value.len() as u64 * 3)
 }
 
-/// The same of the values that patches are made of.
+/// Like [`value_bytes`], for the values that were prefetched for patches.
 fn prefetched_bytes(read: &PrefetchedHeaders) -> u64 {
     read.values.values().map(|value| value.len() as u64 * 3).sum()
 }
@@ -291,18 +296,21 @@ fn try_memory<T>(
 mod tests {
     use super::*;
 
-    /// One that was 66 seconds behind had no answer before its client gave up, and began again from the same place.
+    /// Without a limit, a lagging watcher could time out and restart from the same cursor forever.
     #[test]
     fn scan_of_non_matching_changes_is_time_limited() {
         let (now, later) = (Instant::now(), Instant::now() + Duration::from_secs(3_600));
         let at = |record| FeedCursor { record, ..FeedCursor::default() };
         let search = |until| SearchLimits { end: 9, until };
-        assert!(search(now).is_over(&at(8), later), "it took long, and the listener would wait");
-        assert!(!search(later).is_over(&at(8), now), "there may be something before the end");
         assert!(
-            search(later).is_over(&at(9), now),
-            "there is nothing, and the listener does not wait"
+            search(now).is_over(&at(8), later),
+            "the scan ran out of time before the watcher's deadline"
         );
-        assert!(!search(now).is_over(&at(9), later), "it waits for something new");
+        assert!(
+            !search(later).is_over(&at(8), now),
+            "there may be a match before the end of the log"
+        );
+        assert!(search(later).is_over(&at(9), now), "nothing matched and the deadline has passed");
+        assert!(!search(now).is_over(&at(9), later), "the watcher should wait for new changes");
     }
 }

@@ -1,4 +1,4 @@
-//! `Replica`: an engine whose log other nodes share.
+//! The operations that a storage engine must provide to act as a Raft replica.
 
 use std::path::Path;
 
@@ -12,54 +12,57 @@ use crate::{
     log::{archive_retention::RetainedLog, commit_record::CommitRecord, wal::RecordId},
 };
 
-/// The node that a copy was made by.
+/// The node that created a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SnapshotOrigin {
-    /// Its files are this node's tables: damage in them is damage here.
+    /// The snapshot shares its SST files with this node, so any corruption in them also affects
+    /// this node.
     ThisNode,
     OtherNode,
 }
 
-/// An engine that applies what a quorum has committed.
+/// An engine that applies the entries that a quorum has committed.
 pub trait Replica: Engine {
-    /// The last record that was applied.
+    /// Returns the last applied record.
     fn applied(&self) -> RecordId;
 
-    /// A record that changes nothing where it is applied next.
+    /// Returns a record that changes nothing if it is applied next.
     fn noop_record(&self) -> CommitRecord;
 
-    /// Applies the next record. Where the disk has no room for it, it waits.
+    /// Applies the next record. If the disk is full, waits for space.
     ///
     /// # Errors
-    /// [`EngineError::Write`]: only another start can apply it.
+    /// Returns [`EngineError::Write`] if the record can only be applied after a restart.
     fn apply_next(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError>;
 
-    /// When the next entry expires after this time, if one does.
+    /// Returns the earliest expiration time that is later than `after`, if any.
     ///
     /// # Errors
-    /// A read failed.
+    /// Fails if the engine cannot be read.
     fn next_expiry(&self, after: Timestamp) -> Result<Option<Timestamp>, EngineError>;
 
-    /// The last record that no restart needs from the log: it is in tables.
+    /// Returns the last record that was flushed to SST files. A restart does not need the log up to
+    /// this record.
     ///
     /// # Errors
-    /// A read failed.
+    /// Fails if the engine cannot be read.
     fn persisted(&self) -> Result<RecordId, EngineError>;
 
-    /// The last record that a copy of the contents has, and a value that a group carried.
+    /// Returns the last record that a snapshot contains and the snapshot's metadata value called
+    /// `name`.
     ///
     /// # Errors
-    /// It can't be opened.
+    /// Fails if the snapshot cannot be opened.
     fn inspect_snapshot(
         &self,
         snapshot: &Path,
         name: &str,
     ) -> Result<(RecordId, Option<Bytes>), EngineError>;
 
-    /// Reads all of a copy, and compares its checksums. Blocks until that is done or cancelled.
+    /// Reads a whole snapshot and verifies its checksums. Blocks until it finishes or is canceled.
     ///
     /// # Errors
-    /// It is damaged or can't be read, or the check was cancelled.
+    /// Fails if the snapshot is corrupt or unreadable, or if the check is canceled.
     fn verify(
         &self,
         snapshot: &Path,
@@ -67,15 +70,17 @@ pub trait Replica: Engine {
         cancel: &CancellationToken,
     ) -> Result<(), EngineError>;
 
-    /// The free space below which only deletes are taken.
+    /// Returns the free-space threshold below which only deletes are accepted.
     fn min_free_bytes(&self) -> u64;
 
-    /// The log that the archive lacks, where there is one.
+    /// Returns the log that is retained because it has not been archived yet, if an archive is
+    /// configured.
     fn retained_for_archive(&self) -> Option<RetainedLog>;
 
-    /// Takes over a copy of another node's contents, which lies in the data directory.
+    /// Replaces this node's data with another node's snapshot, which must be inside the data
+    /// directory.
     ///
     /// # Errors
-    /// It can't be opened, or the switch can't be saved.
+    /// Fails if the snapshot cannot be opened or the switch to it cannot be persisted.
     fn install(&self, snapshot: &Path) -> Result<(), EngineError>;
 }

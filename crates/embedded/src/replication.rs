@@ -20,7 +20,8 @@ pub use crate::{
     writer::Writer,
 };
 
-// The commit log that the cluster implements, its records, and how the change feed and the archive use it.
+// The commit log that the cluster implements, its records, and how the change feed and the archive
+// use it.
 pub use crate::log::{
     CommitLog,
     archive_retention::RetainedLog,
@@ -49,7 +50,8 @@ pub mod reserve {
     pub use crate::disk::reserve::{RUNNING_BYTES, STARTUP_BYTES};
 }
 
-/// Deliberate bugs that the fault tests must detect. They exist only in builds with the `mutants` feature.
+/// Deliberate bugs that the fault tests must detect. They exist only in builds with the `mutants`
+/// feature.
 pub mod mutant {
     pub use crate::mutant::is;
 }

@@ -1,4 +1,4 @@
-//! For tests: an engine over a disk that stands still while a test wants it to.
+//! A test engine whose simulated disk stalls on demand.
 #![cfg(test)]
 
 use std::{sync::Arc, time::Duration};
@@ -21,11 +21,11 @@ use crate::{
     memory::MemoryEngine,
 };
 
-/// An engine whose groups wait for as long as a test holds its disk.
+/// An engine whose commit groups block while a test holds the `disk` lock.
 pub(crate) struct SlowDisk {
     inner: MemoryEngine,
     disk: Arc<Mutex<()>>,
-    /// Gets a permit for each group that has begun.
+    /// Gains one permit for each group that starts.
     started: Arc<Semaphore>,
 }
 
@@ -40,21 +40,24 @@ impl Default for SlowDisk {
 }
 
 impl SlowDisk {
-    /// The disk, for a test to hold.
+    /// Returns the lock that a test holds to stall the disk.
     pub(crate) fn disk(&self) -> Arc<Mutex<()>> {
         Arc::clone(&self.disk)
     }
 
-    /// For [`wait_for_group_start`].
+    /// Returns the semaphore to pass to [`wait_for_group_start`].
     pub(crate) fn started(&self) -> Arc<Semaphore> {
         Arc::clone(&self.started)
     }
 }
 
-/// Waits for the next group to begin.
+/// Waits for the next group to start.
 pub(crate) async fn wait_for_group_start(groups: &Semaphore) {
     let started = timeout(Duration::from_secs(60), groups.acquire()).await;
-    started.expect("a group begins in time").expect("the semaphore stays open").forget();
+    started
+        .expect("a group should start in time")
+        .expect("the semaphore should stay open")
+        .forget();
 }
 
 #[rustfmt::skip]

@@ -1,6 +1,8 @@
-//! `State`: what is stored, as the commit log sees it. Evaluation reads it, and records are applied to it.
+//! The [`State`] trait, which is the commit log's view of the stored data. Group evaluation reads
+//! the state, and commit records are applied to it.
 //!
-//! A write of this node and a record that is replayed at a start enter by the same `apply`. A state must not know how records are ordered.
+//! New writes and records replayed at startup both go through `apply`. A state must not depend on
+//! how records are ordered.
 
 use kvstore_storage::{EngineError, Position};
 use kvstore_types::{Header, IdempotencyKey, IdempotencyRecord, Key, Value};
@@ -11,30 +13,30 @@ use crate::{
     log::{commit_record::CommitRecord, wal::RecordId},
 };
 
-/// A state that records are applied to, one after the other.
+/// The state to which commit records are applied in order.
 pub trait State: Send + Sync {
-    /// The number of its contents: those that take their place have another.
+    /// Returns the generation number, which changes when the contents are replaced.
     fn generation(&self) -> u64;
 
-    /// Where it is in its history.
+    /// Returns the position after the last applied record.
     fn position(&self) -> Position;
 
     fn request_bytes(&self) -> u64;
 
     fn recent_changes(&self) -> MutexGuard<'_, RecentChanges>;
 
-    /// The stored header of a key, of an expired entry too. It may come from disk.
+    /// Returns the stored header of a key, even if the entry has expired. May read from disk.
     fn header(&self, key: &Key) -> Result<Option<Header>, EngineError>;
 
-    /// The value of a key that has a header. It may come from disk.
+    /// Returns the value of an existing key. May read from disk.
     fn value(&self, key: &Key) -> Result<Value, EngineError>;
 
-    /// The record that is kept under an idempotency key.
+    /// Returns the record stored for an idempotency key.
     fn request(&self, key: &IdempotencyKey) -> Result<Option<IdempotencyRecord>, EngineError>;
 
-    /// Applies the next record of the log, and shows it to readers. Where the disk has no room for it, it waits.
+    /// Applies the next log record and makes it visible to readers. Waits if the disk is full.
     ///
     /// # Errors
-    /// [`EngineError::Write`]: the record is in the log, and only another start can apply it.
+    /// Returns [`EngineError::Write`] if the logged record can only be applied by a restart.
     fn apply(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError>;
 }

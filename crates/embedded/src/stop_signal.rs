@@ -1,4 +1,4 @@
-//! `StopSignal`: a pause of a background thread that a shutdown cuts short.
+//! Lets a background thread sleep until a timeout or shutdown, whichever comes first.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ impl StopSignal {
         self.changed.notify_all();
     }
 
-    /// Pauses for this long. `false`, at once, after a stop.
+    /// Sleeps for `pause`. Returns `false` as soon as `stop` has been called.
     pub(crate) fn wait(&self, pause: Duration) -> bool {
         let mut is_stopped = self.is_stopped.lock();
         self.changed.wait_while_for(&mut is_stopped, |is_stopped| !*is_stopped, pause);

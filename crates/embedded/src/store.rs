@@ -1,5 +1,5 @@
-//! `EmbeddedStore`: a Store over an Engine, on one node: `reads.rs` and `writer.rs`. It knows no
-//! concrete engine.
+//! The standalone [`Store`], which combines the read path (`reads.rs`) and the write path
+//! (`writer.rs`) over any [`Engine`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,8 +30,7 @@ pub(crate) struct EmbeddedStore<E: Engine> {
 }
 
 impl<E: Engine> EmbeddedStore<E> {
-    /// Starts the committer and, if `reclaim_interval` is set, the expiry sweeper that deletes
-    /// expired entries.
+    /// Starts the committer and, if `reclaim_interval` is set, the expiry sweeper.
     pub(crate) fn start(
         engine: E,
         clock: Arc<dyn Clock>,
@@ -158,7 +157,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
             Ok(Ok(flushed)) => flushed.map_err(|error| Reason::StoreFailed.caused_by(error)),
             Ok(Err(panicked)) => Err(Reason::StoreFailed.caused_by(panicked)),
-            Err(_) => Err(Reason::StoreFailed.caused_by("the last flush does not end")),
+            Err(_) => Err(Reason::StoreFailed.caused_by("the final flush did not finish in time")),
         }
     }
 

@@ -1,10 +1,10 @@
-//! `StoreClock`: the clock that expiry follows on one node. It stands while a commit group is under
-//! way, and goes back only where the clock discipline finds that it was wrong.
+//! The store clock, which decides when entries expire on a node. It is frozen while a commit group
+//! is in progress, and it moves backward only if the clock discipline finds that it was wrong.
 //!
-//! A group is evaluated at the time at which it begins, and is seen once it is on disk. If time
-//! went on for readers meanwhile, one of them could be told that an entry has expired, and see it
-//! renewed by that group afterwards. As time stands, what a reader finds expired is expired for
-//! every write whose outcome is open.
+//! A group is evaluated at its start time but becomes visible only once it is durable. If the clock
+//! kept running in between, a reader could see an entry expire and then see that group renew it.
+//! Freezing the clock ensures that an entry that a reader sees as expired is also expired for every
+//! pending write.
 
 use std::sync::{
     Arc,
@@ -21,8 +21,9 @@ use crate::{
 
 pub struct StoreClock {
     clock: Arc<dyn Clock>,
-    /// The greatest time seen, in microseconds, times two; odd while it stands. One word, so that no reader can take a later time than
-    /// the group that is just beginning.
+    /// The latest observed time in microseconds, shifted left by one bit. The low bit is set while
+    /// the clock is frozen. Packing both into one atomic prevents a reader from observing a later
+    /// time than a group that is just starting.
     state: AtomicI64,
 }
 
@@ -37,7 +38,7 @@ const fn unpacked(state: i64) -> Timestamp {
 }
 
 impl StoreClock {
-    /// Begins where the last write and the clock say.
+    /// Starts the store clock from the last write, the saved clock state and the system clock.
     pub(crate) fn start<E: Engine>(
         engine: &E,
         clock: Arc<dyn Clock>,
@@ -53,9 +54,9 @@ impl StoreClock {
         if discipline.record() != saved && engine.write_availability() != WriteAvailability::Corrupt
         {
             match engine.set_stamp(stamp, &[(CLOCK_METADATA_KEY, &discipline.record().encode())]) {
-                // It is found out anew by the next start.
+                // This is not fatal, because the next startup computes the state again.
                 Err(EngineError::NoSpace(reason)) => {
-                    tracing::warn!(reason, "what is known of the system clock can't be kept")
+                    tracing::warn!(reason, "could not persist the clock state")
                 }
                 result => result?,
             }
@@ -63,26 +64,27 @@ impl StoreClock {
         Ok((Self::new(clock, stamp), discipline))
     }
 
-    /// Goes on from the last stamp that was given.
+    /// Creates a clock that continues after the last assigned timestamp.
     pub fn new(clock: Arc<dyn Clock>, last: Timestamp) -> Self {
         Self { clock, state: AtomicI64::new(packed(last.next())) }
     }
 
-    /// Goes back to the right time, in turn with the groups.
+    /// Moves the clock back to the correct time. Must run on the committer thread, between groups.
     pub(crate) fn rewind(&self, to: Timestamp) {
-        // The clock first: whoever sees the time that was set must not take a later one from it.
+        // Correct the underlying clock first, so that a reader who sees the new time cannot advance
+        // it from the old clock.
         self.clock.correct(to.as_micros().saturating_sub(self.clock.now().as_micros()));
         self.state.store(packed(to), Ordering::Release);
     }
 
-    /// The time for a read.
+    /// Returns the time at which a read evaluates expiry.
     pub fn now(&self) -> Timestamp {
         loop {
             let state = self.state.load(Ordering::Acquire);
             if state & FROZEN != 0 {
                 return unpacked(state);
             }
-            // Read again at each attempt: time may have been turned back in between.
+            // Read the clock on each attempt, because it may have been moved back.
             let now = packed(self.clock.now());
             if state >= now {
                 return unpacked(state);
@@ -97,25 +99,29 @@ impl StoreClock {
         }
     }
 
-    /// The time at which a group is evaluated. It stands until [`Self::end_group`]. One thread writes, so groups do not overlap.
+    /// Freezes the clock until [`Self::end_group`] and returns the time at which to evaluate the
+    /// group. Groups never overlap, because only one thread writes.
     pub(crate) fn begin_group(&self) -> Timestamp {
         self.now();
         unpacked(self.state.fetch_or(FROZEN, Ordering::AcqRel))
     }
 
-    /// Lets time go on, now that the group can be seen. `last` is the last stamp that was given.
+    /// Unfreezes the clock once the group is visible. `last` is the most recently assigned
+    /// timestamp.
     pub(crate) fn end_group(&self, last: Timestamp) {
-        // A condition that failed after the last change was decided at the next stamp, which nobody has.
+        // Advance past `last`, because a condition that failed after the last change was evaluated
+        // at the next timestamp.
         let resume_at = packed(last.next()).max(self.state.load(Ordering::Relaxed) & !FROZEN);
         self.state.store(resume_at, Ordering::Release);
     }
 
-    /// What the clock says, whatever stamps were given.
+    /// Returns the time of the underlying clock, regardless of assigned timestamps.
     pub fn clock(&self) -> Timestamp {
         self.clock.now()
     }
 
-    /// Takes note of a stamp that was given outside of a group: stamps run ahead of a clock that stands, and reads must not fall behind writes.
+    /// Advances the clock to a timestamp that was assigned outside a group. Timestamps can run
+    /// ahead of the underlying clock, and reads must not fall behind writes.
     #[inline]
     pub fn advance_to(&self, stamp: Timestamp) {
         self.state.fetch_max(packed(stamp), Ordering::AcqRel);

@@ -1,7 +1,8 @@
-//! A watchdog for stalled writes. It logs when the store begins to refuse writes and when it takes them again.
+//! A watchdog that detects stalled writes, and logs when the store starts rejecting writes and when
+//! it recovers.
 //!
-//! Errors are not enough to go by: a disk that stands still gives none, and an engine's call that waits for it does not return. So
-//! the watchdog has a thread of its own, and asks nothing that could wait for a write.
+//! Errors cannot reveal a stalled disk, because the blocked engine call never returns. The watchdog
+//! therefore runs on a dedicated thread and calls nothing that could wait for a write.
 
 use std::{
     sync::{Arc, Weak},
@@ -20,11 +21,11 @@ use crate::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Looks after which a store that takes writes again is believed to: free space goes up and down around its floor while tables are
-/// merged, and the log would fill with it.
+/// The number of consecutive healthy checks before recovery is logged. Free space can fluctuate
+/// around the threshold during compaction, which would otherwise flood the log.
 const HEALTHY_CHECKS_MIN: u32 = 10;
 
-/// Logs what changes for writers.
+/// Logs changes in the store's ability to accept writes.
 struct WriteStateLogger {
     logged: StoreState,
     healthy_checks: u32,
@@ -35,13 +36,13 @@ impl WriteStateLogger {
         self.healthy_checks = if state == StoreState::Ready { self.healthy_checks + 1 } else { 0 };
         match problem {
             Some(problem) if state != self.logged => {
-                tracing::error!(state = state.as_str(), problem, "the store refuses writes");
+                tracing::error!(state = state.as_str(), problem, "the store is rejecting writes");
                 self.logged = state;
             }
             None if self.logged != StoreState::Ready
                 && self.healthy_checks == HEALTHY_CHECKS_MIN =>
             {
-                tracing::info!("the store takes writes again");
+                tracing::info!("the store is accepting writes again");
                 self.logged = StoreState::Ready;
             }
             _ => {}
@@ -75,7 +76,8 @@ impl Watchdog {
         Ok(Self { signal, thread: Mutex::new(Some(thread)) })
     }
 
-    /// Ends the thread and waits for it: it may hold the engine for a moment, and with it the data directory.
+    /// Stops the thread and joins it, because it may briefly hold the engine and therefore the data
+    /// directory lock.
     pub(crate) fn stop(&self) {
         self.signal.stop();
         let Some(thread) = self.thread.lock().take() else { return };
@@ -85,7 +87,7 @@ impl Watchdog {
     }
 }
 
-/// `false` once the store is gone.
+/// Runs one check. Returns `false` if the store has been dropped.
 fn check<E: Engine>(
     engine: &Weak<E>,
     committer: &Weak<Committer>,

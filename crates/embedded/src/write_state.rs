@@ -1,4 +1,4 @@
-//! `WriteState`: whether a store takes writes, and if not, why and what to do.
+//! Reports whether a store accepts writes and, if not, why and how to fix it.
 
 use kvstore_storage::StoreState;
 
@@ -10,11 +10,11 @@ use crate::{
 
 pub(crate) struct WriteState {
     pub(crate) state: StoreState,
-    /// Why it refuses writes though it reads, and what to do.
+    /// Why the store rejects writes although it still serves reads, and how to fix that.
     pub(crate) problem: Option<String>,
 }
 
-/// Whether a committer over an engine takes writes. Never waits for one.
+/// Returns the current write state. Never waits for a write.
 pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> WriteState {
     let rejecting = |state, problem| WriteState { state, problem: Some(problem) };
     if committer.failure().is_some() {
@@ -25,7 +25,8 @@ pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> Write
     }
     if committer.progress().is_stalled() {
         let problem = format!(
-            "a write has been under way for more than {WRITE_STALL_SECONDS} seconds; look at the disk"
+            "a write has been in progress for more than {WRITE_STALL_SECONDS} seconds; check the \
+             disk"
         );
         return rejecting(StoreState::Stalled, problem);
     }
@@ -40,8 +41,9 @@ pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> Write
         WriteAvailability::Corrupt => rejecting(
             StoreState::Corrupt,
             format!(
-                "{} is damaged or can't be read, so nothing is written any more; what is sound is read. Look at the disk, and restore a backup \
-                 or, in a cluster, replace this node",
+                "{} is corrupt or unreadable, so the store is read-only. Intact data can still be \
+                 read. Check the disk, and then restore a backup or, in a cluster, replace this \
+                 node",
                 engine.corruption().unwrap_or_default()
             ),
         ),

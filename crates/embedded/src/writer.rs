@@ -1,5 +1,6 @@
-//! `Writer`: the committer with its store time, the expiry sweeper and the watchdog. They begin and end together: with the store on a single
-//! node, with a leadership in a cluster.
+//! The write path, which consists of the committer, the store clock, the expiry sweeper and the
+//! watchdog. They start and stop together. On a standalone node they live as long as the store, and
+//! in a cluster they live as long as the node is the leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,8 +26,8 @@ pub struct Writer<E: Engine> {
 }
 
 impl<E: Engine> Writer<E> {
-    /// Starts the committer and, if `reclaim_interval` is set, the expiry sweeper that deletes
-    /// expired entries. A cluster passes no `discipline`, because it corrects its clock itself.
+    /// Starts the committer and, if `reclaim_interval` is set, the expiry sweeper. A cluster passes
+    /// no `discipline`, because it corrects its clock separately.
     pub fn start(
         engine: &Arc<E>,
         time: StoreClock,
@@ -70,12 +71,12 @@ impl<E: Engine> Writer<E> {
         }
     }
 
-    /// Finishes what was taken, and refuses the rest.
+    /// Finishes the queued writes and rejects new ones.
     ///
     /// # Errors
-    /// A write does not end.
+    /// Fails if a write does not finish in time.
     pub async fn stop(&self) -> Result<(), StoreError> {
-        // First: the expiry sweeper may wait for a write that does not end.
+        // Stop the committer first, because the expiry sweeper may be waiting for a stalled write.
         self.committer.stop().await?;
         self.expiry_sweeper.stop();
         Ok(())

@@ -1,36 +1,47 @@
-//! The allocator of the process, RocksDB's memory included, and how soon it gives back to the system what was freed.
+//! Installs mimalloc as the allocator for the whole process, including RocksDB, and configures how
+//! quickly it returns freed memory to the OS.
 //!
-//! Large blocks are mostly freed by another thread than the one that allocated them: a flush frees what the committer wrote. Version 2 of
-//! mimalloc leaves such a block to its thread, which looks at every hundredth page that it asks for; of blocks with megabytes that is too
-//! late. Version 3 frees it at once.
+//! Large blocks are usually freed by a different thread than the one that allocated them. For
+//! example, a flush frees the memory that the committer allocated. Version 2 of mimalloc defers
+//! such a free to the owning thread, which only processes deferred frees on every hundredth page
+//! allocation. That is too late for blocks of several megabytes. Version 3 frees them immediately.
 
 use std::ffi::{c_int, c_long};
 
-/// The system's allocator gives memory back slowly under churn from many threads.
+/// Replaces the system allocator, which is slow to release memory when many threads allocate and
+/// free concurrently.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// `mi_option_purge_delay` of `mimalloc.h`.
+/// The value of `mi_option_purge_delay` in `mimalloc.h`.
 const PURGE_DELAY: c_int = 15;
-/// How long freed memory is held for those who ask next. Held for a second, which is the default, it adds up to more than the budget.
+/// How long freed memory is kept for reuse. With the default of one second, the retained memory can
+/// exceed the memory budget.
 const PURGE_DELAY_MS: c_long = 10;
 
-/// `mi_option_allow_thp`: whether memory is taken in pages of 2 MiB, which a few bytes keep whole.
+/// The value of `mi_option_allow_thp`, which enables transparent huge pages. A few live bytes can
+/// keep an entire 2 MiB huge page resident.
 const HUGE_PAGES: c_int = 43;
 
-#[expect(unsafe_code, reason = "mimalloc takes its options from C alone, or from the environment")]
-// SAFETY: these are the signatures in `mimalloc.h`. Both take any value: an option that does not exist is passed over.
+#[expect(
+    unsafe_code,
+    reason = "mimalloc options can only be set through its C API or environment variables"
+)]
+// SAFETY: The signatures match `mimalloc.h`. Both functions accept any argument, because mimalloc
+// ignores unknown options.
 unsafe extern "C" {
     safe fn mi_option_set_default(option: c_int, value: c_long);
     #[cfg(test)]
     safe fn mi_option_get(option: c_int) -> c_long;
 }
 
-/// Has freed memory given back soon, unless `MIMALLOC_PURGE_DELAY` says when. To be called before anything large is allocated.
+/// Configures the allocator to release freed memory quickly, unless `MIMALLOC_PURGE_DELAY`
+/// overrides the delay. Call this before any large allocation.
 pub(crate) fn configure() {
     mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
     mi_option_set_default(HUGE_PAGES, 0);
-    // What mimalloc asks the system for at its own start, before any option can be set. Where it can't be had, more memory is held.
+    // mimalloc requests huge pages during its initialization, before any option can be set, so
+    // disable them for the whole process. If this fails, the process only uses more memory.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
@@ -38,7 +49,7 @@ pub(crate) fn configure() {
 mod tests {
     use super::*;
 
-    /// Options have numbers, which another version may give to others.
+    /// Options are identified by number, and a different mimalloc version may renumber them.
     #[test]
     fn option_numbers_match_the_linked_mimalloc_version() {
         assert_eq!((mi_option_get(PURGE_DELAY), mi_option_get(HUGE_PAGES)), (1_000, 1));

@@ -1,6 +1,6 @@
-//! Spans of time as people write them: `90`, `90s`, `5m`, `12h`, `30d`, `1w`.
+//! Parses durations such as `90`, `90s`, `5m`, `12h`, `30d` and `1w`.
 
-/// The seconds of a span; without a unit it is in seconds.
+/// Returns a duration in seconds. A number without a unit means seconds.
 pub(crate) fn parse_seconds(text: &str) -> Result<u64, String> {
     const UNITS: [(&str, u64); 5] =
         [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("w", 604_800)];
@@ -8,7 +8,8 @@ pub(crate) fn parse_seconds(text: &str) -> Result<u64, String> {
     let (number, unit) = unit.unwrap_or((text, 1));
     let seconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
     seconds.ok_or_else(|| {
-        "a time is a whole number of seconds, or one with s, m, h, d or w behind it, such as 5m"
+        "expected an integer number of seconds, or an integer with the unit s, m, h, d or w, such \
+         as 5m"
             .into()
     })
 }

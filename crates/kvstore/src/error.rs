@@ -1,4 +1,5 @@
-//! Errors as the command line shows them: `CliError` in words for the user, `Fatal` with an exit code of its own, and either as JSON.
+//! The errors of the command line and how they are printed, as text or as JSON. `CliError`
+//! describes a failed request, and `Fatal` is any other error with a specific exit code.
 
 use std::io::{ErrorKind, Write};
 
@@ -10,16 +11,16 @@ use serde::Serialize;
 
 use crate::{exit::Exit, serve::systemd};
 
-/// What a program tells errors apart by.
+/// The machine-readable fields of an error.
 #[derive(Debug, Clone, Serialize)]
 struct ErrorFields {
-    /// The kind of problem that the server named, or one of ours.
+    /// The problem type returned by the server, or a kind defined by the command line.
     kind: String,
-    /// The HTTP status, where there was an answer.
+    /// The HTTP status, if there was a response.
     status: Option<u16>,
     title: Option<String>,
     request_id: Option<String>,
-    /// Single faults, each with its place in what was sent.
+    /// The individual validation errors, each with its location in the request.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     errors: Vec<Fault>,
 }
@@ -80,7 +81,7 @@ impl ErrorFields {
     }
 }
 
-/// An error of a request, in words for the user.
+/// A failed request, with a message for the user.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 pub(crate) struct CliError {
@@ -90,7 +91,7 @@ pub(crate) struct CliError {
 }
 
 impl CliError {
-    /// Tells an error of the client with this text.
+    /// Wraps a client error with the given message.
     pub(crate) fn from_client_error(error: &ClientError, text: String) -> anyhow::Error {
         let exit = match error {
             ClientError::Connect { .. }
@@ -102,7 +103,8 @@ impl CliError {
         Self { text, fields: ErrorFields::from_client_error(error), exit }.into()
     }
 
-    /// Tells an error with more words. What it was is still known.
+    /// Replaces the message of an error. If it is a `CliError`, its fields and exit code are
+    /// preserved.
     pub(crate) fn with_message(error: &anyhow::Error, text: String) -> anyhow::Error {
         match error.downcast_ref::<Self>() {
             Some(cli_error) => {
@@ -118,7 +120,7 @@ fn exit_code(error: &anyhow::Error) -> Exit {
     cli_error.or_else(|| error.downcast_ref::<Fatal>().map(Fatal::exit)).unwrap_or(Exit::Error)
 }
 
-/// An error as a line of JSON, and its exit code.
+/// The JSON representation of an error, including its exit code.
 #[derive(Serialize)]
 pub(crate) struct ErrorDocument {
     event: &'static str,
@@ -143,7 +145,7 @@ impl ErrorDocument {
     }
 }
 
-/// An error with an exit code of its own.
+/// An error with a specific exit code.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct Fatal {
@@ -177,7 +179,10 @@ impl From<OpenError> for Fatal {
         };
         let mut text = error.to_string();
         if matches!(error, OpenError::Unusable { .. }) && text.contains("Read-only file system") {
-            text.push_str(". The systemd unit allows a directory with ReadWritePaths=: run `systemctl edit kvstore`, and see kvstore.env");
+            text.push_str(
+                ". To let the systemd unit write to this directory, run `systemctl edit kvstore` \
+                 and add it to ReadWritePaths= (see kvstore.env)",
+            );
         }
         Self::new(exit, text)
     }
@@ -215,7 +220,7 @@ impl From<ArchiveError> for Fatal {
     }
 }
 
-/// Whether our output could not be written since nobody reads it any more.
+/// Returns whether writing the output failed because the reader closed the pipe.
 pub(crate) fn is_closed_pipe(error: &anyhow::Error) -> bool {
     let closed = |cause: &(dyn std::error::Error + 'static)| {
         cause.downcast_ref::<std::io::Error>().is_some_and(|io| io.kind() == ErrorKind::BrokenPipe)
@@ -223,12 +228,13 @@ pub(crate) fn is_closed_pipe(error: &anyhow::Error) -> bool {
     error.chain().any(closed)
 }
 
-/// Shows the help that was asked for, or says what is wrong with a command line.
+/// Prints a usage error, or the help or version text that was requested.
 pub(crate) fn report_usage(error: &clap::Error) -> Exit {
-    // It repeats what was typed, and a script may have typed what others stored.
+    // Escape the message, because it echoes the arguments, which a script may have taken from
+    // untrusted data.
     let text = error.to_string();
     let escaped = escape_for_terminal(&text);
-    // Nothing is left to do if the output is closed.
+    // Ignore a write error, because there is nowhere to report it.
     let _ = if escaped == text && !systemd::logs_to_journal() {
         error.print()
     } else {
@@ -237,13 +243,13 @@ pub(crate) fn report_usage(error: &clap::Error) -> Exit {
     if error.use_stderr() { Exit::Error } else { Exit::Ok }
 }
 
-/// Shows an error on stderr and says how to exit.
+/// Prints an error to stderr and returns the exit code.
 pub(crate) fn report(error: &anyhow::Error) -> Exit {
     if is_closed_pipe(error) {
-        // Whoever read our output has seen enough (`kvstore list | head`).
+        // The reader does not need any more output, as in `kvstore list | head`.
         return Exit::Ok;
     }
-    // Nothing is left to do if stderr is closed too.
+    // Ignore a write error, because there is nowhere to report it.
     let _ = writeln!(
         std::io::stderr(),
         "{}",
@@ -252,7 +258,7 @@ pub(crate) fn report(error: &anyhow::Error) -> Exit {
     exit_code(error)
 }
 
-/// Shows an error on stderr as a line of JSON, and says how to exit.
+/// Prints an error to stderr as one line of JSON and returns the exit code.
 pub(crate) fn report_json(error: &anyhow::Error) -> Exit {
     if is_closed_pipe(error) {
         return Exit::Ok;
@@ -272,7 +278,8 @@ pub(crate) fn report_json(error: &anyhow::Error) -> Exit {
 mod tests {
     use super::*;
 
-    /// The data were moved to a larger disk, and nothing said why the service could not write there.
+    /// If the data directory is moved outside the paths that the systemd unit allows, the error
+    /// must explain why it is read-only.
     #[test]
     fn read_only_data_dir_error_suggests_read_write_paths() {
         let message_for = |code| {

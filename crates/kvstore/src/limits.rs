@@ -1,23 +1,26 @@
-//! Limits of the server's settings, of transfers, and of asking other nodes.
+//! Limits for the server settings, imports and exports, and peer health checks.
 
-/// The smallest memory budget that is accepted, in MiB.
+/// The minimum memory budget, in MiB.
 pub(crate) const MEMORY_MB_MIN: u64 = 64;
-/// Connections for each MiB of the memory budget, whatever the setting says: a connection takes up to 25 KiB, idle or not.
+/// The maximum number of connections per MiB of the memory budget, regardless of
+/// `--max-connections`. Each connection uses up to 25 KiB, even when idle.
 pub(crate) const CONNECTIONS_PER_MB_MAX: usize = 16;
 
-/// How long a transfer waits for a server that went away, unless `--retry-for` says otherwise.
+/// The default for `--retry-for`, which is how long an import or export waits for an unavailable
+/// server.
 pub(crate) const TRANSFER_RETRY_SECONDS_DEFAULT: u64 = 120;
 
-/// From so many days before its end on, a certificate is warned about.
+/// How many days before a certificate expires the server starts to warn.
 pub(crate) const CERTIFICATE_WARNING_DAYS: u64 = 14;
-/// A certificate that lives shortly is warned about in this last part of its life: renewals come when a third is left.
+/// For a short-lived certificate, warnings start when only one fifth of its lifetime remains.
+/// Certificates are normally renewed earlier, when a third remains.
 pub(crate) const CERTIFICATE_WARNING_LIFE_DIVISOR: u64 = 5;
-/// How often the files of the certificate and of the token are compared with what was read.
+/// How often the certificate and token files are checked for changes.
 pub(crate) const RELOAD_POLL_MS: u64 = 2_000;
 
-/// Other nodes that health tells of.
+/// The maximum number of other nodes that the health endpoint reports on.
 pub(crate) const OTHER_NODES_MAX: usize = 64;
-/// How often another node is asked whether it can serve.
+/// The interval between readiness checks of another node.
 pub(crate) const OTHER_NODE_PROBE_INTERVAL_MS: u64 = 2_000;
-/// How long its answer is waited for.
+/// The timeout for a readiness check of another node.
 pub(crate) const OTHER_NODE_PROBE_TIMEOUT_MS: u64 = 1_000;

@@ -1,4 +1,5 @@
-//! The binary `kvstore`: the command line, settings, wiring and telemetry. What it does lies in the other crates.
+//! The `kvstore` binary. This crate contains the command line, the settings, telemetry and the code
+//! that wires the other crates together.
 
 mod allocator;
 mod client_args;
@@ -22,7 +23,7 @@ use exit::Exit;
 fn main() -> ! {
     allocator::configure();
     let exit = run();
-    // Nothing is left to do if the output is closed.
+    // Ignore a flush error, because there is no way to handle a closed stdout at this point.
     let _ = std::io::stdout().flush();
     exit::now(exit)
 }

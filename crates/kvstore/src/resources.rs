@@ -1,19 +1,21 @@
-//! Resource limits of the process: file descriptors, the mode of new files, and the memory it shows in its metrics.
+//! Manages process-level resources: the open file limit, the umask, and the resident memory
+//! reported in metrics.
 
 use rustix::{
     fs::Mode,
     process::{Resource, getrlimit, setrlimit, umask},
 };
 
-/// Keeps other users out of the files that are made from now on: they hold what a store does.
+/// Sets the umask so that other users cannot access new files, which contain the store's data.
 pub(crate) fn keep_files_private() {
     umask(Mode::RWXG | Mode::RWXO);
 }
 
-/// Open files that are left to the store beside connections: a table holds 64 MiB or so.
+/// The number of file descriptors reserved for the store. Each SST file contains about 64 MiB.
 pub(crate) const STORE_FILES: u64 = 4_096;
 
-/// Raises the soft limit of open files to the hard one: connections and table files both need them.
+/// Raises the soft open file limit to the hard limit, because both connections and SST files need
+/// file descriptors.
 pub(crate) fn raise_open_files() {
     let mut limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
@@ -21,11 +23,12 @@ pub(crate) fn raise_open_files() {
     }
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::warn!(%error, "the limit of open files could not be raised");
+        tracing::warn!(%error, "failed to raise the open file limit");
     }
 }
 
-/// How many connections may be held, so that the store can still open its files.
+/// Returns the connection limit, reduced if necessary to leave enough file descriptors for the
+/// store.
 pub(crate) fn connections_max(requested: usize) -> usize {
     let Some(files) = getrlimit(Resource::Nofile).current else { return requested };
     let max =
@@ -35,13 +38,14 @@ pub(crate) fn connections_max(requested: usize) -> usize {
             max,
             requested,
             files,
-            "fewer connections are held than --max-connections allows: raise the limit of open files"
+            "the connection limit is lower than --max-connections because of the open file limit; \
+             raise the open file limit"
         );
     }
     max
 }
 
-/// Bytes of memory that the process holds, as the kernel counts them.
+/// Returns the resident set size of the process in bytes.
 pub(crate) fn resident_bytes() -> Option<u64> {
     let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
     let pages: u64 = statm.split_whitespace().nth(1)?.parse().ok()?;

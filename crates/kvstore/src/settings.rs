@@ -1,5 +1,6 @@
-//! Settings: what the operator gave, from flags, the environment, a file and the defaults, in this order of weight. The one
-//! place where the environment of a server is read; past it, settings are plain values that were checked.
+//! The server settings. In order of precedence, they come from flags, environment variables, a
+//! settings file and the defaults. Only this module reads the server's environment, and the rest of
+//! the code receives validated values.
 
 mod archive;
 mod args;
@@ -33,7 +34,8 @@ pub(crate) use self::{
 };
 use crate::limits::MEMORY_MB_MIN;
 
-/// The storage backend. It does not implement `PartialEq`, so that adding a backend causes a compile error in every `match` on it.
+/// The storage backend. It does not implement `PartialEq`, so that adding a backend causes a
+/// compile error in every `match` on it.
 #[derive(Debug, Clone, Copy, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Storage {
@@ -50,18 +52,20 @@ pub(crate) enum Migrate {
 }
 
 impl Settings {
-    /// The cache that was asked for. An empty URL is none: that is how a variable is taken back in many places.
+    /// Returns the Redis cache configuration, if there is one. An empty URL disables the cache,
+    /// because that is a common way to unset a variable.
     pub(crate) fn cache(&self) -> Option<CacheConfig> {
         let url = self.redis_url.as_ref().filter(|url| !url.is_empty())?;
         Some(CacheConfig { ca_file: self.redis_ca_file.clone(), ..CacheConfig::new(url) })
     }
 
-    /// Whether a mode of the cache was asked for, as in earlier versions.
+    /// Returns whether the obsolete cache mode setting is present.
     pub(crate) const fn has_cache_mode(&self) -> bool {
         self.cache.is_some()
     }
 
-    /// With the port that was given by itself, and origins in the form in which browsers send them.
+    /// Applies `--port` to the listen address, and converts CORS origins to the format that
+    /// browsers send.
     fn normalized(mut self) -> Self {
         if let Some(port) = self.port {
             self.listen.set_port(port);
@@ -72,7 +76,7 @@ impl Settings {
         self
     }
 
-    /// Whether they can be meant.
+    /// Validates the settings.
     fn check(&self) -> anyhow::Result<()> {
         self.check_database()?;
         self.check_tls()?;
@@ -83,35 +87,36 @@ impl Settings {
         let minimum = MEMORY_MB_MIN;
         ensure!(
             self.memory_mb >= minimum,
-            "memory_mb is {}; give at least {minimum}",
+            "memory_mb is {}; it must be at least {minimum}",
             self.memory_mb
         );
         ensure!(
             self.memory_mb <= 1 << 30,
-            "memory_mb is {}, which no machine has; it is counted in MiB",
+            "memory_mb is {}, which is too large; the unit is MiB",
             self.memory_mb
         );
-        ensure!(self.max_value_bytes > 0, "max_value_bytes is 0; give at least 1");
+        ensure!(self.max_value_bytes > 0, "max_value_bytes is 0; it must be at least 1");
         ensure!(
             self.max_body_bytes >= self.max_value_bytes,
-            "max_body_bytes is {}, less than max_value_bytes ({}): no value of that size could be sent",
+            "max_body_bytes ({}) is less than max_value_bytes ({}), so a value of the maximum \
+             size could not be sent",
             self.max_body_bytes,
             self.max_value_bytes
         );
-        ensure!(self.max_connections > 0, "max_connections is 0; give at least 1");
+        ensure!(self.max_connections > 0, "max_connections is 0; it must be at least 1");
         ensure!(
             self.free_space_floor_mb <= 1 << 30,
-            "free_space_floor_mb is {}; it is counted in MiB",
+            "free_space_floor_mb is {}, which is too large; the unit is MiB",
             self.free_space_floor_mb
         );
         ensure!(
             self.changes_kept_mb <= 1 << 30,
-            "changes_kept_mb is {}; it is counted in MiB",
+            "changes_kept_mb is {}, which is too large; the unit is MiB",
             self.changes_kept_mb
         );
         ensure!(
             self.changes_kept_hours <= 1 << 20,
-            "changes_kept_hours is {}; give fewer than a hundred years",
+            "changes_kept_hours is {}, which is too large; use less than a hundred years",
             self.changes_kept_hours
         );
         let election = self.election_timeout_ms;
@@ -126,30 +131,33 @@ impl Settings {
             .find(|address| !address.ip().is_loopback());
         if let Some(address) = exposed.filter(|_| self.token.is_none() && !self.insecure_no_auth) {
             bail!(
-                "listening on {address} lets other machines read and write without a token; set KVSTORE_TOKEN, \
-                 or listen on 127.0.0.1, or say --insecure-no-auth if the network is trusted"
+                "listening on {address} would let other machines read and write without a token; \
+                 set KVSTORE_TOKEN, listen on 127.0.0.1, or pass --insecure-no-auth if the \
+                 network is trusted"
             );
         }
         Ok(())
     }
 }
 
-/// An address; a port alone is one of this machine.
+/// Parses a socket address. `:PORT` is short for `127.0.0.1:PORT`.
 fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     let address = if text.starts_with(':') { format!("127.0.0.1{text}") } else { text.to_owned() };
     address.parse().map_err(|_| {
-        "an address is an IP address and a port, as 127.0.0.1:8000 or [::]:8000; for another port alone there is --port".into()
+        "expected an IP address and a port, such as 127.0.0.1:8000 or [::]:8000; to change only \
+         the port, use --port"
+            .into()
     })
 }
 
-/// Mebibytes, or a number with M or G behind it.
+/// Parses a size in MiB, with an optional `M` or `G` suffix.
 fn parse_mib(text: &str) -> Result<u64, String> {
     let (number, unit) = match text.strip_suffix(['G', 'g']) {
         Some(number) => (number, 1_024),
         None => (text.strip_suffix(['M', 'm']).unwrap_or(text), 1),
     };
     let mib = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-    mib.ok_or_else(|| "a size is a whole number of MiB, or one with M or G behind it".into())
+    mib.ok_or_else(|| "expected an integer number of MiB, optionally with the suffix M or G".into())
 }
 
 #[cfg(test)]
@@ -171,7 +179,7 @@ mod tests {
             assert_eq!(parse_mib(text), Ok(mib), "{text}");
         }
         for text in ["", "G", "1.5G", "-1", "1T", "99999999999999999999G"] {
-            assert!(parse_mib(text).is_err(), "{text} was taken");
+            assert!(parse_mib(text).is_err(), "{text} was accepted");
         }
         assert_eq!(
             parse_listen(":8001").map(|address| address.to_string()).as_deref(),

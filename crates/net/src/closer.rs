@@ -1,6 +1,7 @@
-//! The end of connections: eviction, graceful shutdown with a limit, and lingering close.
+//! Closes connections through eviction, graceful shutdown with a time limit, and lingering close.
 //!
-//! It knows no protocol, but as a future that ends with its connection and can be asked to end after the request under way.
+//! This module treats a protocol as a future that completes when its connection ends, and that can
+//! be asked to finish after the request in flight.
 
 use std::{
     future::{Future, poll_fn},
@@ -20,12 +21,14 @@ use crate::{
     shutdown_signal::ShutdownSignal,
 };
 
-/// How long a connection that is closed before the client has sent everything still reads, so that the client can read its answer.
+/// How long the server keeps reading from a connection that it closes before the client has
+/// finished sending, so that the client can read the response.
 const LINGER: Duration = Duration::from_secs(2);
-/// Connections that do so at one time, beyond the limit; more are closed at once.
+/// The maximum number of lingering connections, in addition to the connection limit. Further
+/// connections are closed immediately.
 const LINGERING_MAX: usize = 128;
 
-/// What ends the connections of a listener.
+/// Coordinates the closing of a listener's connections.
 #[derive(Debug)]
 pub struct ConnectionCloser {
     pub(crate) drain: ShutdownSignal,
@@ -34,14 +37,15 @@ pub struct ConnectionCloser {
     lingering: Semaphore,
 }
 
-/// Why a connection ended.
+/// The reason why a connection ended.
 #[derive(Debug)]
 pub enum CloseReason<T> {
-    /// By itself, or by its protocol.
+    /// The protocol's future completed, because the client or the protocol closed the connection.
     Protocol(T),
-    /// It was idle or stalled, and another one took its place, or the server stops.
+    /// The connection was idle or stalled, and it was closed to admit a new connection or because
+    /// the server is shutting down.
     Evicted,
-    /// The drain's time was over.
+    /// The connection was still open when the drain timed out.
     Aborted,
 }
 
@@ -57,20 +61,22 @@ impl Default for ConnectionCloser {
 }
 
 impl ConnectionCloser {
-    /// Whether the server stops.
+    /// Returns whether the server is shutting down.
     #[must_use]
     pub fn is_draining(&self) -> bool {
         self.drain.is_set()
     }
 
-    /// Connections that were cut.
+    /// Returns the number of connections that were closed because the drain timed out.
     pub(crate) fn aborted_count(&self) -> usize {
         self.aborted_count.load(Ordering::Relaxed)
     }
 
-    /// Lets a connection work until it ends, has to give its place away, or the server stops.
+    /// Polls a connection's protocol future until it completes, the connection is evicted or the
+    /// server shuts down.
     ///
-    /// `finish` is called once, when a drain begins: the protocol is to end after the request under way.
+    /// `finish` is called once, when the drain starts. It must make the protocol finish after the
+    /// request in flight.
     pub async fn drive<P: Future + Unpin>(
         &self,
         permit: &ConnectionPermit,
@@ -85,7 +91,8 @@ impl ConnectionCloser {
         let mut is_registered = false;
         let mut is_closing = false;
         let reason = poll_fn(|cx| {
-            // Comes first: what the client has sent counts before its connection does as idle.
+            // Poll the protocol first, so that a connection with a pending request is not evicted
+            // as idle.
             if let Poll::Ready(result) = Pin::new(&mut *protocol).poll(cx) {
                 return Poll::Ready(CloseReason::Protocol(result));
             }
@@ -123,7 +130,8 @@ impl ConnectionCloser {
         reason
     }
 
-    /// Reads on for a moment after the last answer: closing a socket with unread bytes would make the system discard the answer.
+    /// Keeps reading briefly after the last response. Closing a socket with unread bytes would
+    /// reset the connection and could discard the response.
     pub async fn linger(&self, mut io: impl AsyncRead + Unpin) {
         let Ok(_permit) = self.lingering.try_acquire() else { return };
         let mut scratch = vec![0; 4 << 10];
@@ -135,7 +143,7 @@ impl ConnectionCloser {
         }
     }
 
-    /// Sends a client the protocol's last answer, which says why its connection is closed.
+    /// Sends a final response that explains why the connection is being closed, and then closes it.
     pub async fn reject(&self, mut io: impl AsyncRead + AsyncWrite + Unpin, response: &[u8]) {
         let _ = io.write_all(response).await;
         let _ = io.shutdown().await;

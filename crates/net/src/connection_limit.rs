@@ -1,10 +1,11 @@
-//! Connection limit with eviction of the least recently used: where all places are taken, a new
-//! connection gets the place of the one that was idle longest. One that has not sent a whole head
-//! counts as idle. Where none was idle for a moment, it is the one whose client has been waited for
-//! longest, in the middle of a request or an answer. One that the server works for keeps its place.
+//! A connection limit with least-recently-used eviction. If all slots are in use, a new connection
+//! evicts the connection that has been idle the longest. A connection that has not sent complete
+//! request headers counts as idle. If no connection has been idle for the grace period, the victim
+//! is the connection that has waited longest for its client in the middle of a request or response.
+//! A connection whose request the server is processing is never evicted.
 //!
-//! It knows neither sockets nor protocols: a connection says in its `ConnectionState` what it does,
-//! and closes itself when it is asked to.
+//! This module does not access sockets. Each connection records its activity in its
+//! `ConnectionState` and closes itself when asked to.
 
 use std::{
     collections::HashMap,
@@ -18,22 +19,27 @@ use std::{
 
 use tokio::sync::Notify;
 
-/// Connections that were asked to close and have not done so yet, at most; and as many may have kept their places, since a request had
-/// come meanwhile. Both are beyond the limit.
+/// The maximum number of connections that were asked to close and have not closed yet. The same
+/// number of connections may stay open because a request arrived after they were asked to close.
+/// Both are in addition to the connection limit.
 const OVERFLOW_MAX: usize = 128;
-/// How long a new connection waits for those that are closing.
+/// How long a new connection waits for evicted connections to close.
 const CLOSE_WAIT: Duration = Duration::from_millis(10);
-/// A new connection has this long to send its request, and a client to go on with one, before others go first.
+/// The time that a client has to send or continue a request before its connection becomes a
+/// preferred eviction candidate.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
-/// How long a look through all connections counts: it takes too long to have one for each new connection.
+/// How long the result of a scan for eviction candidates is reused. Scanning all connections for
+/// each new connection would be too slow.
 const SCAN_INTERVAL: Duration = Duration::from_millis(50);
-/// Time between two sweeps for slow requests. A sweep stands in for a timer, which each request would have to set.
+/// The interval between sweeps for slow requests. Sweeps avoid the cost of setting a timer for
+/// every request.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
-/// A request that so many sweeps have met is slow.
+/// A request is slow once this many sweeps have seen it.
 const SWEEPS_UNTIL_SLOW: u8 = 2;
 
-/// The connections that are held at one time, by all listeners that have a clone of it. A new one takes the place of the one that was
-/// idle longest; where none is idle, it may only probe.
+/// Limits the number of open connections across all listeners that share a clone of it. At the
+/// limit, a new connection evicts the connection that has been idle the longest. If none can be
+/// evicted, the new connection may only send a health probe.
 #[derive(Debug, Clone)]
 pub struct ConnectionLimit(pub(crate) Arc<ConnectionSlots>);
 
@@ -43,38 +49,40 @@ impl ConnectionLimit {
         Self(ConnectionSlots::new(max))
     }
 
-    /// How many there is room for.
+    /// Returns the maximum number of connections.
     #[must_use]
     pub fn max(&self) -> usize {
         self.0.max
     }
 }
 
-/// What a connection does, which its own task notes, and whether it is to close. Times are nanoseconds since the epoch.
+/// A connection's activity, as recorded by its own task, and whether it has been asked to close.
+/// Times are in nanoseconds since `epoch`.
 #[derive(Debug)]
 pub struct ConnectionState {
     epoch: Instant,
-    /// Since when no request is under way, or `NEVER`.
+    /// The time since which no request has been in flight, or `NEVER`.
     idle_since: AtomicU64,
-    /// Since when the client is waited for, to go on with a body or to read an answer, or `NEVER`.
+    /// The time since which the server has been waiting for the client to send more of a body or
+    /// read more of a response, or `NEVER`.
     stalled_since: AtomicU64,
-    /// Whether it is asked to close, which `ask` wakes it for.
+    /// Whether the connection has been asked to close. `notify_close` wakes it when this is set.
     is_close_requested: AtomicBool,
     pub(crate) notify_close: Notify,
-    /// Sweeps that have met the request under way.
+    /// The number of sweeps that have seen the request in flight.
     sweeps: AtomicU8,
-    /// The task of the connection, which is woken once its request is slow.
+    /// The connection's task, which is woken when its request becomes slow.
     pub(crate) task: OnceLock<Waker>,
 }
 
 const NEVER: u64 = 0;
 
-/// Why a connection can be closed, in the order in which they are.
+/// The reason why a connection can be evicted. The variants are in eviction order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum EvictionReason {
     Idle,
     Stalled,
-    /// Idle, but not for long.
+    /// Idle for less than the grace period.
     RecentlyActive,
 }
 
@@ -99,30 +107,32 @@ impl ConnectionState {
         u64::try_from(self.epoch.elapsed().as_nanos()).unwrap_or(u64::MAX).max(NEVER + 1)
     }
 
-    /// A request has come.
+    /// Records that a request has arrived.
     pub(crate) fn mark_busy(&self) {
         self.idle_since.store(NEVER, Ordering::Relaxed);
         self.sweeps.store(0, Ordering::Relaxed);
     }
 
-    /// Whether the request under way has waited for a whole `SWEEP_INTERVAL`.
+    /// Returns whether the request in flight has been running for at least one full
+    /// `SWEEP_INTERVAL`.
     pub(crate) fn is_slow(&self) -> bool {
         self.sweeps.load(Ordering::Relaxed) >= SWEEPS_UNTIL_SLOW
     }
 
-    /// Its answer is complete, though not all of it may have left.
+    /// Records that the response is complete, although part of it may not have been sent yet.
     pub fn mark_idle(&self) {
         self.idle_since.store(self.now(), Ordering::Relaxed);
     }
 
-    /// Nothing can be done until the client sends more of a body, or reads more of an answer.
+    /// Records that the connection is blocked until the client sends more of a body or reads more
+    /// of a response.
     pub fn mark_stalled(&self) {
         if !self.is_stalled() {
             self.stalled_since.store(self.now(), Ordering::Relaxed);
         }
     }
 
-    /// The client has gone on, or is not waited for any more.
+    /// Records that the client has made progress or that the server is no longer waiting for it.
     pub fn clear_stalled(&self) {
         if self.is_stalled() {
             self.stalled_since.store(NEVER, Ordering::Relaxed);
@@ -132,7 +142,7 @@ impl ConnectionState {
         }
     }
 
-    /// Whether the client is waited for.
+    /// Returns whether the server is waiting for the client.
     pub(crate) fn is_stalled(&self) -> bool {
         self.stalled_since.load(Ordering::Relaxed) != NEVER
     }
@@ -146,7 +156,7 @@ impl ConnectionState {
         self.notify_close.notify_one();
     }
 
-    /// For how long no request has been under way; zero where one is.
+    /// Returns how long the connection has had no request in flight, or zero if it has one.
     #[must_use]
     pub fn idle_for(&self) -> Duration {
         match self.idle_since.load(Ordering::Relaxed) {
@@ -155,13 +165,15 @@ impl ConnectionState {
         }
     }
 
-    /// Whether the last answer is complete, and the client has taken all that was sent.
+    /// Returns whether the last response is complete and the server is not waiting for the client
+    /// to read it.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.idle_since.load(Ordering::Relaxed) != NEVER && !self.is_stalled()
     }
 
-    /// Why the connection can be closed without undoing what the server does, and since when.
+    /// Returns why and since when the connection can be evicted, or `None` if closing it would
+    /// interrupt a request.
     fn evictable_since(&self) -> Option<(EvictionReason, u64)> {
         let (idle, stalled) =
             (self.idle_since.load(Ordering::Relaxed), self.stalled_since.load(Ordering::Relaxed));
@@ -177,7 +189,7 @@ impl ConnectionState {
     }
 }
 
-/// The places for connections of one kind.
+/// A pool of connection slots.
 #[derive(Debug)]
 pub(crate) struct ConnectionSlots {
     max: usize,
@@ -190,9 +202,10 @@ pub(crate) struct ConnectionSlots {
 struct SlotTable {
     by_id: HashMap<u64, Arc<ConnectionState>>,
     last_id: u64,
-    /// Asked to close, and not counted in `by_id` any more.
+    /// The number of connections that were asked to close and have been removed from `by_id`.
     closing: usize,
-    /// Connections that could be closed at the last look; the one that is to go next comes last.
+    /// The eviction candidates from the last scan as (reason, since, ID), with the next victim
+    /// last.
     candidates: Vec<(EvictionReason, u64, u64)>,
     scanned_at: Option<Instant>,
     found_none: bool,
@@ -209,7 +222,8 @@ impl ConnectionSlots {
         })
     }
 
-    /// Lets connections close that were asked to, where they are many: backpressure on whoever opens them faster.
+    /// Waits briefly if too many evicted connections have not closed yet. This applies backpressure
+    /// to clients that open connections faster than the server closes them.
     pub(crate) async fn wait_for_evictions(&self) {
         while self.lock().closing >= OVERFLOW_MAX {
             if tokio::time::timeout(CLOSE_WAIT, self.closed.notified()).await.is_err() {
@@ -218,7 +232,8 @@ impl ConnectionSlots {
         }
     }
 
-    /// Takes a free place, or that of the connection that was idle or stalled longest. `None` where the server works for each.
+    /// Acquires a free slot, or evicts the connection that has been idle or stalled the longest.
+    /// Returns `None` if all connections are busy.
     pub(crate) fn acquire(self: &Arc<Self>) -> Option<ConnectionPermit> {
         let mut table = self.lock();
         let caused_eviction = table.by_id.len() >= self.max;
@@ -226,7 +241,8 @@ impl ConnectionSlots {
             return None;
         }
         if table.by_id.len() >= self.max {
-            // Some have kept their places.
+            // Evict a second connection, because earlier evictions were declined and the pool is
+            // over its limit.
             table.evict();
         }
         table.last_id += 1;
@@ -239,7 +255,8 @@ impl ConnectionSlots {
     /// Wakes the connections whose requests have become slow.
     pub(crate) fn sweep(&self) {
         let mut table = self.lock();
-        // Each listener calls this, and a timer that was held up fires several times.
+        // Limit the rate of sweeps, because every listener calls this and a delayed timer fires
+        // several times in a row.
         if table.swept_at.is_some_and(|at| at.elapsed() < SWEEP_INTERVAL * 3 / 4) {
             return;
         }
@@ -261,7 +278,7 @@ impl ConnectionSlots {
 }
 
 impl SlotTable {
-    /// Asks a connection to close. `false` where the server works for each.
+    /// Asks one connection to close. Returns `false` if none can be evicted.
     fn evict(&mut self) -> bool {
         if self.closing >= OVERFLOW_MAX {
             return false;
@@ -283,8 +300,9 @@ impl SlotTable {
         self.evict_next(true)
     }
 
-    /// Asks the next one of the last look that has done nothing since. Nobody can be idle longer than those that were so then for long;
-    /// the order of others counts only for a moment.
+    /// Evicts the next candidate from the last scan that has not been active since. `Idle`
+    /// candidates stay valid indefinitely, because no other connection can have been idle for
+    /// longer. The other candidates are only used while the scan is recent.
     fn evict_next(&mut self, is_recent: bool) -> bool {
         while let Some((_, since, id)) =
             self.candidates.pop_if(|(reason, ..)| is_recent || *reason == EvictionReason::Idle)
@@ -305,18 +323,19 @@ impl SlotTable {
     }
 }
 
-/// A connection's place; free again when it is dropped.
+/// A connection's slot, which is released on drop.
 #[derive(Debug)]
 pub struct ConnectionPermit {
     slots: Arc<ConnectionSlots>,
     id: u64,
-    /// Whether another connection had to go for this one.
+    /// Whether another connection was evicted to admit this one.
     pub(crate) caused_eviction: bool,
     pub(crate) state: Arc<ConnectionState>,
 }
 
 impl ConnectionPermit {
-    /// Whether a connection that is asked to close does. It keeps its place where a request has come meanwhile.
+    /// Returns whether a connection that was asked to close must do so. If it has become busy since
+    /// then, it keeps its slot.
     pub(crate) fn confirm_eviction(&self) -> bool {
         if self.state.evictable_since().is_some() {
             return true;
@@ -357,7 +376,7 @@ mod tests {
         b.state.mark_busy();
         b.state.mark_idle();
         let fourth = slots.acquire().unwrap();
-        assert_eq!(close_requested([&a, &b, &c]), [false, false, true], "c never did anything");
+        assert_eq!(close_requested([&a, &b, &c]), [false, false, true], "c was never active");
         let fifth = slots.acquire().unwrap();
         assert_eq!(close_requested([&a, &b, &c]), [false, true, true]);
         a.state.mark_idle();
@@ -368,7 +387,7 @@ mod tests {
         assert_eq!(
             close_requested([&a, &fourth, &fifth]),
             [true, false, false],
-            "the fifth was idle for less time"
+            "the fifth connection has been idle for less time"
         );
     }
 
@@ -380,10 +399,13 @@ mod tests {
         b.state.mark_busy();
         b.state.mark_idle();
         b.state.stalled_since.store(u64::MAX / 2, Ordering::Relaxed);
-        assert!(slots.acquire().is_none(), "a has a request under way, b an answer");
+        assert!(
+            slots.acquire().is_none(),
+            "a has a request in flight, and b is sending a response"
+        );
         drop(a);
         let next = slots.acquire().unwrap();
-        assert!(!next.caused_eviction, "the place of a was free");
+        assert!(!next.caused_eviction, "the slot of a was free");
         assert!(!b.state.is_close_requested());
     }
 
@@ -411,7 +433,7 @@ mod tests {
         assert_eq!(
             close_requested([&a, &b, &fourth]),
             [false, true, false],
-            "b was waited for longest, the fourth for a moment"
+            "b has been stalled the longest, and the fourth connection only briefly"
         );
         fifth.state.mark_busy();
         a.state.clear_stalled();
@@ -419,7 +441,7 @@ mod tests {
         b.state.clear_stalled();
         assert!(
             !b.confirm_eviction(),
-            "its client went on before it closed, and it keeps its place"
+            "b keeps its slot because its client resumed before it closed"
         );
         assert!(!b.state.is_close_requested());
     }
@@ -429,7 +451,7 @@ mod tests {
         let slots = ConnectionSlots::new(1);
         slots.wait_for_evictions().await;
         let mut held: Vec<_> = (0..=OVERFLOW_MAX).map(|_| slots.acquire().unwrap()).collect();
-        assert!(slots.acquire().is_none(), "as many as may have been asked to leave");
+        assert!(slots.acquire().is_none(), "the limit on closing connections is reached");
         let mut waiting = std::pin::pin!(slots.wait_for_evictions());
         assert!(futures_util::poll!(waiting.as_mut()).is_pending());
         held.swap_remove(0);

@@ -1,7 +1,8 @@
-//! A socket with write time-outs and a memory limit for its buffers, over any stream.
+//! A wrapper for any stream that adds write timeouts and a memory limit for read buffers.
 //!
-//! It knows no protocol but in this: a request has a head and perhaps a body, and then comes its
-//! answer. Where they begin and end, the protocol notes in the `RequestTracker`.
+//! It only assumes that the protocol has requests, made of headers and an optional body, and that
+//! each request is followed by a response. The protocol records these boundaries in the
+//! `RequestTracker`.
 
 use std::{
     future::poll_fn,
@@ -20,38 +21,41 @@ use tokio::{
 
 use crate::request_tracker::RequestTracker;
 
-/// What a connection reads into without asking for memory: most heads, and small bodies.
+/// The buffer size that a connection may use without reserving memory. It fits most request headers
+/// and small bodies.
 const INITIAL_BUFFER_BYTES: usize = 8 << 10;
 
-/// The same at most, where there is memory for it.
+/// The size up to which the buffer for a request body grows if memory is available.
 pub const BUFFER_BYTES_MAX: usize = 64 << 10;
 
-/// Time in which a write must make progress.
+/// The time within which a write must make progress.
 #[derive(Debug, Clone, Copy)]
 pub struct SendTimeouts {
-    /// Of most answers.
+    /// The timeout for ordinary responses.
     pub response: Duration,
-    /// Of an answer that goes on until the server stops.
+    /// The timeout for streaming responses, which continue until the server shuts down.
     pub streaming: Duration,
 }
 
-/// The socket. `R` reserves memory for the buffers that the protocol reads into, which may keep their largest size for as long as the
-/// connection lives: it is asked for a number of bytes in all, and says whether they are there.
+/// A stream with write timeouts and a memory limit for reads. `R` reserves memory for the
+/// protocol's read buffers, which may keep their largest size for the lifetime of the connection.
+/// It receives the total number of bytes needed and returns whether they were reserved.
 pub struct GuardedIo<S, R> {
     stream: S,
     tracker: Arc<RequestTracker>,
     reserve: R,
-    /// Bytes that the buffers may hold.
+    /// The number of bytes that the read buffers may hold.
     buffer_limit: usize,
     timeouts: SendTimeouts,
-    /// Runs while a write waits for the peer.
+    /// The timer that runs while a write is waiting for the peer.
     write_timer: Option<Pin<Box<Sleep>>>,
     is_waiting: bool,
-    /// The reader that waits meanwhile.
+    /// The waker of a read that is paused while a write is waiting.
     read_waker: Option<Waker>,
-    /// What was read ahead, or what another protocol has read and left.
+    /// Bytes that were read ahead, or that another protocol handler has read but not consumed.
     unread: Bytes,
-    /// Whether another protocol wants a request that begins with these bytes.
+    /// Returns whether a request that starts with these bytes should be handed to the other
+    /// protocol handler.
     should_hand_off: fn(&[u8]) -> bool,
 }
 
@@ -76,18 +80,19 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
         }
     }
 
-    /// The stream itself, for another protocol.
+    /// Returns the underlying stream, for use by another protocol.
     pub fn into_inner(self) -> S {
         self.stream
     }
 
-    /// Lets two protocols take turns: a request that the other one wants is kept for it. This is asked between two requests alone.
+    /// Lets two protocol handlers share the connection. A request for which `should_hand_off`
+    /// returns `true` is left unread for the other handler. The check only runs between requests.
     #[must_use]
     pub fn with_handoff(self, should_hand_off: fn(&[u8]) -> bool) -> Self {
         Self { should_hand_off, ..self }
     }
 
-    /// Gives bytes back that were read last: they come again.
+    /// Pushes back the most recently read bytes, so that the next read returns them again.
     pub fn unread(&mut self, bytes: impl Into<Bytes>) {
         let bytes = bytes.into();
         self.unread =
@@ -124,11 +129,11 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
         ready!(sleep.as_mut().poll(cx));
         Poll::Ready(Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            "the client does not read its answer",
+            "the client is not reading the response",
         )))
     }
 
-    /// Lets the buffers grow to twice their size; `false` where there is no memory for that.
+    /// Doubles the allowed buffer size. Returns `false` if the memory cannot be reserved.
     fn grow(&mut self) -> bool {
         let is_reserved = (self.reserve)(self.buffer_limit as u64 * 2);
         if is_reserved {
@@ -139,9 +144,11 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
 }
 
 impl<S: AsyncRead + Unpin, R> GuardedIo<S, R> {
-    /// Awaits the work of a request, or returns `None` once its client has gone: the work is to be dropped then, with its places in
-    /// queues. The socket is watched for slow requests alone, so quick ones pay nothing, and are answered to a client that has closed
-    /// only its sending side. Bytes that come meanwhile are kept for the next read.
+    /// Awaits `work`, or returns `None` if the client disconnects first. The caller should then
+    /// drop the work, which also removes it from any queues. The socket is only monitored once a
+    /// request is slow, so fast requests have no overhead and still get a response if the client
+    /// has only half-closed the connection. Bytes that arrive during the wait are kept for the next
+    /// read.
     pub fn unless_abandoned<F: Future>(
         &mut self,
         mut work: Pin<&mut F>,
@@ -154,7 +161,8 @@ impl<S: AsyncRead + Unpin, R> GuardedIo<S, R> {
         })
     }
 
-    /// Reads ahead to the end of the stream, but not beyond `INITIAL_BUFFER_BYTES`.
+    /// Reads ahead to detect the end of the stream, buffering no more than about
+    /// `INITIAL_BUFFER_BYTES`.
     fn has_peer_disconnected(&mut self, cx: &mut Context<'_>) -> bool {
         let mut chunk = [0; INITIAL_BUFFER_BYTES / 2];
         while self.unread.len() < INITIAL_BUFFER_BYTES {
@@ -178,7 +186,8 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.is_waiting {
-            // Requests of a client that reads no answers: the protocol would gather the heads of the answers without end.
+            // Stop reading requests from a client that is not reading responses, because the
+            // protocol would otherwise buffer response headers without limit.
             self.read_waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
@@ -187,9 +196,7 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
             if is_body { 0 } else { self.tracker.header_bytes.load(Ordering::Relaxed) };
         if header_bytes >= self.buffer_limit && !self.grow() {
             self.tracker.out_of_memory.store(true, Ordering::Relaxed);
-            return Poll::Ready(Err(io::Error::other(
-                "no memory is left for the head of a request",
-            )));
+            return Poll::Ready(Err(io::Error::other("not enough memory for the request headers")));
         }
         let (before, capacity) = (buffer.filled().len(), self.buffer_limit - header_bytes);
         if self.unread.is_empty() {
@@ -215,7 +222,7 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
         } else if !is_body {
             self.tracker.header_bytes.store(header_bytes + count, Ordering::Relaxed);
         } else if count == capacity && capacity < BUFFER_BYTES_MAX {
-            // A large body is read in larger pieces, where there is memory for them.
+            // Read a large body in larger chunks if memory is available.
             let _ = self.grow();
         }
         Poll::Ready(Ok(()))
@@ -246,7 +253,8 @@ impl<S: AsyncWrite + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncWrite for Guarde
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // A stream that encrypts has taken bytes that the peer's window has no room for.
+        // A TLS stream may have buffered bytes that do not fit in the peer's receive window, so a
+        // flush can block too.
         let flushed = Pin::new(&mut self.stream).poll_flush(cx);
         self.apply_write_timeout(cx, flushed)
     }
@@ -274,7 +282,7 @@ mod tests {
         Arc::new(RequestTracker::new(&ConnectionSlots::new(1).acquire().unwrap()))
     }
 
-    /// A guarded stream that is no TCP, and its peer.
+    /// Returns a guarded in-memory stream, its peer and its tracker.
     fn guarded<R: FnMut(u64) -> bool>(
         timeouts: SendTimeouts,
         reserve: R,
@@ -295,11 +303,11 @@ mod tests {
             tracker.start_response(is_streaming);
             let written = tokio::time::timeout(HOUR / 60, io.write_all(&[b'x'; 65 << 10]))
                 .await
-                .expect("a time-out of the socket's own");
+                .expect("the socket's own timeout fires first");
             assert_eq!(
                 written.unwrap_err().kind(),
                 io::ErrorKind::TimedOut,
-                "endless: {is_streaming}"
+                "streaming: {is_streaming}"
             );
             assert!(tracker.state.is_stalled());
             assert_eq!(tracker.can_close_immediately(), is_streaming);
@@ -314,11 +322,11 @@ mod tests {
         io.write_all(b"answer").await.unwrap();
         let flushed = tokio::time::timeout(HOUR / 60, io.flush())
             .await
-            .expect("a time-out of the socket's own");
+            .expect("the socket's own timeout fires first");
         assert_eq!(flushed.unwrap_err().kind(), io::ErrorKind::TimedOut);
         let shut = tokio::time::timeout(HOUR / 60, io.shutdown())
             .await
-            .expect("a time-out of the socket's own");
+            .expect("the socket's own timeout fires first");
         assert_eq!(shut.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
@@ -358,7 +366,7 @@ mod tests {
         io.write_all(b"g").await.unwrap();
         let mut byte = [0];
         peer.read_exact(&mut byte).await.unwrap();
-        assert_eq!(&byte, b"g", "it is still open");
+        assert_eq!(&byte, b"g", "the connection is still open");
     }
 
     #[tokio::test]
@@ -380,7 +388,7 @@ mod tests {
             );
         }
         tracker.set_between_requests(false);
-        assert_eq!(io.read(&mut read).await.unwrap(), 3, "it comes again");
+        assert_eq!(io.read(&mut read).await.unwrap(), 3, "the request is read again");
     }
 
     #[tokio::test]
@@ -395,6 +403,6 @@ mod tests {
             chunks.push(io.read(&mut buffer).await.unwrap() >> 10);
         }
         assert_eq!(chunks, [8, 16, 32]);
-        assert!(!tracker.has_partial_headers(), "a body is no head");
+        assert!(!tracker.has_partial_headers(), "a body does not count as headers");
     }
 }

@@ -1,6 +1,8 @@
-//! Connections, below the protocols: a listener with a connection limit, TLS, sockets with time-outs, and graceful shutdown.
+//! Protocol-independent connection handling: a listener with a connection limit, TLS, sockets with
+//! timeouts, and graceful shutdown.
 //!
-//! This crate knows no protocol. One implements `Protocol`, and says there what a client is sent for which there is no place.
+//! A protocol implements the `Protocol` trait, which also supplies the response for clients that
+//! are rejected at the connection limit.
 
 mod closer;
 mod connection_limit;

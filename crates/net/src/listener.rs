@@ -1,6 +1,7 @@
-//! The listener: accepts connections, finds a place for each, and drains them at a shutdown.
+//! Accepts connections, acquires a connection permit for each one, and drains the connections at
+//! shutdown.
 //!
-//! It knows no protocol, but what `Protocol` says.
+//! Everything that is specific to a protocol is behind the `Protocol` trait.
 
 use std::{future::Future, io, sync::Arc, time::Duration};
 
@@ -15,34 +16,35 @@ use crate::{
     tls::{Handshake, Tls},
 };
 
-/// Places beyond the limit, for probes alone: a supervisor must not take a node for dead that has much to do.
+/// The number of extra connections beyond the limit that may only send health probes. They keep a
+/// supervisor from mistaking a busy node for a dead one.
 const PROBES_MAX: usize = 64;
-/// Wait after the system refused to accept, for want of file descriptors most likely.
+/// The delay after `accept` fails, which usually means that the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Limits of a listener.
+/// The settings of a listener.
 #[derive(Clone)]
 pub struct ListenerOptions {
     /// The connection limit, which other listeners may share.
     pub connections: ConnectionLimit,
-    /// How long a shutdown waits for requests under way.
+    /// How long shutdown waits for requests in flight.
     pub drain: Duration,
-    /// What encrypts the connections; `None` leaves them as they are.
+    /// The TLS settings, or `None` for plaintext connections.
     pub tls: Option<Tls>,
 }
 
-/// What a connection may ask for.
+/// The requests that a connection is allowed to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AllowedRequests {
     All,
-    /// One probe.
+    /// A single health probe.
     Probes,
 }
 
-/// What is spoken on the connections of a listener.
+/// The protocol that a listener serves on its connections.
 pub trait Protocol: Send + Sync + 'static {
-    /// Serves a connection to its end, by `ConnectionCloser::drive`. The place is free for another
-    /// one as soon as it is dropped.
+    /// Serves a connection until it ends, using `ConnectionCloser::drive`. Dropping `permit` frees
+    /// the slot for another connection.
     fn serve(
         &self,
         stream: Stream,
@@ -51,17 +53,18 @@ pub trait Protocol: Send + Sync + 'static {
         closer: &ConnectionCloser,
     ) -> impl Future<Output = ()> + Send;
 
-    /// What a client is sent for which there is no place, not even for a probe.
+    /// Returns the response for a client that is rejected because all slots are in use, including
+    /// those for probes.
     fn overload_response(&self) -> Vec<u8>;
 
-    /// What a client is sent that does not speak TLS, where the listener does.
+    /// Returns the response for a client that sends plaintext to a TLS listener.
     fn tls_required_response(&self) -> Vec<u8>;
 
-    /// A drain begins: requests that wait for something to happen are to be answered now.
+    /// Called when the drain starts. Long-polling requests must respond now.
     fn stop_waiting(&self);
 }
 
-/// What the connections of a listener share.
+/// The state shared by a listener's connections.
 struct ListenerState<P> {
     protocol: P,
     tls: Option<Tls>,
@@ -69,7 +72,8 @@ struct ListenerState<P> {
     metrics: ConnectionMetrics,
 }
 
-/// Serves until `shutdown` is cancelled, then drains within the limit. Returns how many connections were cut.
+/// Serves connections until `shutdown` is canceled, and then drains them within the configured time
+/// limit. Returns the number of connections that were closed forcibly.
 pub async fn listen<P: Protocol>(
     listener: TcpListener,
     protocol: P,
@@ -99,7 +103,7 @@ pub async fn listen<P: Protocol>(
             Ok((stream, _)) => stream,
             Err(error) if is_per_connection_error(&error) => continue,
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
@@ -117,7 +121,7 @@ pub async fn listen<P: Protocol>(
             None => {
                 shared.metrics.rejected.increment(1);
                 tracker.spawn(async move {
-                    // A handshake costs too much for a client that is turned away.
+                    // A TLS handshake is too expensive for a client that is being rejected.
                     if shared.tls.is_none() {
                         shared.closer.reject(stream, &shared.protocol.overload_response()).await;
                     }
@@ -145,10 +149,10 @@ fn is_per_connection_error(error: &io::Error) -> bool {
     )
 }
 
-/// Serves one connection to its end, and counts it.
+/// Serves one connection until it ends, and updates the connection metrics.
 #[expect(
     clippy::manual_async_fn,
-    reason = "an `async fn` would keep its arguments twice for as long as the connection lives"
+    reason = "an `async fn` would store its arguments twice for the lifetime of the connection"
 )]
 fn serve_connection<P: Protocol>(
     shared: Arc<ListenerState<P>>,
@@ -164,11 +168,13 @@ fn serve_connection<P: Protocol>(
         if allowed == AllowedRequests::Probes {
             shared.metrics.rejected.increment(1);
         }
-        // Without this, small answers wait for the peer's acknowledgements.
+        // Without this, Nagle's algorithm delays small responses until the peer acknowledges
+        // earlier data.
         let _ = stream.set_nodelay(true);
         'served: {
             let (stream, permit) = match &shared.tls {
-                // Boxed, or each connection would keep the memory of a handshake.
+                // The future is boxed, because otherwise every connection would keep the memory of
+                // a handshake.
                 Some(tls) => match Box::pin(handshake(&shared, tls, stream, permit)).await {
                     Some(encrypted) => encrypted,
                     None => break 'served,
@@ -191,7 +197,7 @@ fn start_protocol<P: Protocol>(
     shared.protocol.serve(stream, permit, allowed, &shared.closer)
 }
 
-/// `None` where the connection has ended with it.
+/// Performs the TLS handshake. Returns `None` if it did not produce a usable connection.
 async fn handshake<P: Protocol>(
     shared: &ListenerState<P>,
     tls: &Tls,
@@ -206,7 +212,7 @@ async fn handshake<P: Protocol>(
         }
         Handshake::Failed(error) => {
             shared.metrics.failed_handshakes.increment(1);
-            tracing::debug!(%error, "a TLS handshake failed");
+            tracing::debug!(%error, "TLS handshake failed");
         }
         Handshake::Closed => {}
     }

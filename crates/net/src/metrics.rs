@@ -1,10 +1,10 @@
-//! Prometheus metrics of connections.
+//! Prometheus metrics for connections.
 //!
-//! A recorder must be installed before a listener begins.
+//! A recorder must be installed before a listener starts.
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 
-/// Handles of the metrics of connections.
+/// The handles of the connection metrics.
 pub(crate) struct ConnectionMetrics {
     pub(crate) open: Gauge,
     pub(crate) evicted: Counter,
@@ -21,7 +21,8 @@ impl ConnectionMetrics {
         );
         describe_counter!(
             "kvstore_connections_refused_total",
-            "New connections that were closed or limited to health probes because every open connection was busy."
+            "New connections that were closed or limited to health probes because every open \
+             connection was busy."
         );
         describe_counter!(
             "kvstore_tls_handshakes_failed_total",

@@ -1,5 +1,5 @@
-//! `RequestTracker`: what a guarded socket and the protocol on it tell each other: where requests
-//! and answers begin and end, and why reading stopped.
+//! The state that a guarded socket shares with its protocol: where requests and responses start and
+//! end, and why reading stopped.
 
 use std::sync::{
     Arc,
@@ -8,31 +8,34 @@ use std::sync::{
 
 use crate::connection_limit::{ConnectionPermit, ConnectionState};
 
-/// What the socket and the connection's protocol tell each other.
+/// Tracks the progress of requests on one connection, for both the socket and the protocol.
 #[derive(Debug)]
 pub struct RequestTracker {
-    /// Told when a request begins and when its answer has left.
+    /// The connection's eviction state, which is updated when a request starts and when its
+    /// response has been sent.
     pub state: Arc<ConnectionState>,
-    /// Bytes that came since the last request began and are not part of its body: the next head, as far as it is there.
+    /// The number of bytes of the next request's headers that have been read so far.
     pub(crate) header_bytes: AtomicUsize,
-    /// A request is being answered: what is read now is its body.
+    /// Whether a request is being handled, in which case any bytes that are read belong to its
+    /// body.
     pub(crate) handling_request: AtomicBool,
-    /// The peer has closed its side.
+    /// Whether the peer has closed its sending side.
     pub(crate) read_closed: AtomicBool,
-    /// A head did not fit into the memory for buffers.
+    /// Whether request headers exceeded the memory available for buffers.
     pub(crate) out_of_memory: AtomicBool,
-    /// The answer goes on until the server stops.
+    /// Whether the response is a stream that continues until the server shuts down.
     pub(crate) streaming: AtomicBool,
-    /// What is read next begins a request.
+    /// Whether the next byte that is read starts a new request.
     pub(crate) between_requests: AtomicBool,
-    /// It has been read, and another protocol wants it.
+    /// Whether a request has arrived that must be handed to the other protocol handler.
     pub(crate) handoff_pending: AtomicBool,
-    /// The protocol ends, and another one goes on with the connection.
+    /// Whether the connection must stay open when the protocol handler shuts down, because another
+    /// handler takes it over.
     pub(crate) keep_open: AtomicBool,
 }
 
 impl RequestTracker {
-    /// Of the connection that has this place.
+    /// Creates a tracker for the connection that holds `permit`.
     #[must_use]
     pub fn new(permit: &ConnectionPermit) -> Self {
         let (
@@ -60,59 +63,62 @@ impl RequestTracker {
         }
     }
 
-    /// A request has come.
+    /// Records that a request has arrived.
     pub fn start_request(&self) {
         self.handling_request.store(true, Ordering::Relaxed);
         self.header_bytes.store(0, Ordering::Relaxed);
         self.state.mark_busy();
     }
 
-    /// The answer's head is ready.
+    /// Records that the response headers are ready.
     pub fn start_response(&self, is_streaming: bool) {
         self.handling_request.store(false, Ordering::Relaxed);
         self.streaming.store(is_streaming, Ordering::Relaxed);
     }
 
-    /// Whether what is read after the answer will begin another request.
+    /// Sets whether the next byte that is read after the response starts a new request.
     pub fn set_between_requests(&self, is_between: bool) {
         self.between_requests.store(is_between, Ordering::Relaxed);
     }
 
-    /// Whether another protocol is to go on: it wants the request that has come.
+    /// Returns whether the pending request must be handed to the other protocol handler.
     #[must_use]
     pub fn is_handoff_pending(&self) -> bool {
         self.handoff_pending.load(Ordering::Relaxed)
     }
 
-    /// Whether a protocol that shuts the connection down leaves it open, since another one goes on with it.
+    /// Sets whether the connection stays open when the protocol handler shuts it down, so that
+    /// another handler can take it over.
     pub fn set_keep_open(&self, keep_open: bool) {
         self.keep_open.store(keep_open, Ordering::Relaxed);
     }
 
-    /// Whether a stop need not wait until the client has read its answer: it reads nothing now, and can resume it.
+    /// Returns whether shutdown may close the connection without waiting. This is the case for a
+    /// streaming response that the client is not reading, because the client can resume the stream
+    /// later.
     pub(crate) fn can_close_immediately(&self) -> bool {
         self.streaming.load(Ordering::Relaxed) && self.state.is_stalled()
     }
 
-    /// Whether a request waits for its answer.
+    /// Returns whether a request is waiting for its response.
     #[must_use]
     pub fn is_handling_request(&self) -> bool {
         self.handling_request.load(Ordering::Relaxed)
     }
 
-    /// Whether the peer has closed its side.
+    /// Returns whether the peer has closed its sending side.
     #[must_use]
     pub fn is_read_closed(&self) -> bool {
         self.read_closed.load(Ordering::Relaxed)
     }
 
-    /// Whether a part of a head has come.
+    /// Returns whether incomplete request headers have been received.
     #[must_use]
     pub fn has_partial_headers(&self) -> bool {
         self.header_bytes.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether the connection ended for want of memory.
+    /// Returns whether the connection failed because there was not enough memory.
     #[must_use]
     pub fn ran_out_of_memory(&self) -> bool {
         self.out_of_memory.load(Ordering::Relaxed)

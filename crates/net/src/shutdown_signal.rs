@@ -1,10 +1,11 @@
-//! `ShutdownSignal`: a cancellation token that is cheap to ask.
+//! A cancellation token that is cheap to check.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio_util::sync::CancellationToken;
 
-/// A signal to connections. The flag spares them the token's lock each time that they are polled.
+/// A shutdown signal for connections. The flag lets them avoid the token's lock each time they are
+/// polled.
 #[derive(Debug, Default)]
 pub(crate) struct ShutdownSignal {
     flag: AtomicBool,

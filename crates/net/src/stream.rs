@@ -1,4 +1,4 @@
-//! `Stream`: a connection as its protocol sees it, over TLS or without.
+//! A TCP stream with or without TLS.
 
 use std::{
     io::{self, IoSlice},
@@ -13,7 +13,8 @@ use tokio::{
 };
 use tokio_rustls::server::TlsStream;
 
-/// A connection. One type for both kinds, so that the protocol is compiled once.
+/// A client connection. Plaintext and TLS connections share one type, so that each protocol is only
+/// compiled once.
 #[derive(Debug)]
 pub enum Stream {
     Plain(TcpStream),
@@ -22,10 +23,10 @@ pub enum Stream {
 }
 
 impl Stream {
-    /// The address of the other end.
+    /// Returns the address of the peer.
     ///
     /// # Errors
-    /// The connection is gone.
+    /// Fails if the socket is no longer connected.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Plain(stream) => stream.peer_addr(),
@@ -33,7 +34,8 @@ impl Stream {
         }
     }
 
-    /// Whether the peer has closed the connection or its sending side, even if some of its data is still unread.
+    /// Returns whether the peer has closed or half-closed the connection, even if some of its data
+    /// is still unread.
     #[must_use]
     pub fn is_closed_by_peer(&self) -> bool {
         let tcp = match self {
@@ -105,7 +107,8 @@ impl AsyncWrite for Stream {
 }
 
 impl Drop for Stream {
-    /// Sends `close_notify`, where there is room for it at once: without it a client takes the end for one that was forged (RFC 8446, 6.1).
+    /// Sends `close_notify` if that is possible without blocking. Without it, a client treats the
+    /// close as a possible truncation attack (RFC 8446, section 6.1).
     fn drop(&mut self) {
         if let Self::Tls(stream) = self {
             let _ = Pin::new(stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));

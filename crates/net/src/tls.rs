@@ -1,6 +1,7 @@
-//! TLS handshakes of a listener, each on the task of its connection.
+//! Performs a listener's TLS handshakes, each on the task of its connection.
 //!
-//! Certificates and their files are not known here: `Tls` gives the settings for the next connection.
+//! This module does not load certificates. `Tls` supplies the configuration for each new
+//! connection.
 
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
@@ -14,32 +15,34 @@ use crate::{
     stream::Stream,
 };
 
-/// The first byte that a TLS client sends (RFC 8446, 5.1).
+/// The first byte that a TLS client sends (RFC 8446, section 5.1).
 const HANDSHAKE_RECORD: u8 = 0x16;
 
-/// Gives the settings for the next connection, so that a certificate can be replaced.
+/// Returns the configuration for a new connection. It is called for each connection, so that the
+/// certificate can be replaced.
 pub type TlsConfig = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
 
-/// How a listener speaks TLS.
+/// The TLS settings of a listener.
 #[derive(Clone)]
 pub struct Tls {
-    /// Certificate and key.
+    /// Supplies the certificate and private key.
     pub config: TlsConfig,
     pub handshake_timeout: Duration,
 }
 
-/// How a handshake ended.
+/// The outcome of a handshake.
 pub(crate) enum Handshake {
     Done(Stream),
-    /// The client does not speak TLS.
+    /// The client is not using TLS.
     Plain(TcpStream),
-    /// The connection has gone before anything was said, or is not wanted any more.
+    /// The client disconnected before sending anything, or the server closed the connection.
     Closed,
     Failed(io::Error),
 }
 
 impl Tls {
-    /// Shakes hands with a client. Meanwhile its connection is idle, and can be evicted.
+    /// Performs the handshake with a client. The connection counts as idle during the handshake, so
+    /// it can be evicted.
     pub(crate) async fn accept(
         &self,
         stream: TcpStream,

@@ -1,4 +1,5 @@
-//! The variables of AWS's tools, as values: keys, roles, endpoint, region. Must not read the environment itself.
+//! The standard AWS environment variables for keys, roles, endpoint and region. The caller supplies
+//! their values, because this module must not read the environment itself.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -34,13 +35,14 @@ const VARIABLES: &[&str] = &[
     "NO_PROXY",
 ];
 
-/// How object storage is reached, and with which credentials. A directory needs none of it.
+/// The connection settings and credentials for object storage. A directory does not use them.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct AwsSettings(BTreeMap<&'static str, String>);
 
 impl AwsSettings {
-    /// Takes the variables that `lookup` knows. White space around a value is dropped, such as the CR of a file written on Windows,
-    /// and an empty variable is not set. Values are checked by [`open`](crate::open).
+    /// Collects the variables from `lookup`. Surrounding whitespace is trimmed, such as a carriage
+    /// return from a file written on Windows, and an empty variable counts as unset.
+    /// [`open`](crate::open) validates the values.
     pub fn from_variables(lookup: impl Fn(&str) -> Option<String>) -> Self {
         let values =
             VARIABLES.iter().filter_map(|&name| Some((name, lookup(name)?.trim().to_owned())));
@@ -48,11 +50,11 @@ impl AwsSettings {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        debug_assert!(VARIABLES.contains(&name), "{name} is not read");
+        debug_assert!(VARIABLES.contains(&name), "{name} is missing from VARIABLES");
         self.0.get(name).map(String::as_str)
     }
 
-    /// The first of some variables that is set, with its name.
+    /// Returns the name and value of the first variable in `names` that is set.
     pub(crate) fn first(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
         names.iter().find_map(|&name| Some((name, self.get(name)?)))
     }
@@ -62,12 +64,12 @@ impl AwsSettings {
             Some("true" | "1" | "yes" | "on") => Ok(true),
             Some("false" | "0" | "no" | "off") | None => Ok(false),
             Some(other) => {
-                Err(LocationError::new(format!("{name} is {other:?}; give true or false")))
+                Err(LocationError::new(format!("{name} is {other:?}; use true or false")))
             }
         }
     }
 
-    /// The first of some variables that is set, as a URL.
+    /// Parses the first variable in `names` that is set as a URL.
     pub(crate) fn url(&self, names: &[&'static str]) -> Result<Option<Url>, LocationError> {
         let Some((name, text)) = self.first(names) else { return Ok(None) };
         let url = Url::parse(text).ok().filter(|url| {
@@ -77,13 +79,14 @@ impl AwsSettings {
         });
         url.map(Some).ok_or_else(|| {
             LocationError::new(format!(
-                "{name} is no address; give https://HOST or http://HOST:PORT, without a password"
+                "{name} is not a valid URL; use https://HOST or http://HOST:PORT, without a \
+                 password"
             ))
         })
     }
 }
 
-/// Names alone: addresses, too, can hold passwords.
+/// Shows only the variable names, because even a URL can contain a password.
 impl fmt::Debug for AwsSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Access").field(&self.0.keys()).finish()

@@ -1,17 +1,18 @@
-//! Failures of operations: a sentence for the operator, and whether waiting can help.
+//! Object storage errors, each with a message for the operator and an indication of whether a retry
+//! can help.
 
 use std::error::Error;
 
-/// The kind of a failure, which decides the exit code.
+/// The kind of an object storage error, which determines the exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StorageErrorKind {
-    /// A setting, a right or the clock has to be corrected.
+    /// A setting, a permission or the system clock must be corrected.
     Misconfigured,
-    /// The storage does not answer, or can't serve now.
+    /// The storage is not responding or is temporarily unable to serve requests.
     Unreachable,
 }
 
-/// The kind of an operation's error.
+/// Returns the kind of an object storage error.
 #[must_use]
 pub fn error_kind(error: &object_store::Error) -> StorageErrorKind {
     match (cause::<StorageFailure>(error), error) {
@@ -21,7 +22,7 @@ pub fn error_kind(error: &object_store::Error) -> StorageErrorKind {
     }
 }
 
-/// An operation's error as a sentence, without the words that `object_store` puts before it.
+/// Returns the message of an object storage error, without the prefix that `object_store` adds.
 #[must_use]
 pub fn message(error: &object_store::Error) -> String {
     cause::<StorageFailure>(error).map_or_else(|| error.to_string(), ToString::to_string)
@@ -50,19 +51,20 @@ impl From<StorageFailure> for object_store::Error {
     }
 }
 
-/// The first error of a type in a chain of sources.
+/// Returns the first error of type `T` in a chain of sources.
 pub(crate) fn cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a T> {
     std::iter::successors(Some(error), |&error| error.source())
         .find_map(|error| error.downcast_ref())
 }
 
-/// The innermost cause of an error, on one line and of a length that a log can take.
+/// Returns the innermost cause of an error as a single line that is short enough to log.
 pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
     let root = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
     one_line(&root.to_string())
 }
 
-/// Text from another machine, made fit for a message.
+/// Truncates text from a remote server and replaces its control characters, so that it is safe to
+/// include in a message.
 pub(crate) fn one_line(text: &str) -> String {
     const CHARS_MAX: usize = 600;
     text.trim()

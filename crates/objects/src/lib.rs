@@ -1,6 +1,8 @@
-//! Object storage: the places where an archive is kept, each as an [`ObjectStore`], and what their failures mean.
+//! Object storage for archives. This crate exposes an S3 bucket or a local directory as an
+//! [`ObjectStore`] and classifies its errors.
 //!
-//! Knows S3 and directories. Must not know what an archive holds, nor read the environment.
+//! It must not depend on the contents of an archive, and it must not read environment variables
+//! itself.
 
 mod aws_settings;
 mod directory;
@@ -18,13 +20,15 @@ pub use aws_settings::AwsSettings;
 pub use failure::{StorageErrorKind, error_kind, message};
 pub use location::{ArchiveLocation, LocationError};
 
-/// The objects at a place, named from its path on. It does not touch the place, so that a server can start while that is away.
+/// Opens the object store at `location`. Object names are relative to the location's path. This
+/// does not access the storage, so a server can start while the storage is unavailable.
 ///
-/// An operation fails with `NotFound` where the place is there and the object is not. Every other error is `Generic`, and its source
-/// is a sentence for the operator: see [`message`] and [`fault`].
+/// An operation fails with `NotFound` if the location exists but the object does not. Every other
+/// error is `Generic`, with a message for the operator as its source. See [`message`] and
+/// [`error_kind`].
 ///
 /// # Errors
-/// The variables can't be used.
+/// Fails if a variable in `access` is invalid.
 pub fn open(
     location: &ArchiveLocation,
     access: &AwsSettings,

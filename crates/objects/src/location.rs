@@ -1,4 +1,5 @@
-//! The address of an archive: a path in a bucket, or a directory. Parsing alone; no I/O.
+//! Parses the location of an archive, which is a path in an S3 bucket or a directory. This module
+//! performs no I/O.
 
 use std::{
     fmt,
@@ -6,10 +7,10 @@ use std::{
     str::FromStr,
 };
 
-const SYNTAX_HINT: &str = "give s3://BUCKET/PATH, or a directory";
+const SYNTAX_HINT: &str = "use s3://BUCKET/PATH or a directory";
 const BUCKET_NAME_BYTES_MAX: usize = 255;
 
-/// Where an archive is kept. Spellings that differ in a closing slash are equal, and are shown alike.
+/// The location of an archive. A trailing slash is ignored for comparison and display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArchiveLocation(pub(crate) LocationTarget);
 
@@ -19,7 +20,8 @@ pub(crate) enum LocationTarget {
     Bucket { name: String, prefix: object_store::path::Path },
 }
 
-/// A place, or a variable that it needs, can't be used. The text says what to correct.
+/// An archive location or a related environment variable is invalid. The message explains what to
+/// correct.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct LocationError(String);
@@ -31,7 +33,7 @@ impl LocationError {
 }
 
 impl ArchiveLocation {
-    /// The directory as it was given, which may be relative.
+    /// Returns the directory if the location is one. The path may be relative.
     #[must_use]
     pub fn directory(&self) -> Option<&Path> {
         match &self.0 {
@@ -57,12 +59,13 @@ impl FromStr for ArchiveLocation {
             .filter(|(scheme, _)| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()));
         match scheme.map(|(scheme, rest)| (scheme.to_ascii_lowercase(), rest.strip_prefix("//"))) {
             _ if text.trim().is_empty() => {
-                Err(LocationError(format!("the place is empty; {SYNTAX_HINT}")))
+                Err(LocationError(format!("the archive location is empty; {SYNTAX_HINT}")))
             }
             Some((scheme, Some(rest))) => match &*scheme {
                 "s3" => parse_bucket_location(rest.trim_end()),
                 "http" | "https" => Err(LocationError(format!(
-                    "the address of the object storage belongs in AWS_ENDPOINT_URL; {SYNTAX_HINT}"
+                    "put the URL of the object storage in AWS_ENDPOINT_URL; for the archive \
+                     location, {SYNTAX_HINT}"
                 ))),
                 _ => Err(LocationError(format!("{scheme}:// is not supported; {SYNTAX_HINT}"))),
             },
@@ -86,10 +89,11 @@ impl fmt::Display for ArchiveLocation {
 
 fn parse_bucket_location(address: &str) -> Result<ArchiveLocation, LocationError> {
     let (name, path) = address.split_once('/').unwrap_or((address, ""));
-    // The text is not repeated: it may hold a secret.
+    // Do not echo the input, because it may contain a secret.
     if name.contains([':', '@']) || path.contains('?') {
         return Err(LocationError::new(
-            "a place is s3://BUCKET/PATH alone; keys, host and region belong in AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and AWS_REGION",
+            "the archive location must be just s3://BUCKET/PATH; put the keys, host and region in \
+             AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and AWS_REGION",
         ));
     }
     if name.is_empty() {
@@ -99,13 +103,13 @@ fn parse_bucket_location(address: &str) -> Result<ArchiveLocation, LocationError
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
     if !is_valid_name || name.len() > BUCKET_NAME_BYTES_MAX {
         return Err(LocationError(format!(
-            "{name:?} is no name of a bucket, which has letters, digits, dots and hyphens"
+            "{name:?} is not a valid bucket name; use letters, digits, dots and hyphens"
         )));
     }
     let prefix = object_store::path::Path::parse(path).ok().filter(|_| !path.starts_with('/'));
     let prefix = prefix.ok_or_else(|| {
         LocationError(format!(
-            "the path {path:?} has an empty part, `.`, `..` or a control character"
+            "the path {path:?} contains an empty part, `.`, `..` or a control character"
         ))
     })?;
     Ok(ArchiveLocation(LocationTarget::Bucket { name: name.to_owned(), prefix }))

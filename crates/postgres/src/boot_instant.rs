@@ -1,11 +1,11 @@
-//! `BootInstant`: a monotonic clock (`CLOCK_BOOTTIME`). It counts the time for which the machine was suspended, which `Instant` does
-//! not: a lease must not outlive a sleep.
+//! A monotonic clock based on `CLOCK_BOOTTIME`. Unlike `Instant`, it includes time during which the
+//! machine was suspended, so that a suspend cannot extend a lease.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// A moment, as time since the machine started.
+/// A point in time, measured since the machine booted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct BootInstant(Duration);
 
@@ -18,7 +18,7 @@ impl BootInstant {
         ))
     }
 
-    /// The time from this moment to a later one.
+    /// Returns the duration from this instant to `later`.
     pub(crate) fn until(self, later: Self) -> Duration {
         later.0.saturating_sub(self.0)
     }

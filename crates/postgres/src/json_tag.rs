@@ -1,8 +1,11 @@
-//! The mark of JSON values that PostgreSQL and Redis hold: their media type names the revision that it was written for.
+//! Tags the media type of JSON values in PostgreSQL and Redis with the revision for which it was
+//! written.
 //!
-//! Nodes of an earlier version on the same database write a value and leave the media type beside it as it was. JSON stands in answers as
-//! it is, so what only claims to be JSON would make them unreadable. A type with another revision, or with none, is proven by the bytes;
-//! all others need no look. Versions that know no mark read it as a parameter, which JSON's type does not keep.
+//! A node of an earlier version that shares the database overwrites a value without updating its
+//! media type. Responses embed JSON values verbatim, so a value that is wrongly labeled as JSON
+//! would make them unparsable. If a JSON media type has a different revision or none, the value is
+//! therefore parsed to verify it. No other value needs to be inspected. Versions that do not know
+//! the tag read it as a media type parameter, which they drop for JSON.
 
 use std::borrow::Cow;
 
@@ -11,7 +14,7 @@ use serde_json::value::RawValue;
 
 const TAGGED_JSON_PREFIX: &str = "application/json;revision=";
 
-/// The text to keep beside a value of this revision.
+/// Returns the media type string to store with a value of this revision.
 pub(crate) fn tagged_media_type(media_type: &MediaType, revision: Revision) -> Cow<'_, str> {
     if media_type.is_json() {
         format!("{TAGGED_JSON_PREFIX}{revision}").into()
@@ -20,7 +23,7 @@ pub(crate) fn tagged_media_type(media_type: &MediaType, revision: Revision) -> C
     }
 }
 
-/// Whether the bytes of a value decide if it is JSON.
+/// Returns whether the value must be parsed to determine whether it is JSON.
 pub(crate) fn needs_verification(stored: &str, revision: Revision) -> bool {
     let tagged_revision =
         stored.strip_prefix(TAGGED_JSON_PREFIX).and_then(|number| number.parse().ok());
@@ -28,7 +31,8 @@ pub(crate) fn needs_verification(stored: &str, revision: Revision) -> bool {
         && MediaType::new(stored).is_ok_and(|media_type| media_type.is_json())
 }
 
-/// The media type of a value, from the text beside it. Without the value it is what the text says.
+/// Determines the media type of a value from the stored media type string. If `value` is `None`,
+/// the stored string is trusted.
 pub(crate) fn media_type_of(
     stored: &str,
     revision: Revision,
@@ -66,18 +70,18 @@ mod tests {
         assert_eq!(
             media_type_of(MediaType::JSON, current, Some(b"\"\xff\"")),
             Ok(None),
-            "JSON is text"
+            "JSON must be valid UTF-8"
         );
         assert_eq!(
             MediaType::new(&tagged_media_type(&json, current)),
             Ok(json),
-            "as versions without marks read it"
+            "versions without tags must read the type as JSON"
         );
         let png = MediaType::new("image/png").expect("a media type");
         assert_eq!(
             media_type_of(&tagged_media_type(&png, current), before, Some(b"x")),
             Ok(Some(png)),
-            "others have no mark"
+            "other media types are not tagged"
         );
     }
 }

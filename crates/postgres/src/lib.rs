@@ -1,6 +1,8 @@
-//! Stateless nodes over one PostgreSQL (`database/`), and the Redis cache that may wrap them (`redis_cache/`).
+//! The PostgreSQL backend, in which stateless nodes share one database (`database/`), and the
+//! optional Redis cache in front of it (`redis_cache/`).
 //!
-//! Both implement [`kvstore_storage::Store`], and know nothing of the embedded store, HTTP or settings.
+//! Both implement [`kvstore_storage::Store`] and are independent of the embedded store, HTTP and
+//! settings.
 
 mod boot_instant;
 mod database;

@@ -1,6 +1,8 @@
-//! Opening a store over PostgreSQL, and the cache before it: the one place of this crate that names concrete backends.
+//! Opens the PostgreSQL store and the cache in front of it. This is the only module of the crate
+//! that refers to the concrete backends.
 //!
-//! Futures are boxed here: an `async fn` would be compiled again, with all that it awaits, by each crate that awaits it.
+//! The futures are boxed because an `async fn`, and everything that it awaits, would be compiled
+//! again by each crate that awaits it.
 
 use std::sync::Arc;
 
@@ -12,18 +14,20 @@ use crate::{
     redis_cache::{self, CacheConfig, CachedStore, RedisFacts},
 };
 
-/// Connects to a database and makes its tables where they are missing. A database that is away does not stop it: the store tells that
-/// it is unreachable, until it is not.
+/// Connects to a database and migrates its schema if necessary. If the database is unavailable, the
+/// store still opens and reports itself as unreachable until the database is back.
 ///
 /// # Errors
-/// [`OpenError::Database`]: what does not heal by itself, such as a wrong password or the tables of a newer version.
+/// Returns [`OpenError::Database`] for permanent failures, such as a wrong password or the schema
+/// of a newer version.
 pub fn open_postgres(
     config: PostgresConfig,
 ) -> BoxFuture<'static, Result<Arc<dyn BackingStore>, OpenError>> {
     Box::pin(PostgresStore::open(config, TimeSource::Database))
 }
 
-/// [`open_postgres`] with a clock that stands in for the database's: for tests that own time.
+/// Like [`open_postgres`], but uses `clock` instead of the database's clock, for tests that control
+/// time.
 pub fn open_postgres_at(
     config: PostgresConfig,
     clock: Arc<dyn Clock>,
@@ -31,11 +35,12 @@ pub fn open_postgres_at(
     Box::pin(PostgresStore::open(config, TimeSource::Injected(clock)))
 }
 
-/// A cache over Redis before a store. Redis need not be there: it is used from when on it is. A node that has none needs this too, where
-/// others may have one: they learn of its writes by it. Must be called inside a runtime.
+/// Wraps a store in a Redis cache, which is used as soon as Redis is available. If any node has a
+/// cache, nodes without one must use this wrapper too, so that the others learn about their writes.
+/// This must be called inside a Tokio runtime.
 ///
 /// # Errors
-/// [`OpenError::Cache`]: the URL can't be used.
+/// Returns [`OpenError::Cache`] if the URL is invalid.
 pub fn open_cached(
     backing_store: Arc<dyn BackingStore>,
     config: &CacheConfig,
@@ -43,39 +48,41 @@ pub fn open_cached(
     Ok(Arc::new(CachedStore::start(backing_store, config)?))
 }
 
-/// Makes or changes the tables of a database. Says how many migrations ran.
+/// Creates or migrates the schema of a database, and returns the number of migrations that ran.
 ///
 /// # Errors
-/// [`OpenError::Database`]: it can't be reached, or refuses.
+/// Returns [`OpenError::Database`] if the database is unreachable or rejects the migration.
 pub fn migrate_postgres(config: PostgresConfig) -> BoxFuture<'static, Result<usize, OpenError>> {
     Box::pin(database::migrate(config))
 }
 
-/// The same, and shards the table of entries by its key over the workers of a Citus. Says how many migrations ran, and whether the table
-/// was sharded before.
+/// Migrates the schema and shards the entries table by key across the workers of a Citus cluster.
+/// Returns the number of migrations that ran and whether the table was already sharded.
 ///
 /// # Errors
-/// As for [`migrate_postgres`]; or the database has no Citus, or it refuses.
+/// Fails in the same cases as [`migrate_postgres`], and if Citus is not installed or rejects the
+/// request.
 pub fn distribute_postgres(
     config: PostgresConfig,
 ) -> BoxFuture<'static, Result<(usize, DistributeOutcome), OpenError>> {
     Box::pin(database::distribute(config))
 }
 
-/// Asks a database how it is. Nothing is changed.
+/// Collects diagnostics from a database without changing anything.
 ///
 /// # Errors
-/// [`OpenError::Database`]: it can't be reached, or refuses.
+/// Returns [`OpenError::Database`] if the database is unreachable or rejects the connection.
 pub fn examine_postgres(
     config: &PostgresConfig,
 ) -> BoxFuture<'_, Result<DatabaseFacts, OpenError>> {
     Box::pin(database::examine(config))
 }
 
-/// Asks a Redis how it is. Nothing is changed.
+/// Collects diagnostics from a Redis server without changing anything.
 ///
 /// # Errors
-/// [`OpenError::Cache`]: the URL can't be used, or it can't be reached, or refuses.
+/// Returns [`OpenError::Cache`] if the URL is invalid, or if Redis is unreachable or rejects the
+/// connection.
 pub fn examine_redis(config: &CacheConfig) -> BoxFuture<'_, Result<RedisFacts, OpenError>> {
     Box::pin(redis_cache::examine(config))
 }

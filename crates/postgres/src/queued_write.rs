@@ -1,5 +1,6 @@
-//! Ownership of a queued write. Either the task that orders writes takes it, or a time-out, a shutdown or a caller that went away
-//! withdraws it; it changes hands once. So a batch that was refused as *not applied* is never applied later.
+//! Tracks the ownership of a queued write. Either the write queue task takes the batch, or a
+//! timeout, a shutdown or a canceled caller withdraws it. Only one of these can happen, so a batch
+//! that was reported as not applied is never applied later.
 
 use std::sync::{
     Arc,
@@ -16,12 +17,12 @@ const TAKEN: u8 = 1;
 const WITHDRAWN: u8 = 2;
 
 impl Claim {
-    /// Takes the batch. `false` where it was withdrawn.
+    /// Takes the batch for writing. Returns `false` if it has been withdrawn.
     pub(crate) fn take(&self) -> bool {
         self.change_to(TAKEN)
     }
 
-    /// Withdraws the batch. `false` where it was taken.
+    /// Withdraws the batch. Returns `false` if it has already been taken.
     pub(crate) fn withdraw(&self) -> bool {
         self.change_to(WITHDRAWN)
     }
@@ -39,7 +40,7 @@ impl Claim {
     }
 }
 
-/// Withdraws a batch whose caller went away while it was still waiting.
+/// Withdraws a batch if its caller stops waiting while it is still queued.
 pub(crate) struct WithdrawOnDrop<'a> {
     pub(crate) claim: Arc<Claim>,
     pub(crate) metrics: &'a CommitterMetrics,

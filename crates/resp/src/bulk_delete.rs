@@ -1,5 +1,6 @@
-//! Deleting more keys than a transaction should hold: FLUSHDB, FLUSHALL, and the DEL of all that KEYS gave, by which many frameworks
-//! clear a cache. A batch at a time and without conditions, so that keys which expire meanwhile cause no conflict.
+//! Deletes more keys than fit in a transaction. This covers `FLUSHDB`, `FLUSHALL` and a `DEL` of
+//! all keys returned by `KEYS`, which is how many frameworks clear a cache. Keys are deleted in
+//! unconditional batches, so keys that expire concurrently do not cause conflicts.
 
 use kvstore_service::{BatchItemOutcome, BatchOutcome, Caller, Permission, Session};
 use kvstore_types::{
@@ -15,7 +16,7 @@ use crate::{
     reply::Reply,
 };
 
-/// FLUSHDB or FLUSHALL by itself.
+/// Runs `FLUSHDB` or `FLUSHALL` outside a transaction.
 pub(crate) async fn flush(
     session: &Session<'_>,
     caller: &Caller,
@@ -43,12 +44,13 @@ pub(crate) async fn flush(
         by = caller.name(),
         command = call.spec.name,
         deleted,
-        "a range of keys was deleted"
+        "deleted a range of keys"
     );
     Ok(Reply::OK)
 }
 
-/// DEL or UNLINK by itself. A wrong key or a missing right is found before the first batch.
+/// Runs `DEL` or `UNLINK` outside a transaction. Invalid keys and missing permissions are detected
+/// before the first batch is written.
 pub(crate) async fn delete_all(
     session: &Session<'_>,
     caller: &Caller,
@@ -65,7 +67,7 @@ pub(crate) async fn delete_all(
     Ok(Reply::count(deleted))
 }
 
-/// Deletes the keys of one batch, and counts those that were there.
+/// Deletes one batch of keys and returns the number of keys that existed.
 async fn delete_batch(
     session: &Session<'_>,
     keys: impl Iterator<Item = Key>,

@@ -1,5 +1,5 @@
-//! The subscribers of one node, and the task that delivers messages to them. That task watches the change feed, so a message reaches the
-//! subscribers of all nodes in the same order.
+//! The subscribers of one node, and the task that delivers messages to them. That task watches the
+//! change feed, so a message reaches the subscribers of all nodes in the same order.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -25,12 +25,14 @@ use crate::{
     mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, Message},
 };
 
-/// The longest wait for changes. A connection that needs the delivery task to catch up makes it read at most this much of the log again.
+/// The maximum time that one read waits for changes. If a connection needs the delivery task to
+/// catch up, the task rereads at most this period of the log.
 const WATCH_TIMEOUT: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long a message waits for memory before the slowest subscriber is disconnected.
 const MEMORY_WAIT: Duration = Duration::from_secs(2);
-/// If matching all patterns against a name can take more steps than this, it must neither hold the registry nor occupy an async worker.
+/// If matching all patterns against a channel name may take more steps than this, the matching runs
+/// without the registry lock and outside the async workers.
 const INLINE_MATCH_STEPS_MAX: usize = 4 << 20;
 
 pub(crate) fn channel(name: &[u8]) -> Result<Channel, CommandError> {
@@ -38,11 +40,11 @@ pub(crate) fn channel(name: &[u8]) -> Result<Channel, CommandError> {
         .then(|| Channel::new(&escape::to_text(name)))
         .flatten();
     channel.ok_or_else(|| {
-        format!("ERR a channel's name has at most {} characters", Channel::NAME_CHARS_MAX).into()
+        format!("ERR channel name must not exceed {} characters", Channel::NAME_CHARS_MAX).into()
     })
 }
 
-/// What can be subscribed to.
+/// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Topic {
     Channel,
@@ -55,14 +57,16 @@ pub(crate) struct Subscription {
     mailbox: Arc<Mailbox>,
     caller: Arc<Caller>,
     pattern: Option<Bytes>,
-    /// Messages up to this revision were published before it began.
+    /// Messages up to this revision were published before the subscription started.
     since: Revision,
-    /// The transactions that have counted this subscription and have not finished. Once it is closed, `PUBLISH` no longer counts it.
+    /// Tracks the unfinished transactions that have counted this subscription as a receiver. Once
+    /// the tracker is closed, `PUBLISH` no longer counts the subscription.
     pub(crate) publishers: TaskTracker,
     is_cancelled: AtomicBool,
 }
 
-/// The subscriptions that a transaction has counted, by their id. None of them can end before the transaction drops this.
+/// The subscriptions that a transaction has counted as receivers, keyed by subscription ID. None of
+/// them can end until the transaction drops this value.
 #[derive(Default)]
 pub(crate) struct CountedReceivers(HashMap<u64, TaskTrackerToken>);
 
@@ -71,12 +75,13 @@ pub(crate) struct Channels {
     registry: Mutex<Registry>,
     budget: Budget,
     last_id: AtomicU64,
-    /// The last log record whose messages are in the mailboxes, and the last one that a connection waits for.
+    /// `delivered` is the last log record whose messages are in the mailboxes. `awaited` is the
+    /// last record that a connection is waiting for.
     delivered: watch::Sender<u64>,
     awaited: watch::Sender<u64>,
 }
 
-/// Subscriptions by a name, then by the id of their connection.
+/// Subscriptions, keyed by channel or pattern and then by connection ID.
 type Subscribers = HashMap<Bytes, HashMap<u64, Arc<Subscription>>>;
 
 #[derive(Default)]
@@ -105,7 +110,8 @@ impl Channels {
         Self { registry: Mutex::default(), budget, last_id: AtomicU64::new(0), delivered, awaited }
     }
 
-    /// Each message that is published from now on reaches the mailbox. Over a store without a change feed there are none.
+    /// Adds a subscription, so that every message published from now on reaches the mailbox. A
+    /// store without a change feed delivers no messages.
     pub(crate) fn subscribe(
         self: &Arc<Self>,
         (session, caller): (&Session<'_>, &Arc<Caller>),
@@ -136,7 +142,7 @@ impl Channels {
         ))
     }
 
-    /// After this call, the subscription adds no more messages to its mailbox.
+    /// Removes a subscription. After this call, it adds no more messages to its mailbox.
     pub(crate) fn unsubscribe(&self, topic: Topic, name: &Bytes, connection: u64) {
         let mut registry = self.registry.lock();
         let subscribers = registry.subscribers_mut(topic);
@@ -174,7 +180,8 @@ impl Channels {
         deadline: &Deadline,
     ) -> Result<usize, CommandError> {
         let will_receive = |subscription: &Arc<Subscription>| {
-            // The token is taken before the check. Either the subscriber waits for the token, or the check sees that it is leaving.
+            // Acquire the token before the check, so that either the subscriber waits for the token
+            // or the check sees that it is unsubscribing.
             let token = subscription.publishers.token();
             let is_open = !subscription.publishers.is_closed();
             if is_open {
@@ -219,14 +226,16 @@ impl Channels {
             .collect())
     }
 
-    /// Delivers messages until no subscriber is left, or until the change feed fails with an error that is not retryable, as it does
-    /// on a node that was removed from its cluster. The remaining subscribers are then disconnected.
+    /// Delivers messages until no subscribers remain or the change feed fails with a non-retryable
+    /// error, for example because the node was removed from its cluster. After such an error, the
+    /// remaining subscribers are disconnected.
     async fn run_delivery(self: Arc<Self>, mut watcher: Watcher) {
         let mut awaited = self.awaited.subscribe();
         for round in 1.. {
             let record = watcher.cursor().feed.record;
             self.delivered.send_replace(record);
-            // A waiting read only reports its progress when it finds a message, so it is replaced by one that does not wait.
+            // A long-polling read only reports its progress when it finds a message, so use a
+            // non-blocking read if a connection is waiting for progress.
             let page = if *awaited.borrow_and_update() > record {
                 watcher.next(Duration::ZERO).await
             } else {
@@ -241,7 +250,8 @@ impl Channels {
                     for (channel, entry) in Channel::messages(&page.events) {
                         self.deliver(&channel, entry, round).await;
                     }
-                    // The connections must get a chance to send these messages before the next round checks their limits.
+                    // The connections must get a chance to send these messages before the next
+                    // round checks their limits.
                     tokio::task::yield_now().await;
                     true
                 }
@@ -275,7 +285,8 @@ impl Channels {
         else {
             return receivers.iter().for_each(|subscription| subscription.mailbox.fail());
         };
-        // The payload is copied, because otherwise an unread message would keep its whole page of changes in memory.
+        // The payload is copied, because otherwise an unread message would keep its whole page of
+        // changes in memory.
         let message = Arc::new(Message {
             channel: name,
             payload: Bytes::copy_from_slice(payload),
@@ -291,7 +302,8 @@ impl Channels {
         tokio::task::consume_budget().await;
     }
 
-    /// Reserves memory for a message. If none becomes free, the subscribers with the longest queues are disconnected.
+    /// Reserves memory for a message. If no memory becomes available in time, disconnects the
+    /// subscribers with the longest queues.
     async fn reserve(&self, bytes: usize) -> Option<Reservation> {
         let started = Instant::now();
         loop {
@@ -312,7 +324,7 @@ impl Channels {
     }
 }
 
-/// The patterns that match a channel's name. It can fail only if there is a deadline.
+/// Returns the patterns that match a channel name. This can only fail if there is a deadline.
 fn matching_patterns<'a>(
     patterns: impl Iterator<Item = &'a Bytes>,
     name: &[u8],

@@ -1,4 +1,4 @@
-//! `Client`: the settings of a connection that its commands can change. It knows no socket.
+//! The per-connection settings that commands can change. This module does no I/O.
 
 use std::{net::SocketAddr, time::Instant};
 
@@ -6,7 +6,8 @@ use kvstore_types::Consistency;
 
 use crate::{databases::Database, reply::Version};
 
-/// A connection's settings. They are copied on write: CLIENT LIST shares them, and a transaction may be repeated.
+/// A connection's settings. They are copied on write, because `CLIENT LIST` shares them and a
+/// transaction may be retried.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     pub(crate) id: u64,
@@ -16,9 +17,9 @@ pub(crate) struct Client {
     pub(crate) version: Version,
     pub(crate) consistency: Consistency,
     pub(crate) reply_mode: ReplyMode,
-    /// Set by CLIENT NO-EVICT: it keeps its place while it is idle.
+    /// Set by `CLIENT NO-EVICT`. The connection is not evicted while it is idle.
     pub(crate) no_evict: bool,
-    /// The password of the last AUTH that succeeded, and its token's name.
+    /// The password from the last successful `AUTH`. `user` is the name of that token.
     pub(crate) token: Option<Box<[u8]>>,
     pub(crate) user: Box<str>,
     pub(crate) name: Box<str>,
@@ -26,12 +27,12 @@ pub(crate) struct Client {
     pub(crate) library_version: Box<str>,
 }
 
-/// What CLIENT REPLY has set.
+/// The mode set by `CLIENT REPLY`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplyMode {
     On,
     Off,
-    /// So many are left out.
+    /// The number of replies that remain to be skipped.
     Skip(u8),
 }
 
@@ -54,7 +55,7 @@ impl Client {
         }
     }
 
-    /// Whether the next reply is sent.
+    /// Returns whether the next reply should be sent, and counts it if it is skipped.
     pub(crate) const fn should_send_reply(&mut self) -> bool {
         match self.reply_mode {
             ReplyMode::On => return true,
@@ -65,11 +66,12 @@ impl Client {
         false
     }
 
-    /// Its line of CLIENT LIST.
+    /// Returns this connection's line in the output of `CLIENT LIST`.
     pub(crate) fn info_line(&self) -> String {
         let Self { id, name, library, library_version, .. } = self;
         format!(
-            "id={id} addr={} name={name} age={} flags={} db={} user={} resp={} lib-name={library} lib-ver={library_version}\n",
+            "id={id} addr={} name={name} age={} flags={} db={} user={} resp={} lib-name={library} \
+             lib-ver={library_version}\n",
             self.peer.map(|peer| peer.to_string()).unwrap_or_default(),
             self.connected_at.elapsed().as_secs(),
             if self.consistency == Consistency::Stale { "r" } else { "N" },

@@ -1,4 +1,5 @@
-//! What a command is: its row in the table, and the context in which it runs. It knows no command in particular.
+//! The types that describe a command and the context in which it runs. The commands themselves are
+//! implemented in `commands/`.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -24,35 +25,37 @@ const STEP_BYTES: usize = 256;
 
 pub(crate) type CommandResult = Result<Reply, CommandError>;
 
-/// Runs a command on its arguments, which do not include its name. It may run again, and must change nothing but its context.
+/// Runs a command with its arguments, which exclude the command name. A handler may be retried, so
+/// it must not modify anything but its context.
 pub(crate) type Handler = fn(&mut Context<'_>, &[Bytes]) -> CommandResult;
 
-/// How a command is run.
+/// Determines how a command is executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommandKind {
-    /// It needs no entries, and a script may call it.
+    /// Accesses no keys and may be called from a script.
     Plain,
-    /// It is about the connection or the server.
+    /// Concerns the connection or the server.
     Session,
-    /// GET, which has a way of its own.
+    /// `GET`, which has a dedicated fast path.
     Get,
-    /// It reads its keys.
+    /// Reads its keys.
     Read,
-    /// It writes its keys.
+    /// Writes its keys.
     Write,
-    /// The same, and keys of other databases.
+    /// Writes its keys, possibly in another database.
     Transfer,
-    /// It may list keys.
+    /// May list keys.
     Listing,
-    /// FLUSHDB and FLUSHALL.
+    /// `FLUSHDB` and `FLUSHALL`.
     Flush,
-    /// It compiles or runs a script.
+    /// Compiles or runs a script.
     Script,
-    /// It changes how the connection takes commands, and has no handler.
+    /// Changes how the connection processes commands. The connection handles it instead of a
+    /// handler.
     Mode,
 }
 
-/// Which arguments are keys.
+/// Specifies which arguments of a command are keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keys {
     None,
@@ -61,17 +64,18 @@ pub(crate) enum Keys {
     Second,
     FirstTwo,
     All,
-    /// Keys and values in turn.
+    /// Alternating keys and values.
     Pairs,
-    /// The second argument counts those that follow it.
+    /// The second argument is the number of keys that follow it.
     Counted,
 }
 
-/// A row of the table.
+/// An entry in the command table.
 #[derive(Debug)]
 pub(crate) struct CommandSpec {
     pub(crate) name: &'static str,
-    /// As in Redis: the arguments with the name; negative for "at least".
+    /// The number of arguments including the command name, as in Redis. A negative number is a
+    /// minimum.
     pub(crate) arity: i8,
     pub(crate) kind: CommandKind,
     pub(crate) keys: Keys,
@@ -80,7 +84,7 @@ pub(crate) struct CommandSpec {
 }
 
 impl CommandSpec {
-    /// Whether it takes so many arguments, its name included.
+    /// Returns whether the command accepts this number of arguments, including its name.
     pub(crate) fn accepts(&self, arguments: usize) -> bool {
         arity_allows(self.arity, arguments)
     }
@@ -89,7 +93,8 @@ impl CommandSpec {
         matches!(self.kind, CommandKind::Write | CommandKind::Transfer | CommandKind::Flush)
     }
 
-    /// Whether it, or a command after it in a transaction, may use keys that are not known beforehand.
+    /// Returns whether this command, or a later one in the same transaction, may use keys that are
+    /// not known in advance.
     pub(crate) fn may_block(&self) -> bool {
         matches!(
             self.kind,
@@ -97,18 +102,19 @@ impl CommandSpec {
         ) || self.name == "select"
     }
 
-    /// Whether it is one of the hash commands, which work on the hash cache.
+    /// Returns whether this is a hash command. Hash commands operate on the hash cache.
     pub(crate) fn is_hash_command(&self) -> bool {
         self.keys == Keys::First && self.name.starts_with('h')
     }
 
-    /// Whether it only concerns the presence, type or TTL of its keys.
+    /// Returns whether the command only depends on the existence, type or TTL of its keys.
     fn ignores_value(&self) -> bool {
         matches!(self.name, "exists" | "touch" | "type" | "ttl" | "pttl" | "persist")
             || self.name.contains("expire")
     }
 
-    /// How many keys a call with so many arguments, its name included, has at most.
+    /// Returns the maximum number of keys in a call with this number of arguments, including the
+    /// command name.
     pub(crate) const fn keys_max(&self, arguments: usize) -> usize {
         match self.keys {
             Keys::None | Keys::First | Keys::Second => 1,
@@ -146,7 +152,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// An estimate of its work, in small operations.
+    /// Estimates the cost of the call in steps of work.
     pub(crate) fn steps(&self) -> usize {
         let bytes: usize = self.arguments.iter().map(Bytes::len).sum();
         let extra = match (self.spec.name, &*self.arguments) {
@@ -161,7 +167,7 @@ impl Call {
         1 + self.arguments.len() / 4 + bytes / STEP_BYTES + extra
     }
 
-    /// Its keys. One that is not valid is left to the handler, which refuses it.
+    /// Returns the keys of the call. Invalid keys are skipped here and rejected by the handler.
     pub(crate) fn keys(&self, database: Database) -> impl Iterator<Item = (Key, ReadRequirement)> {
         let returns_value =
             || self.arguments.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"get"));
@@ -176,7 +182,7 @@ impl Call {
     }
 }
 
-/// The commands, by their names.
+/// The command table, indexed by name.
 pub(crate) struct CommandTable {
     pub(crate) specs: &'static [CommandSpec],
     indexes: HashMap<&'static [u8], usize>,
@@ -194,7 +200,7 @@ impl CommandTable {
         }
     }
 
-    /// A command with its place in the table.
+    /// Looks up a command and returns its index in the table and its specification.
     pub(crate) fn find(&self, name: &[u8]) -> Option<(usize, &'static CommandSpec)> {
         let index = match name {
             b"GET" | b"get" => 0,
@@ -211,16 +217,17 @@ impl CommandTable {
     }
 }
 
-/// The state that the commands of one transaction, or of one group of reads, share in addition to their view.
+/// The state that the commands of one transaction or one group of reads share, in addition to their
+/// view.
 #[derive(Default)]
 pub(crate) struct GroupState {
     pub(crate) hashes: HashCache,
-    /// The memory of the replies so far.
+    /// The memory used by the replies so far.
     pub(crate) meter: MemoryMeter,
     pub(crate) counted: CountedReceivers,
 }
 
-/// What a command works on.
+/// The context in which a command runs.
 pub(crate) struct Context<'a> {
     pub(crate) node: &'a Node,
     pub(crate) table: &'static CommandTable,
@@ -231,18 +238,19 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// The client's settings, to be changed.
+    /// Returns the client's settings for modification.
     pub(crate) fn settings(&mut self) -> &mut Client {
         Arc::make_mut(self.client)
     }
 
-    /// The key of a name in the client's database. It also checks the deadline, because every loop over keys calls it.
+    /// Converts a key name to a key in the client's database. This also checks the deadline,
+    /// because every loop over keys calls it.
     pub(crate) fn key(&self, name: &[u8]) -> Result<Key, CommandError> {
         self.check_deadline()?;
         self.client.database.key(name)
     }
 
-    /// Store time, in milliseconds since the epoch.
+    /// Returns the store clock in milliseconds since the Unix epoch.
     pub(crate) const fn now_ms(&self) -> i64 {
         self.view.now().as_micros() / 1_000
     }
@@ -251,12 +259,13 @@ impl Context<'_> {
         self.deadline.check()
     }
 
-    /// Counts memory that the command's reply needs. A command calls this while it builds a reply that can be large.
+    /// Charges memory to the reply budget. A command calls this while it builds a reply that may be
+    /// large.
     pub(crate) fn charge(&mut self, bytes: usize) -> Result<(), CommandError> {
         self.state.meter.add(&self.node.reply_budget, bytes)
     }
 
-    /// Runs a step whole or not at all.
+    /// Runs `step` atomically, undoing its changes if it fails.
     pub(crate) fn atomically<T, E>(
         &mut self,
         step: impl FnOnce(&mut Context<'_>) -> Result<T, E>,
@@ -265,12 +274,13 @@ impl Context<'_> {
         view.atomically(|view| step(&mut Context { node, table, client, view, state, deadline }))
     }
 
-    /// Runs a command whole or not at all.
+    /// Runs a command atomically.
     pub(crate) fn call(&mut self, spec: &CommandSpec, arguments: &[Bytes]) -> CommandResult {
         if spec.is_hash_command() {
             return (spec.handler)(self, arguments);
         }
-        // This must happen before the savepoint. Otherwise a failure of the command would also undo the earlier changes to the hashes.
+        // This must happen before the savepoint. Otherwise a failure of the command would also undo
+        // the earlier changes to the hashes.
         self.write_hashes_for(spec, arguments)?;
         self.atomically(|context| (spec.handler)(context, arguments))
     }
@@ -294,13 +304,14 @@ impl Context<'_> {
     }
 }
 
-/// Whether an arity takes so many words.
+/// Returns whether `arity` allows this number of arguments, including the command name.
 pub(crate) const fn arity_allows(arity: i8, argument_count: usize) -> bool {
     let minimum = arity.unsigned_abs() as usize;
     argument_count == minimum || (arity < 0 && argument_count > minimum)
 }
 
-/// An option's or a subcommand's name in lower case. One that is too long to be any is cut.
+/// Returns an option or subcommand name in lowercase. The result is truncated to a length that no
+/// valid name reaches.
 pub(crate) fn keyword(argument: &[u8]) -> String {
     argument.iter().take(32).map(|byte| char::from(byte.to_ascii_lowercase())).collect()
 }
@@ -309,7 +320,7 @@ pub(crate) fn parse_integer(argument: &[u8]) -> Result<i64, CommandError> {
     integer(argument).ok_or(NOT_INTEGER)
 }
 
-/// The first arguments, which the arity guarantees, and the rest.
+/// Splits off the first `N` arguments, whose presence the arity guarantees.
 pub(crate) fn split<const N: usize>(
     arguments: &[Bytes],
 ) -> Result<(&[Bytes; N], &[Bytes]), CommandError> {

@@ -1,4 +1,5 @@
-//! `Connection`: a client's state between its commands, and the way of each reply: to the metrics, the request log and the socket.
+//! The state that a connection keeps between commands, and the code that passes each reply to the
+//! metrics, the request log and the socket.
 
 use std::{
     collections::HashMap,
@@ -27,11 +28,12 @@ use crate::{
 /// A command as it was received.
 #[derive(Clone, Copy)]
 pub(crate) struct Request<'a> {
-    /// Its row, and the place of that in the table; past its end for an unknown command.
+    /// The command's specification. `table_index` is its index in the command table, or an index
+    /// past the end if the command is unknown.
     pub(crate) spec: Option<&'static CommandSpec>,
     pub(crate) table_index: usize,
     pub(crate) bytes: &'a Bytes,
-    /// Where its name and arguments are in the bytes.
+    /// The ranges of the command name and its arguments in `bytes`.
     pub(crate) argument_ranges: &'a [Range<usize>],
 }
 
@@ -43,7 +45,7 @@ impl<'a> Request<'a> {
             .unwrap_or_default()
     }
 
-    /// Its row, where it is known and has as many arguments as it takes.
+    /// Returns the specification if the command is known and has a valid number of arguments.
     pub(crate) fn valid_spec(&self) -> Option<&'static CommandSpec> {
         self.spec.filter(|spec| spec.accepts(self.argument_ranges.len()))
     }
@@ -56,7 +58,7 @@ impl<'a> Request<'a> {
         Some(Call { spec: self.valid_spec()?, arguments: self.arguments().collect() })
     }
 
-    /// Why it has no valid row.
+    /// Returns the error for an unknown command or a wrong number of arguments.
     pub(crate) fn validation_error(&self) -> CommandError {
         if let Some(spec) = self.spec {
             return CommandError::arity(spec.name);
@@ -75,25 +77,26 @@ impl<'a> Request<'a> {
     }
 }
 
-/// The commands between MULTI and EXEC.
+/// The commands queued between `MULTI` and `EXEC`.
 pub(crate) struct TransactionQueue {
     pub(crate) calls: Vec<Call>,
     pub(crate) reservation: Reservation,
-    /// One was refused, so EXEC runs none.
+    /// Whether a command was rejected, in which case `EXEC` runs none of them.
     pub(crate) is_aborted: bool,
 }
 
-/// The keys of WATCH, each with the revision that it had.
+/// The keys passed to `WATCH`, each with its revision at that time.
 pub(crate) struct WatchedKeys {
     pub(crate) keys: Vec<(Key, Option<Revision>)>,
-    /// A WATCH was refused. The client may have sent its transaction already, which must not run unguarded.
+    /// Whether a `WATCH` failed. The client may already have sent its transaction, which must not
+    /// run without the check.
     pub(crate) has_failed: bool,
     pub(crate) reservation: Reservation,
 }
 
-/// What a connection has subscribed to; never empty between two commands.
+/// The subscriptions of a connection. Between commands, there is always at least one.
 pub(crate) struct Subscriptions {
-    /// The connection ends with its rights.
+    /// The connection is closed if this caller's permissions are revoked or expire.
     pub(crate) caller: Arc<Caller>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) topics: HashMap<(Topic, Bytes), Arc<Subscription>>,
@@ -108,29 +111,31 @@ pub(crate) struct Connection<'a> {
     pub(crate) queue: Option<Box<TransactionQueue>>,
     pub(crate) watched: Option<Box<WatchedKeys>>,
     pub(crate) subscriptions: Option<Box<Subscriptions>>,
-    /// Since when the rest of a command is awaited.
+    /// The time since which the connection has been waiting for the rest of a partially received
+    /// command.
     pub(crate) incomplete_since: Option<Instant>,
-    /// It ends once its replies are sent.
+    /// Whether the connection closes once its replies are sent.
     pub(crate) is_closing: bool,
 }
 
 impl Connection<'_> {
-    /// The caller, as long as the connection's token is good.
+    /// Returns the caller, provided that the connection's token is still valid.
     pub(crate) fn caller(&mut self) -> Result<Arc<Caller>, CommandError> {
         Ok(Arc::clone(self.callers.caller(&self.node.service, self.client.token.as_deref())?))
     }
 
-    /// Whether it has shown a token, or needs none. The token may have ended since.
+    /// Returns whether the connection has presented a token or does not need one. The token may
+    /// have become invalid since then.
     pub(crate) fn has_token(&self) -> bool {
         self.client.token.is_some() || !self.node.service.token_cache().has_root()
     }
 
-    /// Shows the client's settings to CLIENT LIST.
+    /// Publishes the client's settings for `CLIENT LIST`.
     pub(crate) fn register(&self) {
         self.node.clients.lock().insert(self.client.id, Arc::clone(&self.client));
     }
 
-    /// Answers a command.
+    /// Counts, logs and sends the reply to a command.
     pub(crate) async fn result(
         &mut self,
         request: &Request<'_>,
@@ -152,7 +157,8 @@ impl Connection<'_> {
         if should_send { self.socket.send(reply, self.client.version).await } else { Ok(()) }
     }
 
-    /// Counts and logs commands of one name whose replies are in the socket's buffer already.
+    /// Counts and logs a series of commands with the same name whose replies are already in the
+    /// socket's buffer.
     pub(crate) fn record_replies(&self, requests: &[Request<'_>]) {
         requests
             .first()
@@ -163,7 +169,8 @@ impl Connection<'_> {
         }
     }
 
-    /// The request log has a command's first key, and no value or password.
+    /// Writes to the request log. The log includes a command's first key, but never a value or a
+    /// password.
     fn log(&self, request: &Request<'_>, error: Option<&[u8]>) {
         tracing::debug!(
             target: "requests",

@@ -1,4 +1,5 @@
-//! Redis's databases as key prefixes: 0 is the plain key space, and *n* the keys under `db<n>:`.
+//! Maps Redis databases to key prefixes. Database 0 is the unprefixed key space, and database *n*
+//! contains the keys under `db<n>:`.
 
 use std::borrow::Cow;
 
@@ -16,7 +17,7 @@ const PREFIXES: [&str; DATABASES as usize] = [
     "db12:", "db13:", "db14:", "db15:",
 ];
 
-/// One of the databases.
+/// A Redis database number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Database(u8);
 
@@ -40,16 +41,17 @@ impl Database {
         PREFIXES.get(usize::from(self.0)).copied().unwrap_or_default()
     }
 
-    /// The text of a name's key.
+    /// Converts a Redis key name to the string form of the stored key.
     pub(crate) fn text(self, name: &[u8]) -> Result<Cow<'_, str>, CommandError> {
         let limit = KEY_CHARS_MAX - self.prefix().len();
-        // A character has four bytes at most: a longer name is refused unread.
+        // A character has at most four bytes, so a longer name can be rejected without decoding it.
         let text = (1..=limit * 4).contains(&name.len()).then(|| escape::to_text(name));
         match text.filter(|text| text.len() <= limit || text.chars().count() <= limit) {
             Some(text) if self.0 == 0 => Ok(text),
             Some(text) => Ok([self.prefix(), &text].concat().into()),
             None => Err(format!(
-                "ERR the key has {} bytes; a key has 1 to {limit} characters in this database",
+                "ERR the key is {} bytes long, but keys in this database must have 1 to {limit} \
+                 characters",
                 name.len()
             )
             .into()),
@@ -60,12 +62,13 @@ impl Database {
         Key::new(&self.text(name)?).map_err(|error| format!("ERR {error}").into())
     }
 
-    /// The name of one of its keys.
+    /// Converts a stored key in this database to its Redis key name.
     pub(crate) fn name(self, key: &Key) -> Vec<u8> {
         escape::to_bytes(key.as_str().strip_prefix(self.prefix()).unwrap_or_default())
     }
 
-    /// The database that a key belongs to. For a prefix, it is the database of all keys with that prefix, or 0 if they can differ.
+    /// Returns the database that a key belongs to. For a prefix, returns the database of all keys
+    /// with that prefix, or 0 if they may be in different databases.
     pub(crate) fn containing(text: &str) -> Self {
         let other = text
             .starts_with("db")

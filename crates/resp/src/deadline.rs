@@ -1,4 +1,5 @@
-//! When a command must stop: at a point in time, or earlier if its client has disconnected.
+//! The deadline of a command. A command stops at a fixed time, or earlier if its client
+//! disconnects.
 
 use std::time::Instant;
 

@@ -1,4 +1,5 @@
-//! Errors of commands: Redis's own texts, and the one table from the service's refusals to the first words that clients act on.
+//! Command errors. This module contains the error messages that match Redis, and the mapping from
+//! the service's rejections to the error codes (the first word of an error) that clients act on.
 
 use std::borrow::Cow;
 
@@ -20,18 +21,19 @@ pub(crate) const WRONG_TYPE: CommandError =
     CommandError::text("WRONGTYPE Operation against a key holding the wrong kind of value");
 pub(crate) const NO_AUTH: CommandError = CommandError::text("NOAUTH Authentication required.");
 pub(crate) const TIMED_OUT: CommandError =
-    CommandError::Limit("it has run for too long, and was undone");
+    CommandError::Limit("the command ran for too long and was rolled back");
 pub(crate) const REPLY_TOO_LARGE: CommandError =
-    CommandError::Limit("the reply is too large; ask for less at a time");
+    CommandError::Limit("the reply is too large; request less data at a time");
 pub(crate) const ABANDONED: CommandError =
     CommandError::Limit("the command was stopped because the client closed the connection");
 
-/// Why a command failed.
+/// The reason why a command failed.
 #[derive(Debug, Clone)]
 pub(crate) enum CommandError {
-    /// An error of the command itself, with its first word. The other commands of EXEC go on.
+    /// An error of this command only, starting with its error code. The other commands of an `EXEC`
+    /// still run.
     Text(Cow<'static, str>),
-    /// A limit that Redis does not have. Like a refusal, it undoes EXEC as a whole.
+    /// A limit that Redis does not have. Like a rejection, it rolls back the whole `EXEC`.
     Limit(&'static str),
     Rejected(Box<ViewError>),
 }
@@ -49,7 +51,7 @@ impl CommandError {
         format!("ERR unknown subcommand '{}'. Try {command} HELP.", display_bytes(name)).into()
     }
 
-    /// The error's text. A refusal is counted and logged by this.
+    /// Returns the error message. If the error is a rejection, this also counts and logs it.
     pub(crate) fn into_text(self) -> String {
         let error = match self {
             Self::Text(text) => return text.into_owned(),
@@ -79,12 +81,13 @@ impl CommandError {
         Reply::Error(self.into_text().into())
     }
 
-    /// Whether the same command may succeed later.
+    /// Returns whether the same command may succeed later.
     pub(crate) fn is_retryable(&self) -> bool {
         matches!(self, Self::Rejected(error) if matches!(&**error, ViewError::Service(error) if error.is_retryable()))
     }
 
-    /// Whether the commands of a run that failed so may succeed one by one. Nothing was applied then.
+    /// Returns whether the commands of a group that failed with this error may succeed
+    /// individually. In that case, none of them was applied.
     pub(crate) fn may_succeed_individually(&self) -> bool {
         let Self::Rejected(error) = self else { return matches!(self, Self::Limit(_)) };
         match &**error {
@@ -93,20 +96,21 @@ impl CommandError {
         }
     }
 
-    /// Whether a command failed because of the time or memory that earlier commands of its transaction have used.
+    /// Returns whether the command failed because earlier commands in its transaction used up the
+    /// time or memory.
     pub(crate) fn is_resource_exhaustion(&self) -> bool {
         let Self::Rejected(error) = self else { return matches!(self, Self::Limit(_)) };
         !matches!(&**error, ViewError::Service(error) if !error.may_succeed_in_parts() && !error.is_too_large_to_read())
     }
 
-    /// The memory that it keeps, about. A script's error is as long as the script likes.
+    /// Returns the approximate memory usage. A script can return an error of any length.
     pub(crate) fn memory_bytes(&self) -> usize {
         if let Self::Text(text) = self { text.len() } else { 0 }
     }
 }
 
-/// Advice that holds for HTTP alone.
-const IDEMPOTENCY_HINT: &str = ", or repeat it under its idempotency key";
+/// Advice that only applies to HTTP and is removed from RESP errors.
+const IDEMPOTENCY_HINT: &str = ", or retry with the same idempotency key";
 
 const fn error_code(rejection: &Rejection) -> &'static str {
     match (rejection.class, rejection.reason) {
@@ -127,7 +131,7 @@ const fn error_code(rejection: &Rejection) -> &'static str {
     }
 }
 
-/// A client's bytes within an error.
+/// Formats bytes from the client for an error message, truncated to 128 bytes.
 pub(crate) fn display_bytes(bytes: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(bytes.get(..128).unwrap_or(bytes))
 }

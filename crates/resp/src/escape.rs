@@ -1,12 +1,14 @@
-//! Bytes as text and back, without loss: keys and JSON are Unicode, and Redis's names are bytes.
+//! Lossless conversion between bytes and strings. It is needed because keys and JSON are Unicode,
+//! while Redis names are arbitrary bytes.
 //!
-//! NUL, and each byte that is no UTF-8, becomes the private-use character U+10FE00 plus its value. A name that has such a character
-//! is written so byte by byte.
+//! NUL and every byte that is not valid UTF-8 are mapped to the private-use character U+10FE00 plus
+//! the byte's value. If a name already contains such a character, each byte of that character is
+//! escaped in the same way.
 
 use std::borrow::Cow;
 
 const ESCAPE_BASE: u32 = 0x10_FE00;
-/// The first byte of those characters.
+/// The first byte of the UTF-8 encoding of every escape character.
 const ESCAPE_LEAD_BYTE: u8 = 0xF4;
 
 pub(crate) fn to_text(bytes: &[u8]) -> Cow<'_, str> {
@@ -32,7 +34,7 @@ pub(crate) fn to_text(bytes: &[u8]) -> Cow<'_, str> {
     Cow::Owned(text)
 }
 
-/// Whether [`to_bytes`] may return something other than the bytes of the text.
+/// Returns whether [`to_bytes`] may return something other than the UTF-8 bytes of the string.
 pub(crate) fn has_escapes(text: &str) -> bool {
     text.as_bytes().contains(&ESCAPE_LEAD_BYTE)
 }

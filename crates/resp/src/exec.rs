@@ -1,4 +1,5 @@
-//! MULTI, EXEC, DISCARD and WATCH. EXEC is one transaction: whole or not at all, for readers and across a crash.
+//! `MULTI`, `EXEC`, `DISCARD` and `WATCH`. `EXEC` runs as a single transaction, which is atomic
+//! both for readers and across a crash.
 
 use std::sync::Arc;
 
@@ -37,7 +38,7 @@ impl Connection<'_> {
         Ok(Reply::OK)
     }
 
-    /// Keeps a command for EXEC.
+    /// Queues a command for `EXEC`.
     pub(crate) fn enqueue(&mut self, Call { spec, arguments }: Call) -> CommandResult {
         if spec.kind == CommandKind::Mode {
             return Err(CommandError::text("ERR Command not allowed inside a transaction"));
@@ -50,13 +51,13 @@ impl Connection<'_> {
                 > self.node.service.limits().body_bytes_max as u64
             {
                 return Err(CommandError::Limit(
-                    "the commands of the transaction are larger than max_body_bytes",
+                    "the queued commands of the transaction exceed max_body_bytes",
                 ));
             }
             if !queue.reservation.grow(bytes as u64) {
                 return Err(Reason::MemoryFull.into());
             }
-            // Copies, or each would keep the buffer that it came in.
+            // Copy the arguments, because a slice would keep its whole receive buffer alive.
             queue.calls.push(Call {
                 spec,
                 arguments: arguments
@@ -68,7 +69,7 @@ impl Connection<'_> {
         Ok(Reply::status("QUEUED"))
     }
 
-    /// A command between MULTI and EXEC was refused.
+    /// Marks the transaction as aborted after a command between `MULTI` and `EXEC` was rejected.
     pub(crate) fn abort(&mut self) {
         if let Some(queue) = &mut self.queue {
             (queue.calls, queue.is_aborted) = (Vec::new(), true);
@@ -112,7 +113,7 @@ impl Connection<'_> {
         Ok(Reply::OK)
     }
 
-    /// Gives the one answer of EXEC.
+    /// Runs the queued commands and returns the single reply of `EXEC`.
     pub(crate) async fn exec(
         &mut self,
         session: &Session<'_>,

@@ -1,11 +1,12 @@
-//! Redis's glob patterns: `*`, `?`, `[a-z]`, `[^a]` and `\`, over bytes.
+//! Redis glob patterns (`*`, `?`, `[a-z]`, `[^a]` and `\`), matched against bytes.
 
 use crate::{deadline::Deadline, error::CommandError, limits::PATTERN_BYTES_MAX};
 
 /// A match checks its deadline after backtracking this many times.
 const CHECK_EVERY_BACKTRACKS: usize = 64;
 
-/// A pattern of a bounded length. Matching backtracks to the last `*` alone, so it is never exponential.
+/// A pattern of bounded length. Matching only backtracks to the last `*`, so it never takes
+/// exponential time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Glob<'a>(&'a [u8]);
 
@@ -14,12 +15,12 @@ impl<'a> Glob<'a> {
 
     pub(crate) fn new(pattern: &'a [u8]) -> Result<Self, CommandError> {
         if pattern.len() > PATTERN_BYTES_MAX {
-            return Err(format!("ERR a pattern has at most {PATTERN_BYTES_MAX} bytes").into());
+            return Err(format!("ERR pattern must not exceed {PATTERN_BYTES_MAX} bytes").into());
         }
         Ok(Self(pattern))
     }
 
-    /// The whole characters that all matches begin with.
+    /// Returns the literal prefix that all matches share, truncated to valid UTF-8.
     pub(crate) fn prefix(self) -> String {
         let (mut literal, mut rest) = (Vec::new(), self.0);
         loop {
@@ -38,7 +39,8 @@ impl<'a> Glob<'a> {
         self.search(name, || Ok(())).unwrap_or(false)
     }
 
-    /// Like [`Self::matches`], for callers with long or many names. The time of a match can be the product of the two lengths.
+    /// Like [`Self::matches`], but checks a deadline. Use this for long names or many names,
+    /// because the matching time can be proportional to the product of the two lengths.
     pub(crate) fn matches_before(
         self,
         name: &[u8],
@@ -78,7 +80,8 @@ impl<'a> Glob<'a> {
     }
 }
 
-/// The rest of a pattern whose first element takes this byte.
+/// Matches the first element of `pattern` against `byte`, and returns the rest of the pattern if it
+/// matches.
 fn match_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     let (is_negated, mut class) = match pattern {
         [] => return None,

@@ -1,5 +1,6 @@
-//! A parsed hash. It is stored as a JSON object whose values are strings. A value that HTTP wrote with another JSON type reads as its JSON
-//! text, and keeps that type until it is overwritten.
+//! A parsed hash. A hash is stored as a JSON object whose values are strings. A value of another
+//! JSON type, written through the HTTP API, is returned as its JSON text and keeps its type until
+//! it is overwritten.
 
 use std::{borrow::Cow, fmt};
 
@@ -20,7 +21,7 @@ use crate::{
 
 /// The memory that the index needs for one field.
 const FIELD_BYTES: usize = 96;
-/// While it parses, a hash asks for memory after this many fields.
+/// The parser reserves more memory each time it has read this many fields.
 const RESERVE_EVERY_FIELDS: usize = 1_024;
 
 pub(crate) fn is_json(content: &TransactionValue) -> bool {
@@ -33,11 +34,12 @@ pub(crate) fn is_hash(content: &TransactionValue) -> bool {
 
 #[derive(Default)]
 pub(crate) struct Hash {
-    /// Names as text, and values as JSON. Most are slices of the stored document. A deleted field keeps its position with an empty value,
-    /// because removing it from the middle would move all later fields.
+    /// Maps field names to JSON-encoded values. Most of them are slices of the stored document. A
+    /// deleted field keeps its position with an empty value, because removing it would shift all
+    /// later fields.
     fields: IndexMap<Bytes, Bytes>,
     deleted: usize,
-    /// Bytes of the names and values that were set since the hash was parsed.
+    /// The total size of the names and values that were set since the hash was parsed.
     added_bytes: usize,
     pub(crate) is_changed: bool,
 }
@@ -63,7 +65,7 @@ impl Hash {
         self.fields.len() - self.deleted
     }
 
-    /// The memory that it needs in addition to the stored document.
+    /// Returns the memory that the hash needs in addition to the stored document.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.fields.len() * FIELD_BYTES + self.added_bytes
     }
@@ -72,7 +74,7 @@ impl Hash {
         self.json(field).map(Element::Value)
     }
 
-    /// The names and values in the order in which the fields were added.
+    /// Returns the names and values in insertion order.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = [Element<'_>; 2]> {
         self.fields
             .iter()
@@ -80,7 +82,7 @@ impl Hash {
             .map(|(name, json)| [Element::Name(name), Element::Value(json)])
     }
 
-    /// Returns whether the field is new.
+    /// Sets a field and returns whether it is new.
     pub(crate) fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
         self.set_json(field, serde_json::to_string(&escape::to_text(value)).unwrap_or_default())
     }
@@ -94,7 +96,7 @@ impl Hash {
         };
     }
 
-    /// Returns whether the field existed.
+    /// Removes a field and returns whether it existed.
     pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
         let existed = self
             .fields
@@ -145,7 +147,7 @@ pub(crate) enum Element<'a> {
 }
 
 impl<'a> Element<'a> {
-    /// The bytes that a client sees. They are borrowed unless they contain escapes.
+    /// Returns the bytes that a client sees. They are borrowed unless they contain escapes.
     pub(crate) fn bytes(self) -> Cow<'a, [u8]> {
         let text = match self {
             Self::Name(name) => String::from_utf8_lossy(name),
@@ -160,14 +162,14 @@ impl<'a> Element<'a> {
         }
     }
 
-    /// The buffer that [`Self::bytes`] borrows from.
+    /// Returns the buffer that [`Self::bytes`] borrows from.
     pub(crate) const fn buffer(self) -> &'a Bytes {
         let (Self::Name(buffer) | Self::Value(buffer)) = self;
         buffer
     }
 }
 
-/// The text of a JSON string, or `None` for any other JSON value.
+/// Returns the contents of a JSON string, or `None` for any other JSON value.
 fn unquote(json: &[u8]) -> Option<Cow<'_, str>> {
     let [b'"', inner @ .., b'"'] = json else { return None };
     if inner.contains(&b'\\') {
@@ -194,7 +196,7 @@ impl<'de> Visitor<'de> for Parser<'_> {
         let mut fields = IndexMap::new();
         while let Some((name, value)) = map.next_entry::<&RawValue, &RawValue>()? {
             let name = match unquote(name.get().as_bytes())
-                .ok_or_else(|| de::Error::custom("the name is not valid"))?
+                .ok_or_else(|| de::Error::custom("invalid field name"))?
             {
                 Cow::Borrowed(name) => self.document.slice_ref(name.as_bytes()),
                 Cow::Owned(name) => name.into(),
@@ -204,7 +206,7 @@ impl<'de> Visitor<'de> for Parser<'_> {
                 && let Err(error) = (self.reserve)(fields.len() * FIELD_BYTES)
             {
                 *self.error = error;
-                return Err(de::Error::custom("there is no memory for more fields"));
+                return Err(de::Error::custom("not enough memory for more fields"));
             }
         }
         Ok(fields)

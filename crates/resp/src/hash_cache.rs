@@ -1,8 +1,9 @@
-//! The hashes that the commands of a transaction or a pipeline have parsed. Without this cache, N commands on a hash would parse and
-//! serialize it N times.
+//! Caches the hashes that the commands of a transaction or pipeline have parsed. Without this
+//! cache, N commands on one hash would parse and serialize it N times.
 //!
-//! The view always knows whether a hash exists and when it expires, but its value can be older than the cached one. Before any other command
-//! uses the value, and before the commit, the caller must write the changes back.
+//! The view always knows whether a hash exists and when it expires, but the value in the view may
+//! be older than the cached one. The caller must write the changes back before any other command
+//! uses the value and before the commit.
 
 use std::collections::HashMap;
 
@@ -11,7 +12,7 @@ use kvstore_types::{Key, MediaType, Projection};
 
 use crate::{error::CommandError, hash::Hash};
 
-/// Smaller hashes are parsed and written by each command, which is cheaper than keeping them.
+/// Smaller hashes are parsed and written by each command, which is cheaper than caching them.
 const CACHED_BYTES_MIN: usize = 512;
 
 #[derive(Default)]
@@ -23,7 +24,7 @@ pub(crate) struct OpenHash {
     pub(crate) hash: Hash,
     /// The length of the value in the view.
     pub(crate) stored_bytes: usize,
-    /// An upper bound on what the unwritten changes add to that length.
+    /// An upper bound on the number of bytes that the unwritten changes add to `stored_bytes`.
     growth_bytes: usize,
     reservation: Option<Reservation>,
 }
@@ -33,7 +34,8 @@ impl HashCache {
         self.0.is_empty()
     }
 
-    /// Takes a hash out of the cache, or parses it. A missing key is an empty hash. The caller must pass the result to [`Self::keep`].
+    /// Takes a hash out of the cache, or parses it. A missing key is an empty hash. The caller must
+    /// pass the result to [`Self::put_back`].
     pub(crate) fn open(
         &mut self,
         view: &mut TransactionView,
@@ -60,7 +62,8 @@ impl HashCache {
         }
     }
 
-    /// Runs a command that can add up to `growth_bytes` to the stored value. The command must not fail after it has changed the hash.
+    /// Runs a command that can add up to `growth_bytes` to the stored value. The command must not
+    /// fail after it has changed the hash.
     pub(crate) fn update<T>(
         &mut self,
         (view, budget): (&mut TransactionView, &Budget),
@@ -82,7 +85,8 @@ impl HashCache {
             self.put_back(key, open);
             return written.and(result);
         }
-        // The new value may be rejected. Earlier changes are written first, so that they survive if the hash has to be dropped.
+        // The new value may be rejected. Earlier changes are written first, so that they survive if
+        // the hash has to be dropped.
         if let Err(error) = open.write(view, &key) {
             self.put_back(key, open);
             return Err(error);
@@ -127,7 +131,8 @@ impl OpenHash {
         Ok(Self { hash, stored_bytes, growth_bytes: 0, reservation })
     }
 
-    /// A TTL in the past deletes the key without telling the cache.
+    /// Writes the changes only if the key still exists, because setting a TTL in the past deletes
+    /// the key without notifying the cache.
     fn write_if_present(
         &mut self,
         view: &mut TransactionView,
@@ -140,7 +145,7 @@ impl OpenHash {
         }
     }
 
-    /// Deleting the last field deletes the key.
+    /// Writes the changes to the view. If no fields remain, deletes the key.
     fn write(&mut self, view: &mut TransactionView, key: &Key) -> Result<(), CommandError> {
         if !self.hash.is_changed {
             return Ok(());
@@ -158,7 +163,8 @@ impl OpenHash {
     }
 }
 
-/// One hash reserves at most a third of the budget, so that any stored hash can be used on an idle server.
+/// Reserves memory for a hash. One hash reserves at most a third of the budget, so that any stored
+/// hash can be used on an idle server.
 fn reserve(
     reservation: &mut Option<Reservation>,
     budget: &Budget,

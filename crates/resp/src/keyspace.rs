@@ -1,5 +1,6 @@
-//! Estimated key counts for a plain `INFO`. The store keeps no count and clients send `INFO` whenever they connect, so the keys are counted
-//! in the background and the result is reused. The more keys there are, the longer it is reused.
+//! Estimated key counts for `INFO` without arguments. The store does not maintain a count, and
+//! clients send `INFO` whenever they connect, so the keys are counted in the background and the
+//! result is cached. The more keys there are, the longer the result is cached.
 
 use std::{
     sync::Arc,
@@ -19,16 +20,18 @@ use crate::{
     lru_cache::LruCache,
 };
 
-/// Callers with different prefixes see different counts. A node keeps the estimates for this many sets of prefixes.
+/// The maximum number of cached estimates. Callers with different prefixes see different counts, so
+/// each set of prefixes has its own estimate.
 const ESTIMATES_MAX: usize = 64;
-/// Fewer keys than this are counted again for each `INFO`.
+/// If there are fewer keys than this, they are recounted for each `INFO`.
 const ALWAYS_RECOUNT_BELOW: usize = 2_000;
 /// How long `INFO` waits for a count that is expected to be fast.
 const WAIT_MAX: Duration = Duration::from_millis(250);
-/// Any other count is reused for this many times its duration, which limits the load to 5% of one thread.
+/// A large or slow count is cached for this many times its duration, which limits the load to 5% of
+/// one thread.
 const REUSE_FACTOR: u32 = 20;
 
-/// The keys of one database.
+/// The number of keys in one database.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Count {
     pub(crate) keys: usize,
@@ -39,10 +42,10 @@ pub(crate) type Counts = [Count; DATABASES as usize];
 
 #[derive(Default)]
 struct Estimate {
-    /// Until the first count is complete, these are the keys that it has found so far.
+    /// Until the first count is complete, this contains the partial result.
     counts: Counts,
     is_counting: bool,
-    /// It is `None` until the first count is complete.
+    /// The time at which the next count is due, or `None` until the first count is complete.
     next_count: Option<Instant>,
     is_slow: bool,
 }
@@ -56,7 +59,7 @@ impl Default for Keyspace {
 }
 
 impl Keyspace {
-    /// The latest counts of the keys that the caller may read.
+    /// Returns the latest counts of the keys that the caller may read.
     pub(crate) fn counts(&self, caller: &Caller) -> Counts {
         self.estimate(caller).map(|estimate| estimate.borrow().counts).unwrap_or_default()
     }
@@ -109,14 +112,15 @@ async fn recount(service: Service, caller: Arc<Caller>, estimate: watch::Sender<
     });
 }
 
-/// Counts the keys of all databases in one pass. If that takes too long, the result is a lower bound.
+/// Counts the keys of all databases in one pass. If that takes too long, the result is a lower
+/// bound.
 async fn count(
     service: &Service,
     caller: &Caller,
     estimate: &watch::Sender<Estimate>,
     started: Instant,
 ) -> Result<Counts, CommandError> {
-    // The count is not a command, so it does not use up the token's rate.
+    // The count is not a command, so it does not count against the token's rate limit.
     let (session, _) = service.enter_group(caller, 0, Demand::Control)?;
     let (mut listing, mut counts) = (Listing::all_databases(caller)?, Counts::default());
     while let Some(query) = listing

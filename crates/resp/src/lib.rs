@@ -1,6 +1,8 @@
-//! Redis's protocol (RESP2 and RESP3) as a second door to the entries: a `Protocol` of `kvstore-net` over the service tier.
+//! A Redis protocol (RESP2 and RESP3) frontend for the store. It implements the `Protocol` trait of
+//! `kvstore-net` on top of the service layer.
 //!
-//! It knows neither HTTP nor a backend. `pipeline.rs` cuts what a connection receives into runs, and `commands/` has the table of commands.
+//! This crate does not depend on HTTP or on a specific backend. `pipeline.rs` splits the commands
+//! that a connection receives into command groups, and `commands/` contains the command table.
 
 mod bulk_delete;
 mod channels;

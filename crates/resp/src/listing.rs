@@ -1,5 +1,6 @@
-//! `Listing`: the pages in which a database's keys are read: within a prefix and the caller's prefixes, and past the other databases by
-//! one seek each. It does not read them itself.
+//! Generates the range queries that page through a database's keys. The queries stay within the
+//! requested prefix and the caller's permitted prefixes, and they skip each other database with a
+//! single seek. The caller executes the queries.
 
 use kvstore_service::{Caller, Permission};
 use kvstore_types::{Key, KeyRange, Projection, RangeQuery, limits::KEY_CHARS_MAX};
@@ -9,14 +10,14 @@ use crate::{databases::Database, error::CommandError, escape};
 pub(crate) struct Listing {
     /// `None` lists the keys of all databases.
     database: Option<Database>,
-    /// The prefixes that are left, the next one last. None lies within another.
+    /// The remaining prefixes in reverse order. They do not overlap.
     prefixes: Vec<String>,
     /// The last key that was examined.
     after: Option<Key>,
 }
 
 impl Listing {
-    /// The keys whose names begin with `start`, as far as the caller has this right over them.
+    /// Lists the keys whose names start with `start` and for which the caller has `permission`.
     pub(crate) fn new(
         caller: &Caller,
         permission: Permission,
@@ -33,7 +34,7 @@ impl Listing {
         )
     }
 
-    /// All keys that the caller may read.
+    /// Lists all keys that the caller may read.
     pub(crate) fn all_databases(caller: &Caller) -> Result<Self, CommandError> {
         Self::with_prefix(caller, Permission::Read, None, "", None)
     }
@@ -51,7 +52,8 @@ impl Listing {
         };
         let mut prefixes: Vec<String> =
             caller.prefixes(permission)?.into_iter().filter_map(intersect).collect();
-        // A prefix within another database has no keys to show, and skipping that database would move the cursor out of its range.
+        // Drop prefixes that belong to another database. They contain no visible keys, and skipping
+        // that database would move the cursor out of their range.
         prefixes.retain(|prefix| {
             database.is_none_or(|database| Database::containing(prefix) == database)
         });
@@ -66,7 +68,7 @@ impl Listing {
         Ok(Self { database, prefixes, after })
     }
 
-    /// The next page; `None` at the end.
+    /// Returns the query for the next page, or `None` at the end.
     pub(crate) fn query(&self, limit: usize, projection: Projection) -> Option<RangeQuery> {
         let range = KeyRange::prefix(self.prefixes.last()?);
         Some(RangeQuery {
@@ -77,14 +79,15 @@ impl Listing {
         })
     }
 
-    /// Whether a key of a page belongs to the database.
+    /// Returns whether a key from a page belongs to the listed database.
     pub(crate) fn includes(&self, key: &Key) -> bool {
         self.database.is_none_or(|database| {
             Database::containing(key.as_str()) == database && key.as_str() != database.prefix()
         })
     }
 
-    /// Continues after a page. `next` is the last key that the page examined, or `None` at the end of its range.
+    /// Advances past a page. `next` is the last key that the page examined, or `None` at the end of
+    /// its range.
     pub(crate) fn advance(&mut self, next: Option<Key>) -> Result<(), CommandError> {
         let Some(next) = next else {
             self.after = self.prefixes.pop().and_then(|prefix| last_key_with(&prefix));
@@ -104,13 +107,13 @@ impl Listing {
         Ok(())
     }
 
-    /// The key that a later listing goes on after; `None` at the end.
+    /// Returns the key after which a later listing resumes, or `None` at the end.
     pub(crate) fn into_cursor(self) -> Option<Key> {
         self.after.filter(|_| !self.prefixes.is_empty())
     }
 }
 
-/// The greatest key that begins with a prefix.
+/// Returns the greatest possible key that starts with `prefix`.
 fn last_key_with(prefix: &str) -> Option<Key> {
     Key::new(
         &prefix.chars().chain(std::iter::repeat(char::MAX)).take(KEY_CHARS_MAX).collect::<String>(),

@@ -1,5 +1,6 @@
-//! A map with limits on entries and bytes that evicts the least recently used entry. Unlike the usual cache libraries, it never evicts a
-//! new entry first, which matters because a client uses a script or a cursor right after it was stored.
+//! An LRU cache with limits on the number of entries and their total size. Unlike common cache
+//! libraries, it never evicts a new entry first. This matters because a client uses a script or a
+//! cursor right after it is stored.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -7,9 +8,9 @@ use std::{
 };
 
 pub(crate) struct LruCache<K, V> {
-    /// Each value with the number of its last use.
+    /// Each value with the sequence number of its last use.
     values: HashMap<K, (V, u64)>,
-    /// The keys by their last use, each with the bytes of its value.
+    /// The keys ordered by last use, each with the size of its value.
     order: BTreeMap<u64, (K, usize)>,
     uses: u64,
     bytes: usize,

@@ -1,4 +1,5 @@
-//! The queue of messages that wait to be sent to one connection, and the limits at which a slow subscriber is disconnected.
+//! The queue of messages waiting to be sent to one connection, and the limits at which a slow
+//! subscriber is disconnected.
 
 use std::{
     collections::VecDeque,
@@ -16,9 +17,10 @@ use tokio::sync::Notify;
 
 use crate::{limits::MAILBOX_BYTES_MAX, memory_meter::MemoryMeter, reply::Reply};
 
-/// The memory of a message in addition to its channel and payload.
+/// The memory that a message uses in addition to its channel name and payload.
 pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 160;
-/// The memory of one entry in a queue that doubles when it grows.
+/// The memory charged for one queue entry. It is twice the entry's size, because the queue doubles
+/// when it grows.
 const ENTRY_BYTES: usize = 2 * size_of::<Entry>();
 
 /// A message, shared by all of its receivers.
@@ -31,7 +33,8 @@ pub(crate) struct Message {
 /// A message with the pattern that it matched.
 type Entry = (Option<Bytes>, Arc<Message>);
 
-/// A subscriber has missed a message, and is disconnected so that it knows.
+/// Indicates that a subscriber has missed a message. The subscriber is disconnected so that it
+/// notices the loss.
 pub(crate) struct MissedMessage;
 
 pub(crate) struct Mailbox {
@@ -45,7 +48,7 @@ struct MessageQueue {
     entries: VecDeque<Entry>,
     meter: MemoryMeter,
     bytes: u64,
-    /// Bytes that have arrived since the connection last took a message.
+    /// The size of the messages that have arrived since the connection last dequeued one.
     stalled_bytes: u64,
     /// The delivery round of the newest message.
     round: u64,
@@ -84,10 +87,11 @@ impl Mailbox {
         Ok(Some(Reply::Push([kind].into_iter().chain(parts.map(Reply::Bulk)).collect())))
     }
 
-    /// Adds a message, unless `is_cancelled` is set. The flag is read under the queue's lock, so no message can arrive after the connection
-    /// has set the flag and emptied the queue.
+    /// Adds a message, unless `is_cancelled` is set. The flag is read under the queue's lock, so no
+    /// message can arrive after the connection has set the flag and emptied the queue.
     ///
-    /// The connection cannot run while the messages of one round are added. The limits therefore apply only at the start of a round.
+    /// The connection cannot run while the messages of one delivery round are being added, so the
+    /// limits are only checked at the start of a round.
     pub(crate) fn put(&self, entry: Entry, round: u64, is_cancelled: &AtomicBool) {
         let mut queue = self.queue.lock();
         if queue.has_gap || is_cancelled.load(Ordering::Relaxed) {

@@ -1,4 +1,4 @@
-//! Counts the memory of replies while they are built, and reserves it in the memory budget.
+//! Tracks the memory of replies while they are built, and reserves it from the memory budget.
 
 use kvstore_service::{Budget, Reason, Reservation};
 
@@ -7,7 +7,8 @@ use crate::{
     limits::SEND_BYTES,
 };
 
-/// Small replies need no reservation, because they are copied into the socket's buffer at once. Larger ones are reserved in steps.
+/// Small replies need no reservation, because they are copied into the socket's buffer immediately.
+/// Memory for larger replies is reserved in increments.
 #[derive(Default)]
 pub(crate) struct MemoryMeter {
     bytes: usize,
@@ -19,8 +20,8 @@ impl MemoryMeter {
         self.bytes
     }
 
-    /// Counts more bytes. If the budget is used up, the error is permanent for a reply that needs most of the budget, because a retry is
-    /// unlikely to help.
+    /// Adds `bytes` to the total. If the budget is exhausted and the reply needs more than half of
+    /// it, the error is not retryable, because a retry is unlikely to succeed.
     pub(crate) fn add(&mut self, budget: &Budget, bytes: usize) -> Result<(), CommandError> {
         let total = self.bytes.saturating_add(bytes);
         if total > SEND_BYTES
@@ -39,7 +40,7 @@ impl MemoryMeter {
         Ok(())
     }
 
-    /// Returns to an earlier count.
+    /// Lowers the total to an earlier value and releases the excess memory.
     pub(crate) fn release_to(&mut self, bytes: usize) {
         self.bytes = bytes.min(self.bytes);
         if let Some(reservation) = &mut self.reservation {

@@ -1,4 +1,5 @@
-//! Prometheus metrics of commands. Handles are kept, so that a command costs no look-up by name.
+//! Prometheus metrics for commands. The metric handles are cached, so that a command does not need
+//! a lookup by name.
 
 use std::{sync::OnceLock, time::Duration};
 
@@ -6,7 +7,8 @@ use metrics::{Counter, Histogram, Unit, counter, describe_counter, describe_hist
 
 use crate::command::CommandTable;
 
-/// Made when first needed: most commands are never sent.
+/// The metric handles of one command. They are created lazily, because most commands are never
+/// used.
 #[derive(Default)]
 struct Handles {
     name: &'static str,
@@ -15,7 +17,8 @@ struct Handles {
     duration: OnceLock<Histogram>,
 }
 
-/// The handles of each command by its place in the table; those of unknown commands come last.
+/// The metric handles of each command, indexed like the command table. The last element is for
+/// unknown commands.
 pub(crate) struct CommandMetrics(Vec<Handles>);
 
 impl CommandMetrics {
@@ -27,7 +30,8 @@ impl CommandMetrics {
         describe_histogram!(
             "kvstore_redis_run_duration_seconds",
             Unit::Seconds,
-            "Time to execute a group of pipelined commands of one kind, labeled with its first command."
+            "Time to execute a group of pipelined commands of one kind, labeled with its first \
+             command."
         );
         Self(
             table

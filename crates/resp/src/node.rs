@@ -1,4 +1,4 @@
-//! `Node`: what the connections of a listener share.
+//! The state shared by all connections of a listener.
 
 use std::{
     collections::BTreeMap,
@@ -23,14 +23,14 @@ use crate::{
 #[derive(Debug, Clone)]
 pub(crate) struct Script {
     pub(crate) bytecode: Bytes,
-    /// Its first line has the flag `no-writes`.
+    /// Whether the script's shebang line has the `no-writes` flag.
     pub(crate) is_read_only: bool,
 }
 
-/// The counters of `INFO stats`, since the node started.
+/// The counters reported by `INFO stats`. They count from the node's startup.
 #[derive(Default)]
 pub(crate) struct Stats {
-    /// This is also the id of the newest connection.
+    /// The total number of accepted connections, which is also the ID of the newest connection.
     pub(crate) connections: AtomicU64,
     pub(crate) rejected_connections: AtomicU64,
     pub(crate) commands: AtomicU64,
@@ -41,19 +41,22 @@ pub(crate) struct Node {
     pub(crate) service: Service,
     pub(crate) transactions: TransactionManager,
     pub(crate) channels: Arc<Channels>,
-    /// For what clients without a token send: it must not take the memory of those that have one.
+    /// A separate budget for input from unauthenticated clients, so that they cannot use up the
+    /// memory of authenticated clients.
     pub(crate) anonymous_budget: Budget,
-    /// The part of the memory budget for replies and parsed hashes. The rest remains for writes even if clients do not read.
+    /// The part of the memory budget for replies and parsed hashes. The rest stays available for
+    /// writes even if clients do not read their replies.
     pub(crate) reply_budget: Budget,
     pub(crate) stats: Stats,
     pub(crate) keyspace: Keyspace,
     pub(crate) port: u16,
     pub(crate) started_at: Instant,
-    /// Each connection's settings, by its id.
+    /// The settings of each connection, keyed by connection ID.
     pub(crate) clients: Mutex<BTreeMap<u64, Arc<Client>>>,
-    /// The last key of each SCAN under way: clients take a cursor as a number, which can't hold a key.
+    /// The last key of each `SCAN` in progress. It is stored here because clients expect a cursor
+    /// to be a number, which cannot hold a key.
     pub(crate) cursors: Mutex<LruCache<u64, Key>>,
-    /// By the SHA-1 of their texts.
+    /// Compiled scripts, keyed by the SHA-1 digest of their source.
     pub(crate) scripts: Mutex<LruCache<String, Script>>,
 }
 

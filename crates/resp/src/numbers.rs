@@ -1,9 +1,9 @@
-//! Numbers in arguments and values, read as strictly as Redis reads them.
+//! Parses numbers in arguments and values as strictly as Redis does.
 
-/// Decimals that INCRBYFLOAT keeps.
+/// The number of decimal places that `INCRBYFLOAT` keeps.
 const DECIMALS: usize = 17;
 
-/// A whole number of 64 bits in its one form: no `+`, no leading zero, no space.
+/// Parses a 64-bit integer in canonical format, without a `+`, leading zeros or whitespace.
 pub(crate) fn integer(text: &[u8]) -> Option<i64> {
     let (sign, digits) = match text {
         b"0" => return Some(0),
@@ -20,11 +20,12 @@ pub(crate) fn integer(text: &[u8]) -> Option<i64> {
     })
 }
 
-/// A number with a fraction.
+/// A floating-point operand.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Float {
     binary: f64,
-    /// The same in fixed point, where it fits. Redis computes with 64 bits of mantissa, so that 0.1 + 0.2 is 0.3 there; a double's is not.
+    /// The same value in fixed point, if it fits. Redis computes with a 64-bit mantissa and reports
+    /// 0.1 + 0.2 as 0.3, which `f64` arithmetic would not.
     decimal: Option<i128>,
 }
 
@@ -41,7 +42,7 @@ impl Float {
         self.binary.is_finite()
     }
 
-    /// The text of a sum; `None` where it is not finite.
+    /// Returns the sum as a string, or `None` if it is not finite.
     pub(crate) fn plus(self, other: Self) -> Option<String> {
         let text = match self.decimal.zip(other.decimal).and_then(|(a, b)| a.checked_add(b)) {
             Some(sum) => {

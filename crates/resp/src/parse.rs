@@ -1,45 +1,47 @@
-//! The request parser: arrays of byte strings, and inline commands. It goes on where the last bytes ended, and knows no command.
+//! An incremental parser for requests, which are arrays of bulk strings or inline commands. It
+//! resumes where the previous input ended, and it does not interpret the commands.
 
 use std::ops::Range;
 
 use crate::{limits::LINE_BYTES_MAX, numbers::integer};
 
-/// A length has a sign and 19 digits at most.
+/// The maximum size of a length line. A length has a sign and at most 19 digits.
 const LENGTH_LINE_BYTES_MAX: usize = 24;
 
-/// What a command may have.
+/// The size limits of one command.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CommandLimits {
     pub(crate) arguments: usize,
     pub(crate) bytes: usize,
 }
 
-/// Bytes after which the connection can't go on.
+/// Invalid input after which the connection must be closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ProtocolError {
-    /// Redis's text.
+    /// Contains the error message, which follows the wording of Redis.
     Malformed(String),
-    /// A request of HTTP, which a web page can make a browser send: it gets no answer.
+    /// An HTTP request. It gets no reply, because a malicious web page can make a browser send one.
     Http,
 }
 
 type ParseResult<T> = Result<Option<T>, ProtocolError>;
 
-/// The parser of a connection.
+/// The parser state of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Parser(Option<Box<PartialArray>>);
 
-/// An array that has arrived in part. Its places count from its first byte.
+/// A partially received array. Its offsets are relative to its first byte.
 #[derive(Debug)]
 struct PartialArray {
     arguments: Vec<Range<usize>>,
-    /// Where the next argument begins, and how many are missing.
+    /// The offset of the next argument and the number of missing arguments.
     next: (usize, usize),
 }
 
 impl Parser {
-    /// Parses the command that begins at `start`, appends its arguments, and gives its end; `None` where it is incomplete. An empty
-    /// command has no arguments. An inline command is unquoted in place.
+    /// Parses the command at `start`, appends its argument ranges to `arguments` and returns its
+    /// end offset. Returns `None` if the command is incomplete. An empty command has no arguments.
+    /// An inline command is unquoted in place.
     pub(crate) fn next(
         &mut self,
         input: &mut [u8],
@@ -84,7 +86,7 @@ impl Parser {
         let (mut next, before) = ((at, usize::try_from(count).unwrap_or(0)), arguments.len());
         if next.1 > limits.arguments {
             return Err(malformed(&format!(
-                "invalid multibulk length; a command has at most {} arguments here",
+                "invalid multibulk length; the limit is {} arguments per command",
                 limits.arguments
             )));
         }
@@ -96,7 +98,8 @@ impl Parser {
     }
 }
 
-/// Appends the arguments that are missing, as far as they have arrived. Gives the end of the last one.
+/// Appends the missing arguments that have arrived. Returns the end offset once all of them have
+/// been parsed.
 #[inline]
 fn bulks(
     input: &[u8],
@@ -116,7 +119,8 @@ fn malformed(text: &str) -> ProtocolError {
     ProtocolError::Malformed(format!("ERR Protocol error: {text}"))
 }
 
-/// The number that begins at `at`, and the end of its line. Most have one or two digits.
+/// Parses the length at `at`, and returns it with the offset after its line. Most lengths have one
+/// or two digits, so those have a fast path.
 #[inline]
 fn length(input: &[u8], at: usize, error_message: &str) -> ParseResult<(i64, usize)> {
     let rest = input.get(at..).unwrap_or_default();
@@ -161,15 +165,16 @@ fn bulk(input: &[u8], at: usize, limits: CommandLimits) -> ParseResult<Range<usi
         start.saturating_add(usize::try_from(bytes).map_err(|_| malformed("invalid bulk length"))?);
     if end > limits.bytes {
         return Err(malformed(&format!(
-            "invalid bulk length; a command has at most {} bytes here",
+            "invalid bulk length; the limit is {} bytes per command",
             limits.bytes
         )));
     }
     match input.get(end..end + 2) {
         None => Ok(None),
         Some(b"\r\n") => Ok(Some(start..end)),
-        // Redis takes any two bytes, and so stores a value that its client counted wrongly.
-        Some(_) => Err(malformed("invalid bulk length; the value does not end there")),
+        // Redis accepts any two bytes here, so it stores a wrong value if the client miscalculated
+        // the length.
+        Some(_) => Err(malformed("invalid bulk length; the value is not followed by CRLF")),
     }
 }
 
@@ -187,7 +192,7 @@ fn inline(
         };
     };
     let words = split(input.get(..end).unwrap_or_default().trim_ascii_end())?;
-    // Words are never longer than their quoted form.
+    // The unquoted arguments fit in place, because they are never longer than the quoted ones.
     let mut at = 0;
     for word in words {
         input.iter_mut().skip(at).zip(&word).for_each(|(target, byte)| *target = *byte);
@@ -197,7 +202,7 @@ fn inline(
     Ok(Some(end + 1))
 }
 
-/// The words of a line, with the quotes and escapes of `redis-cli`.
+/// Splits a line into arguments, using the quoting and escaping rules of `redis-cli`.
 fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
     let name = line.split(u8::is_ascii_whitespace).next().unwrap_or_default();
     if line.ends_with(b" HTTP/1.1")
@@ -259,7 +264,8 @@ mod tests {
 
     use super::*;
 
-    /// The commands of an input that arrives in pieces, and its fault.
+    /// Parses the input in chunks of the given size, and returns the commands and the protocol
+    /// error, if any.
     fn parse(input: &[u8], chunk: usize) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
         let (mut parser, mut buffer, mut start, mut commands) =
             (Parser::default(), Vec::new(), 0, Vec::new());
@@ -293,8 +299,8 @@ mod tests {
             [&[b"GET", b"\r\n"], &[], &[b"set", b"a A\n", b"it's", b""], &[], &[b""]];
         for chunk in 1..=SAMPLE.len() {
             let (commands, error) = parse(SAMPLE, chunk);
-            assert_eq!(error, None, "pieces of {chunk}");
-            assert_eq!(commands, expected, "pieces of {chunk}");
+            assert_eq!(error, None, "chunks of {chunk} bytes");
+            assert_eq!(commands, expected, "chunks of {chunk} bytes");
         }
     }
 

@@ -1,5 +1,6 @@
-//! The pipeline: cuts the commands of a turn into runs of one kind, admits each run once, and answers in the order of the commands. A
-//! read waits for the writes before it, and a write's reply for its sync.
+//! Executes pipelined commands. It splits the received commands into groups of the same kind, runs
+//! admission control once per group, and replies in command order. A read waits for the writes
+//! before it, and the reply to a write waits for its sync.
 
 use std::{
     io,
@@ -23,7 +24,8 @@ use crate::{
     writes::CommandResults,
 };
 
-/// The first commands that go together, and how many keys they have at most.
+/// Returns the leading commands that can run as one group, and an upper bound on their number of
+/// keys.
 fn next_group<'a, 'b>(
     requests: &'a [Request<'b>],
     belongs: impl Fn(CommandKind) -> bool,
@@ -59,7 +61,8 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Answers the first command, and those after it that go with it. Gives their number.
+    /// Executes the first command and the following commands that belong to its group. Returns the
+    /// number of commands handled.
     async fn execute_group(
         &mut self,
         first: &Request<'_>,
@@ -114,7 +117,8 @@ impl Connection<'_> {
         Ok(group.len())
     }
 
-    /// A command's row and its caller, where the connection may send it now.
+    /// Validates and authenticates a command, and checks that it is allowed in the connection's
+    /// current state. Returns its specification and its caller.
     fn check_command(
         &mut self,
         request: &Request<'_>,
@@ -124,14 +128,15 @@ impl Connection<'_> {
             && !matches!(spec.name, "del" | "unlink")
         {
             return Err(CommandError::Limit(
-                "the command has too many arguments; send fewer at a time",
+                "the command has too many arguments; split it into smaller commands",
             ));
         }
         check_subcommand(spec.name, request.range(1), request.argument_ranges.len())?;
         let caller = match spec.name {
             "auth" | "hello" | "quit" | "reset" => Arc::clone(Caller::anonymous()),
-            // Neither the rate nor unreadable tokens refuse these: the commands behind them in a pipeline would run one by one, or in
-            // another database.
+            // These commands are exempt from rate limits and from token lookup failures. If they
+            // were rejected, the following commands in the pipeline would run outside the
+            // transaction or in the wrong database.
             "multi" | "discard" | "select" if self.has_token() => Arc::clone(Caller::anonymous()),
             _ => self.caller()?,
         };
@@ -139,7 +144,8 @@ impl Connection<'_> {
             && !spec.name.ends_with("subscribe")
             && !matches!(spec.name, "ping" | "quit" | "reset")
         {
-            let allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
+            let allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
+                allowed in this context";
             return Err(format!("ERR Can't execute '{}': {allowed}", spec.name).into());
         }
         Ok((spec, caller))
@@ -149,7 +155,8 @@ impl Connection<'_> {
         self.subscriptions.is_some() && self.client.version == Version::Resp2
     }
 
-    /// Answers a command that does not run. That aborts a transaction; a refused EXEC also ends it.
+    /// Sends the error for a rejected command. This aborts an open transaction, and a rejected
+    /// `EXEC` also discards it.
     async fn reject(
         &mut self,
         request: &Request<'_>,

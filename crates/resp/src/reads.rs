@@ -1,5 +1,6 @@
-//! How a group of pipelined reads reaches the service. `GET` reads straight from the entry cache, and other reads share one snapshot.
-//! Listings and reads of large hashes run on a thread, so that they do not delay the other connections of an async worker.
+//! Executes groups of pipelined reads. `GET` reads directly from the entry cache, and other reads
+//! share one snapshot. Listings and reads of large hashes run on a separate thread, so that they do
+//! not delay the other connections of an async worker.
 
 use std::{io, sync::Arc, time::Instant};
 
@@ -23,11 +24,12 @@ use crate::{
 
 /// The memory of one parsed argument.
 const ARGUMENT_BYTES: usize = size_of::<Bytes>() + size_of::<std::ops::Range<usize>>();
-/// A longer pattern can take very long to match against a large hash.
+/// A pattern longer than this can take a long time to match against a large hash.
 const SHORT_PATTERN_BYTES_MAX: usize = 64;
 
 impl Connection<'_> {
-    /// GETs, whose values are copied into the socket's buffer as they are found.
+    /// Executes a group of `GET` commands, copying each value into the socket's buffer as it is
+    /// found.
     pub(crate) async fn get_all(
         &mut self,
         session: &Session<'_>,
@@ -65,7 +67,8 @@ impl Connection<'_> {
             let (result, count) = match (read, large) {
                 (Ok(()), None) if !self.socket.is_full() => continue,
                 (Ok(()), large) => (Ok(large.clone().into()), usize::from(large.is_some())),
-                // The store would reject the remaining keys too, possibly after a separate wait for each one.
+                // The store would reject the remaining keys too, possibly after a separate wait for
+                // each one.
                 (Err(error), _) if error.is_retryable() => (Err(error), rest.len()),
                 (Err(error), _) => (Err(error), 1),
             };
@@ -80,7 +83,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Reads, listings, and commands that need no entries.
+    /// Executes a group of reads, listings or commands that access no keys.
     pub(crate) async fn read_all(
         &mut self,
         session: &Session<'_>,
@@ -117,7 +120,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Reads the keys of the commands.
+    /// Reads the keys of the commands into a view.
     async fn load(
         &self,
         session: &Session<'_>,
@@ -138,7 +141,8 @@ impl Connection<'_> {
         })
     }
 
-    /// Alternates between running some commands and sending their replies, so that only a few replies are in memory at a time.
+    /// Alternates between running some commands and sending their replies, so that only a few
+    /// replies are in memory at a time.
     async fn execute_reads(
         &mut self,
         session: &Session<'_>,
@@ -180,7 +184,7 @@ impl Connection<'_> {
             }
             done += results.results.len();
             self.send_results(session, rest, results).await?;
-            // A write fails if the client is gone, which ends the rest of its pipeline.
+            // Writing to a disconnected client fails, which stops the rest of its pipeline.
             if pool.is_some() && self.socket.stream.is_closed_by_peer() {
                 self.socket.flush().await?;
             }
@@ -189,7 +193,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Returns `None` if the client disconnects first.
+    /// Runs [`run_slice`] on a thread of `pool`. Returns `None` if the client disconnects first.
     async fn run_slice_on_thread(
         &self,
         session: &Session<'_>,
@@ -224,7 +228,8 @@ impl Connection<'_> {
     }
 }
 
-/// The pool that the commands need, or `None` if they are fast enough for an async worker.
+/// Returns the thread pool that the commands need, or `None` if they are fast enough for an async
+/// worker.
 fn pool_for(calls: &[Call], view: &TransactionView) -> Option<ReadPool> {
     let can_be_slow = |call: &Call| match call.spec.name {
         "info" => KeyCounts::from_arguments(&call.arguments) == KeyCounts::Exact,
@@ -245,7 +250,8 @@ fn pool_for(calls: &[Call], view: &TransactionView) -> Option<ReadPool> {
     (steps > 0 && view.is_heavy(steps)).then_some(ReadPool::Heavy)
 }
 
-/// Runs at least one command, and more until the replies fill a socket buffer or the time slice is over.
+/// Runs at least one command, and more until the replies fill a socket buffer or the time slice is
+/// over.
 fn run_slice(
     node: &Node,
     client: &mut Arc<Client>,
@@ -267,7 +273,8 @@ fn run_slice(
     for call in calls {
         let before = context.state.meter.bytes();
         let result = (call.spec.handler)(&mut context, &call.arguments).and_then(|reply| {
-            // Replies to reads mostly refer to values that the view has reserved, and the commands count what they copy.
+            // Replies to reads mostly refer to values that the view has already reserved, and the
+            // handlers charge for anything that they copy.
             if !matches!(call.spec.kind, CommandKind::Get | CommandKind::Read) {
                 context.charge(
                     reply.memory_bytes().saturating_sub(context.state.meter.bytes() - before),
@@ -279,7 +286,8 @@ fn run_slice(
             context.state.meter.release_to(before);
         }
         results.push(result);
-        // The slice begins after the first command, which may have parsed a hash for the others.
+        // The time slice starts after the first command, which may have parsed a hash that the
+        // others reuse.
         let is_over = deadline.abandoned.is_some()
             && Instant::now() > *slice_end.get_or_insert_with(|| Instant::now() + READ_SLICE_TIME);
         if is_over || context.state.meter.bytes() >= SEND_BYTES {

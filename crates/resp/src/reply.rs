@@ -1,8 +1,8 @@
-//! Replies, and their forms in RESP2 and RESP3. It knows no socket.
+//! Reply values and their RESP2 and RESP3 encodings. This module does no I/O.
 
 use bytes::Bytes;
 
-/// The version of the protocol that a connection speaks.
+/// The protocol version that a connection uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Version {
     #[default]
@@ -10,32 +10,32 @@ pub(crate) enum Version {
     Resp3 = 3,
 }
 
-/// What a command answers.
+/// The reply to a command.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Reply {
     Status(Bytes),
-    /// With its first word, by which clients tell errors apart.
+    /// An error message. Its first word is the error code that clients act on.
     Error(Bytes),
     Integer(i64),
     Double(f64),
     Bulk(Bytes),
-    /// An integer of any size, as digits.
+    /// An integer of any size, as decimal digits.
     BigNumber(Bytes),
-    /// Text for people, with the name of its format.
+    /// Human-readable text with a three-letter format name.
     Verbatim([u8; 3], Bytes),
     Null,
     NullArray,
     Array(Vec<Self>),
     Set(Vec<Self>),
-    /// Names and values in turn.
+    /// Alternating keys and values.
     Map(Vec<Self>),
     Push(Vec<Self>),
 }
 
-/// What follows the head of a reply.
+/// The part of a reply that follows its header.
 pub(crate) enum ReplyBody {
     Empty,
-    /// These bytes, and the end of a line.
+    /// These bytes, followed by CRLF.
     Bytes(Bytes),
     Elements(Vec<Reply>),
 }
@@ -63,7 +63,7 @@ impl Reply {
         Self::Map(pairs.into_iter().flat_map(|(name, value)| [Self::bulk(name), value]).collect())
     }
 
-    /// The memory that it keeps, about.
+    /// Returns the approximate memory usage.
     pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
@@ -79,7 +79,8 @@ impl Reply {
             }
     }
 
-    /// Appends its head. The rest is left to the caller, which can send in between.
+    /// Appends the reply's header and returns its body. The caller writes the body, so that it can
+    /// flush in between.
     pub(crate) fn write_header(self, out: &mut Vec<u8>, version: Version) -> ReplyBody {
         let is_resp3 = version == Version::Resp3;
         let (kind, count, elements) = match self {
@@ -132,7 +133,7 @@ impl From<Option<Bytes>> for Reply {
     }
 }
 
-/// Appends a value, or its absence, without a `Reply`.
+/// Appends a bulk string or a null without constructing a `Reply`.
 pub(crate) fn write_value(out: &mut Vec<u8>, value: Option<&Bytes>, version: Version) {
     let Some(value) = value else {
         Reply::Null.write_header(out, version);
@@ -149,7 +150,8 @@ fn write_length(out: &mut Vec<u8>, kind: u8, length: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// A line break in the text, which may be a client's own, would begin another reply.
+/// Appends a one-line reply. Line breaks are replaced with spaces, because the text may come from a
+/// client and a line break would start another reply.
 fn write_line(out: &mut Vec<u8>, kind: u8, text: &[u8]) -> ReplyBody {
     out.push(kind);
     out.extend(text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }));

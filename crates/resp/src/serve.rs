@@ -1,6 +1,7 @@
-//! Redis's protocol on the connections of `kvstore-net`: each connection waits without a buffer, and takes turns with the others.
+//! Serves the Redis protocol on `kvstore-net` connections. An idle connection holds no buffers, and
+//! a busy connection regularly yields to the others.
 //!
-//! How connections are accepted, limited and ended is not known here.
+//! `kvstore-net` is responsible for accepting, limiting and closing connections.
 
 use std::{
     future::{pending, poll_fn},
@@ -35,9 +36,9 @@ use crate::{
     socket::Socket,
 };
 
-/// Serves until `shutdown` is cancelled, then drains within the limit. Returns how many connections were cut.
-//
-// Boxed: an `async fn` would be compiled again by each crate that awaits it.
+/// Serves connections until `shutdown` is canceled, and then drains them within the configured time
+/// limit. Returns the number of connections that were closed forcibly.
+// The future is boxed, because an `async fn` would be compiled again by each crate that awaits it.
 pub fn serve(
     listener: TcpListener,
     service: Service,
@@ -78,7 +79,8 @@ impl RespProtocol {
 }
 
 impl Protocol for RespProtocol {
-    // An idle connection is its task and this future. Apart they fit smaller blocks of the allocator, since a task is aligned.
+    // An idle connection consists of its task and this future. Boxing the future separately lets
+    // both use smaller allocator blocks, because tasks have a large alignment.
     fn serve(
         &self,
         stream: Stream,
@@ -121,10 +123,12 @@ impl Protocol for RespProtocol {
 }
 
 impl Connection<'_> {
-    /// `Ok` where the server ends the connection, and the client is still to read the last reply.
+    /// Runs the connection's main loop. Returns `Ok` if the server closes the connection and the
+    /// client has yet to read the last reply.
     #[expect(
         clippy::manual_async_fn,
-        reason = "an `async fn` would keep its arguments twice for as long as the connection is idle"
+        reason = "an `async fn` would store its arguments twice for as long as the connection is \
+            idle"
     )]
     fn serve(
         &mut self,
@@ -145,7 +149,7 @@ impl Connection<'_> {
                     tokio::task::yield_now().await;
                 }
                 watch.start_request();
-                // Boxed, so that an idle connection does not hold its memory.
+                // The future is boxed, so that an idle connection does not hold its memory.
                 let made_progress = Box::pin(self.process_input(&mut parser)).await?;
                 self.incomplete_since = (!made_progress && !self.socket.input.is_empty())
                     .then(|| self.incomplete_since.unwrap_or_else(Instant::now));
@@ -167,7 +171,7 @@ impl Connection<'_> {
         }
     }
 
-    /// Waits for the rest of a command, or as a subscriber for a command or a message.
+    /// Waits for the rest of a command or, on a subscriber connection, for a command or a message.
     async fn wait(&mut self, watch: &RequestTracker, closing: &ConnectionCloser) -> io::Result<()> {
         let incomplete_since = self.incomplete_since;
         let subscriber = self.subscriptions.as_ref().map(|subscriptions| {
@@ -200,10 +204,12 @@ impl Connection<'_> {
         }
     }
 
-    /// Answers the commands that have come whole, within the limits of a turn. `false` where there was none.
+    /// Runs one iteration of the main loop, which executes the fully received commands up to the
+    /// per-iteration limits. Returns `false` if there was no complete command.
     async fn process_input(&mut self, parser: &mut Parser) -> io::Result<bool> {
         let (node, body_bytes) = (self.node, self.node.service.limits().body_bytes_max);
-        // Without a token a turn is one command, which may be the AUTH that allows a large next one.
+        // An unauthenticated connection runs one command per iteration, because that command may be
+        // the `AUTH` that allows the next one to be large.
         let (bounds, commands_max) = if self.has_token() {
             self.socket.set_authenticated(node.service.budget(), &node.reply_budget, body_bytes);
             (CommandLimits { arguments: ARGUMENTS_MAX, bytes: body_bytes }, ITERATION_COMMANDS_MAX)
@@ -230,7 +236,7 @@ impl Connection<'_> {
             }
             ends.push(argument_ranges.len());
         }
-        // Splitting a buffer that is still growing would have it copied.
+        // Splitting a buffer that is still growing would force a copy.
         let bytes = if parsed > 0 {
             self.socket.input.split_to(parsed).freeze()
         } else {
@@ -267,7 +273,8 @@ impl Connection<'_> {
         Ok(parsed > 0)
     }
 
-    /// Sends the error after which the rest of the input can't be read.
+    /// Sends an error after which the remaining input cannot be parsed, and marks the connection
+    /// for closing.
     async fn close_with_error(&mut self, error: CommandError) -> io::Result<()> {
         self.is_closing = true;
         self.socket.input.clear();

@@ -1,4 +1,5 @@
-//! A connection's socket with its buffers, which exist only while there is something in them. It knows replies, and no command.
+//! A connection's socket and its buffers, which are only allocated while they contain data. This
+//! module writes replies but does not interpret commands.
 
 use std::{
     future::poll_fn,
@@ -26,7 +27,8 @@ use crate::{
     reply::{Reply, ReplyBody, Version},
 };
 
-/// How often received bytes are held at most: the buffer doubles as it grows, and a value is copied once on its way to the disk.
+/// The factor by which the memory for received bytes may exceed their size. The buffer doubles as
+/// it grows, and a value is copied once on its way to the disk.
 const MEMORY_FACTOR: u64 = 2;
 /// How often a listing checks whether its client is still connected.
 const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -34,23 +36,26 @@ const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Socket {
     pub(crate) stream: Stream,
     state: Arc<ConnectionState>,
-    /// What has come and is not parsed yet.
+    /// Received bytes that have not been parsed yet.
     pub(crate) input: BytesMut,
     pub(crate) output: Vec<u8>,
-    /// Bytes that have come since the turn began, and before it without being answered; and their share of the budget.
+    /// The number of bytes received in this iteration, plus the earlier bytes that have not been
+    /// processed yet. `reservation` covers their memory.
     received: usize,
     reservation: Reservation,
-    /// How much is received while the client does not read. Many send a whole pipeline first.
+    /// The maximum input that is buffered while the client is not reading. Many clients send a
+    /// whole pipeline before they read any reply.
     read_ahead_bytes: usize,
     backlog: Option<Box<ReplyBacklog>>,
-    /// What a backlog takes its memory from; `None` where there is to be none.
+    /// The budget for the backlog, or `None` if no backlog is allowed.
     backlog_budget: Option<Budget>,
-    /// The budget for the buffers of a connection that waits until its client reads.
+    /// The budget for the buffers of a connection that is waiting for its client to read.
     reply_budget: Budget,
 }
 
-/// Replies that the client has not taken while it goes on sending. They are never more than the commands that wait, so a long pipeline
-/// of writes, whose replies are short, is served as it comes.
+/// Replies that the client has not read because it is still sending. The backlog never exceeds the
+/// size of the pending input. A long pipeline of writes has short replies, so it can be processed
+/// as it arrives.
 struct ReplyBacklog {
     bytes: BytesMut,
     reservation: Reservation,
@@ -75,7 +80,7 @@ impl Socket {
         }
     }
 
-    /// Takes its memory from another budget from now on, and reads ahead so far.
+    /// Switches to the budgets and the read-ahead limit of an authenticated connection.
     pub(crate) fn set_authenticated(
         &mut self,
         budget: &Budget,
@@ -89,7 +94,7 @@ impl Socket {
         }
     }
 
-    /// Runs a command that can take long. Returns `None` if the client disconnects first.
+    /// Runs a potentially slow command. Returns `None` if the client disconnects first.
     pub(crate) async fn while_connected<T>(&self, command: impl Future<Output = T>) -> Option<T> {
         let disconnected = async {
             while !self.stream.is_closed_by_peer() {
@@ -104,11 +109,13 @@ impl Socket {
         }
     }
 
-    /// Receives more, up to what a turn takes. Fails with `OutOfMemory` where the budget has no room, and with `UnexpectedEof` at the end.
+    /// Receives more input, up to the limit of one iteration. Fails with `OutOfMemory` if the
+    /// budget is exhausted, and with `UnexpectedEof` at the end of the stream.
     pub(crate) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let (before, mut read) = (self.input.len(), ready!(self.poll_read(cx))?);
         while read == RECEIVE_BYTES && self.input.len() - before < ITERATION_BYTES_MAX {
-            // An error comes again once what has come is answered.
+            // An error can be ignored here, because it recurs after the received commands have been
+            // processed.
             let Poll::Ready(Ok(more)) = self.poll_read(cx) else { break };
             read = more;
         }
@@ -133,12 +140,12 @@ impl Socket {
         })
     }
 
-    /// Sends what is left of a turn, and frees its memory.
+    /// Flushes the remaining output of an iteration and frees its buffers.
     pub(crate) async fn end_iteration(&mut self) -> io::Result<()> {
         self.flush().await?;
         self.output = Vec::new();
         if self.input.len() <= RECEIVE_BYTES {
-            // The rest would keep the whole of a large buffer.
+            // Copy the remaining input, because it would keep a large buffer alive.
             self.input = BytesMut::from(&*self.input);
             self.received = self.input.len();
             let _ = self.reservation.resize(0);
@@ -152,13 +159,13 @@ impl Socket {
         Ok(())
     }
 
-    /// Sends the last replies.
+    /// Sends the final replies.
     pub(crate) async fn finish(&mut self) -> io::Result<()> {
         self.backlog_budget = None;
         self.flush().await
     }
 
-    /// Sends as much of the backlog as the client takes now.
+    /// Sends as much of the backlog as the socket accepts without blocking.
     pub(crate) fn send_backlog(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.backlog.is_some() {
             let _ = self.poll_write(cx, &mut &[][..])?;
@@ -170,7 +177,7 @@ impl Socket {
         self.output.len() >= SEND_BYTES
     }
 
-    /// Appends a reply, and sends whenever enough has gathered.
+    /// Appends a reply to the output buffer, and flushes whenever the buffer is full.
     pub(crate) async fn send(&mut self, reply: Reply, version: Version) -> io::Result<()> {
         let (mut next, mut open) = (Some(reply), Vec::new());
         loop {
@@ -206,13 +213,15 @@ impl Socket {
         Ok(())
     }
 
-    /// `buffer_bytes` is the size of the output buffer.
+    /// Writes `bytes` to the socket or the backlog. `buffer_bytes` is the size of the output
+    /// buffer, which is reserved while the write waits.
     async fn write(&mut self, mut bytes: &[u8], buffer_bytes: usize) -> io::Result<()> {
         if let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(self.poll_write(cx, &mut bytes))).await
         {
             return done;
         }
-        // While it waits, the connection keeps its output buffer and its parsed commands, which are a few times as large as their text.
+        // While it waits, the connection keeps its output buffer and its parsed commands, which are
+        // a few times larger than their encoding.
         let reservation = self
             .reply_budget
             .reserve((buffer_bytes + (4 * self.received).min(2 * ITERATION_BYTES_MAX)) as u64);
@@ -250,7 +259,7 @@ impl Socket {
         self.backlog.as_ref().map_or(0, |backlog| backlog.bytes.len())
     }
 
-    /// Appends bytes to the backlog, where it has room for them.
+    /// Appends bytes to the backlog if they fit, and returns whether they did.
     fn defer(&mut self, bytes: &[u8]) -> bool {
         let length = self.backlog_bytes() + bytes.len();
         let Some(budget) = self
@@ -275,7 +284,7 @@ impl Socket {
         is_reserved
     }
 
-    /// Writes the backlog, then these bytes.
+    /// Writes the backlog and then `bytes`.
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &mut &[u8]) -> Poll<io::Result<()>> {
         if let Some(backlog) = &mut self.backlog {
             ready!(poll_write_all(&mut self.stream, cx, &mut backlog.bytes))?;

@@ -1,4 +1,4 @@
-//! A connection's subscriptions: SUBSCRIBE and its family, and sending the messages that wait for it.
+//! Implements `SUBSCRIBE` and related commands, and sends queued messages to a subscriber.
 
 use std::{collections::HashMap, io, pin::pin, sync::Arc};
 
@@ -25,7 +25,8 @@ impl Connection<'_> {
         self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.topics.len())
     }
 
-    /// Gives a confirmation for each name. A pattern gets the messages of those channels alone that the caller may read.
+    /// Subscribes to each name and returns the confirmations. A pattern only receives messages from
+    /// channels that the caller may read.
     pub(crate) fn subscribe(
         &mut self,
         session: &Session<'_>,
@@ -34,9 +35,10 @@ impl Connection<'_> {
         names: &[Bytes],
     ) -> Result<Vec<CommandResult>, CommandError> {
         if self.subscription_count() + names.len() > SUBSCRIPTIONS_MAX {
-            return Err(
-                format!("ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions").into()
-            );
+            return Err(format!(
+                "ERR a connection cannot have more than {SUBSCRIPTIONS_MAX} subscriptions"
+            )
+            .into());
         }
         session.check(Permission::Read)?;
         for name in names {
@@ -76,8 +78,9 @@ impl Connection<'_> {
         Ok(confirmations)
     }
 
-    /// Sends every message that `PUBLISH` has counted for these subscriptions, ends them, and returns the confirmations. Without names it
-    /// ends all subscriptions of the kind.
+    /// Sends every message that `PUBLISH` has counted for these subscriptions, removes the
+    /// subscriptions and returns the confirmations. If `names` is empty, removes all subscriptions
+    /// of this kind.
     pub(crate) async fn unsubscribe(
         &mut self,
         (command, topic): (&'static str, Topic),
@@ -120,7 +123,8 @@ impl Connection<'_> {
         Ok(names.into_iter().map(confirm).collect())
     }
 
-    /// Sends the messages that this node has committed so far, so that the next reply does not overtake them.
+    /// Sends the messages that this node has committed so far, so that the next reply does not
+    /// overtake them.
     pub(crate) async fn deliver_committed(&mut self) -> io::Result<()> {
         let node = self.node;
         if let (Some(_), Ok(record)) = (&self.subscriptions, node.service.last_record()) {
@@ -136,11 +140,12 @@ impl Connection<'_> {
     }
 
     async fn deliver_queued(&mut self) -> io::Result<()> {
-        // Asking for one more also detects a gap if the queue is empty.
+        // Requesting one extra message also detects a missed message if the queue is empty.
         self.deliver_up_to(self.mailbox().map_or(0, |mailbox| mailbox.len() + 1)).await
     }
 
-    /// Keeps sending messages while it waits, because otherwise the connection would count as a slow subscriber.
+    /// Waits for `event` and keeps sending messages, because otherwise the connection would count
+    /// as a slow subscriber.
     async fn deliver_until(&mut self, event: impl Future<Output = ()>) -> io::Result<()> {
         let Some(mailbox) = self.mailbox() else { return Ok(()) };
         let mut event = pin!(tokio::time::timeout(DELIVERY_WAIT_MAX, event));
@@ -153,7 +158,8 @@ impl Connection<'_> {
         }
     }
 
-    /// A subscriber that has missed a message is disconnected.
+    /// Sends up to `count` messages. Fails if the subscriber has missed a message, which closes the
+    /// connection.
     async fn deliver_up_to(&mut self, count: usize) -> io::Result<()> {
         let Some(mailbox) = self.mailbox() else { return Ok(()) };
         for _ in 0..count {
@@ -172,5 +178,5 @@ impl Connection<'_> {
     }
 }
 
-/// What a subscription takes beside its name, about.
+/// The approximate memory that a subscription uses in addition to its name.
 const SUBSCRIPTION_BYTES: u64 = 512;

@@ -1,5 +1,5 @@
-//! How a group of pipelined writes reaches the service. Plain puts are one batch, and all other writes are one transaction, so a group costs
-//! one sync.
+//! Executes groups of pipelined writes. A group of unconditional puts is written as one batch, and
+//! any other group as one transaction, so each group needs only one sync.
 
 use std::{io, sync::Arc, time::Instant};
 
@@ -20,7 +20,7 @@ use crate::{
     reply::Reply,
 };
 
-/// The replies to several commands, with their share of the memory budget.
+/// The results of several commands, together with their memory reservation.
 pub(crate) struct CommandResults {
     pub(crate) results: Vec<CommandResult>,
     pub(crate) meter: MemoryMeter,
@@ -31,7 +31,8 @@ impl CommandResults {
         Self { results, meter: MemoryMeter::default() }
     }
 
-    /// Runs commands in turn. An error of one leaves the others, unless `aborts_all` says so of it.
+    /// Runs commands in order. A failed command does not affect the others, unless `aborts_all`
+    /// returns `true` for its error.
     pub(crate) fn execute(
         context: &mut Context<'_>,
         calls: &[Call],
@@ -59,16 +60,16 @@ impl CommandResults {
     }
 }
 
-/// A transaction, as far as it is known before it runs.
+/// The parts of a transaction that are known before it runs.
 pub(crate) struct TransactionPlan {
     pub(crate) calls: Arc<[Call]>,
-    /// Keys beside those of the calls.
+    /// Keys to load in addition to the keys of the calls.
     pub(crate) watched: Vec<Key>,
     pub(crate) retries: u32,
 }
 
 impl Connection<'_> {
-    /// Sends the replies to the first commands of a group.
+    /// Sends the replies to the leading commands of a group.
     pub(crate) async fn send_results(
         &mut self,
         session: &Session<'_>,
@@ -83,7 +84,8 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Writes that are all plain puts, as one batch without a read. `None`, and nothing is done, where they need a transaction.
+    /// Writes a group of unconditional puts as one batch, without reading first. Returns `None` and
+    /// writes nothing if the commands need a transaction.
     pub(crate) async fn put_all(
         &self,
         session: &Session<'_>,
@@ -107,7 +109,8 @@ impl Connection<'_> {
             .transpose()
     }
 
-    /// Runs writes or a script as one transaction. The commands of a pipeline are independent, so a group that fails as a whole is split.
+    /// Runs writes or a script as one transaction. The commands of a pipeline are independent, so a
+    /// group that fails as a whole is split and retried.
     pub(crate) async fn transact_all(
         &mut self,
         session: &Session<'_>,
@@ -133,7 +136,8 @@ impl Connection<'_> {
                     self.apply_patch(session, request.range(1), patch).await,
                 ]),
                 (Ok(None), [_], None) => CommandResults::new(vec![Err(Reason::Contention.into())]),
-                // Halving isolates the contended commands with far fewer syncs than running each command separately.
+                // Halving isolates the contended commands with far fewer syncs than running each
+                // command separately.
                 (Ok(None), ..) => {
                     groups.extend(group.chunks(group.len().div_ceil(2)).rev());
                     continue;
@@ -149,7 +153,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Runs a body as a transaction. `None` where it conflicts every time.
+    /// Runs `body` as a transaction. Returns `None` if every attempt conflicts.
     pub(crate) async fn transact<T: Send + 'static>(
         &mut self,
         session: &Session<'_>,
@@ -195,7 +199,8 @@ impl Connection<'_> {
             );
             result.map(|result| (result, client, state.counted))
         };
-        // The subscribers that were counted can leave once the transaction has ended, because its messages are in the log by then.
+        // The counted subscribers may unsubscribe once the transaction has ended, because its
+        // messages are in the log by then.
         let Some((result, client, _counted)) =
             session.transact(&self.node.transactions, transaction, closure).await?.transpose()?
         else {
@@ -225,7 +230,8 @@ impl Connection<'_> {
     }
 }
 
-/// The patch that has the same effect as a command, if there is one. A patch cannot conflict, even on a key that several nodes write.
+/// Returns the patch that has the same effect as a command, if there is one. A patch cannot
+/// conflict, even on a key that several nodes write.
 fn equivalent_patch(session: &Session<'_>, Call { spec, arguments }: &Call) -> Option<Patch> {
     let (edit, expiry) = match increment_of(spec.name, arguments) {
         Some(delta) => (Edit::Increment(delta.ok()?), Expiry::Keep),

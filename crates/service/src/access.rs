@@ -1,4 +1,5 @@
-//! Access control: the rights of callers, and the one check of them. It does not know how a caller has proved an identity.
+//! Authorization: the permissions of a caller and the checks that enforce them. Authentication
+//! happens elsewhere.
 
 use std::{
     num::NonZeroU32,
@@ -15,28 +16,30 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Grant, Permission, ServiceError, TokenRecord, messages};
 
-/// The name of the server's own token, and of callers where no token is needed.
+/// The name of the root token, which is also used for callers that need no token.
 pub(crate) const ROOT_NAME: &str = "-";
-/// Prefixes that a refusal lists.
+/// The maximum number of prefixes listed in a permission error.
 const LISTED_PREFIXES_MAX: usize = 5;
 
-/// An identity with its rights.
+/// An authenticated identity and its permissions.
 #[derive(Debug)]
 pub struct Caller {
     name: Box<str>,
     grants: Vec<Grant>,
-    /// The rights of all grants, as bits.
+    /// The union of the permissions of all grants, as a bit set.
     permission_bits: u8,
     expires_at: Option<Timestamp>,
     requests_per_second: Option<NonZeroU32>,
     rate: Option<DefaultDirectRateLimiter>,
-    /// For each request: asking the token for it would take a lock.
+    /// Mirrors `revocation` so that each request can check it without the lock that a
+    /// `CancellationToken` takes.
     is_revoked: AtomicBool,
     revocation: CancellationToken,
 }
 
 impl Caller {
-    /// A caller without rights, for requests that need no token: probes, documents, a protocol's handshake.
+    /// Returns a caller with no permissions, for requests that need no token, such as probes,
+    /// documentation pages, and protocol handshakes.
     #[must_use]
     pub fn anonymous() -> &'static Arc<Self> {
         static INSTANCE: LazyLock<Arc<Caller>> =
@@ -44,19 +47,19 @@ impl Caller {
         &INSTANCE
     }
 
-    /// The caller of a server without tokens.
+    /// Returns the caller that is used when the server has no tokens.
     pub(crate) fn unrestricted() -> &'static Arc<Self> {
         static INSTANCE: LazyLock<Arc<Caller>> =
             LazyLock::new(|| Arc::new(Caller::with_all_permissions()));
         &INSTANCE
     }
 
-    /// One that may do everything until its token is another one.
+    /// Creates a caller with all permissions. It is valid until the root token changes.
     pub(crate) fn with_all_permissions() -> Self {
         Self::new(ROOT_NAME, vec![Grant::unscoped(&Permission::ALL)], None)
     }
 
-    /// The bearer of a token, with these grants.
+    /// Creates the caller for a token, with the given grants.
     pub(crate) fn from_token(record: &TokenRecord, grants: Vec<Grant>) -> Self {
         Self {
             expires_at: record.expires_at(),
@@ -80,55 +83,55 @@ impl Caller {
         }
     }
 
-    /// The name of its token; `-` for that of the server, or where none is needed.
+    /// Returns the token's name, which is `-` for the root token or if no token is required.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its rights, with the keys that they cover.
+    /// Returns the caller's grants.
     #[must_use]
     pub fn grants(&self) -> &[Grant] {
         &self.grants
     }
 
-    /// The expiry of its token.
+    /// Returns when the caller's token expires.
     #[must_use]
     pub const fn expires_at(&self) -> Option<Timestamp> {
         self.expires_at
     }
 
-    /// The rate limit of its token at each node.
+    /// Returns the token's rate limit, which each node enforces separately.
     #[must_use]
     pub const fn requests_per_second(&self) -> Option<NonZeroU32> {
         self.requests_per_second
     }
 
-    /// Whether it has a right, over some keys at least.
+    /// Returns whether the caller has a permission for at least some keys.
     #[must_use]
     pub const fn has(&self, permission: Permission) -> bool {
         self.permission_bits & permission as u8 != 0
     }
 
-    /// Whether its rights have ended since it was made.
+    /// Returns whether the caller's token has been revoked or has expired.
     #[must_use]
     pub fn is_revoked(&self) -> bool {
         self.is_revoked.load(Ordering::Relaxed)
     }
 
-    /// Ends its rights, and what it has open.
+    /// Revokes the caller's permissions and cancels its open streams.
     pub(crate) fn revoke(&self) {
         self.is_revoked.store(true, Ordering::Relaxed);
         self.revocation.cancel();
     }
 
-    /// Is cancelled when its rights end.
+    /// Returns a token that is canceled when the caller's permissions are revoked or expire.
     #[must_use]
     pub fn revocation(&self) -> CancellationToken {
         self.revocation.clone()
     }
 
-    /// Counts commands for the rate limit. Returns how many of them it allows.
+    /// Charges `commands` commands to the rate limit and returns how many of them are allowed.
     pub(crate) fn acquire_rate_limit(&self, commands: usize) -> Result<usize, Reason> {
         let Some(rate) = &self.rate else { return Ok(commands) };
         if u32::try_from(commands)
@@ -144,10 +147,10 @@ impl Caller {
         }
     }
 
-    /// Checks a right that has nothing to do with keys.
+    /// Checks that the caller has a permission, regardless of key prefixes.
     pub(crate) fn check(&self, permission: Permission) -> Result<(), ServiceError> {
         if self.is_revoked() {
-            // While the request was on its way.
+            // The token was revoked while the request was in flight.
             return Err(ServiceError::TokenRevoked);
         }
         if self.has(permission) {
@@ -157,7 +160,7 @@ impl Caller {
         }
     }
 
-    /// Whether it may see what is stored under a key.
+    /// Returns whether the caller may read the value of `key`.
     #[must_use]
     pub fn may_read(&self, key: &Key) -> bool {
         self.may_read_str(key.as_str())
@@ -169,10 +172,11 @@ impl Caller {
             && self.covers(Permission::Read, |prefix| key.starts_with(prefix))
     }
 
-    /// The prefixes over which it has a right; the empty one where that covers all keys.
+    /// Returns the key prefixes for which the caller has a permission. An empty prefix means all
+    /// keys.
     ///
     /// # Errors
-    /// It does not have the right at all.
+    /// Fails if the caller does not have the permission for any key.
     pub fn prefixes(&self, permission: Permission) -> Result<Vec<&str>, ServiceError> {
         self.check(permission)?;
         let all = self.grants_with(permission).any(|grant| grant.prefixes.is_empty()).then_some("");
@@ -184,10 +188,10 @@ impl Caller {
             .collect())
     }
 
-    /// Checks a right over one key.
+    /// Checks that the caller has a permission for `key`.
     ///
     /// # Errors
-    /// It does not have it.
+    /// Fails if the permission is missing or does not cover the key.
     pub fn check_key(&self, permission: Permission, key: &Key) -> Result<(), ServiceError> {
         if messages::is_reserved(key.as_str()) {
             let keys =
@@ -201,7 +205,7 @@ impl Caller {
         )
     }
 
-    /// Checks a right over all keys of a range.
+    /// Checks that the caller has a permission for every key in `range`.
     pub(crate) fn check_range(
         &self,
         permission: Permission,
@@ -209,7 +213,7 @@ impl Caller {
     ) -> Result<(), ServiceError> {
         let keys = || match range.lower_text() {
             "\u{1}" => "a range without a prefix".to_owned(),
-            text => format!("a part of the range from {text:?}"),
+            text => format!("part of the range that starts at {text:?}"),
         };
         self.check_keys(permission, keys, |prefix| range.lies_within(prefix))
     }
@@ -225,7 +229,7 @@ impl Caller {
             return Ok(());
         }
         let keys = format!(
-            "{}; the token may {} only keys that begin with {}",
+            "{}; it may only {} keys that start with {}",
             keys(),
             permission.name(),
             self.listed_prefixes(permission)
@@ -243,7 +247,7 @@ impl Caller {
         self.grants.iter().filter(move |grant| grant.rights.contains(&permission))
     }
 
-    /// The prefixes of a right, for a message.
+    /// Formats the prefixes of a permission for an error message.
     fn listed_prefixes(&self, permission: Permission) -> String {
         let mut prefixes = self.grants_with(permission).flat_map(|grant| &grant.prefixes);
         let mut listed: Vec<_> = prefixes

@@ -1,4 +1,5 @@
-//! The access document: the tokens of a store, which it keeps beside its entries as one value. A token itself is not in it, but its hash.
+//! The access document, which lists a store's tokens. It is stored as a single value alongside the
+//! entries, and it contains only the hash of each token's secret.
 
 use std::{collections::HashSet, num::NonZeroU32};
 
@@ -7,26 +8,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::Grant;
 
-/// What this version writes. One that a later version has made may ask for what this one can't enforce.
+/// The format that this version writes. Later formats are rejected because they may contain
+/// restrictions that this version cannot enforce.
 const FORMAT: u32 = 1;
 
-/// A token, as far as it is known after it was given out.
+/// The stored properties of a token, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRecord {
-    /// Tells it from others.
+    /// The token's unique name.
     pub name: String,
-    /// Stored as `rights` and `prefixes`, which is all that a version without grants reads: it allows less, never more.
+    /// Stored as `rights` and `prefixes`. A version that does not support multiple grants reads
+    /// only these fields, so it can only allow less than intended.
     #[serde(flatten)]
     first_grant: Grant,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     further_grants: Vec<Grant>,
-    /// When it was made, in microseconds since 1970.
+    /// The creation time, in microseconds since the Unix epoch.
     created_at: i64,
-    /// When it ends, likewise.
+    /// The expiry time, in microseconds since the Unix epoch.
     expires_at: Option<i64>,
-    /// The rate that each node allows.
+    /// The rate limit, which each node enforces separately.
     pub requests_per_second: Option<NonZeroU32>,
-    /// BLAKE3, in hexadecimal digits.
+    /// The hex-encoded BLAKE3 hash of the secret.
     pub(crate) hash: String,
 }
 
@@ -49,19 +52,19 @@ impl TokenRecord {
         }
     }
 
-    /// What its bearer may do: one grant or more.
+    /// Returns the token's grants. There is always at least one.
     #[must_use]
     pub fn grants(&self) -> Vec<Grant> {
         std::iter::once(&self.first_grant).chain(&self.further_grants).cloned().collect()
     }
 
-    /// When it was made.
+    /// Returns when the token was created.
     #[must_use]
     pub const fn created_at(&self) -> Timestamp {
         Timestamp::from_micros(self.created_at)
     }
 
-    /// When it ends, if it does.
+    /// Returns when the token expires, if ever.
     #[must_use]
     pub fn expires_at(&self) -> Option<Timestamp> {
         self.expires_at.map(Timestamp::from_micros)
@@ -72,26 +75,27 @@ impl TokenRecord {
     }
 }
 
-/// A token to make.
+/// The parameters for creating a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewToken {
-    /// 1 to 64 letters, digits, hyphens and underscores.
+    /// The name, which consists of 1 to 64 letters, digits, hyphens and underscores.
     pub name: String,
-    /// What its bearer may do.
+    /// The token's permissions.
     pub grants: Vec<Grant>,
-    /// After so long it ends.
+    /// The token's lifetime.
     pub ttl_seconds: Option<u64>,
-    /// The rate that each node allows.
+    /// The rate limit, which each node enforces separately.
     pub requests_per_second: Option<NonZeroU32>,
 }
 
-/// Counts the tokens in a stored access document. Returns `None` if this version cannot read the document.
+/// Counts the tokens in a stored access document. Returns `None` if this version cannot read the
+/// document.
 #[must_use]
 pub fn count_tokens(document: &[u8]) -> Option<usize> {
     AccessDocument::parse(document).ok().map(|document| document.tokens.len())
 }
 
-/// The document.
+/// The stored list of tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AccessDocument {
     pub(crate) format: u32,
@@ -105,17 +109,17 @@ impl Default for AccessDocument {
 }
 
 impl AccessDocument {
-    /// Reads a document.
+    /// Parses a stored access document.
     ///
     /// # Errors
-    /// It is damaged, or of a later version.
+    /// Fails if the document is corrupt or was written by a later version.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
         let document: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         let names: HashSet<_> = document.tokens.iter().map(|token| &token.name).collect();
         match document.format {
             FORMAT if names.len() == document.tokens.len() => Ok(document),
-            FORMAT => Err("a name is there twice".to_owned()),
-            other => Err(format!("it has format {other}, of a later version")),
+            FORMAT => Err("it contains a duplicate token name".to_owned()),
+            other => Err(format!("it has format {other}, which requires a later version")),
         }
     }
 

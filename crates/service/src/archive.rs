@@ -5,17 +5,18 @@ use kvstore_storage::StoreError;
 use crate::{Permission, ServiceError, Session};
 
 impl Session<'_> {
-    /// Starts an archive snapshot in the background. Health reports when it is complete.
+    /// Starts an archive snapshot in the background. The health response shows when it is complete.
     ///
     /// # Errors
-    /// The caller is not an administrator, or this node does not write an archive.
+    /// Fails if the caller is not an administrator or this node does not write an archive.
     pub fn request_archive_snapshot(&self) -> Result<(), ServiceError> {
         self.caller.check(Permission::Admin)?;
         if !self.archive.as_ref().is_some_and(|archive| archive.request_snapshot()) {
-            let reason = "this node does not write an archive. Start the server with --archive, and in a cluster send the request to the leader";
+            let reason = "this node does not write an archive. Start the server with --archive, \
+                and in a cluster send the request to the leader";
             return Err(StoreError::NotSupported(reason).into());
         }
-        tracing::info!(by = self.caller.name(), "an archive snapshot was requested");
+        tracing::info!(by = self.caller.name(), "archive snapshot requested");
         Ok(())
     }
 }

@@ -1,4 +1,5 @@
-//! A backup: a consistent copy of the whole store, as a list of named byte streams.
+//! Creates backups. A backup is a consistent checkpoint of the whole store, exposed as a list of
+//! named byte streams.
 
 use std::{
     io,
@@ -19,7 +20,7 @@ use crate::{
     limits::CHECKPOINT_WAIT_MS_MAX,
 };
 
-/// A backup that can be read. The copy, and the turn, are given back when it is dropped.
+/// A backup that is ready to be read. Dropping it releases the checkpoint and the backup permit.
 #[derive(Debug)]
 pub struct PreparedBackup {
     manifest: Manifest,
@@ -29,47 +30,50 @@ pub struct PreparedBackup {
 }
 
 impl PreparedBackup {
-    /// What the backup is of, and its files in the order in which they are to be sent.
+    /// Returns the manifest, which identifies the backup and lists its files in the order in which
+    /// to send them.
     #[must_use]
     pub const fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// How it goes on: for whoever hands it to the client.
+    /// Returns the handle with which the sender reports the client's progress.
     #[must_use]
     pub fn transfer(&self) -> Arc<BackupTransfer> {
         Arc::clone(&self.permit.transfer)
     }
 
-    /// The memory of its pieces: to be held until the last one has left.
+    /// Returns the memory reservation for the chunks, which must be held until the last chunk has
+    /// been sent.
     #[must_use]
     pub fn chunk_reservation(&self) -> Arc<Reservation> {
         Arc::clone(&self.chunk_reservation)
     }
 
-    /// Opens one of its files. Reading blocks.
+    /// Opens one of the backup's files. Reads from it are blocking.
     ///
     /// # Errors
-    /// The system refused.
+    /// Fails if the file cannot be opened.
     pub fn open(&self, file: &BackupFile) -> io::Result<impl io::Read + use<>> {
         self.checkpoint.open(file)
     }
 }
 
 impl Session<'_> {
-    /// Makes a backup. Every write acknowledged before the call is in it.
+    /// Creates a backup that contains every write acknowledged before this call.
     ///
     /// # Errors
-    /// As many as can be are under way, no memory is left for it, or the store can't make one.
+    /// Fails if too many backups are in progress, the memory budget is exhausted, or the store
+    /// cannot create a checkpoint.
     pub async fn backup(&self) -> Result<PreparedBackup, ServiceError> {
         self.caller.check_range(Permission::Read, &KeyRange::all())?;
-        tracing::info!(by = self.caller.name(), "a backup was asked for");
+        tracing::info!(by = self.caller.name(), "backup requested");
         self.begin_backup(&self.caller.revocation()).await
     }
 }
 
 impl Service {
-    /// A backup that breaks off once `ended` is cancelled.
+    /// Creates a backup that is aborted when `cancellation` is canceled.
     pub(crate) async fn begin_backup(
         &self,
         cancellation: &CancellationToken,
@@ -78,17 +82,18 @@ impl Service {
             .backups
             .acquire(Instant::now(), cancellation)
             .ok_or(ServiceError::TooManyBackups)?;
-        // One piece more is being filled.
+        // Reserve one extra chunk for the one that is being filled.
         let chunk_reservation =
             self.reserve((BACKUP_PIECE_BYTES * (BACKUP_PIECES_MAX + 1)) as u64)?;
-        // A task of its own: where the caller goes away or has waited enough, the copy is made all the same, and the turn is its until then.
+        // The checkpoint is created even if the caller disconnects or times out, so a separate task
+        // holds the permit until it is finished.
         let store = Arc::clone(&self.store);
         let task =
             tokio::spawn(async move { (store.checkpoint().await, permit, chunk_reservation) });
         let result =
             tokio::time::timeout(Duration::from_millis(CHECKPOINT_WAIT_MS_MAX), task).await;
-        let result = result
-            .map_err(|_| StoreError::Checkpoint("it took too long; the disk may be busy".into()))?;
+        let result =
+            result.map_err(|_| StoreError::Checkpoint("timed out; the disk may be busy".into()))?;
         let (checkpoint, permit, chunk_reservation) =
             result.map_err(|error| StoreError::Checkpoint(error.to_string()))?;
         let checkpoint = checkpoint?;

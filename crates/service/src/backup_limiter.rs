@@ -1,5 +1,8 @@
-//! A limit of concurrent backups: a few are sent at one time, since each holds disk space that the store can't free meanwhile. Where
-//! all turns are taken, a client that stopped reading loses its own to the next one; a slow link alone is no reason.
+//! Limits the number of concurrent backups, because each one pins disk space that the store cannot
+//! reclaim until the backup ends.
+//!
+//! If all permits are in use, a new backup takes the permit of a client that has stopped reading. A
+//! client that is merely slow keeps its permit.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -11,30 +14,31 @@ use tokio_util::sync::CancellationToken;
 
 use crate::limits::BACKUP_STALL_MS;
 
-/// The turns that are taken.
+/// The backups that currently hold a permit.
 #[derive(Debug, Default)]
 pub(crate) struct BackupLimiter(Mutex<Vec<Arc<BackupTransfer>>>);
 
-/// How a backup goes on, as both ends of it see it.
+/// The progress of a backup transfer, shared between the sender and the limiter.
 #[derive(Debug, Default)]
 pub struct BackupTransfer {
-    /// Since when a piece waits for the client to read it.
+    /// When the current chunk was handed to the client, if the client has not read it yet.
     unread_since: Mutex<Option<Instant>>,
     revoked: CancellationToken,
 }
 
 impl BackupTransfer {
-    /// The client has read what was there.
+    /// Records that the client has read the previous chunk.
     pub fn record_chunk_read(&self) {
         *lock(&self.unread_since) = None;
     }
 
-    /// The next piece is on its way to the client.
+    /// Records that a chunk was handed to the client.
     pub fn record_chunk_sent(&self) {
         *lock(&self.unread_since) = Some(Instant::now());
     }
 
-    /// Cancelled when the turn is another one's, or the client's rights end.
+    /// Returns a token that is canceled if another backup takes the permit or the client's token is
+    /// revoked.
     #[must_use]
     pub const fn revoked(&self) -> &CancellationToken {
         &self.revoked
@@ -47,7 +51,8 @@ impl BackupTransfer {
 }
 
 impl BackupLimiter {
-    /// Takes a turn until `ended` is cancelled, if need be that of a client that stopped reading.
+    /// Acquires a permit, if necessary by taking it from a client that has stopped reading. The
+    /// transfer is revoked when `cancellation` is canceled.
     pub(crate) fn acquire(
         self: &Arc<Self>,
         now: Instant,
@@ -73,7 +78,7 @@ impl BackupLimiter {
     }
 }
 
-/// A turn, given back when it is dropped.
+/// A permit for one backup, which is released on drop.
 #[derive(Debug)]
 pub(crate) struct BackupPermit {
     limiter: Arc<BackupLimiter>,
@@ -103,12 +108,15 @@ mod tests {
         let later = start + Duration::from_secs(3_600);
         assert!(
             limiter.acquire(later, &cancellation).is_none(),
-            "a copy that takes long to make is not the client's fault"
+            "the time spent creating a checkpoint should not count as a stall"
         );
         held[0].transfer.record_chunk_sent();
         held[0].transfer.record_chunk_read();
         held[1].transfer.record_chunk_sent();
-        assert!(limiter.acquire(Instant::now(), &cancellation).is_none(), "it may still read");
+        assert!(
+            limiter.acquire(Instant::now(), &cancellation).is_none(),
+            "a client should not lose its permit before the stall timeout"
+        );
         let next = limiter.acquire(later, &cancellation).unwrap();
         assert!(held[1].transfer.revoked().is_cancelled());
         assert!([0, 2, 3].iter().all(|index| !held[*index].transfer.revoked().is_cancelled()));
@@ -116,7 +124,7 @@ mod tests {
         assert_eq!(
             lock(&limiter.0).len(),
             1,
-            "the next one keeps its turn when the one that lost it ends"
+            "dropping a revoked permit should not release its successor"
         );
         cancellation.cancel();
         assert!(next.transfer.revoked().is_cancelled());

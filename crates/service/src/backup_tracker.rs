@@ -1,4 +1,5 @@
-//! How scheduled backups go on, for health and metrics. `scheduled_backups.rs` notes it.
+//! Tracks the results of scheduled backups for the health endpoint and the metrics.
+//! `scheduled_backups.rs` records them.
 
 use std::{
     fmt,
@@ -10,18 +11,18 @@ use kvstore_storage::Clock;
 use kvstore_types::Timestamp;
 use metrics::{Gauge, describe_gauge, gauge};
 
-/// How scheduled backups go on.
+/// The status of scheduled backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BackupHealth {
-    /// When the last sound one was begun, if there is one.
+    /// The start time of the last successful backup, if any.
     pub last: Option<Timestamp>,
-    /// How long ago that was.
+    /// The time since `last`.
     pub age: Option<Duration>,
-    /// Whether the last try failed.
+    /// Whether the last attempt failed.
     pub has_failed: bool,
 }
 
-/// What is known of scheduled backups: nothing where none are made. Clones share it.
+/// The shared status of scheduled backups, which is empty if they are disabled.
 #[derive(Clone, Default)]
 pub(crate) struct BackupTracker(Arc<Mutex<Option<BackupState>>>);
 
@@ -33,20 +34,21 @@ struct BackupState {
 }
 
 impl BackupTracker {
-    /// From now on backups are made.
+    /// Records that scheduled backups are enabled and registers their metrics.
     pub(crate) fn start(&self, interval: Duration, last: Option<Timestamp>, clock: Arc<dyn Clock>) {
         describe_gauge!("kvstore_backup_interval_seconds", "Interval between scheduled backups.");
         gauge!("kvstore_backup_interval_seconds").set(interval.as_secs_f64());
         describe_gauge!(
             "kvstore_backup_last_success_timestamp_seconds",
-            "Unix time at which the last successful scheduled backup started, or 0 if there is none."
+            "Unix time at which the last successful scheduled backup started, or 0 if there is \
+             none."
         );
         let last_seconds = gauge!("kvstore_backup_last_success_timestamp_seconds");
         last_seconds.set(last.map_or(0.0, seconds));
         *self.lock() = Some(BackupState { clock, last, has_failed: false, last_seconds });
     }
 
-    /// A sound one was begun at this time.
+    /// Records a successful backup that started at `started_at`.
     pub(crate) fn succeeded(&self, started_at: Timestamp) {
         if let Some(state) = &mut *self.lock() {
             (state.last, state.has_failed) = (Some(started_at), false);
@@ -81,7 +83,10 @@ impl fmt::Debug for BackupTracker {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "whole seconds are exact for millions of years")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "an f64 represents whole seconds exactly for millions of years"
+)]
 fn seconds(time: Timestamp) -> f64 {
     time.whole_seconds() as f64
 }

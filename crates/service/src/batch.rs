@@ -1,4 +1,4 @@
-//! Puts, patches, deletes and checks of many keys, all or nothing.
+//! Applies puts, patches, deletes and checks to multiple keys atomically.
 
 use std::sync::Arc;
 
@@ -9,44 +9,45 @@ use kvstore_types::{
 
 use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
 
-/// What became of a batch.
+/// The outcome of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BatchOutcome {
-    /// All items took effect.
+    /// All items were applied.
     Committed {
-        /// The batch's revision; `None` where it changed nothing.
+        /// The batch's revision, or `None` if it changed nothing.
         revision: Option<Revision>,
-        /// What became of each item, in their order.
+        /// The result of each item, in request order.
         items: Vec<BatchItemOutcome>,
-        /// Whether this is the answer to an earlier request again.
+        /// Whether this is a replay of an earlier request's result.
         replayed: bool,
     },
-    /// Conditions that did not hold; nothing was changed.
+    /// These conditions failed, so nothing was changed.
     ConditionFailed(Vec<FailedCondition>),
-    /// Patches that do not fit what is stored; nothing was changed.
+    /// These patches cannot be applied to the stored values, so nothing was changed.
     PatchConflict(Vec<UnfitItem>),
 }
 
-/// What became of an item.
+/// The result of one batch item.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BatchItemOutcome {
-    /// The value is stored; the entry as it is now. Of a patch a repeat has no value, but that of an increment.
+    /// The entry after the write. A replayed patch has no value unless it was an increment.
     Stored(Entry),
-    /// The key is absent now.
+    /// The key no longer exists.
     Deleted {
         key: Key,
-        /// Whether it was there before.
+        /// Whether the key existed before the delete.
         existed: bool,
     },
-    /// The key's condition held.
+    /// The key's condition was met.
     Checked(Key),
 }
 
 impl Session<'_> {
-    /// Stores, deletes and checks many keys, all or nothing.
+    /// Applies a batch atomically.
     ///
     /// # Errors
-    /// A value is over the limit, the idempotency key does not fit, or the store failed.
+    /// Fails if a value exceeds the limit, the idempotency key was used for a different request, or
+    /// the store fails.
     pub async fn batch(&self, batch: WriteBatch) -> Result<BatchOutcome, ServiceError> {
         for (index, item) in batch.items().iter().enumerate() {
             self.check_item(index, item)?;

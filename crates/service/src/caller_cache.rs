@@ -1,10 +1,12 @@
-//! `CallerCache`: a connection's last authentication, so that its token is not hashed for each request. It knows no protocol.
+//! Caches a connection's last authentication so that its token is not hashed again for every
+//! request. Any protocol can use it.
 
 use std::sync::Arc;
 
 use crate::{Caller, Service, Unauthenticated};
 
-/// The caller of a connection's last token. Ask it for each request: it notices revocations.
+/// The caller for the token that a connection last sent. Query it on every request so that
+/// revocations take effect.
 #[derive(Default)]
 pub struct CallerCache(Option<CachedCaller>);
 
@@ -15,10 +17,10 @@ struct CachedCaller {
 }
 
 impl CallerCache {
-    /// The caller with this token.
+    /// Returns the caller for `token`.
     ///
     /// # Errors
-    /// There is none, or the tokens can't be read now.
+    /// Fails if the token is invalid or the tokens cannot currently be read.
     pub fn caller(
         &mut self,
         service: &Service,

@@ -1,17 +1,24 @@
-//! Change feed for clients: each call gives the changes after the ones before, and for a reader from the beginning the entries before them.
+//! The change feed for clients. Each call returns the changes that follow those of the previous
+//! call. A client can also request an initial listing of the existing entries.
 //!
-//! **From the beginning.** A place is one in the history, and the last key whose entry was given. What a reader holds is this: the keys up to
-//! that one as they were at the place, or later. A page moves both on. It reads the next entries, then the changes since the place, of
-//! which it gives those of known keys: other keys are still to come as entries. So
+//! **Initial listing.** The cursor consists of a position in the log and the last key that has been
+//! listed. The invariant is that the client has every key up to that one, in its state at that
+//! position or later. Each page advances both parts. It lists the next entries, and then reads the
+//! changes since the position and returns those for keys that have already been listed. Other keys
+//! will be listed later. This has three consequences:
 //!
-//! - nothing is missed: entries are read after the place was reached, and each later change of a known key comes as one;
-//! - a reader can go away after any page. The changes need to be kept since its last page alone, and not since its first: however many
-//!   entries there are, it gets on;
-//! - a change may come after an entry that shows it already, as changes do after an interruption. Once all keys are known, and the changes
-//!   have come up to an end that was asked for after the last entries were read, the reader has what the store had: it is `current`.
+//! - No change is missed, because entries are read after the position was reached, and every later
+//!   change to a listed key is delivered.
+//! - A client can disconnect after any page. Changes must be retained only since its last page and
+//!   not since its first, so the listing completes regardless of the number of entries.
+//! - A change may arrive after an entry that already reflects it, just as it may after a reconnect.
+//!   The client is `current` once all keys are listed and the changes have reached a log end that
+//!   was sampled after the last entries were read.
 //!
-//! Where the changes after its place are not kept any more, a reader from the beginning gets the entries anew. The page says `reset`, since
-//! keys that were deleted meanwhile are not named by any. Its place moves on once that page is given, so that the word is not lost.
+//! If the changes after the cursor are no longer retained, a client that requested an initial
+//! listing receives all entries again. That page has `reset` set, because no change will report the
+//! keys that were deleted in the gap. The cursor advances only when that page has been returned, so
+//! the flag cannot be lost.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,44 +34,49 @@ use crate::{
     Caller, Demand, Permission, Service, ServiceError, Session, messages, read_range::read_page,
 };
 
-/// Between two looks whether there is memory for changes.
+/// The delay before retrying a read that failed with a retryable error, such as an exhausted memory
+/// budget.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a read skips changes that its client must not see, before it returns an empty page.
 const SKIP_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Which changes, and in what form.
+/// The parameters of a change feed request.
 #[derive(Debug, Clone)]
 pub struct ChangesQuery {
-    /// The place to begin after. Where there is none, it is that of now, or the beginning.
+    /// The cursor to continue from. If it is `None`, the feed starts at the current position, with
+    /// an initial listing if `from_beginning` is set.
     pub after: Option<ChangesCursor>,
-    /// Begins with the entries that are there, and again where the changes after its place are not kept.
+    /// Whether to start by listing the existing entries, and to list them again if the changes
+    /// after the cursor are no longer retained.
     pub from_beginning: bool,
-    /// What the keys begin with.
+    /// Only keys with this prefix are returned.
     pub prefix: Box<str>,
-    /// After so many changes a page ends with the batch that it is in. It holds as many entries besides.
+    /// A page ends with the batch that contains this many changes. It may also contain this many
+    /// listed entries.
     pub limit: usize,
-    /// Entries with their values, or without.
+    /// Whether entries include their values.
     pub projection: Projection,
 }
 
-/// Changes in the order of their commits.
+/// One page of changes, in commit order.
 pub struct ChangesPage {
-    /// What became of keys; first those that are given as they are.
+    /// The listed entries, followed by the changes.
     pub events: Vec<ChangeEvent>,
-    /// The place after them. It moves on also where there is none.
+    /// The cursor for the next page. It advances even if there are no events.
     pub next: ChangesCursor,
-    /// The reader, which is one from the beginning, knows all that was there when it asked.
+    /// Whether the initial listing is complete and the client has caught up with the changes.
     pub is_current: bool,
-    /// What the reader knew before does not count any more: the entries come anew.
+    /// Whether the listing has restarted, so the client must discard the entries that it received
+    /// earlier.
     pub is_reset: bool,
-    /// Whether it tells anything but a place.
+    /// Whether the page contains anything other than a new cursor.
     pub has_updates: bool,
-    /// The page's shares of the budget; to be kept until it is sent.
+    /// The page's memory reservations, which must be held until it has been sent.
     pub reservations: Vec<Reservation>,
 }
 
 impl ChangesPage {
-    /// A page that tells a place alone.
+    /// Creates a page that contains only a cursor.
     #[must_use]
     pub const fn empty(next: ChangesCursor) -> Self {
         Self {
@@ -78,35 +90,37 @@ impl ChangesPage {
     }
 }
 
-/// A client that follows the changes.
+/// A client's subscription to the change feed.
 pub struct Watcher {
     store: Arc<dyn Store>,
     cursor: ChangesCursor,
     range: KeyRange,
     query: ChangesQuery,
-    /// Whether the reader was told that it knows all.
+    /// Whether the client has already been notified that it is current.
     is_current: bool,
-    /// Whether it returns the entries of messages as they are stored.
+    /// Whether published messages are returned as the entries in which they are stored.
     is_internal: bool,
     stopping: CancellationToken,
-    /// The rights of its client have ended.
+    /// Canceled when the client's token is revoked or expires.
     revocation: CancellationToken,
-    /// One of a limited number, for those that wait.
+    /// The permit that counts a waiting watcher against the watcher limit.
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Session<'_> {
-    /// Lets a client read the changes, and wait for more.
+    /// Creates a watcher for the change feed. Set `waits` if the client will wait for new changes.
     ///
     /// # Errors
-    /// It waits, and too many do already; or the store keeps no changes.
+    /// Fails if `waits` is set and too many watchers are already waiting, or if the store has no
+    /// change feed.
     pub fn watch(&self, query: ChangesQuery, waits: bool) -> Result<Watcher, ServiceError> {
         let range = KeyRange::prefix(&query.prefix);
         self.caller.check_range(Permission::Read, &range)?;
         let permit =
             waits.then(|| Arc::clone(&self.watcher_permits).try_acquire_owned()).transpose();
         let permit = permit.map_err(|_| Reason::TooManyListeners)?;
-        // Asked in any case: a store that keeps none says so at once.
+        // Call this even if there is a cursor, so that a store without a change feed fails
+        // immediately.
         let feed = self.store.changes_end()?;
         let known = if query.from_beginning { KnownKeys::None } else { KnownKeys::All };
         let cursor = query.after.clone().unwrap_or(ChangesCursor { feed, known });
@@ -125,11 +139,12 @@ impl Session<'_> {
         })
     }
 
-    /// Starts one watcher for the messages of all channels. Pass its events to [`Channel::messages`](crate::Channel::messages). It checks
-    /// no permissions, so the protocol must call [`Caller::may_read`] for each client that receives a message.
+    /// Starts one watcher for the messages of all channels. Pass its events to
+    /// [`Channel::messages`](crate::Channel::messages). It checks no permissions, so the protocol
+    /// must call [`Caller::may_read`] for each client that receives a message.
     ///
     /// # Errors
-    /// The store keeps no changes.
+    /// Fails if the store has no change feed.
     pub fn watch_messages(&self) -> Result<Watcher, ServiceError> {
         let prefix = messages::PREFIX.into();
         let query = ChangesQuery {
@@ -147,38 +162,42 @@ impl Session<'_> {
 }
 
 impl Service {
-    /// Whether the store has a change feed.
+    /// Returns whether the store has a change feed.
     #[must_use]
     pub fn has_change_feed(&self) -> bool {
         !matches!(self.store.changes_end(), Err(StoreError::NotSupported(_)))
     }
 
-    /// The number of the last log record that this node has applied. A watcher has seen it once its cursor has the same number.
+    /// Returns the number of the last log record that this node has applied. A watcher has seen
+    /// that record once its cursor has the same number.
     ///
     /// # Errors
-    /// The store has no change feed.
+    /// Fails if the store has no change feed.
     pub fn last_record(&self) -> Result<u64, ServiceError> {
         Ok(self.store.changes_end()?.record)
     }
 
-    /// Ends all waiting for changes: for a shutdown.
+    /// Ends all waiting watchers during shutdown.
     pub fn stop_watchers(&self) {
         self.stopping.cancel();
     }
 }
 
 impl Watcher {
-    /// The place up to which changes were given.
+    /// Returns the cursor after the last page that was returned.
     #[must_use]
     pub const fn cursor(&self) -> &ChangesCursor {
         &self.cursor
     }
 
-    /// The next page. Where there are no changes, or no memory for them, it waits for as long as this; then the page is empty, or refused.
-    /// `None` once the server stops, or the client's rights end.
+    /// Returns the next page, or `None` if the server is shutting down or the client's token is no
+    /// longer valid.
+    ///
+    /// If there are no changes, this waits for up to `wait` and then returns an empty page. If the
+    /// memory budget is exhausted, it waits just as long and then fails.
     ///
     /// # Errors
-    /// The changes after the place are not kept any more, or the store failed.
+    /// Fails if the changes after the cursor are no longer retained, or if the store fails.
     pub async fn next(&mut self, wait: Duration) -> Result<Option<ChangesPage>, ServiceError> {
         let deadline = Instant::now() + wait;
         let page = tokio::select! {
@@ -226,7 +245,7 @@ impl Watcher {
             .changes_after(cursor, if is_listing { Instant::now() } else { deadline })
             .await
         {
-            // The entries are an answer without them.
+            // Return the listed entries now. The next page will include the changes.
             Err(error) if is_listing && error.is_retryable() => return Ok(page),
             changes => changes?,
         };
@@ -276,7 +295,8 @@ impl Watcher {
             page.value
                 .events
                 .extend(visible.filter_map(|event| messages::for_watcher(event, prefix)));
-            // Hidden changes must neither end a long poll nor make the client think that it has caught up.
+            // Hidden changes must neither end a long poll nor make the client think that it has
+            // caught up.
             if !page.value.events.is_empty() || Instant::now() >= skip_deadline {
                 return Ok(page);
             }

@@ -1,4 +1,4 @@
-//! Delete the keys of a range, a batch at a time.
+//! Deletes a range of keys, one batch at a time.
 
 use std::sync::Arc;
 
@@ -9,19 +9,20 @@ use kvstore_types::{
 
 use crate::{Permission, ServiceError, Session, read_range::read_page, service::BatchWriteOutcome};
 
-/// What was deleted.
+/// The result of deleting one batch of a range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeletedRange {
     pub deleted: usize,
-    /// The last key examined, where the range may hold more.
+    /// The last key that was examined, if the range may contain more keys.
     pub next: Option<Key>,
 }
 
 impl Session<'_> {
-    /// Deletes the next keys of a range, as many as a page holds, all or none of them. A key that is created meanwhile may stay.
+    /// Atomically deletes up to one page of keys from a range. Keys that are created concurrently
+    /// may not be deleted.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store fails.
     pub async fn delete_range(
         &self,
         range: KeyRange,
@@ -48,7 +49,7 @@ impl Session<'_> {
             // The page was empty.
             Err(_) => 0,
         };
-        tracing::info!(by = self.caller.name(), deleted, "a range of keys was deleted");
+        tracing::info!(by = self.caller.name(), deleted, "deleted a range of keys");
         Ok(DeletedRange { deleted, next: page.next })
     }
 }

@@ -1,4 +1,4 @@
-//! Delete one key.
+//! Deletes one key.
 
 use std::sync::Arc;
 
@@ -8,29 +8,29 @@ use kvstore_types::{
 
 use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
 
-/// A delete.
+/// A request to delete one key.
 #[derive(Debug, Clone)]
 pub struct DeleteValue {
     pub key: Key,
-    /// What must hold for the delete.
+    /// The condition that must be met for the delete to be applied.
     pub condition: Option<Condition>,
-    /// The key under which a repeat is recognised.
+    /// Identifies retries of this request.
     pub idempotency_key: Option<IdempotencyKey>,
 }
 
-/// What became of a delete.
+/// The outcome of a delete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeleteOutcome {
-    /// The key was there and is absent now.
+    /// The key existed and was deleted.
     Deleted {
-        /// Whether this is the answer to an earlier request again.
+        /// Whether this is a replay of an earlier request's result.
         replayed: bool,
     },
     NotFound {
-        /// Whether this is the answer to an earlier request again.
+        /// Whether this is a replay of an earlier request's result.
         replayed: bool,
     },
-    /// The condition did not hold; the entry as it is, if the key is there.
+    /// The condition failed. Contains the key's current header if it exists.
     ConditionFailed(Option<Header>),
 }
 
@@ -38,7 +38,7 @@ impl Session<'_> {
     /// Deletes a key.
     ///
     /// # Errors
-    /// The idempotency key does not fit, or the store failed.
+    /// Fails if the idempotency key was used for a different request, or if the store fails.
     pub async fn delete_value(&self, delete: DeleteValue) -> Result<DeleteOutcome, ServiceError> {
         self.caller.check_key(Permission::Write, &delete.key)?;
         let item =

@@ -1,48 +1,53 @@
-//! Errors of the service tier.
+//! The errors of the service tier.
 
 use kvstore_storage::{Reason, RejectionClass, StoreError};
 
 use crate::{PendingRejection, Permission};
 
-/// An operation was refused or failed.
+/// The reason why an operation was rejected or failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ServiceError {
-    /// A value is over the limit; `item` is its position in a batch.
+    /// A value exceeds the size limit.
     #[error("the value has {bytes} bytes; the limit is {limit} (max_value_bytes)")]
     ValueTooLarge {
         bytes: usize,
         limit: usize,
-        /// Its position in a batch.
+        /// The value's index, if it is part of a batch.
         item: Option<usize>,
     },
-    /// A read names too many keys.
-    #[error("the read names {keys} keys; the limit is {}", kvstore_types::limits::READ_KEYS_MAX)]
-    TooManyKeys { keys: usize },
-    /// The idempotency key was used before with another payload.
+    /// A read requests too many keys.
     #[error(
-        "this idempotency key was used before with another payload; send a new key with a new request"
+        "the request contains {keys} keys; the limit is {}",
+        kvstore_types::limits::READ_KEYS_MAX
+    )]
+    TooManyKeys { keys: usize },
+    /// The idempotency key was already used with a different payload.
+    #[error(
+        "this idempotency key was already used with a different payload; use a new key for each \
+         new request"
     )]
     IdempotencyMismatch,
-    /// The caller's rights have ended since the request began.
-    #[error("the token was revoked, or has expired")]
+    /// The caller's token was revoked or expired after the request started.
+    #[error("the token has been revoked or has expired")]
     TokenRevoked,
-    /// The caller does not have the right, or not over these keys.
-    #[error("the right {} is missing{}{keys}", permission.name(), if keys.is_empty() { "" } else { " for " })]
+    /// The caller lacks a permission, either entirely or for the requested keys.
+    #[error("the token lacks the {} permission{}{keys}", permission.name(), if keys.is_empty() { "" } else { " for " })]
     Forbidden {
         permission: Permission,
-        /// Which keys, and the prefixes that are allowed; empty where it is about none.
+        /// Describes the requested keys and the allowed prefixes. It is empty if the check did not
+        /// involve keys.
         keys: Box<str>,
     },
-    /// The tokens can't be changed so.
+    /// The requested token change is not possible.
     #[error("{0}")]
     TokenConflict(&'static str),
-    /// The request is valid, and can't be served now; or the outcome of its write is unknown.
+    /// The request is valid but cannot be served now, or the outcome of its write is unknown.
     #[error(transparent)]
     Rejected(PendingRejection),
-    /// As many as can be are under way.
-    #[error("too many backups are under way already; wait for the end of one, or end its client")]
+    /// The maximum number of backups is in progress.
+    #[error("too many backups are in progress; wait for one to finish or stop its client")]
     TooManyBackups,
-    /// Any other error of the store.
+    /// Any other store error.
     #[error(transparent)]
     Store(StoreError),
 }
@@ -65,34 +70,35 @@ impl From<Reason> for ServiceError {
 }
 
 impl ServiceError {
-    /// Whether the same request may succeed later and repeating it is safe.
+    /// Returns whether it is safe to retry the request and a retry may succeed.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::Rejected(rejection) if rejection.0.is_retryable())
     }
 
-    /// The reason, if the request was rejected.
+    /// Returns the reason code if the request was rejected.
     pub(crate) const fn reason(&self) -> Option<Reason> {
         if let Self::Rejected(rejection) = self { Some(rejection.0.reason) } else { None }
     }
 
-    /// Whether nothing was applied, and a part of the request may succeed by itself: a smaller one, or a delete on a full disk.
+    /// Returns whether nothing was applied and part of the request might succeed separately, such
+    /// as a smaller write, or a delete on a full disk.
     #[must_use]
     pub fn may_succeed_in_parts(&self) -> bool {
         matches!(self, Self::Rejected(PendingRejection(rejection)) if rejection.class != RejectionClass::OutcomeUnknown
             && (rejection.class == RejectionClass::NoSpace || matches!(rejection.reason, Reason::MemoryFull | Reason::LeaderOutdated)))
     }
 
-    /// Whether the values of a read are more than one snapshot holds.
+    /// Returns whether a read's values exceed the size limit for one consistent read.
     #[must_use]
     pub const fn is_too_large_to_read(&self) -> bool {
         matches!(self, Self::Store(StoreError::TooLarge { .. }))
     }
 
-    /// A store answered a write with an outcome that the write can't have.
+    /// Creates the error for a store that returned an impossible outcome for a write.
     pub(crate) fn unexpected_outcome() -> Self {
         Reason::StoreFailed
-            .outcome_unknown("the store answered with an outcome of another kind of write")
+            .outcome_unknown("the store returned an outcome for a different kind of write")
             .into()
     }
 }

@@ -1,20 +1,21 @@
-//! `Grant`: rights over a set of key prefixes. A token has one or more, and may do what any of them allows.
+//! Defines `Grant`, a set of permissions on key prefixes. A token has one or more grants, and a
+//! request is allowed if any of them allows it.
 
 use serde::{Deserialize, Serialize};
 
 use crate::Permission;
 
-/// Rights over the keys with one of some prefixes.
+/// A set of permissions on the keys that start with any of the given prefixes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     pub rights: Vec<Permission>,
-    /// The key prefixes; empty for all keys.
+    /// The key prefixes. An empty list means all keys.
     #[serde(default)]
     pub prefixes: Vec<Box<str>>,
 }
 
 impl Grant {
-    /// These rights over all keys.
+    /// Creates a grant of the given permissions on all keys.
     pub(crate) fn unscoped(rights: &[Permission]) -> Self {
         Self { rights: rights.to_vec(), prefixes: Vec::new() }
     }

@@ -1,4 +1,4 @@
-//! Health of this node, checked through the whole data tier.
+//! Checks the health of this node, including a read from the store.
 
 use std::time::Duration;
 
@@ -6,31 +6,31 @@ use kvstore_storage::{ArchiveHealth, Status, StoreState};
 
 use crate::{BackupHealth, OtherNodes, Service};
 
-/// How long the probe of the data tier may take before the node counts as unhealthy.
+/// The node counts as unhealthy if the test read takes longer than this.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a node says of itself.
+/// The health of this node.
 #[derive(Debug, Clone)]
 pub struct Health {
     pub status: Status,
-    /// How long a read through the data tier took; `None` if it failed or took too long.
+    /// The latency of the test read, or `None` if it failed or timed out.
     pub probe: Option<Duration>,
-    /// The other nodes, as they were when they were last asked.
+    /// The states of the other nodes at their last probe.
     pub others: OtherNodes,
-    /// How scheduled backups go on, where the server makes any.
+    /// The status of scheduled backups, if they are enabled.
     pub backup: Option<BackupHealth>,
-    /// The state of the archive, where this node writes one.
+    /// The status of the archive, if this node writes one.
     pub archive: Option<ArchiveHealth>,
 }
 
 impl Health {
-    /// Whether the node can serve reads.
+    /// Returns whether the node can serve reads.
     #[must_use]
     pub fn can_serve(&self) -> bool {
         self.probe.is_some() && self.status.state.serves_reads()
     }
 
-    /// Whether the node takes every kind of write.
+    /// Returns whether the node accepts all kinds of writes.
     #[must_use]
     pub fn can_accept_writes(&self) -> bool {
         self.can_serve() && self.status.state == StoreState::Ready
@@ -38,7 +38,7 @@ impl Health {
 }
 
 impl Service {
-    /// Asks the data tier how it is. Never waits longer than two seconds.
+    /// Checks the store and returns the node's health. This takes at most two seconds.
     pub async fn health(&self) -> Health {
         let probe = tokio::time::timeout(PROBE_TIMEOUT, self.store.probe()).await;
         Health {

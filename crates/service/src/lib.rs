@@ -1,5 +1,8 @@
-//! The service tier: the operations of kvstore, a file each. It holds what every protocol must enforce (rights, limits, the
-//! byte budget, shutting down), and knows neither HTTP nor SQL. A protocol begins with [`Service::enter`].
+//! The service tier, which implements kvstore's operations with one module per operation.
+//!
+//! It enforces the rules that apply to every protocol: permissions, limits, the memory budget, and
+//! shutdown. It does not depend on HTTP or SQL. A protocol starts each request by calling
+//! [`Service::enter`].
 
 mod access;
 mod access_document;

@@ -1,14 +1,14 @@
-//! The load of a node, over all protocols: the counters that admission control goes by, and their gauges.
+//! Tracks a node's load across all protocols, for admission control and for the load gauges.
 
 use std::sync::atomic::{AtomicIsize, Ordering};
 
 use metrics::{Gauge, Unit, describe_gauge, gauge};
 
-/// Sessions under way. The counters are signed: one session may be paused twice.
+/// Counts the sessions in flight. The counters are signed because a session may be paused twice.
 pub(crate) struct NodeLoad {
-    /// Those that count against `Limits::requests_max`.
+    /// The sessions that count against `Limits::requests_max`.
     pub(crate) working: AtomicIsize,
-    /// Those that are never shed, or wait for their clients.
+    /// The sessions that are exempt from load shedding or are waiting for their clients.
     pub(crate) exempt: AtomicIsize,
     requests: Gauge,
     bytes: Gauge,
@@ -33,7 +33,7 @@ impl NodeLoad {
         }
     }
 
-    /// Sets the gauges. That is done for a scrape, so that requests do not pay for it.
+    /// Updates the gauges. This runs on each scrape, so that requests do not pay for it.
     pub(crate) fn publish(&self, bytes: u64, watchers: usize) {
         self.requests.set(
             (self.working.load(Ordering::Relaxed) + self.exempt.load(Ordering::Relaxed)) as f64,

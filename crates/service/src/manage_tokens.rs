@@ -1,4 +1,5 @@
-//! Create, list and revoke tokens: the access document is replaced as a whole, on the condition that it is the one that was read.
+//! Creates, lists and revokes tokens. Each change replaces the whole access document with a
+//! compare-and-swap on its revision.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,36 +14,36 @@ use crate::{
     tokens::CACHE_TTL,
 };
 
-/// From one look at the document to the next.
+/// The interval between reloads of the access document.
 const RELOAD_INTERVAL: Duration = Duration::from_millis(1_500);
-/// The same at a node that is not ready until a look succeeds.
+/// The reload interval while the node is not ready because no reload has succeeded yet.
 const STARTUP_RELOAD_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a request waits for others that list or change tokens.
+/// How long a request waits for other requests that list or change tokens.
 const ADMINISTRATION_WAIT_MAX: Duration = Duration::from_secs(20);
-/// How often a change is tried that others come before.
+/// The maximum number of attempts for a change that conflicts with concurrent changes.
 const ATTEMPTS_MAX: u32 = 20;
 
 impl Session<'_> {
-    /// The caller, which needs no right to see its own.
+    /// Returns the caller. No permission is needed to see one's own permissions.
     #[must_use]
     pub const fn access(&self) -> &Caller {
         self.caller
     }
 
-    /// All tokens, without what their bearers send.
+    /// Returns all tokens, without their secrets.
     ///
     /// # Errors
-    /// The caller may not know them, or the store failed.
+    /// Fails if the caller is not an administrator or the store fails.
     pub async fn tokens(&self) -> Result<Vec<TokenRecord>, ServiceError> {
         self.caller.check(Permission::Admin)?;
         let _administration = self.lock_administration().await?;
         Ok(self.read_document(Consistency::Linearizable).await?.0.tokens)
     }
 
-    /// Makes a token. What is returned beside its record is what its bearer sends: it is not kept.
+    /// Creates a token and returns its record and its secret. The secret is not stored.
     ///
     /// # Errors
-    /// The name is taken, the server has no token of its own, or the store failed.
+    /// Fails if the name is already in use, the server has no root token, or the store fails.
     pub async fn create_token(
         &self,
         token: NewToken,
@@ -50,12 +51,14 @@ impl Session<'_> {
         self.caller.check(Permission::Admin)?;
         if !self.token_cache().has_root() {
             return Err(ServiceError::TokenConflict(
-                "start the server with KVSTORE_TOKEN first: without it everybody has all rights",
+                "start the server with KVSTORE_TOKEN first, because without a root token every \
+                 client has all permissions",
             ));
         }
         let mut secret = [0; 32];
-        getrandom::fill(&mut secret)
-            .map_err(|_| ServiceError::TokenConflict("the system has no random numbers"))?;
+        getrandom::fill(&mut secret).map_err(|_| {
+            ServiceError::TokenConflict("the system's random number generator is unavailable")
+        })?;
         let secret = format!("kvt_{}", blake3::Hash::from_bytes(secret).to_hex());
         let record = TokenRecord::new(
             token,
@@ -66,12 +69,13 @@ impl Session<'_> {
             document.tokens.retain(|existing| existing.is_valid_at(self.now()));
             if document.tokens.iter().any(|existing| existing.name == record.name) {
                 return Err(ServiceError::TokenConflict(
-                    "there is a token with this name; revoke it first, or choose another",
+                    "a token with this name already exists; revoke it first, or choose a \
+                     different name",
                 ));
             }
             if document.tokens.len() >= TOKENS_MAX {
                 return Err(ServiceError::TokenConflict(
-                    "there are as many tokens as can be; revoke some",
+                    "the maximum number of tokens has been reached; revoke unused tokens first",
                 ));
             }
             document.tokens.push(record.clone());
@@ -79,14 +83,14 @@ impl Session<'_> {
         })
         .await?;
         let rights: Vec<_> = record.grants().into_iter().flat_map(|grant| grant.rights).collect();
-        tracing::info!(by = self.caller.name(), token = record.name, ?rights, "a token was made");
+        tracing::info!(by = self.caller.name(), token = record.name, ?rights, "token created");
         Ok((record, secret))
     }
 
-    /// Revokes a token. Says whether there was one.
+    /// Revokes a token and returns whether it existed.
     ///
     /// # Errors
-    /// The caller may not, or the store failed.
+    /// Fails if the caller is not an administrator or the store fails.
     pub async fn revoke_token(&self, name: &str) -> Result<bool, ServiceError> {
         self.caller.check(Permission::Admin)?;
         let mut existed = false;
@@ -98,7 +102,7 @@ impl Session<'_> {
         })
         .await?;
         if existed {
-            tracing::info!(by = self.caller.name(), token = name, "a token was revoked");
+            tracing::info!(by = self.caller.name(), token = name, "token revoked");
         }
         Ok(existed)
     }
@@ -131,7 +135,8 @@ impl Session<'_> {
 }
 
 impl Service {
-    /// While the tokens can't be read: a caller for the metrics alone, if this token had that right when they last could.
+    /// Returns a metrics-only caller if `token` had the metrics permission at the last successful
+    /// reload. This is used while the tokens cannot be read.
     #[must_use]
     pub fn metrics_caller(&self, token: &[u8]) -> Option<Arc<Caller>> {
         self.token_cache().metrics_caller(token, self.now())
@@ -143,7 +148,7 @@ impl Service {
         locked.map_err(|_| Reason::TooManyRequests.into())
     }
 
-    /// The document, and the condition that it still is.
+    /// Returns the access document and a condition that requires it to be unchanged.
     async fn read_document(
         &self,
         consistency: Consistency,
@@ -155,16 +160,15 @@ impl Service {
         let document = document.map_err(|reason| {
             tracing::error!(
                 reason,
-                "the tokens of the store can't be read: this node takes KVSTORE_TOKEN alone"
+                "cannot read the store's tokens, so this node accepts only KVSTORE_TOKEN"
             );
-            ServiceError::TokenConflict(
-                "the tokens of the store can't be read; see the server's log",
-            )
+            ServiceError::TokenConflict("the store's tokens cannot be read; see the server log")
         })?;
         Ok((document, Condition::Revision(entry.header.revision)))
     }
 
-    /// Reads the tokens, or takes note that they can't be read. Tokens from a stale read are good for the metrics alone.
+    /// Reloads the tokens, or records that they cannot be read. Tokens from a stale read grant
+    /// access only to the metrics.
     pub async fn reload_tokens(&self, consistency: Consistency) {
         let _guard = self.token_cache().update_lock.lock().await;
         match timeout(CACHE_TTL - RELOAD_INTERVAL, self.read_document(consistency)).await {
@@ -176,11 +180,12 @@ impl Service {
         }
     }
 
-    /// Keeps what this node knows of the tokens up to date.
+    /// Reloads the tokens periodically until `stop` is canceled.
     pub async fn run_token_reloader(self, stop: CancellationToken) {
         loop {
             self.reload_tokens(Consistency::Linearizable).await;
-            // A node of a cluster may have applied more of its log since the start, or since it was cut off.
+            // A cluster node may have applied more of its log since startup or since it was
+            // partitioned, so reload from its local data.
             if self.store.capabilities().store_wide_order && !self.token_cache().is_current() {
                 self.reload_tokens(Consistency::Stale).await;
             }

@@ -1,17 +1,17 @@
-//! Which nodes hold the data together.
+//! Changes cluster membership.
 
 use kvstore_storage::MembershipChange;
 
 use crate::{Permission, ServiceError, Session};
 
 impl Session<'_> {
-    /// Changes which nodes the cluster has.
+    /// Adds or removes a cluster member, or transfers leadership.
     ///
     /// # Errors
-    /// It can't be, or this node is not one of a cluster.
+    /// Fails if the change is not possible or this node is not part of a cluster.
     pub async fn change_members(&self, change: MembershipChange) -> Result<(), ServiceError> {
         self.caller.check(Permission::Admin)?;
-        tracing::info!(by = self.caller.name(), %change, "the cluster's nodes are to change");
+        tracing::info!(by = self.caller.name(), %change, "cluster membership change requested");
         Ok(self.store.change_members(change).await?)
     }
 }

@@ -1,12 +1,14 @@
-//! How published messages are stored, and how they are kept apart from keys.
+//! Defines how published messages are stored and how they are separated from ordinary keys.
 //!
-//! A message is an entry with a one-second TTL, so the change feed carries it to every node in commit order. Its key is
-//! `pubsub:<channel>:<number>` followed by U+FDD0, a Unicode noncharacter. Keys with that prefix and that last character are reserved:
-//! clients cannot read or write them, and listings skip them. The key keeps the general form `pubsub:<channel>:<anything>` because nodes of
-//! earlier versions recognize messages by it.
+//! A message is an entry with a one-second TTL, so the change feed carries it to every node in
+//! commit order. Its key is `pubsub:<channel>:<number>` followed by U+FDD0, a Unicode noncharacter.
+//! Keys with that prefix and that last character are reserved. Clients cannot read or write them,
+//! and listings skip them. The key still matches the pattern `pubsub:<channel>:<anything>` because
+//! nodes of earlier versions recognize messages by that pattern.
 //!
-//! An HTTP write to an ordinary key of that form also publishes its value, and so does `PUBLISH` at a node of an earlier version. A
-//! transaction that only wants to store such a key adds the *silence marker* to its batch. Subscribers then skip the batch's ordinary keys.
+//! An HTTP write to an ordinary key that matches the pattern also publishes its value, and so does
+//! `PUBLISH` on a node of an earlier version. A transaction that only wants to store such a key
+//! adds the *silence marker* to its batch. Subscribers then skip the batch's ordinary keys.
 
 use std::collections::HashSet;
 
@@ -14,7 +16,7 @@ use kvstore_types::{ChangeEvent, Entry, Key, Ttl, limits::KEY_CHARS_MAX};
 
 pub(crate) const PREFIX: &str = "pubsub:";
 const RESERVED_SUFFIX: char = '\u{fdd0}';
-/// This key has no colon after the prefix, so no version takes it for a message.
+/// This key has no colon after the prefix, so no version treats it as a message.
 const SILENCE_MARKER: &str = "pubsub:\u{fdd0}";
 
 /// A channel that messages are published to.
@@ -23,7 +25,8 @@ const SILENCE_MARKER: &str = "pubsub:\u{fdd0}";
 pub struct Channel(Key);
 
 impl Channel {
-    /// The longest name leaves room in a key for the prefix, a colon, four digits and the reserved suffix.
+    /// The maximum length of a channel name. The key must also fit the prefix, a colon, four digits
+    /// and the reserved suffix.
     pub const NAME_CHARS_MAX: usize = KEY_CHARS_MAX - PREFIX.len() - 6;
 
     /// Returns `None` if the name is too long or contains NUL.
@@ -53,7 +56,7 @@ impl Channel {
             .filter_map(|entry| Some((Self::from_key(&entry.key)?, entry)))
     }
 
-    /// The channel's name.
+    /// Returns the channel's name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.0
@@ -63,41 +66,43 @@ impl Channel {
             .unwrap_or_default()
     }
 
-    /// The key `pubsub:<channel>:`. A token needs permission for this key to use the channel.
+    /// Returns the key `pubsub:<channel>:`. A token needs permission for this key to use the
+    /// channel.
     #[must_use]
     pub const fn permission_key(&self) -> &Key {
         &self.0
     }
 
-    /// The channel that a write to this key can publish to.
+    /// Returns the channel to which a write to `key` would publish, if any.
     pub(crate) fn from_key(key: &Key) -> Option<Self> {
         let (name, _) = key.as_str().strip_prefix(PREFIX)?.rsplit_once(':')?;
         Key::new(&format!("{PREFIX}{name}:")).ok().map(Self)
     }
 
-    /// The key of a message. The number distinguishes the messages of one batch.
+    /// Returns the key of a message. `number` distinguishes the messages of one batch.
     pub(crate) fn message_key(&self, number: usize) -> Option<Key> {
         Key::new(&format!("{}{number}{RESERVED_SUFFIX}", self.0.as_str())).ok()
     }
 }
 
-/// Whether a key belongs to a message or to the silence marker.
+/// Returns whether `key` belongs to a message or to the silence marker.
 pub(crate) fn is_reserved(key: &str) -> bool {
     key.starts_with(PREFIX) && key.ends_with(RESERVED_SUFFIX)
 }
 
-/// The key of the silence marker, if a write to `key` would otherwise publish.
+/// Returns the key of the silence marker if a write to `key` would otherwise publish a message.
 pub(crate) fn silence_marker_for(key: &Key) -> Option<Key> {
     Channel::from_key(key).and_then(|_| Key::new(SILENCE_MARKER).ok())
 }
 
-/// The TTL of reserved entries.
+/// Returns the TTL of reserved entries.
 pub(crate) fn ttl() -> Option<Ttl> {
     Ttl::from_seconds(1).ok()
 }
 
-/// Returns a change as a watcher of this prefix sees it. A watcher receives messages only if it asked for a prefix under `pubsub:` that
-/// covers the whole channel, and it sees their keys without the reserved suffix.
+/// Returns a change as a watcher of `prefix` sees it. A watcher receives messages only if its
+/// prefix is under `pubsub:` and covers the whole channel. It sees their keys without the reserved
+/// suffix.
 pub(crate) fn for_watcher(mut event: ChangeEvent, prefix: &str) -> Option<ChangeEvent> {
     let (ChangeEvent::Put(Entry { key, .. })
     | ChangeEvent::Deleted { key, .. }

@@ -1,5 +1,7 @@
-//! The state of the other nodes on the same database, for health. Whoever asks them is outside of this tier, and notes here what they said;
-//! health only reads it, so it never waits for another node.
+//! Stores the last known state of the other nodes that share the same database.
+//!
+//! A task outside this crate probes the nodes and records the results here. The health check only
+//! reads them, so it never waits for another node.
 
 use std::{
     fmt,
@@ -11,16 +13,16 @@ use std::{
 
 use kvstore_storage::StoreState;
 
-/// How another node was when it was last asked.
+/// The result of the last probe of another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeState {
-    /// It was not asked yet.
+    /// The node has not been probed yet.
     NotProbed,
-    /// It did not answer in time, or can't be reached.
+    /// The node is unreachable or did not respond in time.
     Unresponsive,
-    /// Something answers there, but not as a node does.
+    /// Something other than a kvstore node responded.
     Foreign,
-    /// What it said of its store.
+    /// The node reported this store state.
     Reported(StoreState),
 }
 
@@ -39,7 +41,7 @@ impl NodeState {
         Self::Reported(StoreState::Failed),
     ];
 
-    /// The state's name in answers and logs.
+    /// Returns the state's name for responses and logs.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -50,7 +52,7 @@ impl NodeState {
         }
     }
 
-    /// Whether the node can serve.
+    /// Returns whether the node can serve requests.
     #[must_use]
     pub const fn can_serve(self) -> bool {
         matches!(self, Self::Reported(state) if state.serves_reads())
@@ -66,22 +68,22 @@ impl fmt::Display for NodeState {
 #[derive(Debug)]
 struct OtherNode {
     url: String,
-    /// A place in `NodeState::ALL`.
+    /// An index into `NodeState::ALL`.
     state: AtomicU8,
 }
 
-/// The other nodes. Cheap to clone; clones share what is noted.
+/// The states of the other nodes. Cloning is cheap, and clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct OtherNodes(Arc<[OtherNode]>);
 
 impl OtherNodes {
-    /// These nodes, by their URLs. None was asked yet.
+    /// Creates the list from the nodes' URLs. No node has been probed yet.
     #[must_use]
     pub fn new(urls: impl IntoIterator<Item = String>) -> Self {
         Self(urls.into_iter().map(|url| OtherNode { url, state: AtomicU8::new(0) }).collect())
     }
 
-    /// Notes how the node at this place is, and gives how it was before.
+    /// Records the state of the node at `index` and returns its previous state.
     pub fn record(&self, index: usize, state: NodeState) -> NodeState {
         let Some(other) = self.0.get(index) else { return NodeState::NotProbed };
         let state_index =
@@ -89,7 +91,7 @@ impl OtherNodes {
         state_at(other.state.swap(u8::try_from(state_index).unwrap_or_default(), Ordering::Relaxed))
     }
 
-    /// Each node's URL and how it was when it was last asked, in the order that they were given.
+    /// Returns each node's URL and last known state, in the original order.
     pub fn states(&self) -> impl Iterator<Item = (&str, NodeState)> {
         self.0.iter().map(|other| (&*other.url, state_at(other.state.load(Ordering::Relaxed))))
     }

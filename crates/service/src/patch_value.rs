@@ -1,4 +1,5 @@
-//! Change a part of an entry: one write, which is computed where writes are ordered.
+//! Patches an entry. The store computes the new value at the point where it orders writes, so a
+//! patch is a single atomic write.
 
 use std::sync::Arc;
 
@@ -9,50 +10,51 @@ use kvstore_types::{
 
 use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
 
-/// A patch of a key.
+/// A request to patch one key.
 #[derive(Debug, Clone)]
 pub struct PatchValue {
     pub key: Key,
-    /// What happens to the value.
+    /// The change to the value.
     pub edit: Edit,
-    /// What happens to the expiry.
+    /// The change to the expiry.
     pub expiry: Expiry,
-    /// What must hold for the patch.
+    /// The condition that must be met for the patch to be applied.
     pub condition: Option<Condition>,
-    /// The key under which a repeat is recognised, and the hash of the request.
+    /// The idempotency key that identifies retries, and the hash of the request.
     pub idempotency: Option<(IdempotencyKey, RequestHash)>,
 }
 
-/// What became of a patch.
+/// The outcome of a patch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PatchOutcome {
     Stored {
-        /// The entry as it is now. A repeat has no value, but that of an increment.
+        /// The entry after the patch. A replay has no value unless the patch was an increment.
         entry: Entry,
-        /// Whether the key was absent before.
+        /// Whether the patch created the key.
         created: bool,
-        /// Whether this is the answer to an earlier request again.
+        /// Whether this is a replay of an earlier request's result.
         replayed: bool,
     },
-    /// The key is absent, and there is nothing to change.
+    /// The key does not exist, and this kind of patch cannot create it.
     NotFound,
-    /// The value is not one that the patch fits.
+    /// The patch cannot be applied to the stored value.
     PatchConflict(Unfit),
-    /// The condition did not hold; the entry as it is, if the key is there.
+    /// The condition failed. Contains the key's current header if it exists.
     ConditionFailed(Option<Header>),
 }
 
 impl Session<'_> {
-    /// Changes a part of an entry.
+    /// Patches an entry.
     ///
     /// # Errors
-    /// The new value is over the limit, the idempotency key does not fit, or the store failed.
+    /// Fails if the new value exceeds the limit, the idempotency key was used for a different
+    /// request, or the store fails.
     pub async fn patch_value(&self, patch: PatchValue) -> Result<PatchOutcome, ServiceError> {
         let PatchValue { key, edit, expiry, condition, idempotency } = patch;
         self.caller.check_key(Permission::Write, &key)?;
         self.check_channel(&key)?;
         if edit.increment().is_some() {
-            // Its answer is what was stored.
+            // The result of an increment reveals the stored value.
             self.caller.check_key(Permission::Read, &key)?;
         }
         let mutation =

@@ -1,17 +1,17 @@
-//! `Permission`: what a caller may be allowed to do.
+//! Defines the permissions that a token can have.
 
 use serde::{Deserialize, Serialize};
 
-/// What a caller may be allowed to do.
+/// A permission that a caller can be granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[repr(u8)]
 pub enum Permission {
-    /// Read entries and follow their changes.
+    /// Read entries and watch for changes.
     Read = 1,
-    /// Change entries.
+    /// Write and delete entries.
     Write = 2,
-    /// Change the cluster's members, and who has which rights.
+    /// Manage cluster membership and tokens.
     Admin = 4,
     /// Read the metrics.
     Metrics = 8,
@@ -20,7 +20,7 @@ pub enum Permission {
 impl Permission {
     pub const ALL: [Self; 4] = [Self::Read, Self::Write, Self::Admin, Self::Metrics];
 
-    /// The right's name on the wire.
+    /// Returns the permission's name in the API.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

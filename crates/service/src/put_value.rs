@@ -1,4 +1,4 @@
-//! Put one value.
+//! Stores one value.
 
 use std::sync::Arc;
 
@@ -8,30 +8,30 @@ use kvstore_types::{
 
 use crate::{Permission, ServiceError, Session, service::BatchWriteOutcome};
 
-/// A put.
+/// A request to store one value.
 #[derive(Debug, Clone)]
 pub struct PutValue {
     pub key: Key,
     pub value: Value,
     pub expiry: Expiry,
-    /// What must hold for the put.
+    /// The condition that must be met for the put to be applied.
     pub condition: Option<Condition>,
-    /// The key under which a repeat is recognised.
+    /// Identifies retries of this request.
     pub idempotency_key: Option<IdempotencyKey>,
 }
 
-/// What became of a put.
+/// The outcome of a put.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PutOutcome {
     Stored {
-        /// The entry as it is now.
+        /// The entry after the write.
         entry: Entry,
-        /// Whether the key was absent before.
+        /// Whether the put created the key.
         created: bool,
-        /// Whether this is the answer to an earlier request again.
+        /// Whether this is a replay of an earlier request's result.
         replayed: bool,
     },
-    /// The condition did not hold; the entry as it is, if the key is there.
+    /// The condition failed. Contains the key's current header if it exists.
     ConditionFailed(Option<Header>),
 }
 
@@ -39,7 +39,8 @@ impl Session<'_> {
     /// Stores a value under a key.
     ///
     /// # Errors
-    /// The value is over the limit, the idempotency key does not fit, or the store failed.
+    /// Fails if the value exceeds the limit, the idempotency key was used for a different request,
+    /// or the store fails.
     pub async fn put_value(&self, put: PutValue) -> Result<PutOutcome, ServiceError> {
         self.caller.check_key(Permission::Write, &put.key)?;
         self.check_channel(&put.key)?;

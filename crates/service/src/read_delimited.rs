@@ -1,6 +1,8 @@
-//! Read a range as folders: keys that go on past the next delimiter are one line of the page.
+//! Lists a range with a delimiter. Keys that continue after the next delimiter are grouped into one
+//! common prefix, like files in a directory.
 //!
-//! Each folder is passed over by one seek, however many keys it holds. So a page is several reads of the store, and no snapshot.
+//! Each common prefix is skipped with a single seek, regardless of how many keys it covers. A page
+//! therefore takes several store reads and is not a consistent snapshot.
 
 use std::time::{Duration, Instant};
 
@@ -13,37 +15,37 @@ use crate::{
     Permission, ServiceError, Session, limits::DELIMITED_LISTING_MS_MAX, read_range::read_page,
 };
 
-/// Which range, and what separates its folders.
+/// The parameters of a listing with a delimiter.
 #[derive(Debug, Clone)]
 pub struct DelimitedQuery<'a> {
-    /// The range; its limit counts entries and folders.
+    /// The range to list. Its limit applies to the total of entries and common prefixes.
     pub scan: RangeQuery,
-    /// The prefix of the range: delimiters in it do not count.
+    /// The prefix of the range. Delimiters within it are ignored.
     pub prefix: &'a str,
-    /// What ends the name of a folder.
+    /// The string that ends a common prefix.
     pub delimiter: &'a str,
-    /// Leaves out the entries beside the folders.
+    /// Whether to return only the common prefixes and omit the entries.
     pub prefixes_only: bool,
 }
 
-/// A page of entries and folders.
+/// One page of entries and common prefixes.
 #[derive(Debug)]
 pub struct DelimitedPage {
-    /// Entries whose keys have no delimiter after the prefix.
+    /// The entries that are not grouped under a common prefix.
     pub entries: Vec<Entry>,
-    /// The beginnings that other keys share, up to the delimiter and with it.
+    /// The common prefixes, each of which ends with the delimiter.
     pub prefixes: Vec<String>,
-    /// The last key examined, where the range may hold more.
+    /// The last key that was examined, if the range may contain more keys.
     pub next: Option<Key>,
-    /// The page's shares of the budget; to be kept until it is sent.
+    /// The page's memory reservations, which must be held until it has been sent.
     pub reservations: Vec<Reservation>,
 }
 
 impl Session<'_> {
-    /// Reads one page.
+    /// Reads one page of a listing with a delimiter.
     ///
     /// # Errors
-    /// No memory is left for the page, or the store failed.
+    /// Fails if the memory budget is exhausted or the store fails.
     pub async fn read_delimited(
         &self,
         query: DelimitedQuery<'_>,
@@ -61,7 +63,8 @@ impl Session<'_> {
             reservations: Vec::new(),
         };
         let (limit, started) = (query.limit, Instant::now());
-        // One at first: behind a folder there is likely another. Twice as many where there is none.
+        // Start with one key, because a common prefix is often followed by another. The step
+        // doubles after each read that finds no common prefix.
         let mut step = 1;
         loop {
             query.after =
@@ -75,7 +78,7 @@ impl Session<'_> {
             let mut next = page.next;
             for entry in page.entries {
                 match common_prefix(&entry.key, prefix, delimiter) {
-                    // The key is the name of a folder alone.
+                    // The key ends with the delimiter, so it is an entry and not a common prefix.
                     None if prefixes_only => {}
                     None => listing.entries.push(entry),
                     Some(folder) => {
@@ -97,21 +100,23 @@ impl Session<'_> {
     }
 }
 
-/// The part of a key up to the first delimiter after the prefix, if the key goes on behind it.
+/// Returns the part of `key` up to and including the first delimiter after `prefix`, if more
+/// characters follow it.
 fn common_prefix<'a>(key: &'a Key, prefix: &str, delimiter: &str) -> Option<&'a str> {
     let text = key.as_str();
     let end = text.get(prefix.len()..)?.find(delimiter)? + prefix.len() + delimiter.len();
     text.get(..end).filter(|common_prefix| common_prefix.len() < text.len())
 }
 
-/// The cursor that stands for a folder that was shown. A key that is the folder's name alone is an entry beside it, and lies before all
-/// that the folder holds.
+/// Returns the cursor that marks a common prefix as listed. A key that equals the common prefix is
+/// an ordinary entry, and it sorts before all keys under that prefix.
 fn cursor_after(common_prefix: &str, reverse: bool) -> Result<Key, ServiceError> {
     Key::new(&format!("{common_prefix}{}", if reverse { '\u{1}' } else { char::MAX }))
         .map_err(|_| ServiceError::unexpected_outcome())
 }
 
-/// The last key that the folder of such a cursor could hold, in the direction of the scan; another cursor as it is.
+/// If `after` marks a listed common prefix, returns the last possible key under that prefix in scan
+/// order. Any other cursor is returned unchanged.
 fn expand_cursor(after: Key, prefix: &str, delimiter: &str, reverse: bool) -> Key {
     let is_prefix_cursor = common_prefix(&after, prefix, delimiter)
         .is_some_and(|folder| cursor_after(folder, reverse).is_ok_and(|passed| passed == after));
@@ -137,11 +142,15 @@ mod tests {
             ("/a", "", Some("/")),
             ("ab/c", "a", Some("ab/")),
         ] {
-            assert_eq!(common_prefix(&key(text), prefix, "/"), expected, "{text} below {prefix}");
+            assert_eq!(
+                common_prefix(&key(text), prefix, "/"),
+                expected,
+                "{text} with prefix {prefix}"
+            );
         }
         for (reverse, from, to) in [(false, "a/zzz\u{10ffff}", "a0"), (true, "a/", "a/a")] {
             let passed = cursor_after("a/", reverse).expect("a key");
-            assert_eq!(passed.as_str().chars().count(), 3, "a cursor is short");
+            assert_eq!(passed.as_str().chars().count(), 3, "the cursor should be short");
             let last = expand_cursor(passed, "", "/", reverse);
             assert!(last > key(from) && last < key(to), "{last:?}");
         }

@@ -1,4 +1,4 @@
-//! Read the values of a pipeline's keys, without copies where the entry cache has them.
+//! Reads the values of pipelined keys without copying those that are in the entry cache.
 
 use kvstore_storage::ValueVisitor;
 use kvstore_types::{Consistency, Key, limits::READ_KEYS_MAX};
@@ -6,10 +6,11 @@ use kvstore_types::{Consistency, Key, limits::READ_KEYS_MAX};
 use crate::{Permission, ServiceError, Session};
 
 impl Session<'_> {
-    /// Shows the values of keys in their order, until `show` says `false`. It may end early, after one key at least.
+    /// Calls `visit` with each key's value in order, until it returns `false`. The read may also
+    /// stop early, but it always visits at least one key.
     ///
     /// # Errors
-    /// The first key that was not shown may not be read, or the store failed.
+    /// Fails if the caller may not read the first key that was not visited, or if the store fails.
     pub async fn read_each(
         &self,
         keys: &[&str],

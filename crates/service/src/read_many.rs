@@ -1,26 +1,27 @@
-//! Read many keys at once.
+//! Reads multiple keys from one consistent snapshot.
 
 use kvstore_storage::{Reservation, Reserved};
 use kvstore_types::{Consistency, Entry, Key, Revision, limits::READ_KEYS_MAX};
 
 use crate::{Permission, ServiceError, Session};
 
-/// Entries in the order of the keys.
+/// The result of reading multiple keys.
 #[derive(Debug)]
 pub struct ReadManyResult {
-    /// An entry or its absence for each key.
+    /// The entry for each key in request order, or `None` if the key does not exist.
     pub entries: Vec<Option<Entry>>,
-    /// For a stale read: all changes up to this revision are in the answer. Some stores can't tell.
+    /// For a stale read, the revision up to which all changes are included. Not every store can
+    /// report it.
     pub applied: Option<Revision>,
-    /// The answer's share of the budget; to be kept until it is sent.
+    /// The memory reservation for the entries, which must be held until they have been sent.
     pub reservation: Reservation,
 }
 
 impl Session<'_> {
-    /// Reads up to [`READ_KEYS_MAX`] keys from one snapshot.
+    /// Reads up to [`READ_KEYS_MAX`] keys from one consistent snapshot.
     ///
     /// # Errors
-    /// Too many keys, no memory left for the answer, or the store failed.
+    /// Fails if there are too many keys, the memory budget is exhausted, or the store fails.
     pub async fn read_many(
         &self,
         keys: &[Key],

@@ -1,7 +1,8 @@
-//! Previews: the first bytes of the values of a page that was read without values.
+//! Adds previews, the first bytes of each value, to a page that was read without values.
 //!
-//! Values are read a part at a time and dropped at once, so a page of previews holds little memory. They are read by key, which every
-//! backend does; one that changed since its header was read gets no preview, and the page stays one snapshot.
+//! Values are read in small groups and dropped immediately, so a page of previews needs little
+//! memory. They are read by key because every backend supports that. A value that has changed since
+//! its header was read gets no preview, so the page remains a consistent snapshot.
 
 use bytes::Bytes;
 use kvstore_storage::{Reservation, Reserved};
@@ -12,22 +13,23 @@ use kvstore_types::{
 
 use crate::{Permission, ServiceError, Session, limits::PREVIEWS_READ_BYTES_MAX};
 
-/// A page whose entries have the beginning of their value in its place.
+/// A page whose entries contain previews instead of their full values.
 #[derive(Debug)]
 pub struct PreviewPage {
-    /// The entries; `value` is `None` where there is no preview, and `header.value_len` is that of the whole value.
+    /// The entries. `value` is `None` if there is no preview, and `header.value_len` is the length
+    /// of the full value.
     pub entries: Vec<Entry>,
-    /// The last key, where the byte limit of a page ended it before the end of the entries.
+    /// The last key, if the page was truncated to stay within the byte limit.
     pub truncated_after: Option<Key>,
-    /// The previews' shares of the budget; to be kept until they are sent.
+    /// The memory reservations for the previews, which must be held until they have been sent.
     pub reservations: Vec<Reservation>,
 }
 
 impl Session<'_> {
-    /// Adds up to `bytes` of each value to entries that were read without values.
+    /// Adds the first `bytes` bytes of each value to entries that were read without values.
     ///
     /// # Errors
-    /// No memory is left for the values, or the store failed.
+    /// Fails if the memory budget is exhausted or the store fails.
     pub async fn read_previews(
         &self,
         mut entries: Vec<Entry>,
@@ -78,16 +80,17 @@ impl Session<'_> {
             };
             let preview = value.get(..bytes).unwrap_or(&value);
             preview_bytes += preview.len() as u64;
-            // A copy: a slice would keep the whole value alive.
+            // Copy the bytes, because a slice would keep the whole value in memory.
             entry.value = Some(Bytes::copy_from_slice(preview));
         }
-        // Escapes can double a preview. Giving back can't fail.
+        // Escaping can double the size of a preview. Shrinking a reservation cannot fail.
         let _ = reservation.resize(reservation.bytes().min(2 * preview_bytes));
         Ok(reservation)
     }
 }
 
-/// How many entries it takes until the values to read for them reach a limit; one at least, if there is one.
+/// Returns the number of leading entries whose previewable values reach `limit` bytes in total. The
+/// result is at least 1 unless `entries` is empty.
 fn count_within_limit<'a>(entries: impl Iterator<Item = &'a Entry>, limit: u64) -> usize {
     let mut total = 0;
     let within = |entry: &&Entry| {

@@ -1,24 +1,24 @@
-//! Read a page of a key range.
+//! Reads one page of a key range.
 
 use kvstore_storage::{Reservation, Reserved, Store, StoreError};
 use kvstore_types::{Consistency, Page, RangeQuery, limits::PAGE_ENTRIES_MAX};
 
 use crate::{Permission, ServiceError, Session, messages};
 
-/// A page.
+/// A page and its memory reservation.
 #[derive(Debug)]
 pub struct ReadRangeResult {
-    /// The page; its `applied` is what a stale answer reports.
+    /// The page. Its `applied` revision is reported to the client for a stale read.
     pub page: Page,
-    /// The page's share of the budget; to be kept until it is sent.
+    /// The page's memory reservation, which must be held until it has been sent.
     pub reservation: Reservation,
 }
 
 impl Session<'_> {
-    /// Reads one page.
+    /// Reads one page of a key range.
     ///
     /// # Errors
-    /// No memory is left for the page, or the store failed.
+    /// Fails if the memory budget is exhausted or the store fails.
     pub async fn read_range(
         &self,
         scan: &RangeQuery,
@@ -31,7 +31,8 @@ impl Session<'_> {
     }
 }
 
-/// Reads a page without the entries of published messages. Every listing uses this function instead of [`Store::read_range`].
+/// Reads a page without the entries of published messages. Every listing uses this function instead
+/// of [`Store::read_range`].
 pub(crate) async fn read_page(
     store: &dyn Store,
     query: &RangeQuery,
@@ -49,7 +50,8 @@ pub(crate) async fn read_page(
     {
         return Ok(held);
     }
-    // Messages have used up part of the limit. A page is one snapshot, so it is read again with the largest limit instead of being extended.
+    // Messages have used up part of the limit. A page must be one snapshot, so read it again with
+    // the largest limit instead of extending it.
     drop(held);
     let mut held = store
         .read_range(&RangeQuery { limit: PAGE_ENTRIES_MAX, ..query.clone() }, consistency)

@@ -1,15 +1,16 @@
-//! Read one key.
+//! Reads one key.
 
 use kvstore_types::{Consistency, Entry, Key, Projection, Revision};
 
 use crate::{Permission, ServiceError, Session};
 
-/// An entry, or its absence.
+/// The result of reading one key.
 #[derive(Debug)]
 pub struct ReadValueResult {
-    /// The entry, if the key is there. Its value holds its share of the budget.
+    /// The entry, if the key exists. Its value carries its own memory reservation.
     pub entry: Option<Entry>,
-    /// For a stale read: all changes up to this revision are in the answer. Some stores can't tell.
+    /// For a stale read, the revision up to which all changes are included. Not every store can
+    /// report it.
     pub applied: Option<Revision>,
 }
 
@@ -17,7 +18,7 @@ impl Session<'_> {
     /// Reads a key.
     ///
     /// # Errors
-    /// No memory is left for the answer, or the store failed.
+    /// Fails if the memory budget is exhausted or the store fails.
     pub async fn read_value(
         &self,
         key: &Key,

@@ -1,4 +1,5 @@
-//! Metrics and log of refusals, for all protocols. A protocol gets at a refusal's reason by reporting it, so none is answered uncounted.
+//! Counts and logs rejections for all protocols. A protocol can only obtain a rejection's reason by
+//! reporting it, so every rejection that reaches a client is counted.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -6,7 +7,8 @@ use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use kvstore_storage::{Reason, Rejection};
 use metrics::{counter, describe_counter};
 
-/// Each reason is logged at most this often: an overloaded server must not also fill its log.
+/// The minimum interval between log lines for the same reason, so that an overloaded server does
+/// not also flood its log.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 static LOG_LIMITS: LazyLock<Vec<DefaultDirectRateLimiter>> = LazyLock::new(|| {
@@ -17,29 +19,25 @@ static LOG_LIMITS: LazyLock<Vec<DefaultDirectRateLimiter>> = LazyLock::new(|| {
         .collect()
 });
 
-/// A refusal that no client has been sent yet.
+/// A rejection that has not been reported yet.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{0}")]
 pub struct PendingRejection(pub(crate) Rejection);
 
 impl PendingRejection {
-    /// Counts and logs the refusal, and returns it for the answer.
+    /// Counts and logs the rejection, and returns it so that it can be sent to the client.
     #[must_use]
     pub fn report(self) -> Rejection {
         let reason = self.0.reason;
         count(reason, 1);
         if LOG_LIMITS.get(reason as usize).is_some_and(|limit| limit.check().is_ok()) {
-            tracing::warn!(
-                reason = reason.code(),
-                detail = self.to_string(),
-                "requests are refused"
-            );
+            tracing::warn!(reason = reason.code(), detail = self.to_string(), "rejecting requests");
         }
         self.0
     }
 }
 
-/// Starts every series at 0, or `increase()` would miss the first refusal.
+/// Initializes every series to 0, because `increase()` would otherwise miss the first rejection.
 pub(crate) fn register_metrics() {
     describe_counter!(
         "kvstore_refusals_total",

@@ -1,8 +1,8 @@
-//! Scheduled backups: the store is copied into a directory every so often, the copy is checked, and
-//! only then an old one is removed.
+//! Runs scheduled backups. At each interval, the store is backed up into a directory and the new
+//! backup is verified. Only then are old backups removed.
 //!
-//! What is in the directory is the schedule's memory: a start goes on from the last backup there.
-//! How the copies lie in it is `BackupCollection`'s matter.
+//! The schedule has no other persistent state, so after a restart it continues from the newest
+//! backup in the directory. `BackupCollection` defines the directory's layout.
 
 use std::{
     path::PathBuf,
@@ -25,21 +25,21 @@ use crate::{
     },
 };
 
-/// When and where backups are made.
+/// The settings for scheduled backups.
 #[derive(Debug, Clone)]
 pub struct BackupSchedule {
-    /// The directory that they lie in. It must be there.
+    /// The directory that contains the backups. It must already exist.
     pub dir: PathBuf,
-    /// From the begin of one to that of the next.
+    /// The interval between the start of one backup and the start of the next.
     pub interval: Duration,
-    /// How many are kept; at least one.
+    /// The number of backups to keep, which is at least one.
     pub keep: usize,
     pub check_database: CheckDatabase,
-    /// What stays free on their disk.
+    /// The amount of disk space that must remain free in the backup directory.
     pub free_space_floor_bytes: u64,
 }
 
-/// Why there is no new backup.
+/// The reason why a scheduled backup failed.
 #[derive(Debug, thiserror::Error)]
 enum ScheduledBackupError {
     #[error(transparent)]
@@ -47,28 +47,31 @@ enum ScheduledBackupError {
     #[error(transparent)]
     Write(#[from] BackupError),
     #[error(
-        "the copy does not read back as it was written, and was removed: {0}. Look at the disk of the backups (dmesg)"
+        "the backup failed checksum verification and was removed: {0}. Check the backup disk for \
+         errors (dmesg)"
     )]
     ChecksumMismatch(String),
     #[error(
-        "the copy has damage of the store itself, and was removed: {0}. Look at the disk of the data (dmesg), and restore a backup"
+        "the backup was removed because the store's own data is corrupt: {0}. Check the data disk \
+         for errors (dmesg), and restore an earlier backup"
     )]
     StoreCorrupt(String),
-    #[error("it was cut short")]
+    #[error("the backup was interrupted")]
     Interrupted,
 }
 
-/// A backup that was made.
+/// The summary of a successful backup.
 struct CompletedBackup {
     path: PathBuf,
     revision: Revision,
     bytes: u64,
-    /// Old ones that were removed for it.
+    /// The number of old backups that were removed.
     removed: usize,
 }
 
 impl Service {
-    /// Makes backups until it is stopped. A store that has no files of its own makes none.
+    /// Runs scheduled backups until `stop` is canceled. It returns immediately if the store has no
+    /// local files to back up.
     pub async fn run_scheduled_backups(
         self,
         schedule: BackupSchedule,
@@ -82,7 +85,7 @@ impl Service {
         let next_in_seconds =
             last.map_or(0, |last| seconds_until(plus(last, schedule.interval), clock.wall()));
         let mut due = clock.now().plus_seconds(next_in_seconds);
-        tracing::info!(directory = %schedule.dir.display(), next_in_seconds, keep = schedule.keep, "backups are made on a schedule");
+        tracing::info!(directory = %schedule.dir.display(), next_in_seconds, keep = schedule.keep, "scheduled backups enabled");
         let mut failures = 0;
         loop {
             tokio::select! {
@@ -95,14 +98,15 @@ impl Service {
                 _ if stop.is_cancelled() => return,
                 Ok(CompletedBackup { path, revision, bytes, removed }) => {
                     let (path, seconds) = (path.display(), timer.elapsed().as_secs());
-                    tracing::info!(%path, revision = revision.0, bytes, seconds, removed, "a backup was made and found sound");
+                    tracing::info!(%path, revision = revision.0, bytes, seconds, removed, "scheduled backup completed and verified");
                     (failures, due) = (0, next);
                     self.backup_tracker.succeeded(started_at);
                 }
                 Err(error) => {
                     let wait = retry_delay(failures).min(schedule.interval);
                     let next_try_in_seconds = wait.as_secs();
-                    tracing::error!(%error, next_try_in_seconds, "a scheduled backup failed; those before it stay");
+                    tracing::error!(%error, next_try_in_seconds, "scheduled backup failed; \
+                        earlier backups are kept");
                     (failures, due) = (failures + 1, plus(clock.now(), wait));
                     self.backup_tracker.failed();
                 }
@@ -117,7 +121,8 @@ impl Service {
         now: Timestamp,
         stop: &CancellationToken,
     ) -> Result<CompletedBackup, ScheduledBackupError> {
-        // Before the store is asked for a copy: it would be made for a directory that can't take it.
+        // Prepare the directory first, so that no checkpoint is created if the directory is
+        // unusable.
         let prepared = on_background_thread({
             let backups = backups.clone();
             move || backups.begin(now)
@@ -132,19 +137,20 @@ impl Service {
     }
 }
 
-/// The newest whole backup that is not from the future, as one is that was made while the clock was ahead.
+/// Returns the start time of the newest complete backup. Backups dated in the future, which were
+/// created while the clock was ahead, are ignored.
 async fn last_backup_before(backups: &BackupCollection, now: Timestamp) -> Option<Timestamp> {
     let backups = backups.clone();
     let read = move || {
         backups.remove_leftovers();
         backups.complete_backups()
     };
-    // An unreadable directory is an error of the next backup.
+    // If the directory is unreadable, the next backup reports the error.
     let complete = on_background_thread(read).await.ok()?.ok()?;
     complete.iter().map(|backup| backup.started_at).find(|started_at| *started_at <= now)
 }
 
-/// Writes, checks and names a backup, and removes old ones. Blocks.
+/// Writes, verifies and finalizes a backup, and then removes old backups. This function blocks.
 fn write(
     backups: &BackupCollection,
     schedule: &BackupSchedule,
@@ -158,16 +164,16 @@ fn write(
     new.write(manifest, schedule.free_space_floor_bytes, |file| backup.open(file), &mut |bytes| {
         throttle.wait_blocking(bytes)
     })?;
-    // What it held on to in the data directory is freed before the long check.
+    // Release the checkpoint's disk space before the slow verification.
     drop(backup);
     verify(&new, schedule, throttle)?;
     let path = new.finish()?;
-    // There is a new backup in any case; the next one removes what is left.
+    // The new backup succeeded even if this fails, and the next backup will retry the removal.
     let removed = backups.remove_old(schedule.keep, &path).unwrap_or_default();
     Ok(CompletedBackup { path, revision, bytes, removed })
 }
 
-/// Reads all of a backup, as `kvstore check` does.
+/// Verifies a backup by reading all of it, as `kvstore check` does.
 fn verify(
     new: &NewBackup,
     schedule: &BackupSchedule,
@@ -198,7 +204,8 @@ async fn on_background_thread<T: Send + 'static>(
         .ok_or(ScheduledBackupError::Interrupted)
 }
 
-/// Waits for a time. The clock counts while the machine sleeps, and timers do not.
+/// Waits until `due`. It polls the clock because timers do not advance while the machine is
+/// suspended.
 async fn sleep_until(clock: &dyn Clock, due: Timestamp) {
     loop {
         let remaining = seconds_until(due, clock.now());
@@ -209,7 +216,7 @@ async fn sleep_until(clock: &dyn Clock, due: Timestamp) {
     }
 }
 
-/// Whole seconds, the last one included.
+/// Returns the seconds from `now` until `due`, rounded up.
 fn seconds_until(due: Timestamp, now: Timestamp) -> u64 {
     u64::try_from(due.as_micros().saturating_sub(now.as_micros())).unwrap_or(0).div_ceil(1_000_000)
 }
@@ -218,7 +225,8 @@ fn plus(time: Timestamp, wait: Duration) -> Timestamp {
     time.plus_seconds(wait.as_secs())
 }
 
-/// Soon at first; a disk that stays full is no reason to fill the log.
+/// Returns the retry delay. It grows exponentially so that a disk that stays full does not flood
+/// the log.
 fn retry_delay(failures: u32) -> Duration {
     let doubled = BACKUP_RETRY_SECONDS_MIN.saturating_mul(1 << failures.min(16));
     Duration::from_secs(doubled.min(BACKUP_RETRY_SECONDS_MAX))

@@ -1,4 +1,5 @@
-//! `Service`: what all operations share: the store, its limits, the memory budget.
+//! Defines `Service`, which holds the state that all operations share, such as the store, the
+//! limits and the memory budget.
 
 use std::sync::Arc;
 
@@ -23,16 +24,17 @@ use crate::{
     uploads::Uploads,
 };
 
-/// Limits that settings can change.
+/// The configurable limits of the service.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Bytes of a value, at most.
+    /// The maximum size of a value.
     pub value_bytes_max: usize,
-    /// Bytes of a request body, at most.
+    /// The maximum size of a request body.
     pub body_bytes_max: usize,
-    /// Clients that may follow the changes at one time. Each keeps a connection.
+    /// The maximum number of clients that wait for changes at the same time. Each of them holds a
+    /// connection.
     pub watchers_max: usize,
-    /// Requests for entries that are served at one time.
+    /// The maximum number of concurrent key-value requests.
     pub requests_max: usize,
 }
 
@@ -47,7 +49,7 @@ impl Default for Limits {
     }
 }
 
-/// The operations over one store. Cheap to clone.
+/// The service tier for one store. Cloning it is cheap.
 #[derive(Clone)]
 pub struct Service {
     pub(crate) store: Arc<dyn Store>,
@@ -66,7 +68,8 @@ pub struct Service {
 }
 
 impl Service {
-    /// The operations over this store, within this byte budget. Metrics go to the recorder that is installed by now.
+    /// Creates the service. Metrics are sent to the recorder that is installed at the time of this
+    /// call.
     #[must_use]
     pub fn new(store: Arc<dyn Store>, budget: Budget, limits: Limits) -> Self {
         rejections::register_metrics();
@@ -87,7 +90,7 @@ impl Service {
         }
     }
 
-    /// The same, with other nodes that health tells of.
+    /// Sets the other nodes that the health response reports on.
     #[must_use]
     pub fn with_other_nodes(self, others: OtherNodes) -> Self {
         Self { others, ..self }
@@ -99,24 +102,26 @@ impl Service {
         Self { archive: Some(archive), ..self }
     }
 
-    /// The same with another clock, by which tokens and links end.
+    /// Sets the clock that determines when tokens and signed URLs expire.
     #[must_use]
     pub fn with_clock(self, clock: Arc<dyn Clock>) -> Self {
         Self { clock, ..self }
     }
 
-    /// The time that tokens and links expire by: the system clock with its corrections, on which all nodes agree.
+    /// Returns the time for expiring tokens and signed URLs. It is the system's wall clock,
+    /// including corrections, so that all nodes agree.
     pub(crate) fn now(&self) -> Timestamp {
         self.clock.wall()
     }
 
-    /// The time that entries expire by. Where a database keeps it, this node's clock stands in for the database's.
+    /// Returns the store clock, which determines when entries expire. With PostgreSQL, this node's
+    /// clock approximates the database's clock.
     #[must_use]
     pub fn store_clock(&self) -> Timestamp {
         self.store.time().unwrap_or_else(|| self.now())
     }
 
-    /// The revision up to which this node has applied all changes.
+    /// Returns the revision up to which this node has applied all changes.
     #[must_use]
     pub fn applied_revision(&self) -> Revision {
         self.store.applied_revision()
@@ -127,7 +132,7 @@ impl Service {
         &self.limits
     }
 
-    /// The byte budget for what is in flight.
+    /// Returns the memory budget for in-flight data.
     #[must_use]
     pub const fn budget(&self) -> &Budget {
         &self.budget
@@ -137,13 +142,13 @@ impl Service {
         self.budget.reserve(bytes).ok_or_else(|| Reason::MemoryFull.into())
     }
 
-    /// The tokens that are good at this node.
+    /// Returns this node's token cache.
     #[must_use]
     pub fn token_cache(&self) -> &TokenCache {
         &self.tokens
     }
 
-    /// Brings the gauges of requests, memory and listeners up to date, for a scrape.
+    /// Updates the request, memory and watcher gauges before a scrape.
     pub fn publish_load(&self) {
         self.load.publish(
             self.budget.used(),
@@ -151,13 +156,14 @@ impl Service {
         );
     }
 
-    /// For a stale read: the revision up to which it shows all changes, where the store can tell one.
+    /// For a stale read, returns the revision up to which all changes are included, if the store
+    /// can report one.
     pub(crate) fn applied(&self, consistency: Consistency) -> Option<Revision> {
         (consistency == Consistency::Stale && self.reports_applied_revision())
             .then(|| self.store.applied_revision())
     }
 
-    /// Whether a stale read has a revision up to which it shows all changes.
+    /// Returns whether the store can report the applied revision for a stale read.
     #[must_use]
     pub fn reports_applied_revision(&self) -> bool {
         self.store.capabilities().store_wide_order
@@ -174,7 +180,8 @@ impl Service {
         Err(ServiceError::ValueTooLarge { bytes, limit: self.limits.value_bytes_max, item })
     }
 
-    /// Replaces "out of memory" with a permanent error if the values of these keys would not fit even on an idle server.
+    /// Replaces "out of memory" with a permanent error if the values of these keys would not fit
+    /// even on an idle server.
     pub(crate) async fn classify_read_error(
         &self,
         error: ServiceError,
@@ -192,7 +199,8 @@ impl Service {
                 break;
             };
             let length = entry.map_or(0, |entry| entry.header.value_len);
-            // A value exists twice while it is read, and one piece of up to 64 KiB exists twice while it is sent.
+            // A value exists twice while it is being read, and one chunk of up to 64 KiB exists
+            // twice while it is being sent.
             (total, largest) = (total + length + length.min(64 << 10), length.max(largest));
             if total + largest > limit {
                 return StoreError::TooLarge { limit }.into();
@@ -201,7 +209,7 @@ impl Service {
         error
     }
 
-    /// Hands a batch to the store and sorts what can come back.
+    /// Writes a batch to the store and converts an idempotency mismatch into an error.
     pub(crate) async fn write(
         &self,
         batch: &Arc<WriteBatch>,

@@ -1,5 +1,8 @@
-//! Admission control, the front door of all protocols. Every operation is a method of `Session`, and the one way to a session checks
-//! the caller's rights, sheds load, reserves memory, applies the rate limit and counts the request. It knows no protocol.
+//! Admission control for all protocols.
+//!
+//! Every operation is a method of `Session`. The only way to obtain a session checks that the
+//! caller's token is still valid, sheds load, reserves memory, applies the rate limit, and counts
+//! the request.
 
 use std::{
     ops::Deref,
@@ -11,24 +14,29 @@ use kvstore_types::{Entry, Key};
 
 use crate::{Caller, Channel, Permission, Service, ServiceError, Upload};
 
-/// What a request asks of the server.
+/// The resources that a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Demand {
-    /// It reads or writes entries, and is shed under overload.
+    /// The request reads or writes entries and is shed during an overload.
     Entries {
-        /// Memory that stays reserved until the session ends.
+        /// The memory to reserve until the session ends.
         bytes: u64,
     },
-    /// It is never shed: it has a limit of its own, or must work when nothing else does.
+    /// The request is never shed, because it has a separate limit or must work during an overload.
     Control,
 }
 
-/// An admitted request, until it is dropped: the operations as its caller may use them, each in a file of its own.
+/// An admitted request. It provides the operations with the caller's permissions, and it counts
+/// toward the load until it is dropped. Each operation is implemented in a separate module.
 ///
 /// ```
 /// # use kvstore_service::*;
 /// # use kvstore_types::{Consistency, Key, Projection};
-/// async fn get(service: &Service, caller: &Caller, key: &Key) -> Result<ReadAnswer, ServiceError> {
+/// async fn get(
+///     service: &Service,
+///     caller: &Caller,
+///     key: &Key,
+/// ) -> Result<ReadValueResult, ServiceError> {
 ///     let session = service.enter(caller, Demand::Entries { bytes: 0 })?;
 ///     session.read_value(key, Projection::Full, Consistency::Linearizable).await
 /// }
@@ -39,14 +47,18 @@ pub enum Demand {
 /// ```compile_fail,E0599
 /// # use kvstore_service::*;
 /// # use kvstore_types::{Consistency, Key, Projection};
-/// async fn get(service: &Service, caller: &Caller, key: &Key) -> Result<ReadAnswer, ServiceError> {
+/// async fn get(
+///     service: &Service,
+///     caller: &Caller,
+///     key: &Key,
+/// ) -> Result<ReadValueResult, ServiceError> {
 ///     service.read_value(key, Projection::Full, Consistency::Linearizable).await
 /// }
 /// ```
 pub struct Session<'a> {
     service: &'a Service,
     pub(crate) caller: &'a Caller,
-    /// The counter of the service's load that this session is in.
+    /// The load counter that includes this session.
     counter: &'a AtomicIsize,
     _memory: Option<Reservation>,
 }
@@ -55,8 +67,9 @@ impl Service {
     /// Admits a request.
     ///
     /// # Errors
-    /// The caller's rights have ended, too many requests are under way, or the memory or the token's rate is used up. A refused
-    /// request takes nothing, not even from the rate.
+    /// Fails if the caller's token is no longer valid, too many requests are in flight, the memory
+    /// budget is exhausted, or the rate limit is exceeded. A rejected request consumes nothing, not
+    /// even rate limit capacity.
     pub fn enter<'a>(
         &'a self,
         caller: &'a Caller,
@@ -65,11 +78,14 @@ impl Service {
         self.enter_group(caller, 1, demand).map(|(session, _)| session)
     }
 
-    /// Admits a run of pipelined commands as one request; each command counts for the token's rate. Returns how many were admitted:
-    /// fewer than all where the rate ends within the run, so that the rest has to enter again.
+    /// Admits a group of pipelined commands as one request. Each command counts toward the token's
+    /// rate limit.
+    ///
+    /// Returns the session and the number of admitted commands. If the rate limit allows only part
+    /// of the group, the remaining commands must be admitted separately.
     ///
     /// # Errors
-    /// As for [`Self::enter`].
+    /// Fails for the same reasons as [`Self::enter`].
     pub fn enter_group<'a>(
         &'a self,
         caller: &'a Caller,
@@ -91,28 +107,28 @@ impl Service {
         if bytes > 0 {
             session._memory = Some(self.reserve(bytes)?);
         }
-        // Last, since turns can't be given back.
+        // Apply the rate limit last, because its capacity cannot be returned.
         Ok((session, caller.acquire_rate_limit(commands)?))
     }
 }
 
 impl Session<'_> {
-    /// Reserves more memory, for as long as the reservation lives.
+    /// Reserves additional memory until the returned reservation is dropped.
     ///
     /// # Errors
-    /// The budget is used up.
+    /// Fails if the memory budget is exhausted.
     pub fn reserve(&self, bytes: u64) -> Result<Reservation, ServiceError> {
         self.service.reserve(bytes)
     }
 
-    /// Reserves memory for a body or a large value while it arrives.
+    /// Starts an upload, which reserves memory for a body or a large value as it arrives.
     #[must_use]
     pub fn upload(&self) -> Upload<'_> {
         Upload::new(self.budget().empty_reservation(), &self.uploads)
     }
 
-    /// Stops counting the request against the limit while it waits for its client, or a few bytes on each connection would shut out
-    /// all other requests.
+    /// Stops counting the request against the limit while it waits for its client. Otherwise,
+    /// clients could block all other requests by sending a few bytes on each connection.
     #[must_use]
     pub fn pause(&self) -> Pause<'_> {
         self.load.exempt.fetch_add(1, Ordering::Relaxed);
@@ -120,15 +136,16 @@ impl Session<'_> {
         Pause(self)
     }
 
-    /// Checks a right that has nothing to do with keys.
+    /// Checks that the caller has a permission, regardless of key prefixes.
     ///
     /// # Errors
-    /// The caller does not have it.
+    /// Fails if the caller lacks the permission.
     pub fn check(&self, permission: Permission) -> Result<(), ServiceError> {
         self.caller.check(permission)
     }
 
-    /// Checks that the caller may publish, if a write to this key would publish a message.
+    /// If a write to `key` would publish a message, checks that the caller may publish to that
+    /// channel.
     pub(crate) fn check_channel(&self, key: &Key) -> Result<(), ServiceError> {
         let channel = Channel::from_key(key).filter(|_| self.has_change_feed());
         channel.map_or(Ok(()), |channel| {
@@ -136,7 +153,7 @@ impl Session<'_> {
         })
     }
 
-    /// An entry as the answer to a write shows it: without the value, where the caller may not read.
+    /// Removes the value from a write's resulting entry if the caller may not read the key.
     pub(crate) fn redact(&self, entry: Entry) -> Entry {
         if self.caller.may_read(&entry.key) {
             entry
@@ -152,7 +169,7 @@ impl Drop for Session<'_> {
     }
 }
 
-/// What needs no right: limits and health.
+/// Provides the methods that need no permission, such as limits and health.
 impl Deref for Session<'_> {
     type Target = Service;
 
@@ -161,7 +178,7 @@ impl Deref for Session<'_> {
     }
 }
 
-/// A session's wait for its client, until it is dropped.
+/// A guard that exempts a session from the request limit while it waits for its client.
 pub struct Pause<'a>(&'a Session<'a>);
 
 impl Drop for Pause<'_> {

@@ -1,14 +1,17 @@
-//! Signed links: reads that carry their right in the URL, for programs that can't send a header.
+//! Signs and verifies URLs, which authorize reads for clients that cannot send an `Authorization`
+//! header.
 //!
-//! A link names its token, says when it ends, and has a MAC (BLAKE3, keyed) over both and the path with its query. The key comes from the
-//! hashes of the token and of the server's own one: so a link is good at every node that was given the same, and ends with either. The second
-//! one is stored nowhere, or a copy of the store would be enough to make links.
+//! A signature contains the token's name, an expiry time, and a keyed BLAKE3 MAC over the expiry
+//! time, path and query. The MAC key is derived from the hashes of the signing token and the root
+//! token. A URL is therefore valid on every node with the same root token, and it stops working if
+//! either token is revoked or replaced. The root token's hash is never stored, because a backup of
+//! the store would otherwise be enough to forge URLs.
 
 use std::sync::Arc;
 
 use crate::{Caller, Service, ServiceError, Session, Unauthenticated};
 
-/// Keeps these MACs apart from other uses of the same hash.
+/// The key derivation context, which separates these MACs from other uses of the same hash.
 const CONTEXT: &str = "kvstore 2026-12-22 signed links";
 
 fn mac(key: &[u8; 32], target: &str, expiry_seconds: i64) -> blake3::Hash {
@@ -19,10 +22,11 @@ fn mac(key: &[u8; 32], target: &str, expiry_seconds: i64) -> blake3::Hash {
 }
 
 impl Session<'_> {
-    /// The signature that lets a path with its query be read without a token for so long. `None` where no token is needed.
+    /// Returns a signature that allows `target`, a path with its query, to be read without a token
+    /// for `ttl_seconds`. Returns `None` if the server requires no token.
     ///
     /// # Errors
-    /// The caller's rights have ended.
+    /// Fails if the caller's token has been revoked or has expired.
     pub fn sign(&self, target: &str, ttl_seconds: u32) -> Result<Option<String>, ServiceError> {
         if !self.token_cache().has_root() {
             return Ok(None);
@@ -43,10 +47,11 @@ impl Session<'_> {
 }
 
 impl Service {
-    /// The caller that has signed a link, in one of these equivalent spellings of its target.
+    /// Verifies a signature and returns the caller that created it. `encodings` lists the
+    /// equivalent encodings of the target, any of which may have been signed.
     ///
     /// # Errors
-    /// The link is not valid now, or the tokens can't be read.
+    /// Fails if the signature is invalid or has expired, or if the tokens cannot be read.
     pub fn verify_signed_url(
         &self,
         encodings: &[String],
@@ -55,7 +60,7 @@ impl Service {
         let (name, expiry_seconds, received_mac) =
             parse(signature).ok_or(Unauthenticated::Unknown)?;
         let (key, caller) = self.token_cache().signer(name)?;
-        // Compared in constant time.
+        // `blake3::Hash` compares in constant time.
         let is_authentic =
             encodings.iter().any(|target| received_mac == mac(&key, target, expiry_seconds));
         (is_authentic && self.now().as_micros().div_euclid(1_000_000) < expiry_seconds)
@@ -64,7 +69,7 @@ impl Service {
     }
 }
 
-/// The token's name, the expiry and the MAC.
+/// Splits a signature into the token name, the expiry time and the MAC.
 fn parse(signature: &str) -> Option<(&str, i64, blake3::Hash)> {
     let mut parts = signature.splitn(3, '.');
     Some((parts.next()?, parts.next()?.parse().ok()?, blake3::Hash::from_hex(parts.next()?).ok()?))

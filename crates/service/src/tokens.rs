@@ -1,10 +1,9 @@
-//! Tokens: from what a request carries to its caller, and what this node knows of the access
-//! document.
+//! Authenticates tokens against this node's cache of the access document.
 //!
-//! Each node reads the document every moment. So a token that was revoked at one node is refused by
-//! all within [`CACHE_TTL`]; a node that could not read the document for so long takes the server's
-//! own token alone. The exception is `/metrics`, which matters most then: tokens with that right
-//! keep it, by the last copy of the document that the node has.
+//! Each node reloads the document frequently, so a token that is revoked on one node is rejected by
+//! all nodes within [`CACHE_TTL`]. A node that cannot read the document for that long accepts only
+//! the root token. The exception is `/metrics`, which matters most during an outage. Tokens that
+//! had the metrics permission in the last cached document keep it.
 
 use std::{
     collections::HashMap,
@@ -26,42 +25,45 @@ use crate::{
     access_document::{AccessDocument, TokenRecord},
 };
 
-/// For how long the document is known after it was read.
+/// How long the cached access document is trusted after it was read.
 pub(crate) const CACHE_TTL: Duration = Duration::from_secs(4);
 
-/// Why a request has no caller.
+/// The reason why authentication failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unauthenticated {
-    /// It carries no token, and one is needed.
-    #[error("a token is needed")]
+    /// A token is required, but the request has none.
+    #[error("a token is required")]
     NoToken,
-    /// The token is not known, was revoked, or has expired.
-    #[error("the token is not known, or it was revoked, or it has expired")]
+    /// The token is unknown, has been revoked, or has expired.
+    #[error("the token is unknown, has been revoked, or has expired")]
     Unknown,
-    /// It can't be told now whose token it is.
-    #[error("the tokens of the store can't be read now")]
+    /// The token cannot be verified because the access document is currently unreadable.
+    #[error("the store's tokens cannot be read at the moment")]
     Unreadable,
-    /// The store has tokens, and this node was started without its own.
+    /// The store contains tokens, but this node was started without a root token.
     #[error(
-        "the store has tokens, and this node was started without KVSTORE_TOKEN: it lets nobody in"
+        "the store contains tokens, but this node was started without KVSTORE_TOKEN, so it \
+         rejects all clients"
     )]
     NotConfigured,
 }
 
-/// The tokens that are good at this node.
+/// This node's cache of valid tokens.
 #[derive(Debug, Default)]
 pub struct TokenCache {
     root: ArcSwapOption<RootToken>,
     table: ArcSwap<TokenTable>,
-    /// Held from reading or changing the document until it is known here: what was read first must not count last.
+    /// Held from reading or changing the document until the cache is updated, so that an older
+    /// version cannot overwrite a newer one.
     pub(crate) update_lock: Mutex<()>,
-    /// Held by a request that lists or changes tokens. The document is read outside the memory budget, so its copies are bounded here.
+    /// Held by a request that lists or changes tokens. The document is read outside the memory
+    /// budget, so this lock limits the number of copies in memory.
     pub(crate) administration: Mutex<()>,
-    /// Grows whenever a token may have lost or changed its rights.
+    /// Incremented whenever a token may have been revoked or changed.
     generation: AtomicU64,
 }
 
-/// The server's own token, which has all rights.
+/// The root token, which has all permissions.
 #[derive(Debug)]
 struct RootToken {
     hash: Hash,
@@ -71,20 +73,23 @@ struct RootToken {
 #[derive(Debug, Default)]
 struct TokenTable {
     by_hash: HashMap<[u8; 32], (TokenRecord, Arc<Caller>)>,
-    /// While `is_unreadable`: the tokens that had the right `metrics`, with that right alone.
+    /// While `is_unreadable` is set, contains metrics-only callers for the tokens that had the
+    /// `metrics` permission.
     metrics_callers: HashMap<[u8; 32], Arc<Caller>>,
-    /// The store has tokens, good or not.
+    /// Whether the store contains any tokens, including expired ones.
     has_tokens: bool,
-    /// When the document was read; `None` before the first read, and while `is_unreadable`.
+    /// When the document was last read. It is `None` before the first read and while
+    /// `is_unreadable` is set.
     read_at: Option<Instant>,
-    /// What is there can't be read.
+    /// Whether the document currently cannot be read.
     is_unreadable: bool,
-    /// Since the start only this node's own copy was read, which may lack revocations.
+    /// Whether only stale reads have succeeded since startup. The local data may be missing
+    /// revocations.
     is_unconfirmed: bool,
 }
 
 impl TokenTable {
-    /// The table of a node that can't tell which of these tokens are revoked.
+    /// Creates the table for a node that cannot determine which of `records` have been revoked.
     fn outdated<'a>(records: impl Iterator<Item = &'a TokenRecord>) -> Self {
         let metrics_caller = |record: &TokenRecord| {
             let caller = Caller::from_token(record, vec![Grant::unscoped(&[Permission::Metrics])]);
@@ -103,7 +108,7 @@ impl TokenTable {
 }
 
 impl TokenCache {
-    /// Sets the server's own token. What the one before had open ends.
+    /// Sets the root token. Streams that were opened with the previous root token are closed.
     pub fn set_root(&self, token: &str) {
         let hash = blake3::hash(token.as_bytes());
         if self.root.load().as_ref().is_some_and(|root| root.hash == hash) {
@@ -119,46 +124,47 @@ impl TokenCache {
         }
     }
 
-    /// Whether the server has a token of its own. Without it nobody can make others.
+    /// Returns whether the server has a root token, which is required for creating other tokens.
     #[must_use]
     pub fn has_root(&self) -> bool {
         self.root.load().is_some()
     }
 
-    /// Whether the node is ready for callers. It has to have confirmed the store's tokens once; without a token of its own, it has to
-    /// know that the store has none.
+    /// Returns whether the node is ready to authenticate callers. It must have confirmed the
+    /// store's tokens once. A node without a root token must also be able to read them.
     #[must_use]
     pub fn can_admit(&self) -> bool {
         let table = self.table.load();
         !table.is_unconfirmed && (self.has_root() || !table.is_unreadable)
     }
 
-    /// Whether only this node's own copy of the document was read since the start.
+    /// Returns whether only stale reads of the document have succeeded since startup.
     pub(crate) fn is_unconfirmed(&self) -> bool {
         self.table.load().is_unconfirmed
     }
 
-    /// Whether the document was read within [`CACHE_TTL`].
+    /// Returns whether the document was read within the last [`CACHE_TTL`].
     pub(crate) fn is_current(&self) -> bool {
         self.table.load().read_at.is_some_and(|at| at.elapsed() <= CACHE_TTL)
     }
 
-    /// Whether the store has any.
+    /// Returns whether the store contains any tokens.
     #[must_use]
     pub fn has_tokens(&self) -> bool {
         self.table.load().has_tokens
     }
 
-    /// What was found by [`Self::caller`] holds as long as this is the same.
+    /// Returns a counter for cache invalidation. A result of [`Self::caller`] remains valid until
+    /// it changes.
     pub(crate) fn generation(&self) -> u64 {
         self.invalidate_if_expired();
         self.generation.load(Ordering::Acquire)
     }
 
-    /// The caller with this token.
+    /// Returns the caller for `token`.
     ///
     /// # Errors
-    /// There is none.
+    /// Fails if the token is missing, is invalid, or cannot currently be verified.
     pub fn caller(&self, token: Option<&[u8]>) -> Result<Arc<Caller>, Unauthenticated> {
         self.invalidate_if_expired();
         let (root, table) = (self.root.load(), self.table.load());
@@ -170,7 +176,8 @@ impl TokenCache {
             };
         };
         let hash = blake3::hash(token.ok_or(Unauthenticated::NoToken)?);
-        // Hashes are compared in constant time, and the time of a look-up tells nothing of a token.
+        // Hashes are compared in constant time, and the timing of a lookup by hash reveals nothing
+        // about a token.
         if hash == root.hash {
             return Ok(Arc::clone(&root.caller));
         }
@@ -186,7 +193,8 @@ impl TokenCache {
         })
     }
 
-    /// A caller for the metrics alone, where [`Self::caller`] says [`Unauthenticated::Unreadable`].
+    /// Returns a metrics-only caller, for use when [`Self::caller`] returns
+    /// [`Unauthenticated::Unreadable`].
     pub(crate) fn metrics_caller(&self, token: &[u8], now: Timestamp) -> Option<Arc<Caller>> {
         let caller = self.table.load().metrics_callers.get(blake3::hash(token).as_bytes()).cloned();
         caller.filter(|caller| {
@@ -194,7 +202,7 @@ impl TokenCache {
         })
     }
 
-    /// The key that signs the links of a caller, and the caller, by its name.
+    /// Returns the URL signing key and the caller for the token called `name`.
     pub(crate) fn signer(&self, name: &str) -> Result<([u8; 32], Arc<Caller>), Unauthenticated> {
         self.invalidate_if_expired();
         let root = self.root.load_full().ok_or(Unauthenticated::NotConfigured)?;
@@ -214,7 +222,8 @@ impl TokenCache {
         Ok((*blake3::keyed_hash(root.hash.as_bytes(), hash).as_bytes(), Arc::clone(caller)))
     }
 
-    /// Takes note of the document. A token that is not in it any more, or has other rights now, ends for those who use it.
+    /// Updates the cache from the document. Callers whose tokens were removed or changed are
+    /// revoked.
     pub(crate) fn update(&self, document: &AccessDocument, now: Timestamp) {
         while !self.try_update(&self.table.load_full(), document, now) {}
     }
@@ -240,7 +249,8 @@ impl TokenCache {
         self.replace(before, table)
     }
 
-    /// Takes note of this node's own copy of the document, which may be outdated: its tokens may read the metrics and nothing else.
+    /// Updates the cache from a stale read of the document. Because it may be outdated, its tokens
+    /// may only read the metrics.
     pub(crate) fn update_from_stale(&self, document: &AccessDocument, now: Timestamp) {
         let before = self.table.load_full();
         let is_first = before.read_at.is_none() && !before.has_tokens;
@@ -255,7 +265,7 @@ impl TokenCache {
         }
     }
 
-    /// Takes note that the document can't be read. What was read a short time ago still counts.
+    /// Records that the document could not be read. A recently cached document remains valid.
     pub(crate) fn record_read_failure(&self) {
         let table = self.table.load_full();
         if table.read_at.is_none() && !table.is_unreadable {
@@ -264,10 +274,11 @@ impl TokenCache {
         self.invalidate_if_expired();
     }
 
-    /// Forgets tokens that were read too long ago. Each use checks too: a process that was stopped goes on with requests first.
+    /// Invalidates the cache if it is older than [`CACHE_TTL`]. Every lookup calls this, because a
+    /// process that was suspended may serve requests before its next reload.
     fn invalidate_if_expired(&self) {
         let table = self.table.load();
-        // A store without tokens is open to all, and stays so while it can't be read.
+        // A store without tokens is open to everyone, and it stays open while it cannot be read.
         if !table.has_tokens || table.read_at.is_none_or(|at| at.elapsed() <= CACHE_TTL) {
             return;
         }
@@ -275,12 +286,13 @@ impl TokenCache {
             .replace(&table, TokenTable::outdated(table.by_hash.values().map(|(record, _)| record)))
         {
             tracing::warn!(
-                "the tokens of the store can't be read: until they can, this node takes KVSTORE_TOKEN, and others for /metrics alone"
+                "cannot read the store's tokens; until this is resolved, this node accepts \
+                 KVSTORE_TOKEN for all requests and other tokens only for /metrics"
             );
         }
     }
 
-    /// Replaces what was known before; `false` where that is known no more.
+    /// Replaces the table if it is still `before`, and returns whether it did.
     fn replace(&self, before: &Arc<TokenTable>, table: TokenTable) -> bool {
         let table = Arc::new(table);
         if !Arc::ptr_eq(&self.table.compare_and_swap(before, Arc::clone(&table)), before) {
@@ -325,7 +337,7 @@ mod tests {
     #[test]
     fn token_is_valid_until_it_is_revoked_or_expires() {
         let tokens = TokenCache::default();
-        assert!(tokens.caller(None).is_ok(), "no token is needed");
+        assert!(tokens.caller(None).is_ok(), "no token should be required");
         tokens.set_root("own");
         assert_eq!(tokens.caller(None).err(), Some(Unauthenticated::NoToken));
         assert!(tokens.caller(Some(b"own")).is_ok_and(|caller| caller.has(Permission::Admin)));
@@ -339,10 +351,13 @@ mod tests {
             &document(&[("a", Permission::Read), ("b", Permission::Write)]),
             Timestamp::ZERO,
         );
-        assert!(!a.is_revoked() && b.is_revoked(), "b has other rights now");
+        assert!(
+            !a.is_revoked() && b.is_revoked(),
+            "b should be revoked because its permissions changed"
+        );
         assert!(tokens.caller(Some(b"b")).is_ok_and(|caller| caller.has(Permission::Write)));
         tokens.update(&document(&[("a", Permission::Read)]), Timestamp::from_micros(10_000_000));
-        assert!(a.is_revoked(), "its time is over");
+        assert!(a.is_revoked(), "a should have expired");
         assert_eq!(tokens.caller(Some(b"a")).err(), Some(Unauthenticated::Unknown));
     }
 
@@ -364,13 +379,13 @@ mod tests {
         );
         assert!(
             tokens.metrics_caller(b"m", Timestamp::from_micros(10_000_000)).is_none(),
-            "it has expired"
+            "the token should have expired"
         );
         tokens.update(&document(&[("a", Permission::Read)]), Timestamp::ZERO);
         tokens.update_from_stale(&stale, Timestamp::ZERO);
         assert!(
             tokens.can_admit() && tokens.metrics_caller(b"m", Timestamp::ZERO).is_none(),
-            "a confirmed document outranks the copy"
+            "a stale read should not replace a confirmed document"
         );
     }
 
@@ -387,7 +402,7 @@ mod tests {
         tokens.set_root("old");
         let caller = tokens.caller(Some(b"old")).expect("a caller");
         tokens.set_root("old");
-        assert!(!caller.is_revoked(), "it is the same");
+        assert!(!caller.is_revoked(), "setting the same root token should not revoke it");
         tokens.set_root("new");
         assert!(
             caller.is_revoked()

@@ -1,6 +1,8 @@
-//! Memory reservations for request bodies while they arrive. They are charged for what has come, not for what was promised, so several
-//! may want more than there is. Then the one that began first goes on and the last gives way: two half uploads never wait for each
-//! other.
+//! Reserves memory for request bodies as they arrive.
+//!
+//! An upload is charged for the bytes received and not for its declared length, so concurrent
+//! uploads may together need more memory than is available. In that case, the oldest upload
+//! continues and the newest is rejected. Two partial uploads therefore never deadlock.
 
 use std::{
     collections::BTreeMap,
@@ -14,13 +16,13 @@ use tokio::{sync::Notify, time::Instant};
 
 use crate::ServiceError;
 
-/// Uploads up to this size have no place in the order: the budget keeps room for them.
+/// Uploads up to this size are not queued, because the budget keeps headroom for them.
 const SMALL_UPLOAD_BYTES: u64 = 64 << 10;
-/// How long the first upload waits for memory, and how often it looks.
+/// How long the oldest upload waits for memory.
 const MEMORY_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The large uploads under way, in the order in which they began.
+/// The large uploads in progress, in the order in which they started.
 #[derive(Debug, Default)]
 pub(crate) struct Uploads(Mutex<UploadQueue>);
 
@@ -36,7 +38,7 @@ impl Uploads {
     }
 }
 
-/// A place in the order, until it is dropped.
+/// An upload's position in the queue, which is removed on drop.
 #[derive(Debug)]
 struct UploadTicket {
     number: u64,
@@ -55,7 +57,8 @@ impl UploadTicket {
         Self { number, displacement, uploads: Arc::clone(uploads) }
     }
 
-    /// Has the last upload give way, if this is the first. `false` where it is not.
+    /// If this is the oldest upload, displaces the newest one and returns `true`. Otherwise,
+    /// returns `false`.
     fn displace_newest(&self) -> bool {
         self.uploads.with(|queue| {
             let is_first =
@@ -74,7 +77,7 @@ impl Drop for UploadTicket {
     }
 }
 
-/// A request body on its way, with its share of the budget.
+/// A request body that is being received, and its memory reservation.
 #[derive(Debug)]
 pub struct Upload<'a> {
     reservation: Reservation,
@@ -87,10 +90,11 @@ impl<'a> Upload<'a> {
         Self { reservation, ticket: None, uploads }
     }
 
-    /// Holds this many bytes from now on. The first of the large uploads waits for them; others are refused at once.
+    /// Resizes the reservation to `bytes`. If there is not enough memory, the oldest large upload
+    /// waits and all others are rejected immediately.
     ///
     /// # Errors
-    /// There are not so many: the caller should come back later.
+    /// Fails if the memory is not available. The client should retry later.
     pub async fn resize(&mut self, bytes: u64) -> Result<(), ServiceError> {
         if bytes > SMALL_UPLOAD_BYTES && self.ticket.is_none() {
             self.ticket = Some(UploadTicket::enqueue(self.uploads));
@@ -108,7 +112,7 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    /// Resolves when this upload must give way to the first.
+    /// Resolves when this upload must be aborted to free memory for the oldest upload.
     pub async fn displaced(&self) {
         match &self.ticket {
             Some(ticket) => ticket.displacement.notified().await,
@@ -116,7 +120,7 @@ impl<'a> Upload<'a> {
         }
     }
 
-    /// The body is there: what it takes is no longer anybody else's to ask for.
+    /// Completes the upload and returns its reservation, which can no longer be displaced.
     #[must_use]
     pub fn finish(self) -> Reservation {
         self.reservation
@@ -138,7 +142,10 @@ mod tests {
         let (mut first, mut last) = (upload(), upload());
         first.resize(HALF).await.unwrap();
         last.resize(HALF).await.unwrap();
-        assert!(last.resize(HALF + 1).await.is_err(), "it is not the first");
+        assert!(
+            last.resize(HALF + 1).await.is_err(),
+            "only the oldest upload should wait for memory"
+        );
         let displacement = async move {
             last.displaced().await;
             drop(last);
@@ -146,7 +153,10 @@ mod tests {
         let (all, ()) = tokio::join!(first.resize(2 * HALF), displacement);
         all.unwrap();
         let mut small = upload();
-        small.resize(SMALL_UPLOAD_BYTES).await.expect("room is kept for small requests");
+        small
+            .resize(SMALL_UPLOAD_BYTES)
+            .await
+            .expect("the budget should keep headroom for small requests");
         drop((first, small));
         assert_eq!(budget.used(), 0);
         assert!(uploads.with(|queue| queue.in_progress.is_empty()));

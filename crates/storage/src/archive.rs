@@ -1,6 +1,7 @@
-//! The contract between a store and its continuous archive: what is read from a running store, and what a restore writes to.
+//! The interface between a store and its continuous archive. It defines what the archiver reads
+//! from a running store and what a restore writes to.
 //!
-//! It knows neither object storage nor what a record holds.
+//! This module is independent of object storage and of the contents of log records.
 
 use std::{io, path::PathBuf, time::Duration};
 
@@ -13,105 +14,123 @@ use crate::{
     position::Position,
 };
 
-/// The name of a record of the log.
+/// Identifies a log record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RecordId {
-    /// One more than its predecessor's. The first record has 1.
+    /// The sequence number. Records are numbered consecutively from 1.
     pub number: u64,
-    /// A random number for each opening of the log, which tells apart two records with one number: on two copies of a data directory, or
-    /// where one was never acknowledged.
+    /// A random number chosen each time the log is opened. It distinguishes records with the same
+    /// sequence number, which can occur in two copies of a data directory or if one of the records
+    /// was never acknowledged.
     pub incarnation: u64,
 }
 
-/// One commit group, as an archive keeps it.
+/// One commit group, as stored in an archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogRecord {
     pub id: RecordId,
-    /// The position after it. `None` from a source where `heads` is empty: it is the position before.
+    /// The store's position after this record. A source returns `None` if `headers` is empty, which
+    /// means that the position is unchanged.
     pub position: Option<Position>,
-    /// All but the values. Empty for an entry of a cluster's log that changed no data.
+    /// Everything in the record except the values. Empty for a Raft log entry that changed no data.
     pub headers: Bytes,
     pub values: Bytes,
 }
 
-/// Whether a node is the one that archives.
+/// Indicates whether this node is responsible for archiving.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArchiveRole {
-    /// A single node, or the leader of a cluster.
+    /// This node archives, because it is a single node or the cluster leader.
     Leader,
     /// Another node archives.
     Follower,
-    /// No leader is known, or the node stops: it goes on as before.
+    /// No leader is known, or the node is shutting down. The archiver keeps its previous role.
     Unknown,
 }
 
-/// A running store, as its archive reads it. Calls may wait for the disk, and take no lock that a write needs for long.
+/// The archiver's view of a running store. Methods may block on disk I/O, but never hold a lock
+/// that writes need for long.
 ///
-/// A [`RecordId`] names the same state in all stores that share a history, and no state in any other.
+/// A [`RecordId`] identifies the same state in all stores that share a history, and never matches a
+/// state in any other store.
 pub trait ArchiveSource: Send + Sync {
-    /// The name of the store in an archive. A cluster has none until it has formed.
+    /// Returns the name of the store in an archive. A cluster has no name until it has been
+    /// bootstrapped.
     fn name(&self) -> Option<String>;
 
-    /// The names of the stores that it was made from.
+    /// Returns the names of the stores from which this store was created.
     fn origins(&self) -> Vec<String>;
 
-    /// The number of the last record that this store inherited from one of its origins, if that is known.
+    /// Returns the number of the last record that this store inherited from `origin`, if it is
+    /// known.
     fn inherited_until(&self, origin: &str) -> Option<u64>;
 
-    /// The end of the history that the operator deliberately left by restoring this store to an earlier point in time.
+    /// Returns the end of the history that the operator deliberately abandoned by restoring this
+    /// store to an earlier point in time.
     fn abandoned(&self) -> Option<RecordId>;
 
     fn role(&self) -> ArchiveRole;
 
-    /// The last applied record, and a position that is not before it.
+    /// Returns the last applied record and a position at or after it.
     fn last_applied(&self) -> (RecordId, Position);
 
-    /// Bytes that were appended to the log since it was opened.
+    /// Returns the number of bytes appended to the log since it was opened.
     fn written_bytes(&self) -> u64;
 
-    /// Records of this store that an archive may have: first the last one noted, then those that a start or a restore went on from.
+    /// Returns the records of this store that an archive may already contain. The last one saved
+    /// with `save_progress` comes first, followed by those from which the store continued after a
+    /// startup or a restore.
     fn resume_points(&self) -> Vec<RecordId>;
 
-    /// The applied records of one run that follow a record, until they have `bytes_max`. None at the end of the log.
+    /// Reads the applied records that follow `after`, until their size reaches `bytes_max` or the
+    /// incarnation changes. Returns an empty list at the end of the log.
     ///
     /// # Errors
-    /// [`EngineError::Purged`] where the log has no successor of this record, or not any more; [`EngineError::Damaged`] where it is damaged.
+    /// Returns [`EngineError::Purged`] if the log does not contain the successor of `after`, or no
+    /// longer does. Returns [`EngineError::Corrupt`] if the log is corrupt.
     fn read_after(&self, after: RecordId, bytes_max: u64) -> Result<Vec<LogRecord>, EngineError>;
 
-    /// A copy of the tables, with its last record and its position.
+    /// Creates a checkpoint of the storage engine and returns it with its last record and its
+    /// position.
     ///
     /// # Errors
-    /// The disk is full, the tables are damaged, or the copy failed.
+    /// Fails if the disk is full, the storage engine is corrupt, or the checkpoint cannot be
+    /// written.
     fn checkpoint(&self) -> Result<(Checkpoint, RecordId, Position), StoreError>;
 
-    /// Whether the disk is down to its floor.
+    /// Returns whether free disk space has dropped to the free-space threshold.
     fn is_low_on_space(&self) -> bool;
 
-    /// The place that was last noted.
+    /// Returns the archive location that was last saved with `save_progress`.
     fn saved_location(&self) -> Option<String>;
 
-    /// Notes the place and the last archived record for the next start, which holds the log from there on.
+    /// Persists the archive location and the last archived record, so that the store retains the
+    /// log from that record onward after a restart.
     ///
     /// # Errors
-    /// The note can't be written; the one before stays.
+    /// Fails if the progress cannot be written. The previously saved progress then remains in
+    /// effect.
     fn save_progress(&self, location: &str, archived: Option<RecordId>) -> io::Result<()>;
 
-    /// Holds the log after this record, within limits, and releases the rest.
+    /// Retains the log after `record`, up to the retention limit, and releases the log before it.
     fn retain_after(&self, record: u64);
 }
 
-/// A data directory that a restore fills: first the files of a snapshot, then the log after it.
+/// The data directory that a restore writes to. It receives the files of a snapshot first, and then
+/// the log records that follow the snapshot.
 pub trait RestoreSink {
-    /// An empty directory for the files. What an earlier attempt wrote is removed.
+    /// Returns an empty directory for the snapshot files, removing anything that an earlier attempt
+    /// wrote.
     ///
     /// # Errors
-    /// It can't be made.
+    /// Fails if the directory cannot be created.
     fn begin(&mut self) -> io::Result<PathBuf>;
 
     /// Applies the next record.
     ///
     /// # Errors
-    /// It can't be written, or does not follow the files or the record before.
+    /// Fails if the record cannot be written, or does not directly follow the snapshot or the
+    /// previous record.
     fn append(&mut self, record: &LogRecord) -> io::Result<()>;
 }
 
@@ -132,15 +151,16 @@ pub struct RestorePoint {
 /// The state of the archive of a running server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ArchiveHealth {
-    /// For how long a restore has lacked writes. Zero where it would have all.
+    /// How long writes have been waiting to be archived. Zero if the archive contains all writes.
     pub lag: Duration,
-    /// The earliest time from which on every moment can be restored; `None` without a snapshot that the log goes on from.
+    /// The start of the continuous point-in-time restore window, or `None` if the archived log does
+    /// not continue from any snapshot.
     pub restorable_since: Option<Timestamp>,
     /// When the newest usable snapshot was taken.
     pub last_snapshot_at: Option<Timestamp>,
     /// Whether an operator has requested a snapshot that is not complete yet.
     pub snapshot_requested: bool,
-    /// What is wrong, and what to do.
+    /// A description of the current problems and how to fix them.
     pub problem: Option<String>,
     /// A stable name for each problem that `problem` describes.
     pub problem_kinds: Vec<&'static str>,
@@ -151,6 +171,7 @@ pub trait ArchiveControl: Send + Sync {
     /// Returns `None` while another node writes the archive, and after shutdown.
     fn health(&self) -> Option<ArchiveHealth>;
 
-    /// Starts a snapshot in the background. Returns `false` if this node does not write the archive.
+    /// Starts a snapshot in the background. Returns `false` if this node does not write the
+    /// archive.
     fn request_snapshot(&self) -> bool;
 }

@@ -1,6 +1,7 @@
-//! Background work that gives way to requests: a thread of low priority, a rate limit, and the check of a database under both.
+//! Utilities for background work that must yield to requests: a low-priority thread, a rate
+//! limiter, and a rate-limited database check.
 //!
-//! Scheduled backups and the archive's snapshots use it. It must not know what the work is for.
+//! Scheduled backups and archive snapshots use this module, but it must not depend on either.
 
 use std::{
     io,
@@ -14,15 +15,19 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backup::check_report::{CheckObserver, CheckProgress, CheckSummary, Finding};
 
-/// The nice value of such work: requests go before it, and on a busy machine it still ends.
+/// The nice value of background threads. Requests take priority, but the work still makes progress
+/// on a busy machine.
 const NICENESS: i32 = 10;
-/// Memory for a check beside a running store, in MiB. It comes on top of the server's budget.
+/// The memory in MiB for a check that runs alongside a live store. It is used in addition to the
+/// server's memory budget.
 const CHECK_MEMORY_MB: u64 = 32;
 
-/// A backend's check of a database in a directory, with this much memory in MiB.
+/// A backend function that checks the database in a directory, using the given amount of memory in
+/// MiB.
 pub type CheckDatabase = fn(&Path, u64, &mut dyn CheckObserver) -> CheckSummary;
 
-/// Runs work on a thread of its own with a low priority. `None` where there is no thread, or it panicked.
+/// Runs `work` on a dedicated low-priority thread. Returns `None` if the thread cannot be spawned
+/// or if it panics.
 pub async fn run_in_background_thread<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
@@ -31,16 +36,17 @@ pub async fn run_in_background_thread<T: Send + 'static>(
     let runtime = Handle::current();
     let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
         let _runtime_guard = runtime.enter();
-        // Where that is not allowed, the rate limit is left. On Linux it is about this thread alone.
+        // On Linux this affects only the current thread. If the call is not permitted, the rate
+        // limit still applies.
         let _ = setpriority_process(None, NICENESS);
-        // A server that ended has dropped the receiver.
+        // The receiver is gone if the server has shut down.
         let _ = done.send(work());
     });
     thread.ok()?;
     result.await.ok()
 }
 
-/// Rate limit of a thread that reads and writes, so that requests have the disk too.
+/// Limits the I/O rate of background work, so that it leaves disk bandwidth for requests.
 pub struct IoThrottle {
     bytes_per_second: u64,
     next_allowed: Instant,
@@ -53,10 +59,10 @@ impl IoThrottle {
         Self { bytes_per_second, next_allowed: Instant::now(), cancellation }
     }
 
-    /// Waits for as long as the bytes before these may take.
+    /// Waits until the rate limit allows further I/O, and accounts for `bytes`.
     ///
     /// # Errors
-    /// The work was stopped.
+    /// Fails if the work has been canceled.
     pub async fn wait(&mut self, bytes: u64) -> io::Result<()> {
         if let Some(next_allowed) = self.account(bytes)? {
             self.sleep_until(next_allowed).await;
@@ -64,10 +70,10 @@ impl IoThrottle {
         Ok(())
     }
 
-    /// The same on a quiet thread, which it blocks.
+    /// The blocking version of [`Self::wait`], for use on a background thread.
     ///
     /// # Errors
-    /// The work was stopped.
+    /// Fails if the work has been canceled.
     pub fn wait_blocking(&mut self, bytes: u64) -> io::Result<()> {
         if let Some(next_allowed) = self.account(bytes)? {
             Handle::current().block_on(self.sleep_until(next_allowed));
@@ -75,13 +81,13 @@ impl IoThrottle {
         Ok(())
     }
 
-    /// Counts bytes. Gives the end of the wait before them, if there is one.
+    /// Accounts for `bytes` and returns the time until which the caller must wait, if any.
     fn account(&mut self, bytes: u64) -> io::Result<Option<Instant>> {
         if self.is_cancelled() {
-            return Err(io::Error::other("the server stops"));
+            return Err(io::Error::other("the server is shutting down"));
         }
         let (now, next_allowed) = (Instant::now(), self.next_allowed);
-        // What was slower than the rate is not made up for.
+        // Unused bandwidth does not accumulate, so a slow period is not followed by a burst.
         self.next_allowed = next_allowed.max(now)
             + Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.bytes_per_second);
         Ok((next_allowed > now + Duration::from_millis(10)).then_some(next_allowed))
@@ -97,7 +103,8 @@ impl IoThrottle {
     }
 }
 
-/// Reads all of a database, as `kvstore check` does, up to the first finding. Once the pace is stopped, the answer means nothing. Blocks.
+/// Checks a whole database like `kvstore check` and returns the first finding. This function
+/// blocks. The result is meaningless if `throttle` was canceled.
 pub fn first_finding(
     check: CheckDatabase,
     database: &Path,
@@ -124,7 +131,7 @@ impl CheckObserver for FirstFinding<'_> {
     fn progress(&mut self, progress: CheckProgress) {
         let bytes = progress.bytes.saturating_sub(self.bytes_seen);
         self.bytes_seen = progress.bytes;
-        // Once it is stopped, the check ends by itself.
+        // After a cancellation, the check stops when it next calls `is_cancelled`.
         let _ = self.throttle.wait_blocking(bytes);
     }
 

@@ -1,8 +1,10 @@
-//! `BackingStore`: the store behind the cache, with what the cache asks of it beyond [`Store`]: the fence, and to be told when a write
-//! can't take effect any more.
+//! Defines `BackingStore`, the store behind the cache. In addition to [`Store`], the cache needs a
+//! fence record and a notification when a write can no longer take effect.
 //!
-//! The fence is one record in the backing store's own data, with a row for each node that writes. The cache decides what it says; a
-//! backing store only keeps it, and makes each turn one transaction. It knows nothing of Redis.
+//! The fence controls whether cached entries may be used. It is a single record in the backing
+//! store, with one row for each node that writes. The cache decides how the fence changes. The
+//! backing store only persists it and runs each operation as one transaction, so it needs no
+//! knowledge of Redis.
 
 use std::sync::Arc;
 
@@ -11,26 +13,27 @@ use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, Timestamp, WriteBatch
 
 use crate::{error::StoreError, store::Store};
 
-/// The epoch of a fence that was never opened.
+/// The epoch of a fence that has never been opened.
 pub const FIRST_EPOCH: u64 = 1;
 
 #[async_trait]
 pub trait BackingStore: Store {
-    /// Takes a turn at the fence, in one transaction, and gives the fence as it is after that. What is committed by one turn is
-    /// seen by each that begins after it.
+    /// Runs one fence operation in a transaction and returns the resulting fence. Every operation
+    /// sees the changes of all operations that committed before it started.
     ///
     /// # Errors
-    /// See [`StoreError`]. After `Unknown` the turn may have been taken.
+    /// See [`StoreError`]. After `Unknown`, the operation may have taken effect.
     async fn fence(&self, node: NodeId, operation: &FenceOperation) -> Result<Fence, StoreError>;
 
-    /// [`Store::write`] under a cover, which is told what becomes of the write, also where the caller has gone away.
+    /// Like [`Store::write`], but reports the progress of the write to `guard`, even if the caller
+    /// has stopped waiting.
     async fn write_guarded(
         &self,
         batch: Arc<WriteBatch>,
         guard: Box<dyn CacheWriteGuard>,
     ) -> Result<Outcome, StoreError>;
 
-    /// [`Store::restore`] in the same way.
+    /// Like [`Store::restore`], but reports the progress of the restore to `guard`.
     async fn restore_guarded(
         &self,
         batch: Arc<RestoreBatch>,
@@ -38,21 +41,22 @@ pub trait BackingStore: Store {
     ) -> Result<RestoreOutcome, StoreError>;
 }
 
-/// What keeps cached answers true while a write may take effect: from `begin` to `end`. Dropped in between, it stays as long as the
-/// write could take effect at all.
+/// Keeps the cache consistent while a write may take effect, which is from `begin` to `end`. If the
+/// guard is dropped between those calls, its protection lasts for as long as the write could
+/// possibly take effect.
 pub trait CacheWriteGuard: Send + Sync {
-    /// Whether the write may still be begun, on this run of the server.
+    /// Returns whether the write may still be started on this incarnation of the database server.
     fn is_valid_for(&self, server: u64) -> bool;
 
-    /// From now on the write may take effect.
+    /// Signals that the write may take effect from now on.
     fn begin(&self);
 
-    /// It was applied, or never will be.
+    /// Signals that the write was applied or never will be.
     fn end(&self);
 }
 
 impl dyn CacheWriteGuard {
-    /// Ends the cover where the outcome is certain.
+    /// Ends the guard if the outcome of the write is known.
     pub fn conclude<T>(self: Box<Self>, outcome: &Result<T, StoreError>) {
         if outcome.as_ref().err().is_none_or(StoreError::is_not_applied) {
             self.end();
@@ -60,57 +64,63 @@ impl dyn CacheWriteGuard {
     }
 }
 
-/// A running node, told from all others by a random number that it draws at its start.
+/// Identifies a running node by a random number that it chooses at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
-/// What a node does at the fence.
+/// An operation that a node performs on the fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FenceOperation {
     Read,
-    /// It enters its row, or counts up the beats in it, and says what it agrees to.
+    /// Inserts the node's row or increments its heartbeat counter, and records the node's
+    /// agreement.
     Heartbeat {
-        /// The closed epoch that it would have opened, and the Redis in which its marks stand.
+        /// The closed epoch that the node is ready to leave, and the Redis instance that has its
+        /// invalidation markers.
         agreed: Option<FenceAgreement>,
     },
-    /// The epoch grows by one, the fence is closed, and the node's row is entered without an agreement.
+    /// Advances the epoch, closes the fence, and writes the node's row without an agreement.
     Close,
-    /// If the fence is closed, its epoch is still the one agreed to, and every row has this same agreement: the epoch grows by one
-    /// and the fence is open, with the agreement's instance. Otherwise nothing changes.
+    /// Advances the epoch and opens the fence with the agreed Redis instance. This has no effect
+    /// unless the fence is closed, is still in the agreed epoch, and has this same agreement in
+    /// every row.
     Open(FenceAgreement),
-    /// Removes the row of a node whose beats stand still, if they still do.
+    /// Removes the row of a node whose heartbeats have stopped, unless its heartbeat counter has
+    /// changed since.
     Remove {
         node: NodeId,
-        /// The beats that its row was seen with.
+        /// The heartbeat counter that was last seen in the node's row.
         heartbeats: u64,
     },
-    /// The node has finished its writes and leaves.
+    /// Removes the node's own row after it has finished its writes.
     Leave,
 }
 
-/// What a node agrees to: that all its writes under way have their marks in this instance, so that the epoch after this one may be
-/// opened with it.
+/// A node's confirmation that all of its in-flight writes have invalidation markers in the given
+/// Redis instance, so that the next epoch may be opened with that instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceAgreement {
-    /// The closed epoch.
+    /// The epoch in which the fence is closed.
     pub epoch: u64,
-    /// The Redis: its run, and what is lost when its data is.
+    /// Identifies the Redis instance. The identifier changes when Redis restarts or loses its data.
     pub instance: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fence {
-    /// Tells this data on this run of its server from all other data, copies of it included. Entries of another store count for nothing.
+    /// Identifies this data on this incarnation of the database server, and distinguishes it from
+    /// all other data, including copies. Cached entries with a different identifier are ignored.
     pub store: u64,
-    /// The run of the server. After a failover the record may be an older one: what a node did at the fence of another run is void.
+    /// The incarnation of the database server. A failover can roll the fence back, so fence
+    /// operations performed on another incarnation are void.
     pub server: u64,
-    /// Grows by one at each closing and each opening. The first is 1, and closed.
+    /// Increases by one each time the fence is closed or opened. The fence starts closed in epoch 1.
     pub epoch: u64,
-    /// Whether cached entries count.
+    /// Whether cached entries may be used.
     pub open: bool,
-    /// Where marks stand while it is open.
+    /// The Redis instance that stores the invalidation markers while the fence is open.
     pub instance: String,
-    /// Store time, read in this turn.
+    /// The store clock, read during this operation.
     pub now: Timestamp,
     pub nodes: Vec<FenceNode>,
 }
@@ -118,7 +128,7 @@ pub struct Fence {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceNode {
     pub node: NodeId,
-    /// How often it has taken a turn that enters its row.
+    /// The number of operations that have written this node's row.
     pub heartbeats: u64,
     pub agreed: Option<FenceAgreement>,
 }

@@ -1,8 +1,10 @@
-//! The memory budget: how `--memory-mb` is divided, and a semaphore of bytes for what is in flight.
+//! The memory budget. This module divides `--memory-mb` among its uses and provides a byte
+//! semaphore for in-flight data.
 //!
-//! Bytes are reserved before they are read, and until they are sent. A `Reservation` travels with
-//! what it accounts for; `Reserved` can't be taken apart without naming it. Only values up to 4 KiB
-//! are read without asking.
+//! Memory is reserved before data is read and released after the data has been sent. A
+//! `Reservation` travels with the data that it accounts for, and `Reserved` pairs the two so that
+//! the reservation is not dropped by accident. Only values up to 4 KiB are read without a
+//! reservation.
 
 use std::sync::{
     Arc,
@@ -15,20 +17,22 @@ use kvstore_types::keep_alive;
 /// How the memory budget is divided, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryPlan {
-    /// RocksDB's block cache, in which the write buffers are counted too.
+    /// RocksDB's block cache, which also accounts for the write buffers.
     pub block_cache: u64,
-    /// The part of `block_cache` that write buffers may take.
+    /// The part of `block_cache` that write buffers may use.
     pub write_buffers: u64,
     pub entry_cache: u64,
-    /// Bodies, queued batches, groups and pages in flight.
+    /// In-flight request bodies, queued batches, commit groups and pages.
     pub in_flight: u64,
-    /// The part of `in_flight` that answers may take: clients that do not read them must not keep others from writing.
+    /// The part of `in_flight` that responses may use. This limit prevents clients that do not read
+    /// their responses from blocking writes.
     pub responses: u64,
 }
 
 impl MemoryPlan {
-    /// Divides a budget: a quarter for what is in flight, an eighth for entries, half for RocksDB less a share for the process
-    /// itself (threads, compaction's buffers, what the allocator holds), which does not grow beyond 64 MiB.
+    /// Divides the budget into a quarter for in-flight data, an eighth for the entry cache, and
+    /// half for RocksDB. Up to 64 MiB of RocksDB's half is kept back for process overhead such as
+    /// threads, compaction buffers and the allocator.
     #[must_use]
     pub const fn from_mb(memory_mb: u64) -> Self {
         let total = memory_mb << 20;
@@ -45,11 +49,12 @@ impl MemoryPlan {
     }
 }
 
-/// Reservations up to this many bytes may also take the room that is kept for small requests.
+/// Reservations up to this size may also use the headroom for small requests.
 const SMALL_REQUEST_BYTES: u64 = 64 << 10;
 
-/// A byte semaphore that never waits: none left means the caller is told to come back. An eighth on top of it is kept for small
-/// requests, so that large ones, however many, do not shut them out.
+/// A byte semaphore that never waits. If it is exhausted, the reservation fails and the client is
+/// asked to retry. Small requests may exceed the limit by an eighth, so that large requests cannot
+/// starve them.
 #[derive(Debug, Clone)]
 pub struct Budget(Arc<BudgetState>);
 
@@ -57,12 +62,12 @@ pub struct Budget(Arc<BudgetState>);
 struct BudgetState {
     limit: u64,
     used: AtomicU64,
-    /// What this is a part of.
+    /// The budget that is also charged for each reservation, if this is a sub-budget.
     parent: Option<Budget>,
 }
 
 impl Default for Budget {
-    /// As much as is asked for.
+    /// Creates an unlimited budget.
     fn default() -> Self {
         Self::new(u64::MAX)
     }
@@ -74,20 +79,22 @@ impl Budget {
         Self(Arc::new(BudgetState { limit, used: AtomicU64::new(0), parent: None }))
     }
 
-    /// A budget for those who may take this many bytes of it together, and leave the rest to others.
+    /// Creates a sub-budget. Its reservations count against this budget too, but together they
+    /// cannot exceed `limit`.
     #[must_use]
     pub fn sub_budget(&self, limit: u64) -> Self {
         Self(Arc::new(BudgetState { limit, used: AtomicU64::new(0), parent: Some(self.clone()) }))
     }
 
-    /// Takes bytes out of the budget until the reservation is dropped. `None` where not so many are left.
+    /// Reserves `bytes` until the reservation is dropped. Returns `None` if not enough memory is
+    /// available.
     #[must_use]
     pub fn reserve(&self, bytes: u64) -> Option<Reservation> {
         let mut reservation = self.empty_reservation();
         reservation.grow(bytes).then_some(reservation)
     }
 
-    /// A reservation of no bytes, to be grown.
+    /// Returns an empty reservation that can be grown later.
     #[must_use]
     pub fn empty_reservation(&self) -> Reservation {
         Reservation { budget: self.clone(), bytes: 0 }
@@ -98,7 +105,7 @@ impl Budget {
         self.0.used.load(Ordering::Relaxed)
     }
 
-    /// Bytes in all, without the room for small requests.
+    /// Returns the limit in bytes, excluding the headroom for small requests.
     #[must_use]
     pub fn limit(&self) -> u64 {
         self.0.limit
@@ -136,7 +143,8 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// Takes more. `false`, and nothing is taken, where not so many are left.
+    /// Reserves `bytes` more. Returns `false` and changes nothing if not enough memory is
+    /// available.
     #[must_use]
     pub fn grow(&mut self, bytes: u64) -> bool {
         let acquired =
@@ -147,7 +155,8 @@ impl Reservation {
         acquired
     }
 
-    /// Holds this many bytes from now on. `false`, and nothing is changed, where it takes more and not so many are left.
+    /// Resizes the reservation to `bytes`. Returns `false` and changes nothing if it must grow and
+    /// not enough memory is available.
     #[must_use]
     pub fn resize(&mut self, bytes: u64) -> bool {
         if let Some(missing) = bytes.checked_sub(self.bytes) {
@@ -163,7 +172,8 @@ impl Reservation {
         self.bytes
     }
 
-    /// Ties the reservation to the bytes that it accounts for: it ends with the last handle to them.
+    /// Attaches the reservation to `bytes`, so that it is released when the last reference to them
+    /// is dropped.
     #[must_use]
     pub fn attach(self, bytes: Bytes) -> Bytes {
         keep_alive(bytes, self)
@@ -176,7 +186,8 @@ impl Drop for Reservation {
     }
 }
 
-/// What was read, with its share of the budget, which must be kept until all of it is sent.
+/// The result of a read with its memory reservation, which must be kept until the whole result has
+/// been sent.
 #[derive(Debug)]
 pub struct Reserved<T> {
     pub value: T,
@@ -193,11 +204,11 @@ mod tests {
     fn reservation_resizes_within_the_budget() {
         let budget = Budget::new(MIB);
         let mut reservation = budget.reserve(MIB / 2).unwrap();
-        assert!(!reservation.resize(MIB + 1), "more than there is");
+        assert!(!reservation.resize(MIB + 1), "the size exceeds the budget");
         assert_eq!(
             (reservation.bytes(), budget.used()),
             (MIB / 2, MIB / 2),
-            "a refused share stays as it was"
+            "a failed resize must not change the reservation"
         );
         assert!(reservation.resize(MIB));
         assert!(budget.reserve(SMALL_REQUEST_BYTES + 1).is_none());
@@ -226,7 +237,7 @@ mod tests {
         drop(reservation);
         assert!(parent.reserve(MIB / 2).is_some());
         let _more = parent.reserve(MIB / 4).unwrap();
-        assert!(child.reserve(MIB / 2).is_none(), "the whole has not so much left");
+        assert!(child.reserve(MIB / 2).is_none(), "the parent budget does not have enough left");
         assert_eq!((child.used(), parent.used()), (0, MIB / 4 * 3));
         drop(rest);
         assert_eq!(parent.used(), MIB / 4);

@@ -1,4 +1,5 @@
-//! The clock that proposes stamps. It is injected, so that tests own time; safety never rests on it.
+//! The clock that proposes timestamps for writes. It is injected so that tests can control time.
+//! Correctness never depends on its accuracy.
 
 use std::{
     sync::atomic::{AtomicI64, Ordering},
@@ -8,24 +9,26 @@ use std::{
 use kvstore_types::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Gives proposal times.
+/// A source of proposed timestamps.
 pub trait Clock: Send + Sync + 'static {
-    /// The time now, counted without jumps.
+    /// Returns the current time, which does not follow jumps of the wall clock.
     fn now(&self) -> Timestamp;
 
-    /// What the machine's clock shows, which may have been set ahead or back.
+    /// Returns the wall clock time, which may have been set forward or back.
     fn wall(&self) -> Timestamp {
         self.now()
     }
 
-    /// Moves what [`Self::now`] counts by so many microseconds, where it counts by itself.
+    /// Shifts [`Self::now`] by this many microseconds. Only a clock that runs independently of the
+    /// wall clock needs to implement this.
     fn correct(&self, _micros: i64) {}
 }
 
-/// The machine's clock as it was at the start, carried on by the monotonic clock that counts sleep too.
+/// A clock that starts at the wall clock time and then advances with the monotonic boot clock,
+/// which includes time spent in suspend.
 #[derive(Debug)]
 pub struct SystemClock {
-    /// What is added to the monotonic clock's microseconds.
+    /// The difference between this clock and the boot clock, in microseconds.
     offset: AtomicI64,
 }
 
@@ -35,13 +38,16 @@ impl Default for SystemClock {
     }
 }
 
-/// Microseconds since the machine was started, sleep included.
+/// Returns the microseconds since boot, including time spent in suspend.
 fn boot_clock_micros() -> i64 {
     let since_boot = clock_gettime(ClockId::Boottime);
     since_boot.tv_sec.saturating_mul(1_000_000).saturating_add(since_boot.tv_nsec / 1_000)
 }
 
-#[expect(clippy::disallowed_methods, reason = "the one place where the wall clock is read")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "this is the only function that reads the wall clock"
+)]
 fn wall_micros() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
@@ -63,7 +69,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that stands until it is moved: for tests.
+/// A clock for tests that only moves when it is set or advanced.
 #[derive(Debug, Default)]
 pub struct ManualClock(AtomicI64);
 
@@ -73,7 +79,7 @@ impl ManualClock {
         Self(AtomicI64::new(time.as_micros()))
     }
 
-    /// Sets the time, also back.
+    /// Sets the time, which may be earlier than the current time.
     pub fn set(&self, time: Timestamp) {
         self.0.store(time.as_micros(), Ordering::SeqCst);
     }

@@ -1,20 +1,22 @@
-//! The status of a cluster and the changes of its members, as the tiers above see them. It knows nothing of Raft's library or of links.
+//! Cluster status and membership changes, as seen by the upper layers. These types are independent
+//! of the Raft library and of peer connections.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
 use crate::StoreState;
 
-/// A node that was silent for longer is taken for gone.
+/// A node that has not replied for this long is considered unreachable.
 const CONTACT_MAX: Duration = Duration::from_secs(3);
 
-/// A change of a cluster's nodes, or of its leader.
+/// A change to a cluster's membership or leadership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// The empty node at a URL is taken in, in place of another where that is named. Of a member the URL is its new address.
+    /// Adds the empty node at `url`, optionally replacing another node. If the node is already a
+    /// member, its address is updated to `url`.
     Add { url: String, replaces: Option<u64> },
-    /// A node goes.
+    /// Removes a node.
     Remove { id: u64 },
-    /// A node gets the lead.
+    /// Transfers leadership to a node.
     TransferLeadership { id: u64 },
 }
 
@@ -29,19 +31,20 @@ impl fmt::Display for MembershipChange {
     }
 }
 
-/// A cluster, as one of its nodes knows it.
+/// The status of a cluster, as seen by one of its nodes.
 #[derive(Debug, Clone)]
 pub struct ClusterStatus {
-    /// The term of its leader; it grows with each election.
+    /// The current Raft term, which increases with each election.
     pub term: u64,
-    /// Its nodes; the reporting one comes first.
+    /// The cluster nodes, starting with the reporting node.
     pub nodes: Vec<MemberStatus>,
-    /// The ids of the voters. During a change there are two sets, and a majority of each is needed.
+    /// The IDs of the voters. During a membership change there are two sets, and a quorum requires
+    /// a majority of each.
     pub voter_sets: Vec<BTreeSet<u64>>,
 }
 
 impl ClusterStatus {
-    /// The node that orders the writes, if it and a majority answer.
+    /// Returns the leader, if both the leader and a majority of the voters are reachable.
     #[must_use]
     pub fn leader(&self) -> Option<&MemberStatus> {
         self.nodes.iter().find(|node| {
@@ -54,33 +57,37 @@ impl ClusterStatus {
         self.majority_margin(MemberStatus::is_participating).is_some()
     }
 
-    /// How many nodes must agree.
+    /// Returns the number of nodes that form a quorum.
     #[must_use]
     pub fn quorum(&self) -> usize {
         self.voter_sets.iter().map(BTreeSet::len).max().unwrap_or(0) / 2 + 1
     }
 
-    /// How many more nodes may fail before writes stop.
+    /// Returns how many more nodes can fail before the cluster stops accepting writes.
     #[must_use]
     pub fn failure_tolerance(&self) -> usize {
         self.majority_margin(|node| node.state == Some(StoreState::Ready)).unwrap_or(0)
     }
 
-    /// What is wrong with the cluster as a whole.
+    /// Describes the problem that affects the whole cluster, if there is one.
     #[must_use]
     pub fn problem(&self) -> Option<&'static str> {
         match self.voter_sets.len() {
             0 => Some("this node is not in a cluster yet"),
-            _ if !self.has_majority() => Some("no leader: a majority of the nodes does not answer"),
-            _ if self.leader().is_none() => Some("no leader: the nodes elect one"),
+            _ if !self.has_majority() => {
+                Some("no leader: a majority of the nodes is not responding")
+            }
+            _ if self.leader().is_none() => Some("no leader: an election is in progress"),
             1 => None,
             _ => Some(
-                "a change of members is under way, and needs a majority of the old and of the new ones",
+                "a membership change is in progress and requires a majority of both the old and \
+                 the new members",
             ),
         }
     }
 
-    /// By how many the voters of a kind exceed a majority, in the set with the fewest; `None` where they are none.
+    /// Returns the margin by which the voters that match `predicate` exceed a majority, using the
+    /// voter set with the smallest margin. Returns `None` if they are not a majority of every set.
     fn majority_margin(&self, predicate: impl Fn(&MemberStatus) -> bool) -> Option<usize> {
         let margins = self.voter_sets.iter().map(|voters| {
             self.nodes
@@ -93,27 +100,28 @@ impl ClusterStatus {
     }
 }
 
-/// A node of a cluster.
+/// The status of a cluster node.
 #[derive(Debug, Clone)]
 pub struct MemberStatus {
     pub id: u64,
-    /// Where the others reach it.
+    /// The address at which other nodes reach this node.
     pub url: String,
     pub role: MemberRole,
-    /// Entries of the log that it is behind, as far as that is known.
+    /// The number of log entries by which the node is behind, if known.
     pub lag: Option<u64>,
-    /// When it last answered; `None` of a node that never did since this one was started.
+    /// The time since the node last replied, or `None` if it has not replied since the reporting
+    /// node started.
     pub last_contact: Option<Duration>,
-    /// Its own word; `None` where it does not answer.
+    /// The state that the node reports for itself, or `None` if it is not responding.
     pub state: Option<StoreState>,
-    /// What is wrong with it, and what to do.
+    /// A description of the node's problem and how to fix it.
     pub problem: Option<String>,
-    /// It answers, and takes no part in elections and writes.
+    /// Whether the node responds but is excluded from elections and writes.
     pub is_excluded: bool,
 }
 
 impl MemberStatus {
-    /// A node that has not answered yet.
+    /// Creates the status of a node that has not replied yet.
     #[must_use]
     pub const fn not_contacted(id: u64, url: String, role: MemberRole) -> Self {
         Self {
@@ -138,19 +146,19 @@ impl MemberStatus {
     }
 }
 
-/// What a node of a cluster does.
+/// The Raft role of a cluster node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberRole {
-    /// It orders the writes.
+    /// The node orders all writes.
     Leader,
-    /// It has a voice.
+    /// The node is a voter that replicates the leader's log.
     Follower,
-    /// It is given the data, and has no voice yet.
+    /// The node receives data but is not a voter yet.
     Learner,
 }
 
 impl MemberRole {
-    /// The role's name in answers.
+    /// Returns the name of the role in API responses.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -1,80 +1,115 @@
-//! The contract that every backend keeps. The conformance suite cites these clauses by number, and lists them in `clauses.rs`.
+//! The contract that every backend must satisfy. The conformance suite cites these clauses by
+//! number and lists them in `clauses.rs`.
 //!
 //! **Atomicity and order**
-//! - C1. A batch is applied as a whole or not at all, for every reader and across a crash.
-//! - C2. Outcomes of batches are as if they had been evaluated one at a time by [`kvstore_types::evaluate`], in an order in which
-//!   a batch acknowledged before another was submitted comes first.
-//! - C3. Keys are ordered by their bytes, in scans of both directions.
+//! - C1. A batch is atomic, both for concurrent readers and across a crash.
+//! - C2. Batches have the same outcomes as if [`kvstore_types::evaluate`] had evaluated them one at
+//!   a time. If one batch was acknowledged before another was submitted, it comes first in that
+//!   order.
+//! - C3. Scans in both directions order keys by their bytes.
 //!
 //! **Reading**
-//! - C4. A linearizable read sees every write acknowledged before it began, and no read sees part of a batch.
-//! - C5. A page is one snapshot. It holds at most `limit` entries; it ends early at its byte and scan budgets; it holds at least
-//!   one entry unless the range ends or the scan budget does. `next` is there exactly where the range may hold more.
-//! - C6. Pages that follow each other by `next` neither skip nor repeat a key that exists throughout.
-//! - C7. Start, end, prefix and filter restrict a scan together; start and end are inclusive. A filter compares texts as they are. A page that
-//!   it leaves empty ends at the scan budget too, and its `next` is the place reached.
-//! - C8. A header-only read gives the same header as a full read, and no value.
-//! - C9. A read of many keys answers in the order of the keys, from one snapshot.
+//! - C4. A linearizable read sees every write that was acknowledged before the read started. No
+//!   read sees part of a batch.
+//! - C5. A page is read from one snapshot. It contains at most `limit` entries, and ends early if
+//!   it reaches its size limit or its scan limit. It contains at least one entry unless it reaches
+//!   the end of the range or the scan limit. `next` is set if and only if the range may contain
+//!   more entries.
+//! - C6. Following `next` from page to page never skips or repeats a key that exists during the
+//!   whole scan.
+//! - C7. A scan applies its start, end, prefix and filter together. Start and end are inclusive,
+//!   and a filter matches literally. A filtered page ends at the scan limit even if it is still
+//!   empty, and its `next` is the position reached.
+//! - C8. A header-only read returns the same header as a full read, and no value.
+//! - C9. A multi-key read returns results from one snapshot, in the order of the requested keys.
 //!
 //! **Conditions**
-//! - C10. Conditions are decided where the write is ordered: of writers that race with the same condition at most one is applied.
-//! - C11. One failed condition fails its whole batch and no other; the answer names each failed item with the entry as it is.
+//! - C10. Conditions are checked at the point where writes are serialized. If several writers race
+//!   with the same condition, at most one succeeds.
+//! - C11. A failed condition fails its whole batch and no other batch. The outcome lists each
+//!   failed item with its current entry.
 //!
 //! **Versions and revisions**
-//! - C12. The version is 1 at creation, one more at each update, and 1 again after a delete.
-//! - C13. The revision is shared by a batch's items, never reused, and strictly increasing per key, across delete and re-creation.
-//! - C14. Revisions and stamps go on increasing after a reopening.
-//! - C15. A batch of deletes of absent keys, and of checks, is `Unchanged`, unless it has an idempotency key.
+//! - C12. The version starts at 1, increases by one with each update, and starts at 1 again after a
+//!   delete.
+//! - C13. All items of a batch share one revision. Revisions are never reused, and they increase
+//!   strictly for each key, even if the key is deleted and recreated.
+//! - C14. Revisions and timestamps continue to increase after the store is reopened.
+//! - C15. A batch that contains only checks and deletes of missing keys is `Unchanged`, unless it
+//!   has an idempotency key.
 //!
-//! **Store time**
-//! - C16. `updated_at` grows at every update, whatever the clock does; `created_at` stays until the key is deleted.
-//! - C17. From the moment store time reaches `expires_at`, the key is absent to every read and every write; a put without a time
-//!   to live clears an earlier expiry, and an update leaves it. Store time goes back only where the clock was wrong at a start, and is set right within an hour.
-//! - C18. Reclaiming an expired entry changes nothing that a caller can see, and never removes a later entry of the same key.
+//! **Store clock**
+//! - C16. `updated_at` increases with every update, regardless of the system clock. `created_at`
+//!   does not change until the key is deleted.
+//! - C17. Once the store clock reaches `expires_at`, every read and write treats the key as
+//!   missing. A put without a TTL clears an existing expiry, and an update preserves it. The store
+//!   clock moves back only if the system clock was wrong at startup and is corrected within an
+//!   hour.
+//! - C18. Reclaiming an expired entry has no effect that a caller can observe, and never removes a
+//!   later entry with the same key.
 //!
 //! **Idempotency**
-//! - C19. A repeat under the same idempotency key and the same mutations gets the first answer and changes nothing.
-//! - C20. Other mutations under the same key are `IdempotencyMismatch`. What was applied is remembered, also where it changed nothing.
-//! - C21. Records survive a reopening, count between two members of one group, and end after 24 hours of store time.
+//! - C19. A retry with the same idempotency key and the same mutations returns the original outcome
+//!   and changes nothing.
+//! - C20. Different mutations with the same idempotency key result in `IdempotencyMismatch`. An
+//!   applied batch is recorded even if it changed nothing.
+//! - C21. Idempotency records survive reopening the store, take effect even between two batches of
+//!   the same commit group, and expire after 24 hours on the store clock.
 //!
 //! **Durability and outcomes**
-//! - C22. An applied outcome is given only after the write is durable: it survives a crash of the process and of the machine.
-//! - C23. An error says whether the write was applied: `is_not_applied` is certain; `Unknown` may be either; nothing is retried.
-//! - C24. Values come back byte for byte, from empty to the largest, and keys to their full length.
-//! - C25. After `shutdown` writes are refused as not applied, and what was acknowledged is there after reopening.
+//! - C22. A write is reported as applied only once it is durable, which means that it survives a
+//!   crash of the process or the machine.
+//! - C23. An error indicates whether the write may have been applied. If `is_not_applied` returns
+//!   `true`, it certainly was not. After `Unknown`, either is possible. The store never retries a
+//!   write.
+//! - C24. Values of every size, from empty to the maximum, are returned byte for byte. Keys are
+//!   preserved up to their maximum length.
+//! - C25. After `shutdown`, writes are rejected as not applied. All acknowledged writes are present
+//!   when the store is reopened.
 //!
-//! **Copies**
-//! - C26. A checkpoint holds every write acknowledged before it was asked for, and of each batch all or nothing; it lies still while
-//!   writes go on. A store that can't make one says `NotSupported`.
+//! **Checkpoints**
+//! - C26. A checkpoint contains every write that was acknowledged before it was requested, and
+//!   never contains part of a batch. Later writes do not modify it. A store that cannot create
+//!   checkpoints returns `NotSupported`.
 //!
 //! **Restoring**
-//! - C27. A batch of entries is restored as [`kvstore_types::evaluate_restore`] decides: exactly as they were, all or none, and only
-//!   into a store whose last revision is the one expected. Revisions and stamps go on from the greatest of them. A repeat changes
-//!   nothing and gets the same answer, as long as one of its entries is stored still.
+//! - C27. A restore batch has the outcome that [`kvstore_types::evaluate_restore`] determines. Its
+//!   entries are restored exactly and atomically, and only if the store's last revision is the
+//!   expected one. Revisions and timestamps then continue from the highest restored values. A retry
+//!   changes nothing and returns the same outcome, as long as at least one of its entries is still
+//!   stored.
 //!
 //! **Media types and checks**
-//! - C28. A value's media type comes back with it, in every read, and with a header alone.
-//! - C29. A check holds at the moment at which its batch is applied, and changes nothing of its key, neither value, version nor revision.
+//! - C28. Every read returns the value's media type, including a header-only read.
+//! - C29. The condition of a check item is true at the instant when its batch is applied. A check
+//!   does not change the key's value, version or revision.
 //!
-//! **Changes**
-//! - C30. Whoever reads the changes after a place learns of every write and every removal once, in the order of their commits, batches
-//!   whole, and of nothing that reads don't show or a crash can take. A place outlives restarts, and moves on where nothing matches; one
-//!   whose changes are not kept any more, or of another history, is refused. A store that keeps no changes says `NotSupported`.
+//! **Change feed**
+//! - C30. A reader of the change feed sees every write and removal after its cursor exactly once,
+//!   in commit order and in complete batches. It never sees a change that is not yet visible to
+//!   reads or that a crash could undo. A cursor stays valid across restarts and advances even if no
+//!   change matches. A cursor is rejected if its changes are no longer retained or if it belongs to
+//!   a different history. A store without a change feed returns `NotSupported`.
 //!
 //! **Patches**
-//! - C31. A patch is made of the value that is there at the moment at which its batch is applied, so none is lost. One that does not fit that
-//!   value, or finds none, fails its whole batch and no other; the answer names each such item.
+//! - C31. A patch is applied to the value that is current when its batch is applied, so no update
+//!   is lost. If the patch cannot be applied to that value, or requires a value and the key is
+//!   missing, it fails its whole batch and no other batch. The outcome lists each such item.
 //!
 //! **Access**
-//! - C32. The access document is an entry like others to reads, writes and conditions on its key, and no range holds it.
+//! - C32. Reads, writes and conditions treat the access document like any other entry, but no range
+//!   contains it.
 //!
-//! **Values in turn, and deadlines**
-//! - C33. `read_each` shows the values of the first keys, one at least, in their order and as single reads would, and none after `show`
-//!   has declined.
-//! - C34. A time to live is exact to the millisecond. A deadline is the expiry as it is, unless that is not later than the write's stamp:
-//!   then the entry expires a microsecond after it.
+//! **Sequential reads and deadlines**
+//! - C33. `read_each` visits the values of the first keys in order, as individual reads would
+//!   return them. It visits at least one key, and stops as soon as `visit` returns `false`.
+//! - C34. A TTL has millisecond precision. A deadline becomes the expiry time unchanged, unless it
+//!   is not later than the timestamp of the write. In that case the entry expires one microsecond
+//!   after the write.
 //!
 //! **Engines**
-//! - E1. `apply` takes a group in order, as one atomic write; a read error fails one member, a write error all.
-//! - E2. `meta` values change in one write with the stamp, and are read back after a reopening.
-//! - E3. A checkpoint opens as an engine with the same contents.
+//! - E1. `apply` applies the batches of a commit group in order, as one atomic write. A read error
+//!   fails one batch, and a write error fails all of them.
+//! - E2. `meta` values are updated atomically with the timestamp, and can be read after the engine
+//!   is reopened.
+//! - E3. A checkpoint can be opened as an engine with the same contents.

@@ -1,4 +1,5 @@
-//! Errors of the data tier. Each variant tells the caller what to do; what went wrong inside stays in the message for the log.
+//! Errors of the storage layer. Each variant tells the caller how to react. Internal details appear
+//! only in the message, which is meant for the log.
 
 use std::path::PathBuf;
 
@@ -8,55 +9,57 @@ use crate::rejection::{Reason, Rejection, RejectionClass};
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
-    /// The store can't serve this now. Not applied.
+    /// The store cannot serve the request now. A write was not applied.
     #[error("{0}")]
     Rejected(Rejection),
-    /// The values of one read are more than an answer may hold: ask for fewer keys.
-    #[error("the values are larger than {limit} bytes together")]
+    /// The requested values exceed the size limit of a response. Request fewer keys.
+    #[error("the total size of the values exceeds {limit} bytes")]
     TooLarge { limit: u64 },
-    /// The write may have been applied or not: read before repeating it, or repeat it under its idempotency key.
+    /// The write may or may not have been applied. Read the key before retrying, or retry with the
+    /// same idempotency key.
     #[error("the outcome of the write is unknown: {0}")]
     Unknown(Rejection),
-    /// Stored bytes are damaged. A write that met them was not applied.
-    #[error("stored data is damaged: {0}")]
+    /// Stored data is corrupt. A write that gets this error was not applied.
+    #[error("stored data is corrupt: {0}")]
     Corrupt(String),
-    /// Reading failed. A write that met it was not applied.
+    /// A read from storage failed. A write that gets this error was not applied.
     #[error("reading failed: {0}")]
     Read(String),
-    /// A consistent copy could not be made. Nothing else has changed.
-    #[error("a copy of the data could not be made: {0}")]
+    /// A checkpoint could not be created. The store is unaffected.
+    #[error("failed to create a checkpoint: {0}")]
     Checkpoint(String),
-    /// The cluster's nodes can't be changed so: the text says why.
-    #[error("the nodes of the cluster can't be changed so: {0}")]
+    /// The membership change is not possible, for the reason given.
+    #[error("cannot change the cluster membership: {0}")]
     Membership(String),
-    /// The changes after this place are not kept any more, or the place is of another store: start again from a list of the keys.
-    #[error("the changes after this cursor are not kept")]
+    /// The changes after the cursor are no longer retained, or the cursor belongs to a different
+    /// store. Start again by listing the keys.
+    #[error("the changes after this cursor are no longer retained")]
     Purged,
-    /// This store can't do that at all: use what the reason names.
+    /// This store does not support the operation. The message suggests an alternative.
     #[error("not supported: {0}")]
     NotSupported(&'static str),
 }
 
 impl StoreError {
-    /// Whether a write that got this error certainly had no effect.
+    /// Returns whether a write that failed with this error certainly had no effect.
     #[must_use]
     pub const fn is_not_applied(&self) -> bool {
         !matches!(self, Self::Unknown(_))
     }
 
-    /// Whether the same request may succeed later and repeating it is safe.
+    /// Returns whether it is safe to retry the request and the retry may succeed.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::Rejected(rejection) if rejection.is_retryable())
     }
 
-    /// The reason, if this is a refusal that applied nothing.
+    /// Returns the reason if this is a rejection, in which case nothing was applied.
     #[must_use]
     pub const fn rejection_reason(&self) -> Option<Reason> {
         if let Self::Rejected(rejection) = self { Some(rejection.reason) } else { None }
     }
 
-    /// Names the cluster node that a refusal is about.
+    /// Records the URL of the cluster node that a rejection refers to.
     #[must_use]
     pub fn at_node(mut self, url: &str) -> Self {
         if let Self::Rejected(rejection) | Self::Unknown(rejection) = &mut self {
@@ -67,12 +70,12 @@ impl StoreError {
 }
 
 impl Reason {
-    /// A refusal with its underlying error.
+    /// Creates a rejection with this reason and an underlying error.
     pub fn caused_by(self, cause: impl ToString) -> StoreError {
         StoreError::Rejected(Rejection { cause: Some(cause.to_string().into()), ..self.into() })
     }
 
-    /// The error of a write that may have been applied.
+    /// Creates the error for a write that may have been applied.
     pub fn outcome_unknown(self, cause: impl ToString) -> StoreError {
         StoreError::Unknown(Rejection {
             class: RejectionClass::OutcomeUnknown,
@@ -96,49 +99,54 @@ impl From<DiskShortage> for StoreError {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DiskShortage {
-    /// Free space is below the floor. Deletes are still taken.
+    /// Free space is below the threshold. Deletes are still accepted.
     #[error(
-        "free disk space is below {min_free_bytes} bytes; delete keys or make room on the disk. Deletes are still taken"
+        "free disk space is below {min_free_bytes} bytes; delete keys or free up disk space. \
+         Deletes are still accepted"
     )]
     Space { min_free_bytes: u64 },
-    /// The file system can hardly hold another file. Deletes are still taken.
+    /// The file system is almost out of inodes. Deletes are still accepted.
     #[error(
-        "the file system has {free} free inodes left; remove small files from it. Deletes are still taken"
+        "the file system has only {free} free inodes; remove small files from it. Deletes are \
+         still accepted"
     )]
     Inodes {
-        /// How many files can still be made.
+        /// The number of free inodes.
         free: u64,
     },
-    /// The system refused the last write, by a limit that is not the floor.
+    /// The operating system rejected the last write for a reason other than the free-space
+    /// threshold.
     #[error(
-        "the store can't write to its disk ({0}); make room, raise the quota or limit, or mend the rights of its files, and writes are taken again by themselves"
+        "the store cannot write to its disk ({0}); free up disk space, raise the quota or limit, \
+         or fix the file permissions. Writes then resume automatically"
     )]
     WriteDenied(String),
 }
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum EngineError {
-    /// The answer is not in memory: ask again from a blocking thread.
+    /// The data is not in memory. Retry the read on a blocking thread.
     #[error("the read would have to wait for the disk")]
     WouldBlock,
-    /// The memory for requests in flight is used up.
-    #[error("the memory for requests in flight is used up")]
+    /// The memory budget for in-flight requests is exhausted.
+    #[error("the memory budget for in-flight requests is exhausted")]
     OutOfMemory,
-    /// The values of one read are more than an answer may hold.
-    #[error("the values are larger than {limit} bytes together")]
+    /// The requested values exceed the size limit of a response.
+    #[error("the total size of the values exceeds {limit} bytes")]
     TooLarge { limit: u64 },
-    #[error("stored data is damaged: {0}")]
+    #[error("stored data is corrupt: {0}")]
     Corrupt(String),
     #[error("reading failed: {0}")]
     Read(String),
-    /// The changes after this place are not kept any more, or the place is of another store.
-    #[error("the changes after this place are not kept")]
+    /// The changes after the position are no longer retained, or the position belongs to a
+    /// different store.
+    #[error("the changes after this position are no longer retained")]
     Purged,
-    /// The disk has no room for the write. Nothing was written.
-    #[error("the disk has no room: {0}")]
+    /// There is not enough disk space for the write. Nothing was written.
+    #[error("not enough disk space: {0}")]
     NoSpace(String),
-    /// Another node orders the writes now. Nothing was written, and nothing can be by this writer.
-    #[error("this node does not lead the cluster any more")]
+    /// Another node has become the leader. Nothing was written, and this writer cannot write again.
+    #[error("this node is no longer the cluster leader")]
     NotLeader,
     /// A write or sync failed.
     #[error("writing failed: {0}")]
@@ -147,7 +155,8 @@ pub enum EngineError {
 
 impl From<std::io::Error> for EngineError {
     fn from(error: std::io::Error) -> Self {
-        // Bytes that were read and are wrong; any other error tells nothing of them.
+        // Only `InvalidData` indicates corruption. Other errors reveal nothing about the stored
+        // bytes.
         if error.kind() == std::io::ErrorKind::InvalidData {
             Self::Corrupt(error.to_string())
         } else {
@@ -178,49 +187,56 @@ impl From<EngineError> for StoreError {
     }
 }
 
-/// A store can't be opened. Nothing was changed on disk.
+/// An error from opening a store. Nothing was changed on disk.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error(
-        "the data directory {0} is in use by another process; stop it, or choose another with --data-dir"
+        "the data directory {0} is in use by another process; stop that process, or choose a \
+         different directory with --data-dir"
     )]
     InUse(PathBuf),
-    /// The directory can't be made or written.
-    #[error("the data directory {path} can't be used: {reason}; choose another with --data-dir")]
-    Unusable { path: PathBuf, reason: String },
-    /// The system does not let this process use a file. The data may well be sound.
+    /// The directory cannot be created or written.
     #[error(
-        "{file} can't be used: it belongs to {owner}, and this runs as {user}. No damage was found; {remedy}"
+        "cannot use the data directory {path}: {reason}; choose a different directory with \
+         --data-dir"
+    )]
+    Unusable { path: PathBuf, reason: String },
+    /// This process lacks permission to access a file. The data itself may be intact.
+    #[error(
+        "cannot access {file}: it belongs to {owner}, and this process runs as {user}. No \
+         corruption was found; {remedy}"
     )]
     NotPermitted { file: PathBuf, owner: String, user: String, remedy: String },
     #[error(
-        "{0} holds files, but not a kvstore data directory; choose an empty or a new directory with --data-dir"
+        "{0} is not empty and is not a kvstore data directory; choose an empty or new directory \
+         with --data-dir"
     )]
     NotADataDir(PathBuf),
-    #[error("{0} holds data already; choose an empty or a new directory with --data-dir")]
+    #[error("{0} already contains data; choose an empty or new directory with --data-dir")]
     NotEmpty(PathBuf),
     #[error(
-        "the data directory {path} has format {found}; this version reads up to {supported}: use a newer kvstore"
+        "the data directory {path} has format {found}, but this version only reads formats up to \
+         {supported}; use a newer version of kvstore"
     )]
     Newer { path: PathBuf, found: u32, supported: u32 },
     #[error(
-        "the disk has no room for a start: {0}. Nothing is lost; make room on it, or raise the quota, and start again"
+        "not enough disk space to start: {0}. No data was lost; free up disk space or raise the \
+         quota, and start again"
     )]
     DiskFull(String),
-    /// The data is damaged in a way that must not be passed over.
+    /// The data has corruption that cannot safely be ignored.
     #[error(
-        "the data is damaged: {0}; restore a backup, or move the directory aside to start empty"
+        "the data is corrupt: {0}; restore a backup, or move the directory aside to start with an \
+         empty store"
     )]
     Corrupt(String),
-    /// What was stored may not all be there. The text says what is missing and what to do.
+    /// Some stored data may be missing. The message describes what is missing and what to do.
     #[error("{0}")]
     Incomplete(String),
-    #[error(
-        "the cache can't be used: {0}; correct REDIS_URL, or leave it out to serve without a cache"
-    )]
+    #[error("cannot use the cache: {0}; correct REDIS_URL, or unset it to run without a cache")]
     Cache(String),
     #[error("{0}")]
     Database(String),
-    #[error("the data directory can't be opened: {0}")]
+    #[error("cannot open the data directory: {0}")]
     Other(String),
 }

@@ -1,6 +1,8 @@
-//! The contract of kvstore's data tier: [`Store`], its numbered clauses ([`contract`]), backups, and what all backends share.
+//! The storage interface of kvstore: the [`Store`] trait, the numbered clauses that specify its
+//! behavior ([`contract`]), backups, and code shared by all backends.
 //!
-//! It knows no backend, and nothing of HTTP, settings or the command line. The crate `kvstore-conformance` holds a backend to the clauses.
+//! This crate is independent of any backend, and of HTTP, settings and the command line. The
+//! `kvstore-conformance` crate tests a backend against the clauses.
 
 mod archive;
 pub mod background;

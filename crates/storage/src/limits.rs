@@ -1,25 +1,27 @@
 //! Limits that all backends share.
 
-/// Time that one page may spend on examining records.
+/// The maximum time spent examining records for one page.
 pub const SCAN_TIME_MS_MAX: u64 = 100;
-/// Bytes of idempotency records that are kept; the oldest go first.
+/// The maximum total size of the retained idempotency records. The oldest are removed first.
 pub const IDEMPOTENCY_BYTES_MAX: u64 = 1 << 30;
 
-/// A commit group ends at this many bytes of keys and values, or at one batch that is larger.
+/// A commit group is closed once its keys and values reach this size. A single batch may be larger.
 pub const GROUP_BYTES_MAX: usize = 4 << 20;
-/// Batches in one commit group.
+/// The maximum number of batches in a commit group.
 pub const GROUP_BATCHES_MAX: usize = 4_096;
-/// Batches that may wait for the committer.
+/// The maximum number of batches queued for the committer.
 pub const QUEUE_BATCHES_MAX: usize = 16_384;
-/// How long a batch may wait for the committer before it is withdrawn (answered "not applied").
+/// How long a batch may wait in the committer's queue before it is withdrawn and reported as not
+/// applied.
 pub const QUEUE_WAIT_MS_MAX: u64 = 5_000;
-/// How long a batch that the committer took may take before its outcome is reported as unknown.
+/// How long the commit of a dequeued batch may take before its outcome is reported as unknown.
 pub const COMMIT_WAIT_MS_MAX: u64 = 30_000;
-/// Expired entries that one reclaiming batch deletes in a database, and idempotency records that any deletes.
+/// The maximum number of idempotency records that one reclaim batch deletes. In PostgreSQL, this
+/// also limits the number of expired entries.
 pub const RECLAIM_ITEMS_MAX: usize = 1_000;
-/// Reads that may wait for such a thread.
+/// The maximum number of reads queued for a blocking thread.
 pub const READ_QUEUE_MAX: usize = 4_096;
-/// How long a read may take, its wait for a thread included.
+/// The read timeout, which includes the time spent waiting for a thread.
 pub const READ_WAIT_MS_MAX: u64 = 30_000;
-/// How often expired entries are looked for.
+/// The interval between scans for expired entries.
 pub const RECLAIM_INTERVAL_MS: u64 = 1_000;

@@ -1,4 +1,4 @@
-//! Metrics of the data tier. The recorder is installed by the binary; without one these are no-ops.
+//! Metrics of the storage layer. They are no-ops unless the binary installs a recorder.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use metrics::{
 };
 use parking_lot::Mutex;
 
-/// Handles that the committer's hot path uses: looked up once.
+/// Metric handles for the committer's hot path, cached to avoid repeated lookups.
 #[derive(Clone)]
 pub struct CommitterMetrics {
     queue: Gauge,
@@ -33,13 +33,16 @@ impl CommitterMetrics {
         self.queue.increment(change);
     }
 
-    /// Counts a batch as waiting for its outcome until this is dropped.
+    /// Counts a batch as queued until the returned guard is dropped.
     pub fn track_queued(&self) -> QueuedBatchGuard<'_> {
         self.adjust_queue_len(1.0);
         QueuedBatchGuard(self)
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "a group holds a few thousand batches at most")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "a commit group has at most a few thousand batches"
+    )]
     pub fn record_group(&self, batches: usize) {
         self.groups.increment(1);
         self.batches.increment(batches as u64);
@@ -59,15 +62,15 @@ impl Drop for QueuedBatchGuard<'_> {
     }
 }
 
-/// The last values of what is counted.
+/// The last published value of each engine counter.
 static LAST_COUNTS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 
-/// Publishes an engine's figures under `kvstore_<name>`: those named `_total` as counters, which go on where the engine is opened again
-/// and begins at 0.
+/// Publishes engine statistics as `kvstore_<name>`. Names that end in `_total` become counters,
+/// which keep increasing even if the engine is reopened and restarts its own counts from 0.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
-    reason = "counts are whole, and below 2^53"
+    reason = "the counts are non-negative integers below 2^53"
 )]
 pub fn publish(stats: Vec<(&'static str, f64)>) {
     let mut last_counts = LAST_COUNTS.lock();
@@ -84,7 +87,7 @@ pub fn publish(stats: Vec<(&'static str, f64)>) {
     }
 }
 
-/// Tells a recorder what the metrics of this tier mean.
+/// Registers the descriptions of the storage metrics with the recorder.
 pub fn describe_metrics() {
     describe_gauge!("kvstore_committer_queue_batches", "Write batches waiting to be committed.");
     describe_histogram!("kvstore_committer_group_batches", "Write batches per commit group.");
@@ -112,7 +115,8 @@ pub fn describe_metrics() {
     );
     describe_gauge!(
         "kvstore_changes_kept_seconds",
-        "How long a change feed client can be disconnected without missing changes, as a lower bound."
+        "How long a change feed client can be disconnected without missing changes, as a lower \
+         bound."
     );
     describe_gauge!("kvstore_engine_memtable_bytes", "Size of the RocksDB write buffers.");
     describe_gauge!("kvstore_engine_table_files_bytes", "Size of the SST files on disk.");
@@ -123,7 +127,8 @@ pub fn describe_metrics() {
     describe_gauge!("kvstore_engine_block_cache_bytes", "Size of the block cache.");
     describe_gauge!(
         "kvstore_engine_block_cache_pinned_bytes",
-        "Pinned part of the block cache. It includes the top-level index and filter of each open SST file, so it grows with the data."
+        "Pinned part of the block cache. It includes the top-level index and filter of each open \
+         SST file, so it grows with the data."
     );
     describe_gauge!(
         "kvstore_engine_pending_compaction_bytes",
@@ -163,7 +168,8 @@ pub fn describe_metrics() {
     describe_gauge!("kvstore_engine_background_errors", "Errors during flushes and compactions.");
     describe_gauge!(
         "kvstore_cache_state",
-        "State of the Redis cache: 0 is off, 1 is closed (Redis is available, but cached entries are ignored), and 2 is on."
+        "State of the Redis cache: 0 is off, 1 is closed (Redis is available, but cached entries \
+         are ignored), and 2 is on."
     );
     describe_counter!("kvstore_cache_hits_total", "Reads served from the Redis cache.");
     describe_counter!("kvstore_cache_misses_total", "Reads that missed the Redis cache.");
@@ -171,7 +177,8 @@ pub fn describe_metrics() {
     describe_counter!("kvstore_cache_fills_total", "Entries added to the Redis cache.");
     describe_counter!(
         "kvstore_cache_fills_refused_total",
-        "Entries not cached because a write was in progress, another reader was first, or Redis was full."
+        "Entries not cached because a write was in progress, another reader was first, or Redis \
+         was full."
     );
     describe_counter!(
         "kvstore_cache_errors_total",

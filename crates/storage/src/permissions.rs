@@ -1,4 +1,5 @@
-//! Permissions of stored files. One that this process may not read is told from one that is missing or damaged.
+//! Checks the permissions of stored files, so that an inaccessible file is not mistaken for a
+//! missing or corrupt one.
 
 use std::{
     fs, io,
@@ -17,19 +18,19 @@ use crate::error::OpenError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AccessPurpose {
     Read,
-    /// Files are replaced and made, so their directories are written to.
+    /// The server creates and replaces files, so it also needs write access to directories.
     Serve,
 }
 
-/// Refuses a directory of which this process may not use a part. `names`: what is looked at in it, with all below; what is not there is
-/// not looked at.
+/// Fails if this process lacks access to `root`, or to one of the entries in `names` or anything
+/// below them. Missing entries are ignored.
 pub fn check(
     root: &Path,
     names: impl IntoIterator<Item = impl AsRef<Path>>,
     purpose: AccessPurpose,
 ) -> Result<(), OpenError> {
     if fs::metadata(root).is_err() {
-        // Whoever makes or opens it tells why.
+        // The code that creates or opens the directory reports this error.
         return Ok(());
     }
     let denied = if is_denied(root, purpose) {
@@ -44,7 +45,7 @@ fn find_denied(path: &Path, purpose: AccessPurpose) -> Option<PathBuf> {
     if is_denied(path, purpose) {
         return Some(path.to_owned());
     }
-    // What can't be listed for another reason is told by those who need it.
+    // Other listing errors are reported by the code that needs the directory.
     let files = path.is_dir().then(|| fs::read_dir(path).ok())??;
     files.flatten().find_map(|file| find_denied(&file.path(), purpose))
 }
@@ -58,7 +59,8 @@ fn is_denied(path: &Path, purpose: AccessPurpose) -> bool {
     accessat(CWD, path, access, AtFlags::EACCESS) == Err(Errno::ACCESS)
 }
 
-/// Gives what root made in a directory of another user to that user, who could not use it otherwise.
+/// If this process runs as root and the directory belongs to another user, transfers ownership of
+/// its contents to that user, who could otherwise not use them.
 pub fn chown_to_dir_owner(root: &Path) -> io::Result<()> {
     let owner = fs::metadata(root)?;
     if !geteuid().is_root() || owner.uid() == 0 { Ok(()) } else { chown_recursively(root, &owner) }
@@ -75,7 +77,7 @@ fn chown_recursively(dir: &Path, owner: &fs::Metadata) -> io::Result<()> {
     Ok(())
 }
 
-/// What to say of a file or directory that the system does not let this process use.
+/// Builds the error for a file or directory that this process is not permitted to access.
 pub fn permission_error(root: &Path, file: PathBuf) -> OpenError {
     let (owner, user) =
         (fs::metadata(&file).map_or(0, |metadata| metadata.uid()), geteuid().as_raw());
@@ -88,14 +90,16 @@ pub fn permission_error(root: &Path, file: PathBuf) -> OpenError {
     }
 }
 
-/// The command that gives the files to the one who needs them. Nobody is advised to serve as root.
+/// Suggests a command that gives the current user access to the files. It never suggests running
+/// the server as root.
 fn remedy(users: &str, root: &Path, owner: u32, user: u32) -> String {
     let dir = std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
     let dir = dir.display();
     if owner == user {
         return format!("run chmod -R u+rwX '{dir}'");
     }
-    // `name:` stands for the group of that user too, and needs a name.
+    // The `name:` syntax also sets the group to the user's login group, but does not work with a
+    // numeric ID.
     let new_owner = login(users, user).map_or_else(|| user.to_string(), |name| format!("{name}:"));
     let command = format!("run as root: chown -R {new_owner} '{dir}'");
     if owner == 0 { command } else { format!("run this as {}, or {command}", name(users, owner)) }
@@ -105,7 +109,7 @@ fn name(users: &str, id: u32) -> String {
     login(users, id).map_or_else(|| format!("user {id}"), str::to_owned)
 }
 
-/// The name of a user in the text of `/etc/passwd`.
+/// Looks up a user name in the contents of `/etc/passwd`.
 fn login(users: &str, id: u32) -> Option<&str> {
     let id = id.to_string();
     users.lines().find_map(|line| {

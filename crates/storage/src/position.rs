@@ -1,8 +1,8 @@
-//! `Position`: how far a history went.
+//! Defines `Position`, a point in the history of a store.
 
 use kvstore_types::{Revision, Timestamp};
 
-/// Where an engine is in its history. Saved with each group.
+/// The revision and timestamp that an engine has reached. It is saved with each commit group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Position {
     pub revision: Revision,

@@ -1,4 +1,4 @@
-//! Directories for their owner alone: they hold all that a store does.
+//! Restricts access to directories that contain a store's data.
 
 use std::{
     fs::{self, DirBuilder, Permissions},
@@ -7,15 +7,17 @@ use std::{
     path::Path,
 };
 
-/// What every user has who is neither the owner nor in the group.
+/// The permission bits for users other than the owner and the group.
 const OTHERS: u32 = 0o007;
 
-/// Makes a directory, and those above it that are missing. One that is there already stays as it is.
+/// Creates a directory and any missing parents with access for the owner only. Existing directories
+/// are left unchanged.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
-/// Takes the rights of all other users away from a directory that is there already. Those of its group stay: somebody chose them.
+/// Removes the permissions of other users from an existing directory. Group permissions are kept,
+/// because they were probably set deliberately.
 pub fn remove_world_access(dir: &Path) {
     let Ok(found) = fs::metadata(dir) else { return };
     let mode = found.permissions().mode() & 0o7777;
@@ -25,10 +27,12 @@ pub fn remove_world_access(dir: &Path) {
     let (path, was) = (dir.display(), format!("{mode:04o}"));
     match fs::set_permissions(dir, Permissions::from_mode(mode & !OTHERS)) {
         Ok(()) => {
-            tracing::warn!(%path, was, "every user of this machine had access to the data directory; only its owner and group have now")
+            tracing::warn!(%path, was, "the data directory was accessible to all users of this \
+                machine; access is now restricted to its owner and group")
         }
         Err(error) => {
-            tracing::warn!(%path, was, %error, "every user of this machine has access to the data directory; take it away with chmod o-rwx")
+            tracing::warn!(%path, was, %error, "the data directory is accessible to all users of \
+                this machine; restrict it with chmod o-rwx")
         }
     }
 }

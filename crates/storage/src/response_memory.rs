@@ -1,4 +1,5 @@
-//! Memory reservations for an answer: each value's share of the budget is taken before the value is read.
+//! Memory reservations for responses. Memory for each value is reserved from the budget before the
+//! value is read.
 
 use bytes::Bytes;
 use kvstore_types::{
@@ -11,16 +12,17 @@ use crate::{
     error::EngineError,
 };
 
-/// The share grows in steps, so that a page of many small entries does not ask the budget for each.
+/// A reservation grows in steps of this size, so that a page of many small entries does not update
+/// the budget for every entry.
 const STEP_BYTES: u64 = 16 << 10;
-/// A large answer is written in pieces of this size, about.
+/// The approximate size of the chunks in which a large response is written.
 const CHUNK_BYTES: u64 = 64 << 10;
 
-/// What an answer of several entries may take.
+/// Tracks and limits the memory used by a response with several entries.
 pub struct ResponseReservation {
     reservation: Reservation,
     reservation_max: u64,
-    /// Bytes of the values alone, and of all that the entries take.
+    /// The total size of the values only. `entry_bytes` also includes keys and per-entry overhead.
     value_bytes: u64,
     entry_bytes: u64,
     values_max: u64,
@@ -28,7 +30,7 @@ pub struct ResponseReservation {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReserveError {
-    /// With it the values would be more than an answer may hold.
+    /// Adding the value would exceed the size limit of a response.
     ResponseTooLarge {
         limit: u64,
     },
@@ -45,8 +47,9 @@ impl From<ReserveError> for EngineError {
 }
 
 impl ResponseReservation {
-    /// For an answer that ends at the size of a page. Where memory is small, so that one answer does not take all of it, at a sixth of
-    /// the budget.
+    /// Creates a reservation for one response. Its values are limited to the maximum page size or
+    /// to a sixth of the budget, whichever is smaller, so that one response cannot exhaust a small
+    /// budget.
     pub fn new(budget: &Budget) -> Self {
         let values_max = (PAGE_BYTES_MAX as u64).min(budget.limit() / 6);
         Self {
@@ -58,12 +61,13 @@ impl ResponseReservation {
         }
     }
 
-    /// Bytes of values that it holds at most, unless the first alone has more.
+    /// Returns the limit on the total size of the values. Only the first value may exceed it.
     pub const fn values_max(&self) -> u64 {
         self.values_max
     }
 
-    /// Takes room for an entry that is about to be read. The first value goes in whatever its size, so that paging gets on.
+    /// Reserves memory for an entry that is about to be read. The first value is exempt from the
+    /// response size limit, so that pagination always makes progress.
     pub fn reserve(&mut self, key: &Key, value_len: u64) -> Result<(), ReserveError> {
         let value_bytes = self.value_bytes + value_len;
         if self.value_bytes > 0 && value_bytes > self.values_max {
@@ -71,7 +75,8 @@ impl ResponseReservation {
         }
         let entry_bytes =
             self.entry_bytes + key.as_bytes().len() as u64 + value_len + ITEM_OVERHEAD_BYTES as u64;
-        // A value that lies apart is there twice while it is copied out of the engine.
+        // A large value that is stored separately is in memory twice while it is copied out of the
+        // storage engine.
         let copied = if value_len > INLINE_VALUE_BYTES_MAX as u64 { value_len } else { 0 };
         let needed = (entry_bytes + copied).min(self.reservation_max);
         if needed > self.reservation.bytes()
@@ -83,10 +88,11 @@ impl ResponseReservation {
         Ok(())
     }
 
-    /// The same for an entry of a page, which ends before one that does not go in: `false` there.
+    /// Reserves memory for an entry of a page. Returns `false` if the entry does not fit, in which
+    /// case the page must end before it.
     ///
     /// # Errors
-    /// There is no room even for the first.
+    /// Fails if there is not enough memory for even the first entry.
     pub fn reserve_for_page(&mut self, key: &Key, value_len: u64) -> Result<bool, EngineError> {
         match self.reserve(key, value_len) {
             Ok(()) => Ok(true),
@@ -95,41 +101,46 @@ impl ResponseReservation {
         }
     }
 
-    /// What was read, with the share that it takes.
+    /// Attaches the reservation to the data that was read.
     pub fn attach<T>(mut self, value: T) -> Reserved<T> {
         shrink_for_sending(&mut self.reservation, self.entry_bytes);
         Reserved { value, reservation: self.reservation }
     }
 }
 
-/// Leaves a reservation what an answer takes until it is sent: all of it, and the piece that is being written.
+/// Shrinks a reservation to what a response needs until it is sent, which is its own size plus one
+/// output chunk.
 fn shrink_for_sending(reservation: &mut Reservation, bytes: u64) {
-    // Where that is more than was taken to read it, it is too little to ask again.
+    // Never grow the reservation here. Any shortfall is too small to justify another request to the
+    // budget.
     let _ = reservation.resize((bytes + bytes.min(CHUNK_BYTES)).min(reservation.bytes()));
 }
 
-/// What one value takes at most, however large: a budget that is never quite free must not keep it from being read.
+/// Returns the largest reservation made for a value of any size. The budget is rarely completely
+/// free, so without this cap a very large value could never be read.
 fn reservation_max(budget: &Budget) -> u64 {
     budget.limit() / 4 * 3
 }
 
-/// The share of a single value, taken before it is read. Values up to 4 KiB have none: asking would cost more than they take.
+/// The memory reservation for a single value, made before the value is read. Values up to 4 KiB
+/// have no reservation, because tracking them would cost more than it saves.
 pub struct ValueReservation(Option<Reservation>);
 
 impl ValueReservation {
-    /// The access document takes none: slow clients that use the budget up must not keep a node from checking tokens.
+    /// Reserves memory for a value. The access document is exempt, so that slow clients that
+    /// exhaust the budget cannot prevent a node from checking tokens.
     pub fn reserve(budget: &Budget, key: &Key, value_len: u64) -> Result<Self, EngineError> {
         if value_len <= INLINE_VALUE_BYTES_MAX as u64 || key.is_of_access_document() {
             return Ok(Self(None));
         }
-        // It is there twice while it is copied out of the engine.
+        // The value is in memory twice while it is copied out of the storage engine.
         budget
             .reserve((value_len * 2).min(reservation_max(budget)))
             .map(|reservation| Self(Some(reservation)))
             .ok_or(EngineError::OutOfMemory)
     }
 
-    /// The value, which holds its share until it is sent.
+    /// Attaches the reservation to `value`, so that it is released once the value has been sent.
     pub fn attach(self, value: Bytes) -> Bytes {
         let Some(mut reservation) = self.0 else { return value };
         shrink_for_sending(&mut reservation, value.len() as u64);
@@ -137,7 +148,8 @@ impl ValueReservation {
     }
 }
 
-/// An entry that was read from a store which tells no size before: its value holds its share from here on.
+/// Reserves memory for an entry that has already been read. This serves backends that cannot report
+/// the size of a value in advance.
 pub fn reserve_for_entry(budget: &Budget, mut entry: Entry) -> Result<Entry, EngineError> {
     if let Some(value) = entry.value.take() {
         entry.value =
@@ -146,7 +158,8 @@ pub fn reserve_for_entry(budget: &Budget, mut entry: Entry) -> Result<Entry, Eng
     Ok(entry)
 }
 
-/// A value that a patch is made of: until it is dropped, it holds the memory that making the new one takes.
+/// Reserves the memory needed to apply `patch` to `value`. The reservation is released when the
+/// returned value is dropped.
 pub fn reserve_for_patch(
     budget: &Budget,
     patch: &Patch,

@@ -1,4 +1,5 @@
-//! `Store`: what the service tier calls. Every deployment is one.
+//! Defines `Store`, the interface that the service layer calls and that every deployment
+//! implements.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,20 +15,24 @@ use crate::{
     budget::Reserved, error::StoreError,
 };
 
-/// Where another system keeps the data, it tells of changes too.
+/// The error for change feed requests to a store whose data is kept in an external database.
 pub const NO_CHANGE_FEED: StoreError = StoreError::NotSupported(
-    "only the embedded store tells of changes; PostgreSQL has LISTEN and logical replication",
+    "only the embedded store has a change feed; with PostgreSQL, use LISTEN or logical \
+     replication",
 );
 
-/// Takes the value of a key, or its absence, and says whether it wants the next one.
+/// A callback that receives the value of a key, or `None` if the key is missing, and returns
+/// whether to continue with the next key.
 pub type ValueVisitor<'a> = dyn FnMut(Option<&Bytes>) -> bool + Send + 'a;
 
-/// A key-value store that keeps the [`contract`](crate::contract).
+/// A key-value store that satisfies the [`contract`](crate::contract).
 ///
-/// What it reads is in the memory budget from before it is read until the last handle to it is dropped.
+/// Data returned by a read counts against the memory budget from before it is read until the last
+/// reference to it is dropped.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
-    /// Reads one key. A value over 4 KiB holds its own share of the budget, except the access document.
+    /// Reads one key. A value larger than 4 KiB carries its own memory reservation, unless it is
+    /// the access document.
     async fn read(
         &self,
         key: &Key,
@@ -35,18 +40,19 @@ pub trait Store: Send + Sync + 'static {
         consistency: Consistency,
     ) -> Result<Option<Entry>, StoreError>;
 
-    /// Reads many keys from one snapshot, in their order.
+    /// Reads several keys from one snapshot and returns the results in the order of `keys`.
     async fn read_many(
         &self,
         keys: &[Key],
         consistency: Consistency,
     ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError>;
 
-    /// Reads keys in their order, each at a moment no earlier than the one before, and shows each value until `show` says `false`. It may
-    /// end early, after one key at least. A store with an entry cache copies nothing but what `show` does.
+    /// Reads keys in order and passes each value to `visit` until it returns `false`. Each read
+    /// sees a state at least as recent as the previous read. The store may stop early, but visits
+    /// at least one key. A store with an entry cache passes values without copying them.
     ///
     /// # Errors
-    /// See [`StoreError`]. It is about the first key that was not shown.
+    /// See [`StoreError`]. The error refers to the first key that was not visited.
     async fn read_each(
         &self,
         keys: &[&str],
@@ -76,55 +82,58 @@ pub trait Store: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Store time, which expiry follows, where this process keeps it.
+    /// Returns the store clock, which determines expiry, if this process maintains it.
     fn time(&self) -> Option<Timestamp> {
         None
     }
 
-    /// Reads one page.
+    /// Reads one page of a range.
     async fn read_range(
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
     ) -> Result<Reserved<Page>, StoreError>;
 
-    /// Applies a batch, and answers once its outcome is durable. Dropping the future withdraws a batch that is still waiting;
-    /// one that was taken goes on.
+    /// Applies a batch and returns once its outcome is durable. Dropping the future withdraws the
+    /// batch if it is still queued, but does not cancel a commit that has started.
     ///
     /// # Errors
-    /// [`StoreError::is_not_applied`] tells whether the batch certainly took no effect.
+    /// [`StoreError::is_not_applied`] reports whether the batch certainly had no effect.
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError>;
 
-    /// Makes a consistent copy of all contents (C26), to be read in peace while writes go on. Each store says for itself whether it can; one that wraps another asks that one.
+    /// Creates a consistent checkpoint of all data (C26), which can be read while writes continue.
+    /// This method has no default, so that a store that wraps another must delegate it.
     ///
     /// # Errors
-    /// [`StoreError::NotSupported`] where another system keeps the data, and makes the copies; [`StoreError::Checkpoint`] where the
-    /// copy failed.
+    /// Returns [`StoreError::NotSupported`] if an external database keeps the data and is
+    /// responsible for backups. Returns [`StoreError::Checkpoint`] if the checkpoint fails.
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError>;
 
-    /// What a continuous archive reads, where the store was opened with one.
+    /// Returns the source for continuous archiving, if the store was opened with an archive.
     fn archive_source(&self) -> Option<Arc<dyn ArchiveSource>> {
         None
     }
 
-    /// Restores entries with all their metadata, and answers once that is durable.
+    /// Restores entries with all their metadata and returns once they are durable.
     ///
     /// # Errors
-    /// As for [`Store::write`].
+    /// See [`Store::write`].
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError>;
 
-    /// The place in the history of changes after all that reads show now.
+    /// Returns the change feed cursor that follows all changes currently visible to reads.
     ///
     /// # Errors
-    /// [`StoreError::NotSupported`] where the store keeps no changes.
+    /// Returns [`StoreError::NotSupported`] if the store has no change feed.
     fn changes_end(&self) -> Result<FeedCursor, StoreError> {
         Err(NO_CHANGE_FEED)
     }
 
-    /// Reads the changes after a place, in the order of their commits (C30). Where there are none yet, waits for them for as long as this.
+    /// Reads the changes after a cursor in commit order (C30). If there are none yet, waits for up
+    /// to the given duration.
     ///
     /// # Errors
-    /// [`StoreError::Purged`] where they are not kept any more, or the place is another store's; [`StoreError::NotSupported`].
+    /// Returns [`StoreError::Purged`] if the changes are no longer retained or the cursor belongs
+    /// to a different store. Returns [`StoreError::NotSupported`] if the store has no change feed.
     async fn read_changes(
         &self,
         _query: FeedQuery,
@@ -133,83 +142,89 @@ pub trait Store: Send + Sync + 'static {
         Err(NO_CHANGE_FEED)
     }
 
-    /// Changes which nodes hold the data together.
+    /// Changes the membership or the leader of the cluster.
     ///
     /// # Errors
-    /// [`StoreError::Members`] where it can't be; [`StoreError::NotSupported`] of a store without such nodes.
+    /// Returns [`StoreError::Membership`] if the change is not possible, and
+    /// [`StoreError::NotSupported`] if the store is not a cluster.
     async fn change_members(&self, _change: MembershipChange) -> Result<(), StoreError> {
-        Err(StoreError::NotSupported("this node is not one of a cluster"))
+        Err(StoreError::NotSupported("this node is not part of a cluster"))
     }
 
-    /// The revision up to which a stale read on this node shows all changes.
+    /// Returns the revision up to which a stale read on this node reflects all changes.
     fn applied_revision(&self) -> Revision;
 
-    /// What tells its data from all others, where this process keeps them.
+    /// Returns the unique identity of the store, if this process keeps the data itself.
     fn identity(&self) -> Option<String> {
         None
     }
 
-    /// What it can't do, or does in a weaker form. A store that wraps another asks that one.
+    /// Returns the optional guarantees that this store provides. A store that wraps another must
+    /// take the inner store's capabilities into account.
     fn capabilities(&self) -> Capabilities;
 
-    /// The status of the store; cheap, and it never waits for a write.
+    /// Returns the status of the store. This is cheap and never waits for a write.
     fn status(&self) -> Status;
 
-    /// Reads something small through the whole data tier and says how long it took.
+    /// Performs a small read through the whole storage layer and returns its latency.
     async fn probe(&self) -> Result<Duration, StoreError>;
 
-    /// Refuses new writes, finishes those that were taken, and releases the data. Can be called again.
+    /// Rejects new writes, finishes the accepted ones, and closes the store. It is safe to call
+    /// this more than once.
     ///
     /// # Errors
-    /// [`StoreError::Unknown`]: a write that was taken does not end. Any other: the last flush failed, and what was acknowledged is safe in
-    /// the log all the same.
+    /// Returns [`StoreError::Unknown`] if an accepted write does not finish. Any other error means
+    /// that the final flush failed, but all acknowledged writes are still safe in the log.
     async fn shutdown(&self) -> Result<(), StoreError>;
 
-    /// Resolves when the store can't go on (a write or sync failed): the process must exit, since what the failed write left
-    /// behind is not known.
+    /// Resolves when the store can no longer operate, for example because a write or sync failed.
+    /// The process must then exit, because the state left by the failed write is unknown.
     async fn failed(&self) -> String;
 
-    /// Whether a store that failed goes on once it is opened again, in the same process too: nothing of what it left behind is unknown.
+    /// Returns whether the store can be reopened in the same process after a failure. This requires
+    /// that the failure left no unknown state behind.
     fn can_be_reopened(&self) -> bool {
         false
     }
 }
 
-/// What a store does, of what not every store can.
+/// Guarantees that only some stores provide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capabilities {
-    /// Revisions and stamps follow the order of commits in the whole store, not only per key. So a revision says what a reader has seen,
-    /// and a stamp moves store time on for all keys.
+    /// Revisions and timestamps follow commit order across the whole store, not only per key. A
+    /// revision then identifies everything that a reader has seen, and the timestamp of a write
+    /// advances the store clock for all keys.
     pub store_wide_order: bool,
-    /// Reads of several keys, and pages, show one moment (C1, C4, C5, C9). Without it, each entry is whole and as new as C4 says, but a batch
-    /// may be seen in part while it is being committed, and so may what a write that changes nothing rests on.
+    /// Multi-key reads and pages come from one snapshot (C1, C4, C5, C9). Without this guarantee,
+    /// each entry is still complete and as recent as C4 requires. However, a read may see part of a
+    /// batch that is being committed, and so may the evaluation of a write that changes nothing.
     pub common_snapshot: bool,
 }
 
 #[derive(Debug, Clone)]
 pub struct Status {
-    /// The backend's name: `embedded`, `memory`, `postgres`.
+    /// The name of the backend: `embedded`, `memory` or `postgres`.
     pub backend: &'static str,
     pub state: StoreState,
-    /// Why it refuses writes though it reads, and what to do.
+    /// If the store serves reads but rejects writes, the reason and how to fix it.
     pub problem: Option<String>,
     pub applied: Revision,
-    /// Free bytes on the disk that holds the data, where there is one.
+    /// The free space on the data disk, if the store uses a local disk.
     pub disk_free_bytes: Option<u64>,
-    /// Bytes that the data takes on disk, where there is one.
+    /// The size of the data on disk, if the store uses a local disk.
     pub disk_used_bytes: Option<u64>,
-    /// The status of the cache before it, where there is one.
+    /// The status of the cache in front of the store, if there is one.
     pub cache: Option<CacheStatus>,
-    /// The nodes that hold the data together, where there are several.
+    /// The status of the cluster, if the store is replicated.
     pub cluster: Option<ClusterStatus>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CacheStatus {
-    /// What keeps the entries: `redis`.
+    /// The name of the cache backend, which is `redis`.
     pub backend: &'static str,
-    /// `on`, `closed` (it works, but entries do not count now) or `off`.
+    /// `on`, `closed` (the cache is reachable, but its entries are not being used) or `off`.
     pub state: &'static str,
-    /// How long it took to answer when it was last asked.
+    /// The latency of the most recent request to the cache.
     pub latency: Option<Duration>,
 }

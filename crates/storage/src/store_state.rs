@@ -1,23 +1,24 @@
-//! `StoreState`: whether a store serves, in one word that answers, logs and other nodes share.
+//! Defines `StoreState`, whose names are used in responses, in logs and between nodes.
 
-/// Whether a store serves.
+/// Indicates which requests a store can serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreState {
-    /// It reads and writes.
+    /// The store serves reads and writes.
     Ready,
-    /// It reads; puts are refused since the disk is nearly full.
+    /// The store serves reads, but rejects puts because the disk is nearly full.
     DiskFull,
-    /// It reads; a write has been under way for so long that others are refused until it ends.
+    /// The store serves reads, but rejects new writes until a stalled write finishes.
     Stalled,
-    /// It reads what is sound; writes are refused since damage was found in the background.
+    /// The store serves reads of intact data, but rejects writes because background work found
+    /// corruption.
     Corrupt,
-    /// It reads; what keeps the data takes no writes.
+    /// The store serves reads, but the underlying storage does not accept writes.
     ReadOnly,
-    /// What keeps the data can't be reached; it may come back.
+    /// The underlying storage is unreachable, possibly only temporarily.
     Unreachable,
-    /// It is shutting down.
+    /// The store is shutting down.
     Stopping,
-    /// A write failed; the process is about to exit.
+    /// A write failed, and the process is about to exit.
     Failed,
 }
 
@@ -27,7 +28,8 @@ impl StoreState {
         Self::Ready, Self::DiskFull, Self::Stalled, Self::Corrupt, Self::ReadOnly, Self::Unreachable, Self::Stopping, Self::Failed,
     ];
 
-    /// Whether it reads. Whoever asks it for a write is told whether it takes that.
+    /// Returns whether the store serves reads in this state. Writes are accepted or rejected
+    /// individually.
     #[must_use]
     pub const fn serves_reads(self) -> bool {
         matches!(
@@ -36,13 +38,13 @@ impl StoreState {
         )
     }
 
-    /// The state of this name.
+    /// Parses a name returned by [`Self::as_str`].
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|state| state.as_str() == name)
     }
 
-    /// The state's name in answers and logs.
+    /// Returns the name of the state in responses and logs.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

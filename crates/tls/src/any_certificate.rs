@@ -1,9 +1,10 @@
-//! `AcceptAnyCertificate`: TLS with any certificate, for the modes of libpq that check none. It
-//! keeps out who listens, not who pretends to be the server.
+//! A TLS verifier that accepts any certificate, for the libpq modes that do not verify it. This
+//! protects against eavesdropping, but not against server impersonation.
 //!
-//! The server still proves that it has the certificate's key: channel binding rests on that. So the
-//! key alone is read, also from certificates of X.509 version 1, which rustls refuses and
-//! PostgreSQL's manual makes.
+//! The server must still prove that it has the certificate's private key, because channel binding
+//! depends on that. Only the public key is read from the certificate. This also supports X.509
+//! version 1 certificates, which rustls rejects but which the instructions in the PostgreSQL manual
+//! produce.
 
 use std::sync::Arc;
 
@@ -63,7 +64,7 @@ impl ServerCertVerifier for AcceptAnyCertificate {
             .mapping
             .iter()
             .filter(|(scheme, _)| *scheme == signed.scheme);
-        // Its identifier is what a DER sequence holds, without the two bytes of its head.
+        // The algorithm identifier is the content of the DER sequence, without its two-byte header.
         let matching = known.flat_map(|(_, algorithms)| *algorithms).find(|algorithm| {
             key_algorithm.get(2..) == Some(algorithm.public_key_alg_id().as_ref())
         });

@@ -19,7 +19,8 @@ pub fn any_name_verifier(authorities: Arc<WebPkiServerVerifier>) -> Arc<dyn Serv
     with_policy(IgnoreHostName(authorities))
 }
 
-/// Takes any name. The name is what is looked at last, so a certificate that is wrong in two ways is refused for the other.
+/// A verifier that ignores host name mismatches. The name is checked last, so a certificate that
+/// also has another problem is still rejected.
 #[derive(Debug)]
 struct IgnoreHostName(Arc<WebPkiServerVerifier>);
 

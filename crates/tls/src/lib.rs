@@ -1,5 +1,6 @@
-//! What TLS to other servers has in common, be they PostgreSQL, Redis or a kvstore: which authorities are trusted, and what a refused
-//! certificate means. The cryptography is that of ring; no other provider is compiled in.
+//! Shared TLS client code for connections to PostgreSQL, Redis and other kvstore servers. It loads
+//! the trusted CA certificates and explains certificate errors. `ring` is the only cryptography
+//! provider that is compiled in.
 
 mod any_certificate;
 mod any_name;
@@ -21,33 +22,34 @@ pub use any_name::any_name_verifier;
 pub use pinned_certificate::{config as known_certificate_config, unverified as unverified_config};
 pub use verifier::{TrustSource, client_config, config_without_roots, verifier};
 
-/// The one provider.
+/// Returns the cryptography provider.
 #[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// The authorities whose certificates are in a PEM file.
+/// Loads the CA certificates from a PEM file.
 ///
 /// # Errors
-/// One sentence that names the file.
+/// Returns a message that includes the file's path.
 pub fn load_roots_from_file(path: &Path) -> Result<RootCertStore, String> {
     build_root_store(&load_certificates(path)?, path)
 }
 
-/// A PEM file with the certificates of authorities, which can be used.
+/// Reads a PEM file after checking that it contains valid CA certificates.
 ///
 /// # Errors
-/// As for [`load_roots_from_file`].
+/// Fails for the same reasons as [`load_roots_from_file`].
 pub fn read_ca_pem(path: &Path) -> Result<Vec<u8>, String> {
     load_roots_from_file(path)?;
     read_pem(path).map_err(|error| load_error(path, &error))
 }
 
-/// A PEM file without the byte order marks of the files that it was joined from: each would hide the line `-----BEGIN` behind it.
+/// Reads a PEM file and removes all byte order marks. A concatenated file can contain several, and
+/// each would hide the `-----BEGIN` line that follows it.
 ///
 /// # Errors
-/// It can't be read.
+/// Fails if the file cannot be read.
 pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
     Ok(String::from_utf8_lossy(&std::fs::read(path)?).replace('\u{feff}', "").into_bytes())
 }
@@ -67,31 +69,39 @@ fn build_root_store(
     for certificate in certificates {
         roots.add(certificate.clone()).map_err(|error| load_error(path, &error))?;
     }
-    if roots.is_empty() { Err(load_error(path, &"the file holds none")) } else { Ok(roots) }
+    if roots.is_empty() {
+        Err(load_error(path, &"the file contains no certificates"))
+    } else {
+        Ok(roots)
+    }
 }
 
 fn load_error(path: &Path, reason: &dyn std::fmt::Display) -> String {
-    format!("the certificates in {} can't be used: {reason}", path.display())
+    format!("cannot load the certificates in {}: {reason}", path.display())
 }
 
-/// The authorities that this machine trusts.
+/// Loads the CA certificates that the operating system trusts.
 ///
 /// # Errors
-/// There is none.
+/// Fails if there are none.
 pub fn load_system_roots() -> Result<RootCertStore, String> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
     if roots.is_empty() {
-        let reason = found.errors.first().map_or_else(|| "it has none".into(), ToString::to_string);
+        let reason = found
+            .errors
+            .first()
+            .map_or_else(|| "the system's certificate store is empty".into(), ToString::to_string);
         return Err(format!(
-            "no authority is trusted by this machine ({reason}); install ca-certificates, or name a file with certificates"
+            "no trusted CA certificates were found on this machine ({reason}); install \
+             ca-certificates, or specify a file with CA certificates"
         ));
     }
     Ok(roots)
 }
 
-/// What TLS itself found wrong, if that is the cause of an error.
+/// Returns the TLS error in the source chain of `error`, if there is one.
 #[must_use]
 pub fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
     let mut cause = Some(error);
@@ -99,11 +109,12 @@ pub fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Err
         if let Some(fault) = error.downcast_ref::<rustls::Error>() {
             return Some(fault);
         }
-        // The redis crate shares its causes.
+        // The redis crate wraps its error sources in an `Arc`.
         if let Some(shared) = error.downcast_ref::<Arc<dyn Error + Send + Sync>>() {
             return tls_error(&**shared);
         }
-        // What an I/O error holds is not its source, but its source's source is that one's. It may hold another I/O error.
+        // `io::Error::source` skips the wrapped error, so it must be unwrapped explicitly. It may
+        // be another I/O error.
         if let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
             return tls_error(inner);
         }
@@ -112,7 +123,8 @@ pub fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Err
     None
 }
 
-/// Says what is wrong with the certificate of a server, and what to give.
+/// Explains a TLS error and how to fix it. `server` describes the server, and `roots` names the
+/// setting for CA certificates.
 #[must_use]
 pub fn explain_error(tls_error: &rustls::Error, server: &str, roots: &str) -> String {
     match tls_error {
@@ -120,7 +132,8 @@ pub fn explain_error(tls_error: &rustls::Error, server: &str, roots: &str) -> St
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => {
             format!(
-                "the certificate of {server} is of no authority that is trusted here; give the authority's certificate as {roots}"
+                "the certificate of {server} is not signed by a trusted CA; provide the CA \
+                 certificate as {roots}"
             )
         }
         rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext {
@@ -128,14 +141,16 @@ pub fn explain_error(tls_error: &rustls::Error, server: &str, roots: &str) -> St
             ..
         }) if presented.is_empty() => {
             format!(
-                "the certificate of {server} has no subjectAltName, the one place where names are looked for; make one that has"
+                "the certificate of {server} has no subjectAltName, which is required for host \
+                 name verification; issue a certificate that has one"
             )
         }
         rustls::Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => {
             format!(
-                "the certificate of {server} is for another name than the one that it is reached by"
+                "the certificate of {server} does not match the host name that was used to \
+                 connect"
             )
         }
         rustls::Error::InvalidCertificate(
@@ -145,19 +160,22 @@ pub fn explain_error(tls_error: &rustls::Error, server: &str, roots: &str) -> St
         }
         rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) => {
             match &*cause.to_string() {
-                // The names of errors of webpki, which rustls passes on.
+                // These are the names of webpki errors, which rustls passes through.
                 "UnsupportedCertVersion" => format!(
-                    "the certificate of {server} is of X.509 version 1, which can't be checked; make one of version 3, as `openssl req -x509 -addext subjectAltName=DNS:name` does"
+                    "the certificate of {server} uses X.509 version 1, which cannot be verified; \
+                     issue a version 3 certificate, for example with `openssl req -x509 -addext \
+                     subjectAltName=DNS:name`"
                 ),
                 "CaUsedAsEndEntity" => format!(
-                    "the certificate of {server} says that it is an authority's (CA:TRUE); make it with `-addext basicConstraints=critical,CA:FALSE`"
+                    "the certificate of {server} is marked as a CA certificate (CA:TRUE); issue \
+                     it with `-addext basicConstraints=critical,CA:FALSE`"
                 ),
-                other => format!("the certificate of {server} is refused: {other}"),
+                other => format!("the certificate of {server} was rejected: {other}"),
             }
         }
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            format!("{server} speaks no TLS there")
+            format!("{server} does not use TLS on this port")
         }
-        tls_error => format!("TLS with {server} fails: {tls_error}"),
+        tls_error => format!("the TLS connection to {server} failed: {tls_error}"),
     }
 }

@@ -1,4 +1,5 @@
-//! The server beside the client, which is reached by an address that its certificate may not have: it is known by its file, or not at all.
+//! TLS settings for a server on the same machine, whose certificate may not cover the address that
+//! the client uses. The certificate is either pinned from a file or not verified at all.
 
 use std::{path::Path, sync::Arc};
 
@@ -14,7 +15,8 @@ use crate::{
     verifier::{TrustSource, client_config, verifier},
 };
 
-/// Settings that take the first certificate in a file, and those that `ca_file` vouches for.
+/// Returns a TLS configuration that trusts the first certificate in `path` and any certificate
+/// issued by a CA in `ca_file`.
 pub fn config(path: &Path, ca_file: Option<&Path>) -> Result<ClientConfig, String> {
     let pem = read_pem(path).map_err(|error| error.to_string());
     let certificate =
@@ -26,12 +28,13 @@ pub fn config(path: &Path, ca_file: Option<&Path>) -> Result<ClientConfig, Strin
         )),
         (Err(_), Some(trust)) => client_config(trust),
         (Err(error), None) => {
-            Err(format!("the certificate {} can't be used: {error}", path.display()))
+            Err(format!("cannot use the certificate {}: {error}", path.display()))
         }
     }
 }
 
-/// Settings that take any certificate. Nothing secret may be sent with them.
+/// Returns a TLS configuration that accepts any certificate. Never send secrets over such a
+/// connection.
 pub fn unverified() -> Result<ClientConfig, String> {
     config_accepting(AcceptedCertificates::Any)
 }
@@ -39,7 +42,7 @@ pub fn unverified() -> Result<ClientConfig, String> {
 fn config_accepting(accepted: AcceptedCertificates) -> Result<ClientConfig, String> {
     let builder =
         ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
+    let builder = builder.map_err(|error| format!("cannot set up TLS: {error}"))?;
     Ok(builder
         .dangerous()
         .with_custom_certificate_verifier(with_policy(LocalServerVerifier { accepted }))

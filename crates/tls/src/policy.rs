@@ -1,7 +1,7 @@
 //! The shared implementation of rustls's `ServerCertVerifier`.
 //!
-//! Most verifiers differ only in which certificates they accept. Each implements [`CertificatePolicy`], and [`with_policy`] adds the
-//! standard checks of the handshake signature.
+//! Most verifiers differ only in which certificates they accept. Each implements
+//! [`CertificatePolicy`], and [`with_policy`] adds the standard checks of the handshake signature.
 
 use std::{fmt::Debug, sync::Arc};
 
@@ -26,7 +26,8 @@ pub(crate) trait CertificatePolicy: Debug + Send + Sync + 'static {
     ) -> Result<ServerCertVerified, Error>;
 }
 
-/// Returns a verifier that applies `policy` and checks that the server holds the certificate's private key.
+/// Returns a verifier that applies `policy` and checks that the server holds the certificate's
+/// private key.
 pub(crate) fn with_policy(policy: impl CertificatePolicy) -> Arc<dyn ServerCertVerifier> {
     Arc::new(PolicyVerifier { policy, provider: provider() })
 }

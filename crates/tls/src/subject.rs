@@ -1,14 +1,15 @@
-//! The common name in a certificate's subject (RFC 5280, 4.1.2.6), which only certificates without alternative names are known by.
+//! Extracts the common name from a certificate's subject (RFC 5280, 4.1.2.6). It is used only for
+//! certificates without subject alternative names.
 
 use rustls::{RootCertStore, pki_types::CertificateDer};
 
 const SET: u8 = 0x31;
 const SEQUENCE: u8 = 0x30;
 const OBJECT_ID: u8 = 0x06;
-/// The object id 2.5.4.3.
+/// The object identifier 2.5.4.3.
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 
-/// The last common name, as the most specific one.
+/// Returns the last common name, which is the most specific one.
 pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let mut parsed = RootCertStore::empty();
     parsed.add(certificate.clone()).ok()?;
@@ -27,7 +28,8 @@ pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     found
 }
 
-/// The tag and the content of the first element in DER, and what follows it. Elements of a subject are short.
+/// Splits the first DER element into its tag, its content, and the remaining bytes. Only lengths up
+/// to 255 bytes are supported, which is enough for a subject.
 fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (tag, rest) = der.split_first()?;
     let (length, rest) = rest.split_first()?;

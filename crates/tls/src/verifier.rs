@@ -1,7 +1,9 @@
-//! Verifying a server's certificate, as curl and libpq do it: by authorities, or by the certificate itself where that is in the trusted file.
+//! Verifies server certificates in the same way as curl and libpq. A certificate is trusted if a
+//! trusted CA signed it, or if the certificate itself is in the trusted file.
 //!
-//! `openssl req -x509` makes such a certificate: signed by itself, marked as an authority, and mostly with its name in the subject alone.
-//! WebPKI refuses it as a server's.
+//! The second rule supports the certificates that `openssl req -x509` creates. They are
+//! self-signed, are marked as CA certificates, and usually have their name only in the subject.
+//! WebPKI rejects them as server certificates.
 
 use std::{path::Path, sync::Arc};
 
@@ -23,43 +25,44 @@ use crate::{
     subject::common_name,
 };
 
-/// Whose certificates are trusted.
+/// The source of trusted certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TrustSource<'a> {
-    /// Those of the authorities of this machine.
+    /// The operating system's CA certificates.
     System,
-    /// Those in a PEM file, and those of the authorities in it.
+    /// The certificates in a PEM file, and all certificates that they have signed.
     File(&'a Path),
-    /// Both.
+    /// Both the operating system's CA certificates and those in a PEM file.
     SystemAndFile(&'a Path),
 }
 
-/// The settings of TLS connections to a server.
+/// Builds the TLS configuration for connecting to a server.
 ///
 /// # Errors
-/// One sentence: the trusted certificates can't be used.
+/// Returns a message if the trusted certificates cannot be loaded.
 pub fn client_config(trust: TrustSource<'_>) -> Result<ClientConfig, String> {
     let builder =
         ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
+    let builder = builder.map_err(|error| format!("cannot initialize TLS: {error}"))?;
     Ok(builder.dangerous().with_custom_certificate_verifier(verifier(trust)?).with_no_client_auth())
 }
 
-/// Settings that trust no server, for an HTTP client that needs some though it uses no TLS: a machine may have no certificates.
+/// Builds a TLS configuration that trusts no server. It is for HTTP clients that require a
+/// configuration even for plain HTTP, because the machine may have no CA certificates.
 ///
 /// # Errors
-/// One sentence.
+/// Returns a message if TLS cannot be initialized.
 pub fn config_without_roots() -> Result<ClientConfig, String> {
     let builder =
         ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
+    let builder = builder.map_err(|error| format!("cannot initialize TLS: {error}"))?;
     Ok(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
 }
 
-/// What verifies certificates in such settings.
+/// Builds the certificate verifier that [`client_config`] uses.
 ///
 /// # Errors
-/// One sentence: the trusted certificates can't be used.
+/// Returns a message if the trusted certificates cannot be loaded.
 pub fn verifier(trust: TrustSource<'_>) -> Result<Arc<dyn ServerCertVerifier>, String> {
     let (trusted, roots) = match trust {
         TrustSource::System => (Vec::new(), load_system_roots()?),
@@ -67,7 +70,7 @@ pub fn verifier(trust: TrustSource<'_>) -> Result<Arc<dyn ServerCertVerifier>, S
             let trusted = load_certificates(path)?;
             let mut roots = build_root_store(&trusted, path)?;
             if matches!(trust, TrustSource::SystemAndFile(_)) {
-                // A machine that trusts no authority still has the file.
+                // The file is sufficient even if the system has no CA certificates.
                 roots
                     .roots
                     .extend(load_system_roots().map(|system| system.roots).unwrap_or_default());
@@ -76,8 +79,7 @@ pub fn verifier(trust: TrustSource<'_>) -> Result<Arc<dyn ServerCertVerifier>, S
         }
     };
     let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
-    let webpki =
-        webpki.map_err(|error| format!("the trusted certificates can't be used: {error}"))?;
+    let webpki = webpki.map_err(|error| format!("cannot use the trusted certificates: {error}"))?;
     Ok(with_policy(CertificateVerifier { webpki, trusted }))
 }
 
@@ -100,7 +102,8 @@ impl CertificatePolicy for CertificateVerifier {
             Err(Error::InvalidCertificate(rejection)) => rejection,
             verified => return verified,
         };
-        // Times are looked at first, and the name last.
+        // WebPKI checks the validity period first and the name last, so these errors imply that the
+        // certificate has not expired.
         match rejection {
             CertificateError::UnknownIssuer
             | CertificateError::Other(_)
@@ -109,7 +112,7 @@ impl CertificatePolicy for CertificateVerifier {
             {
                 verify_name(certificate, name)
             }
-            // That it is an authority's matters less than that nobody trusts it.
+            // Report that the certificate is untrusted, which matters more than its CA flag.
             CertificateError::Other(error)
                 if format!("{error:?}").contains("CaUsedAsEndEntity") =>
             {
@@ -120,7 +123,8 @@ impl CertificatePolicy for CertificateVerifier {
     }
 }
 
-/// Whether a certificate is for this name: by its alternative names or, where it has none, by the common name of its subject.
+/// Checks that a certificate is valid for `name`. It uses the subject alternative names, or the
+/// common name if there are none.
 fn verify_name(
     certificate: &CertificateDer<'_>,
     name: &ServerName<'_>,
@@ -150,7 +154,7 @@ mod tests {
 
     use super::*;
 
-    /// A certificate as `openssl req -x509` makes it, and a file with it.
+    /// Creates a certificate like those from `openssl req -x509`, and a directory that contains it.
     fn self_signed(name: &str, expiry_year: i32) -> (CertificateDer<'static>, TempDir) {
         let mut parameters = CertificateParams::new(Vec::new()).expect("no alternative names");
         parameters.distinguished_name.push(DnType::OrganizationName, "o".repeat(200));
@@ -159,7 +163,7 @@ mod tests {
         parameters.not_after = date_time_ymd(expiry_year, 1, 1);
         let certificate =
             parameters.self_signed(&KeyPair::generate().expect("a key")).expect("a certificate");
-        let directory = TempDir::new().expect("a folder");
+        let directory = TempDir::new().expect("a directory");
         std::fs::write(directory.path().join("cert.pem"), certificate.pem()).expect("a file");
         (certificate.der().clone(), directory)
     }

@@ -1,19 +1,19 @@
-//! Amounts for progress: what is done, and what there is to do.
+//! The completed and total amounts of work that progress reporting displays.
 
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
 };
 
-/// What was moved so far.
+/// The amount of work completed so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProgressAmount {
-    /// Entries, or whatever [`Items`] says.
+    /// The number of items, in the unit given by [`ProgressUnit`].
     pub entries: u64,
     pub bytes: u64,
 }
 
-/// What is counted beside bytes.
+/// The unit that is counted in addition to bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProgressUnit {
     Entries,
@@ -31,11 +31,11 @@ impl ProgressUnit {
     }
 }
 
-/// How much there is to move, as far as that is known: the time left is told from it.
+/// The total amount of work, if known. It is used to estimate the remaining time.
 #[derive(Debug, Clone)]
 pub enum ProgressTotal {
     Bytes(u64),
-    /// As many keys as the source counted when it was asked, and how many of them were looked at.
+    /// The approximate number of keys in the source, and the number processed so far.
     Keys {
         estimate: u64,
         seen: Arc<AtomicU64>,
@@ -45,11 +45,11 @@ pub enum ProgressTotal {
 }
 
 impl ProgressTotal {
-    /// How many bytes, keys or items are done, and how many there are.
+    /// Returns the completed and total number of bytes, keys or items.
     pub fn completed_and_total(&self, amount: ProgressAmount) -> Option<(u64, u64)> {
         match self {
             Self::Bytes(bytes) => Some((amount.bytes, *bytes)),
-            // The source may have grown, or have given a key twice.
+            // Cap the count, because the source may have grown or returned a key twice.
             Self::Keys { estimate, seen } => {
                 Some((seen.load(Ordering::Relaxed).min(*estimate), *estimate))
             }

@@ -1,7 +1,8 @@
-//! Compressed files: gzip and zstd, read as streams and written in parts that are whole by themselves. Which it is, the file's name
-//! says; of stdin, and of a file whose name says nothing, its first bytes.
+//! Reads gzip and zstd as streams, and writes them as self-contained chunks. The format is detected
+//! from the file extension, or else from the magic bytes.
 //!
-//! Input that ends in the middle, or is damaged, is an error with the file's own words, never a shorter file.
+//! Truncated or corrupt input always causes a descriptive error. It is never treated as a shorter
+//! file.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
@@ -11,16 +12,17 @@ use std::{
 use flate2::{bufread::MultiGzDecoder, write::GzEncoder};
 use zstd_safe::{CCtx, CParameter, DCtx, DParameter, InBuffer, OutBuffer};
 
-/// Bytes that are compressed or decompressed at one time.
+/// The buffer size for decompression.
 const CHUNK_BYTES: usize = 128 << 10;
-/// The largest window of a zstd frame, as a power of two: what decompressing it takes in memory.
+/// The base-2 logarithm of the largest accepted zstd window, which bounds the memory needed for
+/// decompression.
 const ZSTD_WINDOW_LOG_MAX: u32 = 26;
-/// Below gzip's own default of 6: an export waits for it.
+/// Lower than gzip's default of 6, because compression limits the speed of an export.
 const GZIP_LEVEL: u32 = 3;
-/// zstd's own default.
+/// The default level of zstd.
 const ZSTD_LEVEL: i32 = 3;
 
-/// How a file is compressed.
+/// The compression format of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Compression {
     None,
@@ -37,7 +39,7 @@ impl Compression {
         }
     }
 
-    /// By the extension of a file's name.
+    /// Detects the format from a file extension.
     pub(crate) fn from_path(path: &Path) -> Self {
         let extension = path.extension().map(|extension| extension.to_ascii_lowercase());
         match extension.as_deref().and_then(|extension| extension.to_str()) {
@@ -47,7 +49,7 @@ impl Compression {
         }
     }
 
-    /// By the first bytes. No text begins with these.
+    /// Detects the format from the magic bytes, which never occur at the start of valid text.
     pub(crate) fn from_magic_bytes(bytes: &[u8]) -> Self {
         match bytes {
             [0x1f, 0x8b, ..] => Self::Gzip,
@@ -56,7 +58,7 @@ impl Compression {
         }
     }
 
-    /// The plain bytes of what is read.
+    /// Wraps a reader so that it returns decompressed bytes.
     pub(crate) fn reader(
         self,
         inner: Box<dyn BufRead + Send>,
@@ -71,7 +73,8 @@ impl Compression {
         })
     }
 
-    /// A whole of its own: a gzip member or a zstd frame. Such that follow each other are one file, so it can be cut between them.
+    /// Compresses bytes into one complete gzip member or zstd frame. A concatenation of these is a
+    /// valid file, so the file can be truncated between any two.
     pub(crate) fn compress(self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         match self {
             Self::None => Ok(bytes.to_vec()),
@@ -134,7 +137,7 @@ impl<R: BufRead> Read for ZstdReader<R> {
                 self.context.decompress_stream(&mut target, &mut source).map_err(zstd_error)?;
             let (read, written) = (source.pos(), target.pos());
             self.inner.consume(read);
-            // 0 means that a frame ended here, and all of it was given out.
+            // A result of 0 means that a frame ended and all of its output has been returned.
             self.in_frame = remaining_hint != 0;
             if written > 0 || out.is_empty() {
                 return Ok(written);
@@ -147,15 +150,17 @@ impl<R: BufRead> Read for ZstdReader<R> {
 }
 
 fn truncated(kind: &str) -> io::Error {
-    let text =
-        format!("its {kind} data ends in the middle: the file is cut off; make or fetch it again");
+    let text = format!(
+        "the {kind} data ends in the middle of the stream, so the file is truncated; create or \
+         download it again"
+    );
     io::Error::new(io::ErrorKind::UnexpectedEof, text)
 }
 
 fn corrupt(kind: &str, reason: &impl std::fmt::Display) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("its {kind} data is damaged ({reason}); make or fetch it again"),
+        format!("the {kind} data is corrupt ({reason}); create or download the file again"),
     )
 }
 
@@ -168,7 +173,7 @@ mod tests {
     use super::*;
 
     fn compressed(compression: Compression, bytes: &[u8]) -> Vec<u8> {
-        compression.compress(bytes).expect("it is packed")
+        compression.compress(bytes).expect("compression succeeds")
     }
 
     fn decompressed(compression: Compression, bytes: &[u8]) -> io::Result<Vec<u8>> {
@@ -203,18 +208,19 @@ mod tests {
             let complete = compressed(compression, &bytes);
             assert_eq!(Compression::from_magic_bytes(&complete), compression);
             for end in [1, 10, complete.len() / 2, complete.len() - 1] {
-                let error = decompressed(compression, &complete[..end]).expect_err("it is cut off");
+                let error = decompressed(compression, &complete[..end])
+                    .expect_err("the input is truncated");
                 assert!(
                     error.to_string().contains("ends in the middle"),
-                    "{compression:?} cut to {end} said {error}"
+                    "unexpected error for {compression:?} truncated to {end} bytes: {error}"
                 );
             }
             let mut flipped = complete.clone();
             flipped[complete.len() / 2] ^= 0x55;
-            let error = decompressed(compression, &flipped).expect_err("it is damaged");
+            let error = decompressed(compression, &flipped).expect_err("the input is corrupt");
             assert!(
                 error.to_string().contains("damaged") || error.to_string().contains("middle"),
-                "{compression:?} said {error}"
+                "unexpected error for {compression:?}: {error}"
             );
         }
     }

@@ -1,8 +1,9 @@
-//! Escaping for a terminal: what others stored or sent must not steer it.
+//! Escapes untrusted text so that it cannot inject control sequences into a terminal.
 
 use std::fmt::Write as _;
 
-/// JSON in which nothing steers a terminal: the same document, with more of its characters escaped as JSON escapes them.
+/// Replaces control and invisible characters in JSON with `\u` escapes. The result is an equivalent
+/// document.
 pub fn escape_json(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for character in json.chars() {
@@ -10,7 +11,7 @@ pub fn escape_json(json: &str) -> String {
             || (character.is_control() && !character.is_ascii_whitespace())
         {
             for unit in character.encode_utf16(&mut [0; 2]) {
-                // Writing to a String can't fail.
+                // Writing to a `String` cannot fail.
                 let _ = write!(text, "\\u{unit:04x}");
             }
         } else {
@@ -20,18 +21,19 @@ pub fn escape_json(json: &str) -> String {
     text
 }
 
-/// A message, which may name what others stored or sent: nothing in it steers a terminal. Its lines are kept, and so is what is
-/// escaped in it already.
+/// Escapes a message that may contain untrusted text. Line breaks, tabs and existing backslash
+/// escapes are preserved.
 pub fn escape_for_terminal(message: &str) -> String {
     escape_except(message.as_bytes(), |character| matches!(character, '\n' | '\t' | '\\'))
 }
 
-/// Bytes as text of one line: control characters can't reach the terminal, and bytes that are not UTF-8 are still told apart.
+/// Converts bytes to a single printable line. Control characters and invalid UTF-8 bytes are
+/// escaped unambiguously.
 pub fn escape(bytes: &[u8]) -> String {
     escape_except(bytes, |_| false)
 }
 
-/// The same, with line breaks and tabs as they are.
+/// Like [`escape`], but preserves line breaks and tabs.
 pub fn escape_lines(bytes: &[u8]) -> String {
     escape_except(bytes, |character| matches!(character, '\n' | '\t'))
 }
@@ -51,14 +53,15 @@ fn escape_except(bytes: &[u8], keep: impl Fn(char) -> bool) -> String {
             }
         }
         for byte in chunk.invalid() {
-            // Writing to a String can't fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(text, "\\x{byte:02x}");
         }
     }
     text
 }
 
-/// Marks that reorder or hide text are as good as control characters.
+/// Returns whether a character can reorder or hide text. Such characters are escaped like control
+/// characters.
 const fn is_invisible_formatting(character: char) -> bool {
     matches!(
         character,

@@ -1,16 +1,11 @@
-//! Error messages for files that the user named.
+//! Error messages for files that the user specified.
 
 use std::path::Path;
 
-/// A file can't be read.
 pub fn read_error_message(path: &Path) -> String {
-    format!("can't read {}; name a file that is there and that you may read", path.display())
+    format!("cannot read {}; check that the file exists and is readable", path.display())
 }
 
-/// A file can't be written.
 pub fn write_error_message(path: &Path) -> String {
-    format!(
-        "can't write {}; name a file in a directory that is there and that you may write",
-        path.display()
-    )
+    format!("cannot write {}; check that its directory exists and is writable", path.display())
 }

@@ -1,6 +1,7 @@
 //! The interface through which an import or export reaches the program that runs it.
 //!
-//! This crate does not draw progress bars or install signal handlers. The caller provides both by implementing [`Frontend`].
+//! This crate does not draw progress bars or install signal handlers. The caller provides both by
+//! implementing [`Frontend`].
 
 use std::{io, pin::Pin, sync::Arc};
 
@@ -10,7 +11,8 @@ use crate::amount::{ProgressAmount, ProgressTotal};
 
 /// The services that an import or export needs from its caller.
 pub trait Frontend {
-    /// Starts reporting progress. `before` is the amount that an earlier, interrupted run already transferred.
+    /// Starts reporting progress. `before` is the amount that an earlier, interrupted run already
+    /// transferred.
     fn start_progress(
         &self,
         total: ProgressTotal,

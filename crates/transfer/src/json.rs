@@ -1,4 +1,5 @@
-//! JSON as text: the members of an object in their order, and a document on one line. Numbers keep their digits.
+//! Helpers that manipulate JSON as text, which preserves the order of fields and the exact digits
+//! of numbers.
 
 use std::fmt;
 
@@ -8,17 +9,17 @@ use serde::{
 };
 use serde_json::{Value, value::RawValue};
 
-/// The members of an object, as they are written.
+/// The fields of a JSON object in their original order, with unparsed values.
 #[derive(Default)]
 pub(crate) struct RawFields<'a>(pub(crate) Vec<(String, &'a RawValue)>);
 
 impl<'a> RawFields<'a> {
-    /// `None` for anything but an object.
+    /// Parses an object. Returns `None` for any other input.
     pub(crate) fn parse(json: &'a str) -> Option<Self> {
         serde_json::from_str(json).ok()
     }
 
-    /// The JSON of a member.
+    /// Returns the raw JSON value of a field.
     pub(crate) fn get(&self, name: &str) -> Option<&'a str> {
         self.0.iter().rfind(|(other, _)| other == name).map(|(_, json)| json.get())
     }
@@ -45,7 +46,7 @@ impl<'de> Visitor<'de> for RawFields<'de> {
     }
 }
 
-/// An object of names and JSON texts.
+/// Builds a JSON object from field names and JSON-encoded values.
 pub(crate) fn object<'a>(fields: impl IntoIterator<Item = (&'a str, impl AsRef<str>)>) -> String {
     let fields: Vec<_> = fields
         .into_iter()
@@ -54,12 +55,13 @@ pub(crate) fn object<'a>(fields: impl IntoIterator<Item = (&'a str, impl AsRef<s
     format!("{{{}}}", fields.join(","))
 }
 
-/// A text as a JSON string.
+/// Encodes a string as JSON.
 pub(crate) fn string(text: &str) -> String {
     Value::from(text).to_string()
 }
 
-/// Valid JSON without its line breaks and the white space around them. No string holds a line break.
+/// Removes line breaks and the whitespace around them from valid JSON. This is safe because JSON
+/// strings cannot contain raw line breaks.
 pub(crate) fn on_one_line(json: &str) -> String {
     json.split(['\n', '\r']).map(str::trim_ascii).collect()
 }

@@ -1,8 +1,9 @@
 //! Imports entries into a kvstore server and exports them from it, through the Rust client.
 //!
-//! [`Import`] and [`Export`] stream their data, retry while the server is unavailable, and can resume after an interruption. The caller
-//! parses the arguments and shows the progress through [`Frontend`]. The crate also exports the text and progress helpers that it shares
-//! with the rest of the command line.
+//! [`Import`] and [`Export`] stream their data, retry while the server is unavailable, and can
+//! resume after an interruption. The caller parses the arguments and shows the progress through
+//! [`Frontend`]. The crate also exports the text and progress helpers that it shares with the rest
+//! of the command line.
 
 mod amount;
 mod compression;

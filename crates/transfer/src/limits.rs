@@ -2,33 +2,40 @@
 
 use kvstore_types::limits::BODY_BYTES_MAX_DEFAULT;
 
-/// Bytes of a line of an import: what becomes of it must fit into the body of a request.
+/// The maximum size of one line of an import, because the resulting item must fit in a request
+/// body.
 pub(crate) const IMPORT_LINE_BYTES_MAX: usize = BODY_BYTES_MAX_DEFAULT;
-/// Items of a batch of an import.
+/// The maximum number of items in an import batch.
 pub const IMPORT_BATCH_ITEMS_MAX: usize = 1_000;
-/// Bytes of the items of a batch of an import, unless one item alone has more.
+/// The maximum total size of the items in an import batch. A larger item is sent in a separate
+/// batch.
 pub const IMPORT_BATCH_BYTES_MAX: usize = 1 << 20;
-/// Batches of an import that are under way at one time.
+/// The maximum number of import batches in flight.
 pub(crate) const IMPORT_BATCHES_IN_FLIGHT_MAX: usize = 4;
-/// Wrong lines that an import shows; the rest are counted.
+/// The maximum number of invalid lines that an import prints. The rest are only counted.
 pub(crate) const IMPORT_ERRORS_SHOWN_MAX: u64 = 20;
-/// Keys that an import names of entries that lost something; the rest are counted.
+/// The maximum number of keys that an import lists for each kind of data loss. The rest are only
+/// counted.
 pub(crate) const IMPORT_LOSSES_SHOWN_MAX: usize = 5;
-/// Lines among which the header of a table is looked for: titles may come before it.
+/// The number of lines that are searched for a CSV header, which may be preceded by titles.
 pub(crate) const IMPORT_HEADER_LINES_MAX: usize = 10;
-/// Bytes in which it is looked for: enough for the widest header of an export.
+/// The number of bytes that are searched for a CSV header. This is enough for the widest header
+/// that an export writes.
 pub(crate) const IMPORT_HEADER_BYTES_MAX: usize = 1 << 20;
-/// Cells of a row: the columns that Excel and LibreOffice have.
+/// The maximum number of cells in a CSV row, which matches the column limit of Excel and
+/// LibreOffice.
 pub(crate) const IMPORT_CELLS_MAX: usize = 16_384;
-/// Keys of rows with which later ones are compared, to report a key that comes again.
+/// The maximum number of row keys that are remembered to detect duplicates.
 pub(crate) const IMPORT_KEYS_COMPARED_MAX: usize = 3_000_000;
-/// Bytes of a single object from a pipe, which waits in a temporary file until its end has come.
+/// The maximum size of a single object read from a pipe. It is spooled to a temporary file until it
+/// is complete.
 pub(crate) const IMPORT_SPOOL_BYTES_MAX: u64 = 16 << 30;
-/// Members that get a column of their own; a document with another one is written into one cell.
+/// The maximum number of document fields that get a column. A document with any other field is
+/// written to a single cell.
 pub(crate) const EXPORT_COLUMNS_MAX: usize = 1_000;
-/// Bytes of the name of such a member.
+/// The maximum length of a field name that gets a column.
 pub(crate) const EXPORT_COLUMN_NAME_BYTES_MAX: usize = 255;
-/// The longest cell that Excel keeps, in units of UTF-16.
+/// The maximum length of a cell in Excel, in UTF-16 code units.
 pub(crate) const SPREADSHEET_CELL_UNITS_MAX: usize = 32_767;
-/// About how many bytes an export asks for at one time.
+/// The target size of each page that an export requests.
 pub(crate) const EXPORT_PAGE_BYTES: usize = 4 << 20;

@@ -1,6 +1,8 @@
-//! `ResumeFile`: the state of a transfer, in a small file beside its data, so that it can be resumed.
+//! Stores the state of an import or export in a small file next to its data, so that the transfer
+//! can be resumed.
 //!
-//! It is replaced as a whole, so that a reader finds the old state or the new. What the state says is for its verb to know.
+//! The file is replaced atomically, so a reader sees either the old state or the new one. Each
+//! subcommand defines the content of its state.
 
 use std::{
     fs::{self, OpenOptions},
@@ -12,7 +14,7 @@ use std::{
 use anyhow::Context;
 use serde::Serialize;
 
-/// Where the state lies.
+/// The path of a state file.
 #[derive(Debug, Clone)]
 pub(crate) struct ResumeFile(PathBuf);
 
@@ -21,7 +23,7 @@ impl ResumeFile {
         Self(path)
     }
 
-    /// Beside a file: its name with an ending.
+    /// Returns the state file whose name is that of `file` with `suffix` appended.
     pub(crate) fn next_to(file: &Path, suffix: &str) -> Self {
         Self(with_suffix(file, suffix))
     }
@@ -30,20 +32,21 @@ impl ResumeFile {
         &self.0
     }
 
-    /// What was kept last, if anything was.
+    /// Returns the last saved state, or `None` if the file does not exist.
     pub(crate) fn read(&self) -> anyhow::Result<Option<Vec<u8>>> {
         match fs::read(&self.0) {
             Ok(text) => Ok(Some(text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("can't read {}", self.0.display())),
+            Err(error) => Err(error).with_context(|| format!("cannot read {}", self.0.display())),
         }
     }
 
-    /// Puts a state in the place of the one before. Where that fails, the one before is still there.
+    /// Atomically replaces the state. If this fails, the previous state remains intact.
     pub(crate) fn replace(&self, state: &impl Serialize) -> io::Result<()> {
         let new = with_suffix(&self.0, ".new");
         let saved = (|| {
-            // It may tell keys, and where the server is.
+            // Restrict access to the owner, because the state can contain keys and the server's
+            // URL.
             let mut file = OpenOptions::new()
                 .write(true)
                 .create(true)
@@ -55,20 +58,21 @@ impl ResumeFile {
             fs::rename(&new, &self.0)
         })();
         if saved.is_err() {
-            // On a full disk it would only take room.
+            // Remove the temporary file, which would waste space on a full disk.
             let _ = fs::remove_file(&new);
         }
         saved
     }
 
-    /// The work is complete.
+    /// Deletes the state file after the transfer is complete.
     pub(crate) fn remove(&self) {
-        // Left behind, it speaks of work that is done: the verbs find that out when they go on.
+        // Ignore errors. If the file remains, a resumed command detects that the work is already
+        // done.
         let _ = fs::remove_file(&self.0);
     }
 }
 
-/// A path whose name has this ending too.
+/// Appends a suffix to the file name of a path.
 pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);

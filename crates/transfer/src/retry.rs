@@ -1,4 +1,5 @@
-//! Retries with exponential backoff while the server is away in the middle of a transfer, for a bounded time and where repeating is safe.
+//! Retries requests with exponential backoff if the server becomes unavailable during a transfer.
+//! Retries are limited in time, and only retryable errors are retried.
 
 use std::{
     sync::Arc,
@@ -10,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::frontend::Messages;
 
-/// What all requests of a transfer know of their server.
+/// Tracks the server's availability for all requests of a transfer.
 #[derive(Clone)]
 pub(crate) struct OutageTracker {
     inner: Arc<OutageTrackerInner>,
@@ -24,15 +25,16 @@ struct OutageTrackerInner {
 
 #[derive(Default)]
 struct OutageState {
-    /// The first failure since the last success.
+    /// The time of the first failure since the last success.
     since: Option<Instant>,
     is_reported: bool,
-    /// A rate limit comes again and again, and is reported once.
+    /// Rate limiting recurs constantly, so it is only reported once.
     is_limit_reported: bool,
 }
 
 impl OutageTracker {
-    /// For a server that has answered before. Gives the client to use: it leaves all repeats to this.
+    /// Creates a tracker for a server that is known to have been reachable. Also returns the client
+    /// to use, which has its built-in retries disabled.
     pub(crate) fn new(
         client: Client,
         retry_for: Duration,
@@ -46,16 +48,17 @@ impl OutageTracker {
         )
     }
 
-    /// A request was answered.
+    /// Records a successful request, which ends any outage.
     pub(crate) fn record_success(&self) {
         let mut state = self.inner.state.lock();
         state.since = None;
         if std::mem::take(&mut state.is_reported) {
-            self.inner.printer.say("the server answers again");
+            self.inner.printer.say("the server is responding again");
         }
     }
 
-    /// A request failed: how long to wait before it is sent again, or `None` where that is of no use.
+    /// Records a failed request and returns the delay before the next attempt, or `None` if it
+    /// should not be retried.
     pub(crate) fn retry_delay(
         &self,
         error: &ClientError,
@@ -73,13 +76,12 @@ impl OutageTracker {
             .filter(|remaining| *remaining > error.retry_after().unwrap_or_default())?;
         if error.status() == Some(429) {
             if !std::mem::replace(&mut state.is_limit_reported, true) {
-                self.inner.printer.say(&format!("{error}; going on more slowly"));
+                self.inner.printer.say(&format!("{error}; continuing at a lower rate"));
             }
         } else if !std::mem::replace(&mut state.is_reported, true) {
-            self.inner.printer.say(&format!(
-                "{error}; trying again for up to {} s",
-                self.inner.retry_for.as_secs()
-            ));
+            self.inner
+                .printer
+                .say(&format!("{error}; retrying for up to {} s", self.inner.retry_for.as_secs()));
         }
         Some(backoff.after(error).min(remaining))
     }

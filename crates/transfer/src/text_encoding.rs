@@ -1,44 +1,49 @@
-//! Text files as other systems write them: UTF-8, with or without its mark, and the UTF-16 of PowerShell and Notepad.
+//! Decodes text files in UTF-8, with or without a byte order mark (BOM), and in the UTF-16 that
+//! PowerShell and Notepad write.
 
 use std::io::{self, BufRead, Read};
 
 use anyhow::{Context, anyhow};
 
-/// Bytes of UTF-8 that are made at one time.
+/// The number of UTF-8 bytes that are decoded at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 const BOM: &str = "\u{feff}";
 
-/// How two bytes make a unit of UTF-16.
+/// Converts two bytes to a UTF-16 code unit, in a specific byte order.
 type UnitDecoder = fn([u8; 2]) -> u16;
 
-/// The text of a file.
+/// Decodes the content of a file.
 ///
 /// # Errors
-/// Names the line that is not text, and the cure.
+/// Returns an error with a hint if the content is not valid UTF-8 or UTF-16.
 pub fn decode(bytes: &[u8]) -> anyhow::Result<String> {
     let text = match detect_utf_16(bytes) {
         Some((decode_unit, bom_len)) => {
             let (pairs, rest) = bytes.get(bom_len..).unwrap_or_default().as_chunks();
             let units: Vec<u16> = pairs.iter().copied().map(decode_unit).collect();
             let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-            text.context("it is damaged UTF-16; save it as UTF-8")?
+            text.context("the file contains invalid UTF-16; save it as UTF-8")?
         }
         None => String::from_utf8(bytes.to_vec()).map_err(|error| {
             let before = bytes.iter().take(error.utf8_error().valid_up_to());
             let line = 1 + before.filter(|byte| **byte == b'\n').count();
-            anyhow!("line {line} is not UTF-8; save the file as UTF-8, or convert it: iconv -f WINDOWS-1252 -t UTF-8")
+            anyhow!(
+                "line {line} is not UTF-8; save the file as UTF-8, or convert it: iconv -f \
+                 WINDOWS-1252 -t UTF-8"
+            )
         })?,
     };
     Ok(text.strip_prefix(BOM).map(str::to_owned).unwrap_or(text))
 }
 
-/// Text without the mark of UTF-8 that some programs put first.
+/// Strips a leading UTF-8 BOM.
 pub(crate) fn strip_bom(text: &[u8]) -> &[u8] {
     text.strip_prefix(BOM.as_bytes()).unwrap_or(text)
 }
 
-/// How the units of UTF-16 are made, and how many bytes its mark has; `None` of other text. Without a mark it is known by the zero beside
-/// its first letter: no settings, and no JSON, begin with another one.
+/// Detects UTF-16 and returns its byte order and the length of its BOM, or `None` for other text.
+/// Without a BOM, UTF-16 is recognized by the zero byte in its first code unit, because settings
+/// files and JSON always start with an ASCII character.
 pub(crate) fn detect_utf_16(beginning: &[u8]) -> Option<(UnitDecoder, usize)> {
     match beginning {
         [0xff, 0xfe, ..] => Some((u16::from_le_bytes, 2)),
@@ -49,17 +54,17 @@ pub(crate) fn detect_utf_16(beginning: &[u8]) -> Option<(UnitDecoder, usize)> {
     }
 }
 
-/// Reads text as UTF-8. What is UTF-8 already, or no text at all, is read as it is.
+/// A reader that converts UTF-16 to UTF-8. Any other input is passed through unchanged.
 pub(crate) struct Utf8Reader<R> {
     inner: R,
     encoding: TextEncoding,
-    /// What was made of UTF-16 and is not read yet.
+    /// The decoded UTF-8 bytes. `read` is the number that have been consumed.
     decoded: Vec<u8>,
     read: usize,
 }
 
 enum TextEncoding {
-    /// Nothing was read yet.
+    /// The encoding has not been detected yet.
     Unknown,
     Plain,
     Utf16(UnitDecoder),
@@ -70,7 +75,7 @@ impl<R: BufRead> Utf8Reader<R> {
         Self { inner, encoding: TextEncoding::Unknown, decoded: Vec::new(), read: 0 }
     }
 
-    /// Makes the next UTF-8; none at the end.
+    /// Decodes the next chunk into the buffer, which stays empty at the end of the input.
     fn decode_chunk(&mut self, decode_unit: UnitDecoder) -> io::Result<()> {
         (self.read, self.decoded) = (0, Vec::with_capacity(CHUNK_BYTES));
         while self.decoded.len() < CHUNK_BYTES {
@@ -130,7 +135,7 @@ impl<R: BufRead> Read for Utf8Reader<R> {
 }
 
 fn invalid_utf_16() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "it is damaged UTF-16; save it as UTF-8")
+    io::Error::new(io::ErrorKind::InvalidData, "the file contains invalid UTF-16; save it as UTF-8")
 }
 
 #[cfg(test)]
@@ -143,7 +148,7 @@ mod tests {
 
     fn read(bytes: &[u8]) -> io::Result<String> {
         let mut text = String::new();
-        // A buffer in which no character fits as a whole.
+        // Use a buffer so small that characters span buffer boundaries.
         Utf8Reader::new(io::BufReader::with_capacity(3, bytes))
             .read_to_string(&mut text)
             .map(|_| text)
@@ -158,7 +163,7 @@ mod tests {
             with_bom.clone().into_bytes(),
             utf_16_of(&text, u16::to_le_bytes),
             utf_16_of(&with_bom, u16::to_le_bytes),
-            // As iconv makes it of text with a mark.
+            // iconv adds a second BOM if the text already has one.
             utf_16_of(&format!("{BOM}{with_bom}"), u16::to_le_bytes),
             utf_16_of(&text, u16::to_be_bytes),
             utf_16_of(&with_bom, u16::to_be_bytes),
@@ -178,10 +183,13 @@ mod tests {
     fn invalid_utf_16_is_an_error_instead_of_truncated_text() {
         for bytes in [&b"\xff\xfea\0b"[..], b"\xff\xfe\x00\xd8a\0", b"\xff\xfe\x00\xd8"] {
             for error in [
-                read(bytes).expect_err("it is damaged").to_string(),
-                decode(bytes).expect_err("it is damaged").to_string(),
+                read(bytes).expect_err("the input is invalid").to_string(),
+                decode(bytes).expect_err("the input is invalid").to_string(),
             ] {
-                assert!(error.contains("damaged UTF-16"), "{bytes:?} said {error}");
+                assert!(
+                    error.contains("damaged UTF-16"),
+                    "unexpected error for {bytes:?}: {error}"
+                );
             }
         }
     }

@@ -1,16 +1,16 @@
 //! Formats counts and shortens long text for use in messages.
 
-/// A number with the word for what it counts.
+/// Formats a number with the singular or plural form of a noun.
 pub fn counted(number: u64, one: &str, many: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { many })
 }
 
-/// Entries, counted.
+/// Formats a number of entries.
 pub fn entries(number: u64) -> String {
     counted(number, "entry", "entries")
 }
 
-/// The first characters of a text, with a mark where more follows.
+/// Truncates a string to `chars_max` characters and appends an ellipsis if anything was removed.
 pub fn shorten(text: &str, chars_max: usize) -> String {
     match text.char_indices().nth(chars_max) {
         None => text.to_owned(),

@@ -1,13 +1,14 @@
-//! The form of a backup: which entries it has and in which order, its list of files, and its checksums. Whoever sends, receives,
-//! restores or checks one reads this; none of them may know another form.
+//! The backup format: the entries of a backup, their order, the manifest and the checksums. All
+//! code that sends, receives, restores or verifies a backup must use these definitions.
 //!
 //! ```text
-//! kvstore-backup.json   first: what it is of, and the list of files
-//! db/<name>             each file, in the order of the list
-//! kvstore-backup.b3     last: the BLAKE3 of all entries before it, as `b3sum --check` takes it
+//! kvstore-backup.json   first: the manifest, which identifies the store and lists the files
+//! db/<name>             each data file, in manifest order
+//! kvstore-backup.b3     last: BLAKE3 checksums of all earlier entries, for `b3sum --check`
 //! ```
 //!
-//! It travels as a tar archive and lies in a directory under the same names. A stream that broke off has no last entry.
+//! A backup is transferred as a tar archive and stored as a directory with the same file names. An
+//! interrupted transfer can be detected because the checksum file is missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,61 +16,65 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Revision, Timestamp, limits::BACKUP_FILES_MAX};
 
-/// The name of the first entry.
+/// The name of the manifest, which is the first entry of a backup.
 pub const MANIFEST: &str = "kvstore-backup.json";
-/// The name of the last entry.
+/// The name of the checksum file, which is the last entry of a backup.
 pub const SUMS: &str = "kvstore-backup.b3";
-/// The folder of the files between.
+/// The directory that contains the data files of a backup.
 pub const FOLDER: &str = "db";
-/// The newest format that this version writes and reads.
+/// The backup format that this version writes, and the newest that it can read.
 pub const FORMAT: u32 = 1;
 const KIND: &str = "kvstore-backup";
 
-/// The first entry: what the backup is of.
+/// The first entry of a backup. It identifies the source store and lists the data files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     kind: String,
     format: u32,
-    /// The version of kvstore that wrote it.
+    /// The version of kvstore that wrote the backup.
     pub kvstore: String,
-    /// The identity of the store that it was taken from.
+    /// The identity of the source store.
     pub identity: String,
-    /// Every write up to this revision is in the backup; it may hold some that came while it was begun.
+    /// The backup contains every write up to this revision. It may also contain later writes that
+    /// were committed while the backup was starting.
     revision: u64,
-    /// Store time at that revision, in microseconds since 1970.
+    /// The store clock at that revision, in microseconds since the Unix epoch.
     stamp_micros: i64,
-    /// The files, in the order in which they are sent.
+    /// The data files, in the order in which they are sent.
     pub files: Vec<BackupFile>,
 }
 
-/// A file of a backup.
+/// A data file in a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupFile {
-    /// Its name within the folder.
+    /// The file name, without the directory.
     pub name: String,
-    /// Its length.
+    /// The file size in bytes.
     pub bytes: u64,
 }
 
-/// Why something is not a backup that can be used.
+/// The reason why a backup cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupFormatError {
-    /// It is something else.
+    /// The input is not a kvstore backup.
     #[error("it is not a kvstore backup: {0}")]
     NotABackup(String),
-    /// It was written by a newer version.
-    #[error("it has format {found}; this version reads up to {FORMAT}: use a newer kvstore")]
+    /// The backup was written in a newer format.
+    #[error(
+        "it uses backup format {found}, but this version only reads formats up to {FORMAT}; use a \
+         newer version of kvstore"
+    )]
     Newer {
-        /// Its format.
+        /// The format version of the backup.
         found: u32,
     },
-    /// It is a backup, and what it says of itself can't be.
-    #[error("it is damaged: {0}")]
+    /// The input is a kvstore backup, but its metadata is invalid.
+    #[error("it is corrupt: {0}")]
     Damaged(String),
 }
 
 impl Manifest {
-    /// The list of a backup of this store.
+    /// Creates the manifest for a backup of the store with this identity.
     #[must_use]
     pub fn new(
         kvstore: &str,
@@ -89,37 +94,37 @@ impl Manifest {
         }
     }
 
-    /// Every write up to this revision is in the backup.
+    /// Returns the revision up to which the backup contains every write.
     #[must_use]
     pub const fn revision(&self) -> Revision {
         Revision(self.revision)
     }
 
-    /// Store time at that revision.
+    /// Returns the store clock at the backup's revision.
     #[must_use]
     pub const fn stamp(&self) -> Timestamp {
         Timestamp::from_micros(self.stamp_micros)
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of the data files in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.files.iter().fold(0, |sum, file| sum.saturating_add(file.bytes))
     }
 
-    /// The entry's contents.
+    /// Serializes the manifest as JSON.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
-        // Texts and numbers always have a JSON form.
+        // Serializing strings and numbers cannot fail.
         let mut text = serde_json::to_vec_pretty(self).unwrap_or_default();
         text.push(b'\n');
         text
     }
 
-    /// Reads the entry, and checks that its names can only be those of files in the folder.
+    /// Parses a manifest and checks that no file name can escape the data directory of the backup.
     ///
     /// # Errors
-    /// It is something else, of a newer format, or damaged.
+    /// Fails if the input is not a manifest, has a newer format, or is corrupt.
     pub fn parse(bytes: &[u8]) -> Result<Self, BackupFormatError> {
         #[derive(Deserialize)]
         struct ManifestVersion {
@@ -128,9 +133,12 @@ impl Manifest {
         }
         let not_a_backup = |reason: String| BackupFormatError::NotABackup(reason);
         let version: ManifestVersion = serde_json::from_slice(bytes)
-            .map_err(|error| not_a_backup(format!("{MANIFEST} can't be read ({error})")))?;
+            .map_err(|error| not_a_backup(format!("cannot parse {MANIFEST} ({error})")))?;
         if version.kind != KIND {
-            return Err(not_a_backup(format!("{MANIFEST} says that it is {:?}", version.kind)));
+            return Err(not_a_backup(format!(
+                "{MANIFEST} has the unexpected kind {:?}",
+                version.kind
+            )));
         }
         if version.format > FORMAT {
             return Err(BackupFormatError::Newer { found: version.format });
@@ -145,12 +153,12 @@ impl Manifest {
             )));
         }
         if !is_plain(&manifest.identity) {
-            return Err(corrupt(format!("{:?} is not the identity of a store", manifest.identity)));
+            return Err(corrupt(format!("{:?} is not a valid store identity", manifest.identity)));
         }
         let mut names = BTreeSet::new();
         for BackupFile { name, .. } in &manifest.files {
             if !is_plain(name) {
-                return Err(corrupt(format!("{name:?} is not the name of a file")));
+                return Err(corrupt(format!("{name:?} is not a valid file name")));
             }
             if !names.insert(name) {
                 return Err(corrupt(format!("{name:?} is listed twice")));
@@ -161,17 +169,19 @@ impl Manifest {
 }
 
 impl BackupFile {
-    /// The name of its entry.
+    /// Returns the path of the file within the backup.
     #[must_use]
     pub fn path(&self) -> String {
         format!("{FOLDER}/{}", self.name)
     }
 }
 
-/// Bytes of a file's name.
+/// The maximum length of a file name in bytes.
 const NAME_BYTES_MAX: usize = 80;
 
-/// Letters, digits, and no way out of the folder. Short enough for the plain header of an archive, folder included.
+/// Returns whether `name` is a safe file name. A safe name contains only ASCII letters, digits,
+/// `.`, `-` and `_`, and does not start with a dot, so it cannot escape its directory. It is also
+/// short enough to fit in a basic tar header together with the directory name.
 #[must_use]
 pub fn is_plain(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
@@ -180,7 +190,7 @@ pub fn is_plain(name: &str) -> bool {
         && name.bytes().all(is_allowed)
 }
 
-/// The BLAKE3 of an entry's contents.
+/// The BLAKE3 checksum of a backup entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Checksum(blake3::Hash);
 
@@ -190,53 +200,53 @@ impl std::fmt::Debug for Checksum {
     }
 }
 
-/// Computes a checksum, piece by piece.
+/// Computes a checksum incrementally.
 #[derive(Default)]
 pub struct Summing(blake3::Hasher);
 
 impl Summing {
-    /// Takes the next bytes.
+    /// Adds `bytes` to the input.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// The checksum of all that was taken.
+    /// Returns the checksum of the input so far.
     #[must_use]
     pub fn finish(&self) -> Checksum {
         Checksum(self.0.finalize())
     }
 }
 
-/// The last entry: the checksum of each entry before it.
+/// The last entry of a backup. It contains the checksums of all earlier entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Sums(BTreeMap<String, Checksum>);
 
 impl Sums {
-    /// Adds an entry's.
+    /// Records the checksum of the entry at `path`.
     pub fn add(&mut self, path: impl Into<String>, sum: Checksum) {
         self.0.insert(path.into(), sum);
     }
 
-    /// The checksum of an entry.
+    /// Returns the checksum of the entry at `path`.
     #[must_use]
     pub fn get(&self, path: &str) -> Option<Checksum> {
         self.0.get(path).copied()
     }
 
-    /// The entry's contents: lines as `b3sum` prints them.
+    /// Formats the checksums like the output of `b3sum`.
     #[must_use]
     pub fn to_text(&self) -> String {
         self.0.iter().map(|(path, sum)| format!("{}  {path}\n", sum.0.to_hex())).collect()
     }
 
-    /// Reads the entry.
+    /// Parses a checksum file.
     ///
     /// # Errors
-    /// A line is not a checksum and a name.
+    /// Fails if a line does not consist of a checksum and a file name.
     pub fn parse(bytes: &[u8]) -> Result<Self, BackupFormatError> {
         let corrupt = |line_number: usize| {
             BackupFormatError::Damaged(format!(
-                "line {line_number} of {SUMS} is not a checksum and a name"
+                "line {line_number} of {SUMS} does not consist of a checksum and a file name"
             ))
         };
         let mut sums = Self::default();
@@ -264,7 +274,7 @@ mod tests {
         Manifest::new("0.1.0", "00ff", Revision(7), Timestamp::from_micros(8), files)
     }
 
-    /// Bytes that the first release wrote: they must stay readable.
+    /// Manifests written by the first release must remain readable.
     #[test]
     fn reads_format_version_1() {
         let text = br#"{"kind": "kvstore-backup", "format": 1, "kvstore": "0.1.0", "identity": "00ff", "revision": 7,
@@ -292,7 +302,7 @@ mod tests {
             let text = String::from_utf8(manifest(&[name]).to_json()).expect("UTF-8");
             assert!(
                 matches!(parse_error(&text), BackupFormatError::Damaged(_)),
-                "{name:?} was taken"
+                "{name:?} was accepted"
             );
         }
         let identity = r#"{"kind": "kvstore-backup", "format": 1, "kvstore": "1", "identity": "a\nid b", "revision": 7, "stamp_micros": 8, "files": []}"#;
@@ -309,7 +319,7 @@ mod tests {
         let mut sums = Sums::default();
         sums.add("db/000012.sst", hasher.finish());
         let text = sums.to_text();
-        // Of the text "abc", as the paper's reference implementation gives it.
+        // The checksum of "abc" according to the BLAKE3 reference implementation.
         assert_eq!(
             text,
             "6437b3ac38465133ffb63b75273a8db548c558465d79db03fd359c6cd5bd9d85  db/000012.sst\n"

@@ -1,4 +1,5 @@
-//! `WriteBatch`: the one form in which every write travels. A put or a delete is a batch of one.
+//! Defines `WriteBatch`, which represents every write. A single put or delete is a batch with one
+//! item.
 
 use std::collections::{HashMap, HashSet};
 
@@ -7,21 +8,25 @@ use crate::{
     encoding::Writer, limits::BATCH_ITEMS_MAX,
 };
 
-/// What must hold of a key for the batch to be applied. Decided where the write is ordered.
+/// A precondition on a key that must be satisfied for the batch to be applied. It is checked at the
+/// point where writes are serialized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
-    /// The key is there with exactly this revision (`If-Match`).
+    /// The key exists and has exactly this revision (`If-Match`).
     Revision(Revision),
-    /// The key is there, whatever its revision (`If-Match: *`).
+    /// The key exists, with any revision (`If-Match: *`).
     Present,
-    /// The key is absent (`If-None-Match: *`).
+    /// The key does not exist (`If-None-Match: *`).
     Absent,
-    /// The key is absent, or was last written in this second or before it (`If-Unmodified-Since`). A revision is exact, a second is not.
+    /// The key does not exist, or was last written in this second or earlier
+    /// (`If-Unmodified-Since`). This is less precise than a revision, because it cannot distinguish
+    /// writes within the same second.
     UnmodifiedSince(Timestamp),
 }
 
 impl Condition {
-    /// Whether it holds of a key with this entry, or without one.
+    /// Returns whether the condition is satisfied. `current` is the header of the key's entry, or
+    /// `None` if the key does not exist.
     #[must_use]
     pub fn holds(&self, current: Option<&Header>) -> bool {
         match self {
@@ -34,31 +39,31 @@ impl Condition {
     }
 }
 
-/// What to do to a key.
+/// An operation on one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mutation {
-    /// Store a value; without `ttl`, an earlier expiry is cleared.
+    /// Stores a value. If `ttl` is `None`, any existing expiry is cleared.
     Put {
-        /// The value.
+        /// The value to store.
         value: Value,
-        /// When it expires.
+        /// The TTL of the entry.
         ttl: Option<Ttl>,
     },
-    /// Store a value and leave the expiry as it is.
+    /// Stores a value and keeps the existing expiry.
     Update {
-        /// The value.
+        /// The value to store.
         value: Value,
     },
-    /// Change what is stored.
+    /// Modifies the stored value or its expiry.
     Patch(Patch),
-    /// Remove the key. Of an absent key it changes nothing.
+    /// Deletes the key. Has no effect if the key does not exist.
     Delete,
-    /// Leave the key as it is: the item is there for its condition.
+    /// Leaves the key unchanged. The item only contributes its condition to the batch.
     Check,
 }
 
 impl Mutation {
-    /// Stores a value that expires so.
+    /// Creates a mutation that stores `value` with the given expiry.
     #[must_use]
     pub const fn put(value: Value, expiry: Expiry) -> Self {
         match expiry {
@@ -67,7 +72,7 @@ impl Mutation {
         }
     }
 
-    /// Whether the entry expires when it did before.
+    /// Returns whether the mutation preserves the entry's existing expiry.
     pub(crate) const fn keeps_expiry(&self) -> bool {
         matches!(self, Self::Update { .. } | Self::Patch(Patch { expiry: Expiry::Keep, .. }))
     }
@@ -80,40 +85,42 @@ impl Mutation {
 /// One mutation of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Item {
-    /// The key it is about.
+    /// The key to operate on.
     pub key: Key,
-    /// What to do.
+    /// The operation to perform.
     pub mutation: Mutation,
-    /// What must hold for it.
+    /// The precondition on the key, if any.
     pub condition: Option<Condition>,
 }
 
-/// Mutations that are applied together or not at all. Non-empty, and each key occurs once.
+/// Mutations that are applied atomically. A batch is never empty and contains each key at most
+/// once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteBatch {
     items: Vec<Item>,
     idempotency: Option<(IdempotencyKey, RequestHash)>,
 }
 
-/// Why items do not make a batch.
+/// The reason why a list of items is not a valid batch.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
-    /// No items.
-    #[error("the batch has no items; it takes 1 to {BATCH_ITEMS_MAX}")]
+    /// The list is empty.
+    #[error("the batch is empty; it must have 1 to {BATCH_ITEMS_MAX} items")]
     Empty,
-    /// Too many items.
+    /// The list has too many items.
     #[error("the batch has {items} items; the limit is {BATCH_ITEMS_MAX}")]
     TooLong {
-        /// How many it has.
+        /// The number of items in the list.
         items: usize,
     },
-    /// Keys that occur more than once: (position, position of the first occurrence).
-    #[error("the batch names a key twice")]
+    /// Some keys occur more than once. Each pair is the index of a duplicate and the index of the
+    /// first occurrence of its key.
+    #[error("the batch contains the same key more than once")]
     DuplicateKeys(Vec<(usize, usize)>),
 }
 
 impl RequestHash {
-    /// The hash of a request in its parts.
+    /// Hashes a request that is given as a sequence of byte strings.
     #[must_use]
     pub fn of_parts(parts: &[&[u8]]) -> Self {
         let mut hasher = blake3::Hasher::new();
@@ -124,7 +131,7 @@ impl RequestHash {
         Self(*hasher.finalize().as_bytes())
     }
 
-    /// The hash of a batch's items, conditions included.
+    /// Hashes the items of a batch, including their conditions.
     #[must_use]
     pub fn of(items: &[Item]) -> Self {
         let mut hasher = blake3::Hasher::new();
@@ -199,7 +206,9 @@ impl RequestHash {
 }
 
 impl RequestHash {
-    /// The hash of the same items as versions took it that kept no media types: their records are repeated for as long as they live.
+    /// Hashes the items without their media types, as versions that did not store media types do.
+    /// This lets a retry match an idempotency record written by such a version until the record
+    /// expires.
     pub(crate) fn without_media_types(items: &[Item]) -> Self {
         let mut items = items.to_vec();
         for item in &mut items {
@@ -212,7 +221,7 @@ impl RequestHash {
 }
 
 impl WriteBatch {
-    /// Checks items and makes them a batch.
+    /// Validates the items and creates a batch.
     ///
     /// # Errors
     /// See [`BatchError`].
@@ -243,10 +252,10 @@ impl WriteBatch {
         Ok(Self::from_validated(items, idempotency))
     }
 
-    /// A batch of items that follow each other: of each key the last one counts.
+    /// Creates a batch from a sequence of writes, keeping only the last item for each key.
     ///
     /// # Errors
-    /// There are no items, or too many keys.
+    /// Fails if there are no items or too many distinct keys.
     pub fn last_of_each(mut items: Vec<Item>) -> Result<Self, BatchError> {
         if items.len() > 1 {
             let mut seen = HashSet::with_capacity(items.len());
@@ -261,7 +270,7 @@ impl WriteBatch {
         }
     }
 
-    /// A batch of one: no rule of a batch can be broken.
+    /// Creates a batch with a single item, which is always valid.
     #[must_use]
     pub fn one(item: Item, idempotency: Option<IdempotencyKey>) -> Self {
         Self::from_validated(vec![item], idempotency)
@@ -272,25 +281,27 @@ impl WriteBatch {
         Self { items, idempotency }
     }
 
-    /// The same batch, whose repeat is known by the hash of the request that it was made of.
+    /// Identifies retries of this batch by `hash`, the hash of the request that produced it,
+    /// instead of by the hash of its items.
     #[must_use]
     pub fn for_request(self, hash: RequestHash) -> Self {
         Self { idempotency: self.idempotency.map(|(key, _)| (key, hash)), ..self }
     }
 
-    /// The items, in the order in which they were given.
+    /// Returns the items in their original order.
     #[must_use]
     pub fn items(&self) -> &[Item] {
         &self.items
     }
 
-    /// The idempotency key with the hash of the mutations, if the caller sent one.
+    /// Returns the idempotency key and the request hash, if the caller sent an idempotency key.
     #[must_use]
     pub const fn idempotency(&self) -> Option<&(IdempotencyKey, RequestHash)> {
         self.idempotency.as_ref()
     }
 
-    /// Whether no item stores a value. Such a batch frees space, so a full disk does not refuse it.
+    /// Returns whether no item stores a value. Such a batch can only free space, so it is accepted
+    /// even when the disk is full.
     #[must_use]
     pub fn only_deletes(&self) -> bool {
         !self.items.iter().any(|item| {
@@ -301,7 +312,7 @@ impl WriteBatch {
         })
     }
 
-    /// Whether each time to live in it is a duration of whole seconds.
+    /// Returns whether every TTL in the batch is a duration in whole seconds.
     #[must_use]
     pub fn has_whole_seconds(&self) -> bool {
         self.items.iter().all(|item| match &item.mutation {
@@ -317,7 +328,7 @@ impl WriteBatch {
         })
     }
 
-    /// The patches, each with its key.
+    /// Returns the patches in the batch with their keys.
     pub fn patches(&self) -> impl Iterator<Item = (&Key, &Patch)> {
         self.items.iter().filter_map(|item| {
             if let Mutation::Patch(patch) = &item.mutation {
@@ -328,7 +339,8 @@ impl WriteBatch {
         })
     }
 
-    /// Bytes of its keys and values, with a fixed sum per item for what surrounds them.
+    /// Estimates the size of the batch in bytes, as the size of its keys and values plus a fixed
+    /// overhead per item.
     #[must_use]
     pub fn weight(&self) -> usize {
         self.items

@@ -1,31 +1,31 @@
-//! Encoding of stored records: LEB128 integers, length-prefixed bytes.
+//! Encoding primitives for stored records: LEB128 integers, timestamps and length-prefixed bytes.
 
 use crate::Timestamp;
 
-/// Stored bytes that are not what they must be.
+/// An error from decoding a stored record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The record ends in the middle of a field.
-    #[error("the record ends early")]
+    #[error("the record is truncated")]
     Truncated,
-    /// A number or a tag outside its range.
-    #[error("the record holds a field out of range")]
+    /// A number or a tag is out of range.
+    #[error("the record contains a field that is out of range")]
     OutOfRange,
-    /// The first byte names a format that this version does not know.
-    #[error("the record has format {0}, which this version does not know")]
+    /// The first byte specifies a format that this version does not support.
+    #[error("the record has format {0}, which this version does not support")]
     UnknownFormat(u8),
-    /// Bytes are left after the last field.
-    #[error("the record is longer than its fields")]
+    /// Unexpected bytes follow the last field.
+    #[error("the record has trailing bytes after its last field")]
     TrailingBytes,
 }
 
-/// Writing fields.
+/// Appends encoded fields to a buffer.
 pub trait Writer {
-    /// An integer as LEB128.
+    /// Appends an integer in LEB128 encoding.
     fn put_varint(&mut self, number: u64);
-    /// Eight bytes, little-endian.
+    /// Appends a timestamp as eight little-endian bytes.
     fn put_time(&mut self, time: Timestamp);
-    /// The length as a varint, then the bytes.
+    /// Appends the length of `bytes` as a varint, followed by the bytes.
     fn put_bytes(&mut self, bytes: &[u8]);
 }
 
@@ -48,17 +48,18 @@ impl Writer for Vec<u8> {
     }
 }
 
-/// Reading fields from the front of a slice. After an error the slice is anywhere.
+/// Reads fields from the front of a slice. After an error, the position of the slice is
+/// unspecified.
 pub trait Reader<'a> {
-    /// One byte.
+    /// Reads one byte.
     fn take_u8(&mut self) -> Result<u8, DecodeError>;
-    /// See [`Writer::put_varint`].
+    /// Reads an integer written by [`Writer::put_varint`].
     fn take_varint(&mut self) -> Result<u64, DecodeError>;
-    /// See [`Writer::put_time`].
+    /// Reads a timestamp written by [`Writer::put_time`].
     fn take_time(&mut self) -> Result<Timestamp, DecodeError>;
-    /// See [`Writer::put_bytes`].
+    /// Reads a byte string written by [`Writer::put_bytes`].
     fn take_bytes(&mut self) -> Result<&'a [u8], DecodeError>;
-    /// So many bytes.
+    /// Reads exactly `N` bytes.
     fn take_array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError>;
 }
 

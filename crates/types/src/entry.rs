@@ -1,4 +1,4 @@
-//! `Entry` and its `Header`: what is stored under a key, and what is known of it without its value.
+//! Defines `Entry`, the data stored under a key, and `Header`, the metadata of an entry.
 
 use bytes::Bytes;
 
@@ -7,12 +7,13 @@ use crate::{
     encoding::{DecodeError, Reader, Writer},
 };
 
-/// The position of a change in the history of a store: one per applied batch, never reused, strictly increasing per key.
+/// The position of a change in the history of a store. Each applied batch gets one revision.
+/// Revisions are never reused, and they increase strictly for each key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Revision(pub u64);
 
 impl Revision {
-    /// The revision after this one.
+    /// Returns the next revision.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
@@ -25,45 +26,48 @@ impl std::fmt::Display for Revision {
     }
 }
 
-/// All of an entry but its key and value.
+/// The metadata of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
-    /// 1 at creation, one more at each update.
+    /// Starts at 1 when the entry is created and increases by one with each update.
     pub version: u64,
-    /// The batch that wrote this state.
+    /// The revision of the batch that last wrote the entry.
     pub revision: Revision,
-    /// Store time of the creation.
+    /// The creation time, according to the store clock.
     pub created_at: Timestamp,
-    /// Store time of the last write; grows at every update.
+    /// The time of the last write, according to the store clock. It increases with every update.
     pub updated_at: Timestamp,
-    /// Once store time reaches it, the entry is absent to every read and write.
+    /// The expiry time. Once the store clock reaches it, all reads and writes treat the entry as
+    /// missing.
     pub expires_at: Option<Timestamp>,
     /// Length of the value in bytes.
     pub value_len: u64,
 }
 
 impl Header {
-    /// Whether the entry is there at this store time.
+    /// Returns whether the entry has not yet expired when the store clock reads `now`.
     #[must_use]
     pub fn is_live(&self, now: Timestamp) -> bool {
         self.expires_at.is_none_or(|at| now < at)
     }
 
-    /// Appends the header in its stored form (which has no format byte of its own: the record around it has).
+    /// Appends the encoded header to `out`. The header has no format byte, because the enclosing
+    /// record has one.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_varint(self.version);
         out.put_varint(self.revision.0);
         out.put_time(self.created_at);
         out.put_time(self.updated_at);
-        // An expiry at or before the epoch can't be stored, nor can it arise: expiry is later than a stamp.
+        // Zero encodes "no expiry". No real expiry is at or before the epoch, because an expiry is
+        // always later than the timestamp of a write.
         out.put_time(self.expires_at.unwrap_or(Timestamp::ZERO));
         out.put_varint(self.value_len);
     }
 
-    /// Reads a header and leaves `bytes` at what follows it.
+    /// Decodes a header and advances `bytes` past it.
     ///
     /// # Errors
-    /// The bytes end early or hold a number that does not fit.
+    /// Fails if the input is truncated or contains a number that is out of range.
     pub fn decode(bytes: &mut &[u8]) -> Result<Self, DecodeError> {
         Ok(Self {
             version: bytes.take_varint()?,
@@ -76,28 +80,28 @@ impl Header {
     }
 }
 
-/// A key with its state.
+/// A key with its metadata and value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// The key.
     pub key: Key,
-    /// Version, revision and times.
+    /// The version, revision and timestamps.
     pub header: Header,
-    /// What the value is, if it has a type.
+    /// The media type of the value, if it has one.
     pub media_type: Option<MediaType>,
-    /// The value; `None` when only the header was asked for ([`Projection::Header`]).
+    /// The value, or `None` if only the header was requested ([`Projection::Header`]).
     pub value: Option<Bytes>,
 }
 
 impl Entry {
-    /// An entry with its value.
+    /// Creates an entry with a value.
     #[must_use]
     pub fn new(key: Key, header: Header, value: Value) -> Self {
         let ValueParts { bytes, media_type } = value.into_parts();
         Self { key, header, media_type, value: Some(bytes) }
     }
 
-    /// An entry with its value and type, or with neither.
+    /// Creates an entry. If `value` is `None`, the entry has neither a value nor a media type.
     #[must_use]
     pub fn with_optional_value(key: Key, header: Header, value: Option<Value>) -> Self {
         match value {
@@ -107,22 +111,22 @@ impl Entry {
     }
 }
 
-/// How much of an entry a read wants.
+/// Selects the parts of an entry that a read returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Projection {
-    /// Header and value.
+    /// The header and the value.
     #[default]
     Full,
-    /// The header alone; large values are not touched.
+    /// Only the header, which avoids loading large values.
     Header,
 }
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Consistency {
-    /// It sees every write that was acknowledged before it began.
+    /// The read sees every write that was acknowledged before the read started.
     #[default]
     Linearizable,
-    /// It may be served from what this node has applied.
+    /// The read may be served from this node's local state, which can be out of date.
     Stale,
 }

@@ -1,30 +1,32 @@
-//! `evaluate`: the one function that decides what a batch does. Every backend and every replica calls it, so it reads nothing but
-//! its arguments.
+//! Defines `evaluate`, which determines the effect of a write batch. Every backend and every
+//! replica calls it, so its result must depend only on its arguments.
 
 use crate::{
     Applied, FailedCondition, Header, IdempotencyRecord, Item, ItemOutcome, Key, Kind, Mutation,
     Outcome, RequestHash, Revision, Timestamp, UnfitItem, Value, WriteBatch,
 };
 
-/// A change to one key, to be made as part of an applied batch.
+/// A change to one key that must be stored when a batch is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change<'a> {
-    /// The item that it comes from.
+    /// The batch item that caused the change.
     pub item: &'a Item,
-    /// What was stored under the key, also if it had expired: its index entries and its value must go.
+    /// The header previously stored under the key. It is set even if the entry had expired, because
+    /// the old index entries and the old value must still be removed.
     pub before: Option<Header>,
-    /// The new state; `None` for a delete.
+    /// The new header and value, or `None` for a delete.
     pub after: Option<(Header, Value)>,
 }
 
-/// What evaluating a batch came to.
+/// The result of evaluating a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evaluation<'a> {
-    /// What the caller is told.
+    /// The outcome to return to the caller.
     pub outcome: Outcome,
-    /// What must be stored under keys. There is none unless the outcome is a first `Applied`, and even then a record may be all.
+    /// The changes to store. This is empty unless the outcome is `Applied` and not a replay. Even
+    /// then it can be empty, if only an idempotency record must be stored.
     pub changes: Vec<Change<'a>>,
-    /// The record to keep for the batch's idempotency key.
+    /// The record to store under the batch's idempotency key.
     pub record: Option<IdempotencyRecord>,
 }
 
@@ -34,20 +36,24 @@ impl Evaluation<'_> {
     }
 }
 
-/// The stamp of a batch: the time at which it was proposed, but always later than the stamp before it.
+/// Returns the timestamp for a batch. This is the time at which the batch was proposed, raised if
+/// necessary to be later than the previous batch's timestamp.
 #[must_use]
 pub fn next_stamp(last: Timestamp, proposed: Timestamp) -> Timestamp {
     proposed.max(last.next())
 }
 
-/// Decides a batch.
+/// Determines the outcome of a batch and the changes to store.
 ///
-/// `current` holds, for each item in its order, the header stored under its key (expired ones too); `record` what is stored under
-/// the batch's idempotency key; `revision` and `stamp` are what the batch gets if it is applied. `value` gives the value that is stored
-/// under a key. It is asked for patches of live entries alone, once no condition refuses the batch.
+/// - `current` contains the stored header for each item's key, in item order, including the headers
+///   of expired entries.
+/// - `value` loads the value stored under a key. It is called only for patches of live entries, and
+///   only after all conditions have passed.
+/// - `record` is the record stored under the batch's idempotency key, if any.
+/// - `revision` and `stamp` are assigned to the batch if it is applied.
 ///
 /// # Errors
-/// `value` gave one.
+/// Returns any error from `value`.
 pub fn evaluate<'a, E>(
     batch: &'a WriteBatch,
     current: &[Option<Header>],
@@ -56,7 +62,7 @@ pub fn evaluate<'a, E>(
     revision: Revision,
     stamp: Timestamp,
 ) -> Result<Evaluation<'a>, E> {
-    debug_assert_eq!(batch.items().len(), current.len(), "a header for each item");
+    debug_assert_eq!(batch.items().len(), current.len(), "there must be one header for each item");
     if let (Some((_, hash)), Some(record)) = (batch.idempotency(), record)
         && record.is_live(stamp)
     {
@@ -125,7 +131,8 @@ pub fn evaluate<'a, E>(
     if !rejected_patches.is_empty() {
         return Ok(Evaluation::without_changes(Outcome::Unfit(rejected_patches)));
     }
-    // Under an idempotency key its answer is remembered, so that a repeat does not meet what others have done since.
+    // A batch with an idempotency key is recorded even if it changes nothing, so that a retry is
+    // not evaluated against data that other clients have written since.
     if changes.is_empty() && batch.idempotency().is_none() {
         return Ok(Evaluation::without_changes(Outcome::Unchanged));
     }

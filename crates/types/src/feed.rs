@@ -1,32 +1,33 @@
-//! The change feed: what became of keys, in the order of commits, and the place up to which a reader has it.
+//! Types for the change feed, which lists changes to keys in commit order, and for the cursors that
+//! track a reader's position in it.
 
 use std::{fmt, str::FromStr};
 
 use crate::{Entry, Key, Projection, Revision};
 
-/// What became of a key.
+/// A change to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChangeEvent {
-    /// It was written.
+    /// The key was written.
     Put(Entry),
-    /// It was deleted, by the batch of this revision.
+    /// The key was deleted.
     Deleted {
-        /// The key.
+        /// The deleted key.
         key: Key,
-        /// The batch.
+        /// The revision of the batch that deleted the key.
         revision: Revision,
     },
-    /// Its entry of this revision had expired, and was removed.
+    /// The entry expired and was removed.
     Expired {
-        /// The key.
+        /// The expired key.
         key: Key,
-        /// The entry's revision.
+        /// The revision of the expired entry.
         revision: Revision,
     },
 }
 
 impl ChangeEvent {
-    /// The key that it is about.
+    /// Returns the key that changed.
     #[must_use]
     pub const fn key(&self) -> &Key {
         match self {
@@ -36,18 +37,20 @@ impl ChangeEvent {
     }
 }
 
-/// A place in the history of one store: all changes before it are known to whoever has it. Its text means nothing to others.
+/// A position in the change feed of one store. A reader with this cursor has seen all earlier
+/// changes. Clients must treat its string representation as opaque.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FeedCursor {
-    /// What tells the store from others.
+    /// Identifies the store that issued the cursor.
     pub store: u32,
-    /// The last record of the log that was read to its end.
+    /// The number of the last log record that was read completely.
     pub record: u64,
-    /// What tells the last record that was read, to its end or not, from one with its number in another history.
+    /// Distinguishes the last record that was read, completely or partially, from a record with the
+    /// same number in a different history.
     pub run: u64,
-    /// How many changes of the record after it were read too.
+    /// The number of changes already read from the record after `record`.
     pub changes: u64,
-    /// Where that record begins: the number of its file, and the offset.
+    /// The location of the record after `record`, as a log file number and a byte offset.
     pub place: (u64, u64),
 }
 
@@ -58,9 +61,9 @@ impl fmt::Display for FeedCursor {
     }
 }
 
-/// The text is not a cursor of a change feed.
+/// The error returned when a string is not a valid change feed cursor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is not a cursor of the change feed")]
+#[error("it is not a valid change feed cursor")]
 pub struct FeedCursorError;
 
 impl FromStr for FeedCursor {
@@ -84,28 +87,29 @@ impl FromStr for FeedCursor {
     }
 }
 
-/// A place of a reader that may have begun with the entries that were there: it knows some keys as of a place in the history.
+/// The cursor of a reader that may first list the existing entries and then follow the changes. It
+/// combines a feed position with the range of keys listed so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangesCursor {
-    /// The place in the history.
+    /// The position in the change feed.
     pub feed: FeedCursor,
-    /// Which keys it knows.
+    /// The keys whose entries the reader has already received.
     pub known: KnownKeys,
 }
 
-/// The keys that a reader has the entries of.
+/// The range of keys whose entries a reader has already received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KnownKeys {
-    /// None yet.
+    /// No keys have been listed yet.
     None,
-    /// Those up to this one, and this one.
+    /// All keys up to and including this one have been listed.
     UpTo(Key),
-    /// All: the rest are changes.
+    /// All keys have been listed, so only changes follow.
     All,
 }
 
 impl KnownKeys {
-    /// Whether the reader knows of this key.
+    /// Returns whether `key` is in the range that has been listed.
     #[must_use]
     pub fn contain(&self, key: &Key) -> bool {
         match self {
@@ -116,7 +120,8 @@ impl KnownKeys {
     }
 }
 
-/// That of the history, and where entries are still to come, `-k` with the last key in hexadecimal digits.
+/// Formats the feed cursor. If the listing is incomplete, appends `-k` and the last listed key in
+/// hexadecimal.
 impl fmt::Display for ChangesCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.feed.fmt(f)?;
@@ -151,25 +156,26 @@ impl FromStr for ChangesCursor {
     }
 }
 
-/// A request for the changes after a place.
+/// A request for the changes after a cursor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FeedQuery {
-    /// The place.
+    /// The position after which to read.
     pub after: FeedCursor,
-    /// What the keys begin with.
+    /// Only changes to keys with this prefix are returned.
     pub prefix: Box<str>,
-    /// After so many events the page ends with the batch that it is in.
+    /// A soft limit on the number of events. Once it is reached, the page ends at the end of the
+    /// current batch.
     pub limit: usize,
-    /// Entries with their values, or without.
+    /// Whether entries include their values.
     pub projection: Projection,
 }
 
-/// Changes in the order of their commits.
+/// A page of changes in commit order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FeedPage {
-    /// What became of the keys.
+    /// The changes that match the query.
     pub events: Vec<ChangeEvent>,
-    /// The place after what was looked at. It moves on also where nothing matches.
+    /// The position after the last change that was examined. It advances even if no change matched.
     pub next: FeedCursor,
 }
 
@@ -204,7 +210,7 @@ mod tests {
             let cursor = ChangesCursor { feed, known };
             assert_eq!(cursor.to_string().parse(), Ok(cursor));
         }
-        // A version without these cursors refuses them.
+        // A version that only knows `FeedCursor` must reject a cursor with a key suffix.
         assert_eq!(format!("{feed}-k61").parse::<FeedCursor>(), Err(FeedCursorError));
         for text in ["-k6", "-k00", "-kff", "-k+1", "-k61-k61"] {
             assert_eq!(

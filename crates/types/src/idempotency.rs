@@ -1,4 +1,5 @@
-//! Idempotency: a repeated request gets its first answer again. The record holds no values; the answer is rebuilt from the request.
+//! Idempotency records, which let a retried request receive its original response. A record does
+//! not store the written values, because the response can be rebuilt from the retried request.
 
 use bytes::Bytes;
 
@@ -9,41 +10,44 @@ use crate::{
     limits::IDEMPOTENCY_KEPT_SECONDS,
 };
 
-/// What one item of a recorded batch did.
+/// The recorded outcome of one batch item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordedItem {
-    /// What happened to the key.
+    /// The effect of the item on its key.
     pub kind: Kind,
-    /// The version after the write; 0 where the key is absent after it.
+    /// The version after the write, or 0 if the item did not store a value.
     pub version: u64,
-    /// When the entry was created: an update's answer can't be rebuilt without it.
+    /// The creation time of the entry, which is needed to rebuild the response to an update.
     pub created_at: Timestamp,
-    /// When it expires, if the write left that as it was: then the request does not tell it.
+    /// The expiry time if the write preserved the existing expiry, because it cannot then be
+    /// derived from the request.
     pub kept_expiry: Option<Timestamp>,
 }
 
-/// The record of an applied batch, kept in the batch's own transaction.
+/// The record of an applied batch. It is stored in the same transaction as the batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdempotencyRecord {
-    /// The hash of the mutations it was made for.
+    /// The hash of the original request.
     pub hash: RequestHash,
     /// The revision of the batch.
     pub revision: Revision,
-    /// The stamp of the batch.
+    /// The timestamp of the batch.
     pub stamp: Timestamp,
-    /// An item for each of the batch's, in their order.
+    /// The outcome of each batch item, in item order.
     pub items: Vec<RecordedItem>,
-    /// The numbers that increments came to, with commas between them: no request tells them. One that is a text stands in quotes, so that a
-    /// version that counts JSON alone shows the same. If such texts have media types, these follow: a line for each text.
+    /// The comma-separated results of the batch's increments, which cannot be derived from the
+    /// request. A result that is not stored as JSON is quoted, so that a version that only supports
+    /// JSON counters returns the same result. If any quoted result has a media type, the results
+    /// are followed by one line per quoted result with its media type.
     pub memo: Bytes,
 }
 
 impl IdempotencyRecord {
     const FORMAT: u8 = 1;
-    /// The same with the expiry behind each item, and the memo at the end.
+    /// Extends `FORMAT` with an expiry after each item and with `memo` at the end.
     const LONG_FORMAT: u8 = 2;
 
-    /// The record of a batch that has just been applied.
+    /// Creates the record for a batch that has just been applied.
     #[must_use]
     pub fn of(hash: RequestHash, batch: &WriteBatch, applied: &Applied) -> Self {
         let recorded = |(outcome, item): (&ItemOutcome, &Item)| RecordedItem {
@@ -70,13 +74,14 @@ impl IdempotencyRecord {
         }
     }
 
-    /// Whether the record still counts at this store time.
+    /// Returns whether the record has not yet expired when the store clock reads `now`.
     #[must_use]
     pub fn is_live(&self, now: Timestamp) -> bool {
         now < self.stamp.plus_seconds(IDEMPOTENCY_KEPT_SECONDS)
     }
 
-    /// The first answer again. `batch` must be the one that the record was made for: its hash was compared.
+    /// Rebuilds the original outcome. The caller must already have compared the hashes to verify
+    /// that `batch` matches this record.
     #[must_use]
     pub fn replay(&self, batch: &WriteBatch) -> Applied {
         let increments = batch.items().iter().filter(|item| item.mutation.is_increment()).count();
@@ -115,7 +120,7 @@ impl IdempotencyRecord {
         Applied { revision: self.revision, stamp: self.stamp, items, values, replayed: true }
     }
 
-    /// The record in its stored form.
+    /// Encodes the record for storage.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let is_long =
@@ -140,10 +145,10 @@ impl IdempotencyRecord {
         out
     }
 
-    /// Reads a stored record.
+    /// Decodes a stored record.
     ///
     /// # Errors
-    /// The bytes are not a record of a format that this version knows.
+    /// Fails if the bytes are not a valid record in a supported format.
     pub fn decode(mut bytes: &[u8]) -> Result<Self, DecodeError> {
         let bytes = &mut bytes;
         let is_long = match bytes.take_u8()? {
@@ -204,7 +209,7 @@ fn encode_increment_results<'a>(numbers: impl Iterator<Item = &'a Value>) -> Vec
     memo
 }
 
-/// The values that a memo tells of so many increments.
+/// Decodes the results of `increments` increments from `memo`.
 fn decode_increment_results(memo: &Bytes, increments: usize) -> Vec<Value> {
     let mut parts = memo.splitn(increments + 1, |byte| *byte == b',');
     let numbers: Vec<_> = parts.by_ref().take(increments).collect();

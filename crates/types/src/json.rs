@@ -1,4 +1,5 @@
-//! JSON values: kept digit by digit, and checked so strictly that none can make a page unreadable for any client.
+//! Validation of JSON values. Values are stored verbatim and embedded in responses, so validation
+//! is strict enough that no value can prevent a client from parsing a page of results.
 
 use std::{borrow::Cow, collections::HashSet, fmt};
 
@@ -9,7 +10,7 @@ use serde::{
 
 use crate::limits::{JSON_DEPTH_MAX, JSON_NUMBER_CHARS_MAX};
 
-/// Checks a document. The error says what some client could not read.
+/// Validates a JSON document. The error describes the construct that some clients could not parse.
 pub(crate) fn check_json(text: &str) -> Result<(), String> {
     let mut deserializer = serde_json::Deserializer::from_str(text);
     let checked = StrictJsonVisitor { depth: 0 }
@@ -22,7 +23,8 @@ pub(crate) fn check_json(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// What is wrong with a JSON text, without the position, and not longer than a line: it may echo what was sent.
+/// Describes a JSON error without its position. The result is truncated to 160 characters, because
+/// the error may quote the input.
 #[must_use]
 pub fn json_fault(error: &serde_json::Error) -> String {
     let text = error.to_string();
@@ -30,12 +32,13 @@ pub fn json_fault(error: &serde_json::Error) -> String {
     reason.chars().take(160).collect()
 }
 
-/// A JSON string that is borrowed from the document where it has no escapes.
+/// A JSON string. It is borrowed from the document unless it contains escape sequences.
 #[derive(Deserialize)]
 #[serde(transparent)]
 pub struct Text<'a>(#[serde(borrow)] pub Cow<'a, str>);
 
-/// The length of the longest run of characters that numbers are made of, outside of strings. The text is valid JSON.
+/// Returns the length of the longest sequence of number characters outside strings. `text` must be
+/// valid JSON.
 fn longest_number(text: &str) -> usize {
     let (mut longest, mut current_len, mut in_string, mut escaped) = (0, 0, false, false);
     for byte in text.bytes() {
@@ -55,7 +58,7 @@ fn longest_number(text: &str) -> usize {
     longest
 }
 
-/// A visit to a value and all that it holds.
+/// A visitor that recursively checks a value for excessive nesting and duplicate field names.
 #[derive(Clone, Copy)]
 struct StrictJsonVisitor {
     depth: usize,
@@ -64,7 +67,9 @@ struct StrictJsonVisitor {
 impl StrictJsonVisitor {
     fn nested<E: Error>(self) -> Result<Self, E> {
         if self.depth == JSON_DEPTH_MAX {
-            return Err(E::custom(format_args!("it has more than {JSON_DEPTH_MAX} levels")));
+            return Err(E::custom(format_args!(
+                "it is nested more than {JSON_DEPTH_MAX} levels deep"
+            )));
         }
         Ok(Self { depth: self.depth + 1 })
     }
@@ -118,7 +123,7 @@ impl<'de> Visitor<'de> for StrictJsonVisitor {
             if names.contains(&name) {
                 let truncated_name: String = name.chars().take(80).collect();
                 return Err(A::Error::custom(format_args!(
-                    "the member {truncated_name:?} occurs twice"
+                    "the field {truncated_name:?} occurs twice"
                 )));
             }
             names.insert(name);
@@ -143,7 +148,11 @@ mod tests {
             &deep(64),
             &"9".repeat(100),
         ] {
-            assert_eq!(Value::json(text).expect(text).bytes, text.as_bytes(), "digit by digit");
+            assert_eq!(
+                Value::json(text).expect(text).bytes,
+                text.as_bytes(),
+                "the document must be stored verbatim"
+            );
         }
         for (text, expected) in [
             ("", "EOF"),
@@ -157,7 +166,7 @@ mod tests {
             (&format!("[{}]", "9".repeat(101)), "100 characters"),
         ] {
             let error = Value::json(text).expect_err(text);
-            assert!(error.contains(expected), "{text:.40} said {error}");
+            assert!(error.contains(expected), "{text:.40} failed with: {error}");
         }
     }
 }

@@ -1,43 +1,45 @@
-//! `Key`: UTF-8 text of 1 to 255 characters without U+0000, ordered by its bytes.
+//! Defines `Key`, a UTF-8 string of 1 to 255 characters that does not contain U+0000.
 
 use std::sync::Arc;
 
 use crate::limits::KEY_CHARS_MAX;
 
-/// A valid key. Cheap to clone. Its order is the order of its UTF-8 bytes, which is also the order of its scalar values.
+/// A validated key that is cheap to clone. Keys are ordered by their UTF-8 bytes, which is the same
+/// as ordering by Unicode scalar values.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Arc<str>);
 
-/// Why a text is not a key.
+/// The reason why a string is not a valid key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// No characters at all.
-    #[error("the key is empty; a key has 1 to {KEY_CHARS_MAX} characters")]
+    /// The key is empty.
+    #[error("the key is empty; a key must have 1 to {KEY_CHARS_MAX} characters")]
     Empty,
-    /// Too many characters.
+    /// The key has too many characters.
     #[error("the key has {chars} characters; the limit is {KEY_CHARS_MAX}")]
     TooLong {
-        /// How many characters it has.
+        /// The number of characters in the key.
         chars: usize,
     },
-    /// It holds U+0000.
-    #[error("the key holds U+0000, which no key may hold")]
+    /// The key contains U+0000.
+    #[error("the key contains U+0000, which is not allowed")]
     Nul,
-    /// It is not UTF-8.
+    /// The key is not valid UTF-8.
     #[error("the key is not valid UTF-8")]
     NotUtf8,
 }
 
 impl Key {
-    /// Checks a text and makes it a key.
+    /// Validates `text` and creates a key.
     ///
     /// # Errors
-    /// Says which rule the text breaks.
+    /// See [`KeyError`].
     pub fn new(text: &str) -> Result<Self, KeyError> {
         if text.is_empty() {
             return Err(KeyError::Empty);
         }
-        // A text of at most 255 bytes has at most 255 characters: the count is for longer ones only.
+        // A string never has more characters than bytes, so short strings do not need to be
+        // counted.
         if text.len() > KEY_CHARS_MAX {
             let chars = text.chars().count();
             if chars > KEY_CHARS_MAX {
@@ -50,48 +52,50 @@ impl Key {
         Ok(Self(Arc::from(text)))
     }
 
-    /// The same from bytes, as they come from a disk or a path.
+    /// Validates raw bytes, for example from a file or a URL path, and creates a key.
     ///
     /// # Errors
-    /// Says which rule the bytes break.
+    /// See [`KeyError`].
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, KeyError> {
         Self::new(std::str::from_utf8(bytes).map_err(|_| KeyError::NotUtf8)?)
     }
 
-    /// A key as a store has written it: one that was checked, or that of the access document.
+    /// Creates a key from bytes read from storage. Unlike [`Self::from_bytes`], this also accepts
+    /// the empty key of the access document.
     ///
     /// # Errors
-    /// Says which rule the bytes break.
+    /// See [`KeyError`].
     pub fn from_stored(bytes: &[u8]) -> Result<Self, KeyError> {
         if bytes.is_empty() { Ok(Self::of_access_document()) } else { Self::from_bytes(bytes) }
     }
 
-    /// The key of the document that holds a store's tokens. It is the empty text: no caller can name it, and no range holds it.
+    /// Returns the key of the access document, which contains the store's tokens. This key is the
+    /// empty string, so clients cannot address it and no range contains it.
     #[must_use]
     pub fn of_access_document() -> Self {
         Self(Arc::from(""))
     }
 
-    /// Whether it is that key.
+    /// Returns whether this is the key of the access document.
     #[must_use]
     pub fn is_of_access_document(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The key as text.
+    /// Returns the key as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The key's bytes, by which keys are ordered.
+    /// Returns the key's UTF-8 bytes, which determine its sort order.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
 }
 
-/// For look-ups by borrowed text.
+/// Allows map lookups by `&str`.
 impl std::borrow::Borrow<str> for Key {
     fn borrow(&self) -> &str {
         &self.0
@@ -114,7 +118,7 @@ impl AsRef<[u8]> for Key {
 
 impl std::fmt::Debug for Key {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Escaped, so that a key can't write control characters into a log.
+        // Escape the key so that it cannot inject control characters into a log.
         write!(f, "{:?}", &*self.0)
     }
 }
@@ -131,7 +135,7 @@ mod tests {
 
     #[test]
     fn length_is_counted_in_characters() {
-        assert!(Key::new(&"é".repeat(255)).is_ok(), "255 characters of two bytes each are a key");
+        assert!(Key::new(&"é".repeat(255)).is_ok(), "255 two-byte characters are a valid key");
         assert_eq!(Key::new(&"é".repeat(256)), Err(KeyError::TooLong { chars: 256 }));
         assert_eq!(Key::new(""), Err(KeyError::Empty));
         assert_eq!(Key::new("a\0b"), Err(KeyError::Nul));

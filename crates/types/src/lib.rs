@@ -1,7 +1,9 @@
-//! The data model of kvstore: what a key, an entry, a write and its outcome are, and the one function that decides a write.
+//! The kvstore data model: keys, entries, writes and their outcomes, and the function that
+//! evaluates a write.
 //!
-//! This crate does no I/O, reads no clock and knows no backend. Values of its types are valid once built: what was checked in
-//! a constructor is not checked again further in.
+//! This crate performs no I/O, never reads the clock, and is independent of any storage backend.
+//! Constructors validate their input, so other code can assume that values of these types are
+//! valid.
 
 #![warn(missing_docs)]
 

@@ -1,10 +1,12 @@
-//! JSON merge patch (RFC 7396), on texts: a member that the patch does not name keeps every digit, and its place.
+//! JSON merge patch (RFC 7396), applied directly to JSON text. Fields that the patch does not
+//! mention keep their position and their exact numeric representation.
 //!
-//! Each text is gone through once, however deep it is: patches are computed where all writes wait for their turn.
+//! Each document is scanned only once, regardless of its depth, because patches are computed on the
+//! serialized write path and delay all other writes.
 
 use std::{borrow::Cow, collections::HashMap};
 
-/// The document that a patch makes of another. Both are valid JSON.
+/// Applies `patch` to `target` and returns the new document. Both inputs must be valid JSON.
 pub(crate) fn merge(target: Option<&str>, patch: &str) -> String {
     let mut out = String::with_capacity(target.map_or(0, str::len) + patch.len());
     let change = MergeChange::read(&mut JsonScanner { rest: patch });
@@ -12,11 +14,11 @@ pub(crate) fn merge(target: Option<&str>, patch: &str) -> String {
     out
 }
 
-/// What a patch says of a value.
+/// The change that a patch specifies for one value.
 enum MergeChange<'a> {
-    /// This takes its place; `null` removes a member.
+    /// Replaces the value. `null` removes the field.
     Value(&'a str),
-    /// Its members change.
+    /// Changes individual fields of an object.
     Fields(Vec<(Cow<'a, str>, MergeChange<'a>)>),
 }
 
@@ -37,7 +39,8 @@ impl<'a> MergeChange<'a> {
     }
 }
 
-/// Writes what a change makes of the value at the cursor, which stands behind it then.
+/// Applies `change` to the value at the `target` cursor and appends the result to `out`. Advances
+/// the cursor past that value.
 fn write_merged(
     mut target: Option<&mut JsonScanner<'_>>,
     change: &MergeChange<'_>,
@@ -52,7 +55,7 @@ fn write_merged(
         }
         MergeChange::Fields(changes) => changes,
     };
-    // Of a name that occurs twice the last one counts.
+    // If a field name occurs twice, the last occurrence wins.
     let last_indexes: HashMap<&str, usize> =
         changes.iter().enumerate().map(|(index, (name, _))| (&**name, index)).collect();
     let mut is_used = vec![false; changes.len()];
@@ -87,46 +90,47 @@ fn write_merged(
     out.push('}');
 }
 
-/// The members of an object that is being written.
+/// Writes the fields of a JSON object, separated by commas.
 struct ObjectWriter<'a> {
     out: &'a mut String,
     is_first: bool,
 }
 
 impl ObjectWriter<'_> {
-    /// Writes a name; its value comes next.
+    /// Writes a field name and returns the buffer, to which the caller must append the value.
     fn begin_field(&mut self, name: &str) -> &mut String {
         if !std::mem::take(&mut self.is_first) {
             self.out.push(',');
         }
-        // A text always is JSON.
+        // Serializing a string cannot fail.
         self.out.push_str(&serde_json::to_string(name).unwrap_or_default());
         self.out.push(':');
         self.out
     }
 }
 
-/// A place in a text that is valid JSON. Of any other text it makes something, and comes to the end.
+/// A scanner over valid JSON text. On invalid JSON, its results are unspecified, but it always
+/// terminates.
 struct JsonScanner<'a> {
     rest: &'a str,
 }
 
 impl<'a> JsonScanner<'a> {
-    /// Takes so many bytes; all where there are not so many.
+    /// Consumes `bytes` bytes, or the rest of the input if it is shorter.
     fn take(&mut self, bytes: usize) -> &'a str {
         let (taken, rest) = self.rest.split_at_checked(bytes).unwrap_or((self.rest, ""));
         self.rest = rest;
         taken
     }
 
-    /// Goes on to the next character that is not between values.
+    /// Skips whitespace and the given separators.
     fn skip(&mut self, separators: &[char]) {
         self.rest = self.rest.trim_start_matches(|next: char| {
             next.is_ascii_whitespace() || separators.contains(&next)
         });
     }
 
-    /// Goes into an object, if one is next.
+    /// Consumes the opening brace if the next value is an object, and returns whether it is.
     fn enter_object(&mut self) -> bool {
         self.skip(&[]);
         let is_object = self.rest.starts_with('{');
@@ -136,7 +140,8 @@ impl<'a> JsonScanner<'a> {
         is_object
     }
 
-    /// The name of the next member, whose value comes next; `None` at the end of the object, which is left.
+    /// Returns the next field name and advances to its value. At the end of the object, consumes
+    /// the closing brace and returns `None`.
     fn next_name(&mut self) -> Option<Cow<'a, str>> {
         self.skip(&[',']);
         if !self.rest.starts_with('"') {
@@ -154,7 +159,7 @@ impl<'a> JsonScanner<'a> {
         })
     }
 
-    /// The next value as it is written.
+    /// Consumes the next value and returns its source text.
     fn value(&mut self) -> &'a str {
         self.skip(&[]);
         let (mut depth, mut in_string, mut is_escaped) = (0_usize, false, false);
@@ -177,7 +182,7 @@ impl<'a> JsonScanner<'a> {
                     depth += 1;
                     false
                 }
-                // What encloses a number or a word ends it.
+                // A number or literal ends at the first delimiter.
                 b'}' | b']' | b',' | b' ' | b'\t' | b'\n' | b'\r' if depth == 0 => {
                     return self.take(at);
                 }
@@ -199,7 +204,7 @@ impl<'a> JsonScanner<'a> {
 mod tests {
     use super::merge;
 
-    /// The examples of RFC 7396, appendix A.
+    /// The examples come from RFC 7396, appendix A.
     #[test]
     fn matches_rfc_7396_examples() {
         for (target, patch, result) in [

@@ -1,24 +1,25 @@
-//! `Outcome`: what became of a batch that was evaluated. What was never evaluated, or may have been, is an error of the store.
+//! Defines `Outcome`, the result of evaluating a batch. If a batch was not evaluated, or its
+//! outcome is unknown, the store returns an error instead.
 
 use crate::{Header, Revision, Timestamp, Unfit, Value};
 
-/// What a batch did to one key.
+/// The effect of a batch on one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// The key was absent and is there now.
+    /// The key did not exist and was created.
     Created,
-    /// The key was there and has a new value.
+    /// The key existed and was updated.
     Updated,
-    /// The key was there and is absent now.
+    /// The key existed and was deleted.
     Deleted,
-    /// A delete of an absent key: nothing changed.
+    /// The key to delete did not exist, so nothing changed.
     Missing,
-    /// The key's condition held, and it was left as it is.
+    /// The condition on the key was satisfied, and the key was left unchanged.
     Checked,
 }
 
 impl Kind {
-    /// The kind's stored form.
+    /// Encodes the kind for storage.
     #[must_use]
     pub const fn as_byte(self) -> u8 {
         match self {
@@ -30,7 +31,7 @@ impl Kind {
         }
     }
 
-    /// The kind from its stored form.
+    /// Decodes a stored kind, or returns `None` if the byte is invalid.
     #[must_use]
     pub const fn from_byte(byte: u8) -> Option<Self> {
         match byte {
@@ -44,59 +45,63 @@ impl Kind {
     }
 }
 
-/// What happened to one item's key.
+/// The outcome of one batch item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ItemOutcome {
-    /// What happened.
+    /// The effect of the item on its key.
     pub kind: Kind,
-    /// The entry's header after the write; `None` where the key is absent now, or was only checked.
+    /// The entry's header after the write, or `None` if the key does not exist afterwards or was
+    /// only checked.
     pub header: Option<Header>,
 }
 
-/// A batch that took effect as a whole.
+/// The result of a batch that was applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
     /// The batch's revision.
     pub revision: Revision,
-    /// The batch's store time.
+    /// The batch's timestamp on the store clock.
     pub stamp: Timestamp,
-    /// An outcome for each item, in their order.
+    /// The outcome of each item, in item order.
     pub items: Vec<ItemOutcome>,
-    /// What patches came to, each with the place of its item. At a repeat the numbers of increments alone.
+    /// The values produced by patches, each with the index of its item. A replayed outcome contains
+    /// only the results of increments.
     pub values: Vec<(usize, Value)>,
-    /// The batch had been applied before under the same idempotency key; this is that answer again.
+    /// Whether this is a replay of an earlier outcome, because the batch had already been applied
+    /// under the same idempotency key.
     pub replayed: bool,
 }
 
-/// A condition that did not hold.
+/// A precondition that failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FailedCondition {
-    /// The position of the item in the batch.
+    /// The index of the item in the batch.
     pub index: usize,
-    /// The entry as it is, if the key is there.
+    /// The current header of the entry, if the key exists.
     pub current: Option<Header>,
 }
 
-/// A patch that can't be made of what is stored.
+/// A patch that cannot be applied to the stored value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnfitItem {
-    /// The position of the item in the batch.
+    /// The index of the item in the batch.
     pub index: usize,
-    /// Why it can't.
+    /// The reason why the patch cannot be applied.
     pub reason: Unfit,
 }
 
-/// What became of a batch.
+/// The outcome of a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// Every item took effect.
+    /// Every item was applied.
     Applied(Applied),
-    /// It holds only deletes of absent keys, and checks: nothing changed, no revision was used.
+    /// The batch contained only checks and deletes of missing keys, so nothing changed and no
+    /// revision was used.
     Unchanged,
-    /// At least one condition did not hold: nothing changed.
+    /// At least one precondition failed, so nothing changed.
     ConditionFailed(Vec<FailedCondition>),
-    /// At least one patch does not fit what is stored: nothing changed.
+    /// At least one patch could not be applied to the stored value, so nothing changed.
     Unfit(Vec<UnfitItem>),
-    /// The idempotency key was used before with other mutations: nothing changed.
+    /// The idempotency key was already used for a different request, so nothing changed.
     IdempotencyMismatch,
 }

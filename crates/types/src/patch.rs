@@ -1,48 +1,50 @@
-//! `Patch`: a change of what is stored under a key. The new value is computed where writes are ordered, by [`evaluate`](crate::evaluate).
+//! Defines `Patch`, a modification of a stored entry. [`evaluate`](crate::evaluate) computes the
+//! new value at the point where writes are serialized.
 
 use crate::{
     Header, MediaType, Timestamp, Ttl, Value, limits::INLINE_VALUE_BYTES_MAX, merge_patch::merge,
 };
 
-/// A change of an entry.
+/// A modification of an entry's value, its expiry, or both.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Patch {
-    /// What happens to the value.
+    /// The change to the value.
     pub edit: Edit,
-    /// What happens to the expiry.
+    /// The change to the expiry.
     pub expiry: Expiry,
-    /// Bytes of the new value, at most.
+    /// The maximum size of the new value.
     pub value_bytes_max: usize,
 }
 
-/// A change of a value.
+/// A change to a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Edit {
-    /// The value stays.
+    /// Leaves the value unchanged.
     Keep,
-    /// Add this to a whole number, in JSON or as a text; an absent key counts as 0.
+    /// Adds this amount to an integer that is stored as JSON or as a string. A missing key counts
+    /// as 0.
     Increment(i64),
-    /// The same, where an entry that it makes expires by itself.
+    /// Like `Increment`, but also sets a TTL if the increment creates the entry.
     IncrementFor {
-        /// Added to the number.
+        /// The amount to add.
         by: i64,
-        /// When the entry expires, if it was absent.
+        /// The TTL to set if the key did not exist.
         initial_ttl: Ttl,
     },
-    /// Change members of a JSON value (RFC 7396). The text is a JSON object.
+    /// Applies a JSON merge patch (RFC 7396). The string must be a JSON object.
     Merge(String),
 }
 
-/// When an entry expires after a write.
+/// The effect of a write on an entry's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expiry {
-    /// When it did before.
+    /// Keeps the existing expiry.
     Keep,
-    /// After this long, or never.
+    /// Sets a new TTL, or clears the expiry if the TTL is `None`.
     Set(Option<Ttl>),
 }
 
-/// What a put without a time to live does.
+/// The default clears the expiry, like a put without a TTL.
 impl Default for Expiry {
     fn default() -> Self {
         Self::Set(None)
@@ -50,7 +52,7 @@ impl Default for Expiry {
 }
 
 impl Edit {
-    /// What is added, of an increment.
+    /// Returns the amount to add, or `None` if this is not an increment.
     #[must_use]
     pub const fn increment(&self) -> Option<i64> {
         match self {
@@ -60,31 +62,31 @@ impl Edit {
     }
 }
 
-/// Why a patch can't be made of what is stored.
+/// The reason why a patch cannot be applied to the stored value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
-    /// The key is absent, and there is nothing to change.
+    /// The key does not exist.
     #[error("the key does not exist")]
     Absent,
-    /// The value has another type.
+    /// A merge patch requires a JSON value, but the value has a different media type.
     #[error("the value is not JSON; store it with the type application/json first")]
     NotJson,
-    /// It can't be counted.
-    #[error("the value is not a whole number of 64 bits")]
+    /// The value to increment is not an integer.
+    #[error("the value is not a 64-bit integer")]
     NotInteger,
-    /// The sum does not fit into 64 bits.
-    #[error("the sum is no integer of 64 bits")]
+    /// The result of the increment overflows a signed 64-bit integer.
+    #[error("the result would overflow a 64-bit integer")]
     SumTooLarge,
-    /// The new value is over the limit.
+    /// The new value exceeds the size limit.
     #[error("the new value has {bytes} bytes")]
     TooLarge {
-        /// Its size.
+        /// The size of the new value.
         bytes: usize,
     },
 }
 
 impl Patch {
-    /// The new value, of the one that is there.
+    /// Computes the new value from the current one.
     pub(crate) fn apply(&self, current: Option<Value>) -> Result<Value, Unfit> {
         let json = |text: String| Value::from_stored(text.into(), Some(MediaType::json()));
         let value = match (&self.edit, current) {
@@ -119,7 +121,8 @@ impl Patch {
         }
     }
 
-    /// Memory for the parts of a large document and for the new one, while this is computed of a value of so many bytes.
+    /// Estimates the memory needed to apply the patch to a value of `value_len` bytes, covering the
+    /// old and the new document. Only merge patches of large documents need a significant amount.
     #[must_use]
     pub fn memory_bytes(&self, value_len: u64) -> u64 {
         let Edit::Merge(patch) = &self.edit else { return 0 };
@@ -137,7 +140,8 @@ fn json_text(value: &Value) -> Result<&str, Unfit> {
     text.ok_or(Unfit::NotJson)
 }
 
-/// The number that a value is. A text must be written as a sum would be: `007` and `+49` name something else.
+/// Parses a value as an integer. A value that is not JSON must be in canonical form, because
+/// strings such as `007` and `+49` are probably identifiers and not counters.
 fn parse_integer(value: &Value) -> Option<i64> {
     let text = std::str::from_utf8(&value.bytes).ok()?.trim_ascii();
     let number: i64 = text.parse().ok()?;

@@ -1,14 +1,14 @@
-//! `RangeQuery` and `Page`: reading keys in order, a page at a time.
+//! Defines `RangeQuery` and `Page`, which are used to scan keys in order, one page at a time.
 
 use crate::{
     Entry, Key, Projection, Revision,
     limits::{PAGE_ENTRIES_MAX, SCAN_RECORDS_MAX, SEARCH_RECORDS_MAX},
 };
 
-/// The first text that can be a key.
+/// The smallest valid key.
 const MIN_KEY: &str = "\u{1}";
 
-/// A range of keys, both ends inclusive where they are set.
+/// A range of keys. Both bounds are optional and inclusive.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyRange {
     start: Option<Key>,
@@ -16,18 +16,20 @@ pub struct KeyRange {
     prefix: Option<Box<str>>,
 }
 
-/// The ends of a range are the wrong way round.
+/// The error returned when the start of a range is greater than its end.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "start is greater than end: swap them; a range runs from start to end, also where it is read backwards"
+    "start is greater than end; swap them, because start is the lower bound even in a reverse \
+     scan"
 )]
 pub struct RangeError;
 
 impl KeyRange {
-    /// All keys at or after `start`, at or before `end`, that begin with `prefix`; an absent part does not restrict.
+    /// Creates the range of keys from `start` to `end`, inclusive, that start with `prefix`. An
+    /// argument that is `None` imposes no restriction.
     ///
     /// # Errors
-    /// `start` is greater than `end`.
+    /// Fails if `start` is greater than `end`.
     pub fn new(
         start: Option<Key>,
         end: Option<Key>,
@@ -41,13 +43,13 @@ impl KeyRange {
         Ok(Self { start, end, prefix: prefix.filter(|text| !text.is_empty()).map(Into::into) })
     }
 
-    /// The whole key space.
+    /// Returns the range of all keys.
     #[must_use]
     pub fn all() -> Self {
         Self::default()
     }
 
-    /// The keys that begin with this text.
+    /// Returns the range of keys that start with `text`.
     #[must_use]
     pub fn prefix(text: &str) -> Self {
         Self {
@@ -56,7 +58,7 @@ impl KeyRange {
         }
     }
 
-    /// Whether the range holds this key.
+    /// Returns whether the range contains `key`.
     #[must_use]
     pub fn contains(&self, key: &Key) -> bool {
         !key.is_of_access_document()
@@ -65,36 +67,38 @@ impl KeyRange {
             && self.prefix.as_ref().is_none_or(|prefix| key.as_str().starts_with(&**prefix))
     }
 
-    /// Whether all keys that the range could hold begin with this text.
+    /// Returns whether every possible key in the range starts with `prefix`.
     #[must_use]
     pub fn lies_within(&self, prefix: &str) -> bool {
         let has_prefix = |text: Option<&str>| text.is_some_and(|text| text.starts_with(prefix));
-        // Between two texts with the same beginning there is none without it.
+        // If both bounds have the prefix, so does every string between them.
         prefix.is_empty()
             || has_prefix(self.prefix.as_deref())
             || (has_prefix(self.start.as_ref().map(Key::as_str))
                 && has_prefix(self.end.as_ref().map(Key::as_str)))
     }
 
-    /// The greatest text that no key of the range lies before: the greater of start and prefix, or the first of all keys.
+    /// Returns the inclusive lower bound, which is the greatest of the start key, the prefix and
+    /// the smallest valid key.
     #[must_use]
     pub fn lower_text(&self) -> &str {
         let start = self.start.as_ref().map_or("", Key::as_str);
         start.max(self.prefix.as_deref().unwrap_or_default()).max(MIN_KEY)
     }
 
-    /// The end, inclusive, where there is one.
+    /// Returns the inclusive end key, if there is one.
     #[must_use]
     pub const fn end(&self) -> Option<&Key> {
         self.end.as_ref()
     }
 
-    /// The first text after all those that begin with the prefix, where there is one: for stores whose bounds are texts.
+    /// Returns the smallest string that is greater than every string with the range's prefix, if
+    /// there is one. This serves backends whose bounds must be valid UTF-8.
     #[must_use]
     pub fn text_after_prefix(&self) -> Option<String> {
         let mut text = self.prefix.as_deref()?.to_owned();
         while let Some(last) = text.pop() {
-            // The order of texts is that of their scalar values, between which the surrogates leave a gap.
+            // Strings are ordered by Unicode scalar values, which exclude the surrogate range.
             let next = if last == '\u{d7ff}' {
                 Some('\u{e000}')
             } else {
@@ -108,16 +112,18 @@ impl KeyRange {
         None
     }
 
-    /// The same in bytes.
+    /// Returns the inclusive lower bound as bytes.
     #[must_use]
     pub fn lower(&self) -> &[u8] {
         self.lower_text().as_bytes()
     }
 
-    /// The upper bound in bytes, exclusive: the lesser of what follows `end` and what follows the prefix. `None` where there is none.
+    /// Returns the exclusive upper bound as bytes, or `None` if the range has no upper bound. It is
+    /// the smaller of the successor of `end` and the successor of the prefix.
     #[must_use]
     pub fn upper(&self) -> Option<Vec<u8>> {
-        // No key holds a zero byte, so the end with one more byte is the first text after the end.
+        // Appending a zero byte gives the immediate successor of `end`, which is never a key
+        // itself.
         let after_end = self.end.as_ref().map(|end| [end.as_bytes(), &[0]].concat());
         let after_prefix = self.prefix.as_ref().and_then(|prefix| successor(prefix.as_bytes()));
         match (after_end, after_prefix) {
@@ -127,7 +133,8 @@ impl KeyRange {
     }
 }
 
-/// The first byte string after all those that begin with `prefix`, if there is one.
+/// Returns the smallest byte string that is greater than every string starting with `prefix`, if
+/// there is one.
 fn successor(prefix: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = prefix.to_vec();
     while let Some(last) = bytes.last_mut() {
@@ -140,53 +147,54 @@ fn successor(prefix: &[u8]) -> Option<Vec<u8>> {
     None
 }
 
-/// A filter for keys: a text that they contain, compared byte for byte.
+/// A filter that selects keys containing a substring. The comparison is byte for byte.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyFilter {
     text: Box<str>,
-    /// Bytes at the beginning of each key in which the text does not count.
+    /// The number of leading bytes of each key that are excluded from the search.
     skipped: usize,
 }
 
 impl KeyFilter {
-    /// Keys that contain this text.
+    /// Selects keys that contain `text`.
     #[must_use]
     pub fn contains(text: &str) -> Self {
         Self { text: text.into(), skipped: 0 }
     }
 
-    /// Keys that contain this text behind a prefix, which all keys of the range have.
+    /// Selects keys that contain `text` after `prefix`. All keys in the range must start with
+    /// `prefix`.
     #[must_use]
     pub fn contains_behind(prefix: &str, text: &str) -> Self {
         Self { text: text.into(), skipped: prefix.len() }
     }
 
-    /// Whether a key passes.
+    /// Returns whether `key` matches the filter.
     #[must_use]
     pub fn matches(&self, key: &str) -> bool {
         key.get(self.skipped..).is_some_and(|rest| rest.contains(&*self.text))
     }
 }
 
-/// A request for one page.
+/// A request for one page of a range scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RangeQuery {
-    /// Which keys.
+    /// The range to scan.
     pub range: KeyRange,
-    /// Which of these keys; the others count as examined.
+    /// An optional key filter. Keys that do not match still count as examined.
     pub filter: Option<KeyFilter>,
-    /// The last key already examined; the page starts strictly after it, in the direction of the scan.
+    /// The last key already examined. The page starts strictly after it in the scan direction.
     pub after: Option<Key>,
-    /// At most this many entries, from 1 to [`PAGE_ENTRIES_MAX`].
+    /// The maximum number of entries to return, from 1 to [`PAGE_ENTRIES_MAX`].
     pub limit: usize,
-    /// From the greatest key down.
+    /// Whether to scan in descending key order.
     pub reverse: bool,
-    /// Header and value, or the header alone.
+    /// Whether entries include their values.
     pub projection: Projection,
 }
 
 impl RangeQuery {
-    /// The first page of a range, as large as a page can be.
+    /// Creates a query for the first page of `range`, with the maximum page size.
     #[must_use]
     pub const fn of(range: KeyRange) -> Self {
         Self {
@@ -199,27 +207,29 @@ impl RangeQuery {
         }
     }
 
-    /// Whether the page shows entries of this key.
+    /// Returns whether `key` matches the query's filter, or `true` if there is no filter.
     #[must_use]
     pub fn selects(&self, key: &str) -> bool {
         self.filter.as_ref().is_none_or(|filter| filter.matches(key))
     }
 
-    /// Records that the page may examine. A key that a filter leaves out costs little.
+    /// Returns the maximum number of records to examine for the page. The limit is higher with a
+    /// filter, because skipping a key is cheap.
     #[must_use]
     pub const fn records_max(&self) -> usize {
         if self.filter.is_some() { SEARCH_RECORDS_MAX } else { SCAN_RECORDS_MAX }
     }
 }
 
-/// One page: a consistent snapshot of a part of the range.
+/// One page of a range scan, read from a consistent snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
-    /// The entries, in the order of the scan.
+    /// The entries, in scan order.
     pub entries: Vec<Entry>,
-    /// The last key examined, where the range may hold more; `None` at its end.
+    /// The last key examined if the range may contain more entries, or `None` if the scan is
+    /// complete.
     pub next: Option<Key>,
-    /// The revision up to which the page shows all changes.
+    /// The page reflects all changes up to this revision.
     pub applied: Revision,
 }
 
@@ -260,7 +270,7 @@ mod tests {
             after_prefix.matches("a/b/c")
                 && !after_prefix.matches("a/b")
                 && !after_prefix.matches("é"),
-            "a prefix does not count"
+            "the prefix must be excluded from the search"
         );
     }
 
@@ -271,7 +281,7 @@ mod tests {
         assert_eq!(
             range.upper(),
             Some(b"b".to_vec()),
-            "what follows prefix a is less than what follows end b"
+            "the successor of prefix a is less than the successor of end b"
         );
         assert!(
             range.contains(&key("az")) && !range.contains(&key("aa")) && !range.contains(&key("b"))

@@ -1,4 +1,5 @@
-//! `RestoreBatch`: entries that come back with all their metadata, into a store that has seen nothing else.
+//! Defines `RestoreBatch`, which imports entries with their original metadata into a store that has
+//! received no other writes.
 
 use std::collections::HashMap;
 
@@ -7,43 +8,45 @@ use crate::{
     limits::{BATCH_ITEMS_MAX, CLOCK_JUMP_SECONDS_MAX},
 };
 
-/// An entry as it was.
+/// An entry to restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreItem {
-    /// Its key.
+    /// The key.
     pub key: Key,
-    /// Its metadata.
+    /// The original metadata.
     pub header: Header,
-    /// Its value.
+    /// The value.
     pub value: Value,
 }
 
-/// Entries that are restored together or not at all. Non-empty, and each key occurs once.
+/// Entries that are restored atomically. A batch is never empty and contains each key at most once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreBatch {
     expected: Revision,
     items: Vec<RestoreItem>,
 }
 
-/// What an entry's metadata must be like; anything else would break what a store promises of later writes.
+/// The reason why an entry's metadata is invalid. Restoring such an entry would break the store's
+/// guarantees for later writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MetadataError {
-    /// Outside what is counted up to.
-    #[error("version and revision are whole numbers from 1 to {}", RESTORED_NUMBER_MAX)]
+    /// The version or revision is out of range.
+    #[error("version and revision must be integers from 1 to {}", RESTORED_NUMBER_MAX)]
     Number,
-    /// Before the epoch, or an update before the creation.
+    /// A timestamp is not after the Unix epoch, or the update time precedes the creation time.
     #[error("created_at is later than updated_at, or a time is before 1970")]
     Times,
-    /// It expired before it was written.
+    /// The entry expires at or before its last write.
     #[error("expires_at is not later than updated_at")]
     Expiry,
 }
 
-/// The greatest version or revision that is taken: what JSON's numbers hold exactly. Counting goes on from there for ever.
+/// The largest version or revision that can be restored. JSON numbers represent integers up to this
+/// value exactly, and it leaves ample room for later increments.
 pub const RESTORED_NUMBER_MAX: u64 = 1 << 53;
 
 impl RestoreItem {
-    /// Checks an entry's metadata; `value_len` is set from the value.
+    /// Validates an entry's metadata and sets `value_len` from the value.
     ///
     /// # Errors
     /// See [`MetadataError`].
@@ -64,7 +67,8 @@ impl RestoreItem {
 }
 
 impl RestoreBatch {
-    /// Checks items and makes them a batch that is applied where the last applied revision is `expected`.
+    /// Validates the items and creates a batch. The batch is applied only if the store's last
+    /// applied revision is `expected`.
     ///
     /// # Errors
     /// See [`BatchError`].
@@ -89,65 +93,72 @@ impl RestoreBatch {
         }
     }
 
-    /// The last applied revision that the store must have.
+    /// Returns the last applied revision that the store must have for the batch to be applied.
     #[must_use]
     pub const fn expected(&self) -> Revision {
         self.expected
     }
 
-    /// The entries, in the order in which they were given.
+    /// Returns the entries in their original order.
     #[must_use]
     pub fn items(&self) -> &[RestoreItem] {
         &self.items
     }
 
-    /// Bytes of its keys and values, with a fixed sum per entry for what surrounds them.
+    /// Estimates the size of the batch in bytes, as the size of its keys and values plus a fixed
+    /// overhead per entry.
     #[must_use]
     pub fn weight(&self) -> usize {
         self.items.iter().map(|item| item.key.as_bytes().len() + item.value.len() + 64).sum()
     }
 }
 
-/// What became of a batch of entries.
+/// The outcome of a restore batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RestoreOutcome {
-    /// All of them are there.
+    /// All entries were restored.
     Restored {
-        /// The store's last applied revision now: what the next batch expects.
+        /// The store's new last applied revision, which the next batch must expect.
         applied: Revision,
     },
-    /// Something else was written since: nothing changed.
+    /// The store is not at the expected revision because of another write, so nothing changed.
     Moved {
         /// The store's last applied revision.
         applied: Revision,
     },
-    /// Keys that hold another entry: nothing changed.
+    /// These keys already have different entries, so nothing changed.
     Occupied(Vec<FailedCondition>),
-    /// Entries, by their positions, that were written too far in the future of this store's clock: nothing changed.
+    /// The entries at these indexes have timestamps too far ahead of this store's clock, so nothing
+    /// changed.
     Ahead(Vec<usize>),
 }
 
-/// What evaluating a batch of entries came to.
+/// The result of evaluating a restore batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreEvaluation<'a> {
-    /// What the caller is told.
+    /// The outcome to return to the caller.
     pub outcome: RestoreOutcome,
-    /// What must be stored.
+    /// The entries to store.
     pub entries: Vec<&'a RestoreItem>,
-    /// The last revision and stamp of the store once that is stored.
+    /// The store's last revision after the entries have been stored.
     pub revision: Revision,
-    /// See `revision`.
+    /// The store's last timestamp after the entries have been stored.
     pub stamp: Timestamp,
 }
 
-/// Decides a batch of entries, as [`evaluate`](crate::evaluate) decides a batch of writes.
+/// Determines the outcome of a restore batch, as [`evaluate`](crate::evaluate) does for a write
+/// batch.
 ///
-/// `current` holds, for each item in its order, the header stored under its key (expired ones too); `revision` and `stamp` are the
-/// store's last ones; `proposed` is the time at which the batch was proposed.
+/// - `current` contains the stored header for each item's key, in item order, including the headers
+///   of expired entries.
+/// - `revision` and `stamp` are the store's last revision and timestamp.
+/// - `proposed` is the time at which the batch was proposed. It must come from the system clock. If
+///   it came from the store clock, successive batches with future timestamps could push the store
+///   clock forward step by step.
 ///
-/// A batch whose entries are all there already is answered as restored whatever revision it expects, so that a caller who does not
-/// know what became of it can send it again. An entry that has expired counts as there where it is not: it may have been reclaimed.
-/// `proposed` must be the clock's own time: measured from stamps, entries from the future could lead store time on step by step.
+/// If all entries are already stored, the batch is reported as restored regardless of the revision
+/// that it expects. A caller that does not know the outcome can therefore retry safely. A missing
+/// entry counts as stored if it has expired, because it may have been reclaimed.
 #[must_use]
 pub fn evaluate_restore<'a>(
     batch: &'a RestoreBatch,
@@ -156,18 +167,20 @@ pub fn evaluate_restore<'a>(
     stamp: Timestamp,
     proposed: Timestamp,
 ) -> RestoreEvaluation<'a> {
-    debug_assert_eq!(batch.items().len(), current.len(), "a header for each item");
+    debug_assert_eq!(batch.items().len(), current.len(), "there must be one header for each item");
     let without_changes =
         |outcome| RestoreEvaluation { outcome, entries: Vec::new(), revision, stamp };
     let now = stamp.max(proposed);
     let is_restored = |item: &RestoreItem, stored: &Option<Header>| match stored {
-        // Every store counts its revisions from 1: the same number alone would not show that it is the same entry.
+        // Compare the whole header. Every store numbers its revisions from 1, so an equal revision
+        // does not prove that the entry is the same.
         Some(header) => *header == item.header,
         None => !item.header.is_live(now),
     };
     let pairs = || batch.items.iter().zip(current);
     if batch.expected != revision {
-        // One at least must be stored: entries that have all expired would prove nothing of what was restored here.
+        // At least one entry must be stored, because missing expired entries do not prove that this
+        // batch was ever restored here.
         let is_retry = pairs().all(|(item, stored)| is_restored(item, stored))
             && current.iter().any(Option::is_some);
         return without_changes(if is_retry {
@@ -184,7 +197,8 @@ pub fn evaluate_restore<'a>(
     if !occupied.is_empty() {
         return without_changes(RestoreOutcome::Occupied(occupied));
     }
-    // Store time never goes back: an entry from the far future would take it along for ever.
+    // An entry from the far future would advance the store clock permanently, because that clock
+    // never moves back.
     let latest = stamp.max(proposed.plus_seconds(CLOCK_JUMP_SECONDS_MAX));
     let ahead: Vec<_> = pairs()
         .enumerate()
@@ -277,7 +291,8 @@ mod tests {
         }
     }
 
-    /// A batch of expired entries was taken for a repeat in a store that had never seen them, and opened it for the next batch.
+    /// If a batch of expired entries were mistaken for a retry, a store that had never seen them
+    /// would return its revision and then accept the next batch.
     #[test]
     fn batch_of_only_expired_entries_is_not_treated_as_retry() {
         let mut expired = item("a", 9);
@@ -289,7 +304,8 @@ mod tests {
         );
     }
 
-    /// Each batch could move store time on by an hour, and the next was measured from there.
+    /// The limit is relative to the system clock. Otherwise each batch could advance the store
+    /// clock by another hour.
     #[test]
     fn future_entries_cannot_advance_store_clock_repeatedly() {
         let ahead = NOW.plus_seconds(CLOCK_JUMP_SECONDS_MAX);
@@ -314,7 +330,7 @@ mod tests {
             Header { created_at: Timestamp::ZERO, ..header },
             Header { expires_at: Some(header.updated_at), ..header },
         ] {
-            assert!(with(invalid).is_err(), "{invalid:?} was taken");
+            assert!(with(invalid).is_err(), "{invalid:?} was accepted");
         }
         let mut ahead = item("a", 1);
         ahead.header.updated_at = NOW.plus_seconds(CLOCK_JUMP_SECONDS_MAX + 1);

@@ -1,8 +1,9 @@
-//! `Ttl`: how long an entry lives.
+//! Defines `Ttl`, the lifetime of an entry.
 
 use crate::{Timestamp, limits::TTL_SECONDS_MAX};
 
-/// A time to live: counted from the stamp of the write, or up to a deadline.
+/// The lifetime of an entry, either as a duration from the timestamp of the write or as an absolute
+/// deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ttl(Lifetime);
 
@@ -12,30 +13,30 @@ enum Lifetime {
     Until(Timestamp),
 }
 
-/// The number is not a time to live.
+/// The error returned when a TTL is out of range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("ttl is a whole number of seconds from 1 to {TTL_SECONDS_MAX}")]
+#[error("ttl must be an integer number of seconds from 1 to {TTL_SECONDS_MAX}")]
 pub struct TtlError;
 
-/// The last deadline, 9999-01-01: RFC 3339 has four digits for the year.
+/// The latest deadline is 9999-01-01, because RFC 3339 allows only four digits for the year.
 const DEADLINE_MAX: Timestamp = Timestamp::from_micros(253_370_764_800_000_000);
-/// Flags of [`Ttl::code`].
+/// `MILLIS` and `UNTIL` are the flag bits of [`Ttl::code`].
 const MILLIS: u64 = 1 << 62;
 const UNTIL: u64 = 1 << 63;
 
 impl Ttl {
-    /// Checks a number of seconds.
+    /// Creates a TTL from a number of seconds.
     ///
     /// # Errors
-    /// It is 0 or above ten years.
+    /// Fails if the duration is 0 or longer than ten years.
     pub fn from_seconds(seconds: u64) -> Result<Self, TtlError> {
         Self::from_millis(seconds.saturating_mul(1_000))
     }
 
-    /// Checks a number of milliseconds. HTTP takes whole seconds alone.
+    /// Creates a TTL from a number of milliseconds. The HTTP API only accepts whole seconds.
     ///
     /// # Errors
-    /// It is 0 or above ten years.
+    /// Fails if the duration is 0 or longer than ten years.
     pub fn from_millis(millis: u64) -> Result<Self, TtlError> {
         if (1..=TTL_SECONDS_MAX * 1_000).contains(&millis) {
             Ok(Self(Lifetime::Millis(millis)))
@@ -44,13 +45,15 @@ impl Ttl {
         }
     }
 
-    /// Up to a deadline, in the year 9999 at the latest. HTTP takes none.
+    /// Creates a TTL that ends at `deadline`, which is capped at the year 9999. The HTTP API does
+    /// not accept deadlines.
     #[must_use]
     pub fn until(deadline: Timestamp) -> Self {
         Self(Lifetime::Until(deadline.clamp(Timestamp::ZERO, DEADLINE_MAX)))
     }
 
-    /// The seconds, rounded up. A deadline gives more than [`Self::from_seconds`] takes, so it can't pass for a duration.
+    /// Returns the duration in seconds, rounded up. For a deadline, returns a number that
+    /// [`Self::from_seconds`] rejects, so that it cannot be mistaken for a duration.
     #[must_use]
     pub const fn as_seconds(self) -> u64 {
         match self.0 {
@@ -59,7 +62,8 @@ impl Ttl {
         }
     }
 
-    /// The expiry of an entry that is written at this stamp. It is always later than the stamp, as restores and checks demand.
+    /// Returns the expiry time of an entry written at `stamp`. The result is always later than
+    /// `stamp`, which restores and integrity checks require.
     #[must_use]
     pub fn expires_at(self, stamp: Timestamp) -> Timestamp {
         match self.0 {
@@ -70,13 +74,14 @@ impl Ttl {
         }
     }
 
-    /// Whether it is a duration of whole seconds.
+    /// Returns whether the TTL is a duration in whole seconds.
     #[must_use]
     pub const fn is_whole_seconds(self) -> bool {
         matches!(self.0, Lifetime::Millis(millis) if millis.is_multiple_of(1_000))
     }
 
-    /// Its form in request hashes and between nodes: whole seconds as they are, all else with a flag. Never 0 or `u64::MAX`.
+    /// Encodes the TTL for request hashes and for messages between nodes. Whole seconds are encoded
+    /// as a plain number, and all other TTLs have a flag bit. The result is never 0 or `u64::MAX`.
     #[must_use]
     pub const fn code(self) -> u64 {
         match self.0 {
@@ -86,10 +91,10 @@ impl Ttl {
         }
     }
 
-    /// Reads a [`Self::code`].
+    /// Decodes a TTL that was encoded with [`Self::code`].
     ///
     /// # Errors
-    /// The number is none.
+    /// Fails if the number is not a valid encoding.
     pub fn from_code(code: u64) -> Result<Self, TtlError> {
         match code {
             UNTIL.. => Ok(Self::until(Timestamp::from_micros((code - UNTIL).cast_signed()))),

@@ -1,4 +1,4 @@
-//! `Value`: the bytes of a value, and its media type if it has one.
+//! Defines `Value`, which consists of bytes and an optional media type.
 
 use std::{fmt, ops::Deref, sync::Arc};
 
@@ -6,23 +6,28 @@ use bytes::Bytes;
 
 use crate::{json::check_json, limits::MEDIA_TYPE_BYTES_MAX};
 
-/// What a value's bytes are, as HTTP names it. Cheap to clone.
+/// The media type of a value, as in an HTTP `Content-Type` header. It is cheap to clone.
 #[derive(Clone, PartialEq, Eq)]
 pub struct MediaType(Arc<str>);
 
-/// The text is not a media type.
+/// The error returned when a string is not a valid media type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a media type has 1 to {MEDIA_TYPE_BYTES_MAX} visible ASCII characters, such as image/png")]
+#[error(
+    "a media type must have 1 to {MEDIA_TYPE_BYTES_MAX} visible ASCII characters, such as \
+     image/png"
+)]
 pub struct MediaTypeError;
 
 impl MediaType {
-    /// The type of values that are JSON.
+    /// The media type of JSON values.
     pub const JSON: &str = "application/json";
 
-    /// Checks a text and makes it a media type. Spaces may stand between its parameters; JSON has none that mean anything, and loses them.
+    /// Validates `text` and creates a media type. Spaces are allowed between parameters. Parameters
+    /// of `application/json` are dropped, because they have no meaning.
     ///
     /// # Errors
-    /// It is empty, too long, or holds something else than visible ASCII characters.
+    /// Fails if `text` is empty or too long, has no slash, has surrounding spaces, or contains
+    /// anything other than spaces and visible ASCII characters.
     pub fn new(text: &str) -> Result<Self, MediaTypeError> {
         let is_visible = text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
         let is_well_formed = !text.is_empty()
@@ -36,19 +41,19 @@ impl MediaType {
         Ok(if essence.eq_ignore_ascii_case(Self::JSON) { Self::json() } else { Self(text.into()) })
     }
 
-    /// The type of a value that is JSON.
+    /// Returns the media type of JSON values.
     #[must_use]
     pub fn json() -> Self {
         Self(Self::JSON.into())
     }
 
-    /// Whether the value is one JSON document, which is shown as such.
+    /// Returns whether this is the JSON media type. Responses embed values of this type as JSON.
     #[must_use]
     pub fn is_json(&self) -> bool {
         &*self.0 == Self::JSON
     }
 
-    /// The type as text.
+    /// Returns the media type as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -61,8 +66,8 @@ impl fmt::Debug for MediaType {
     }
 }
 
-/// What is stored under a key. Its parts can be read and not changed, so a value of the type JSON is a document that all clients can
-/// read: answers embed it as it is.
+/// The data stored under a key. A value is immutable, which guarantees that a value with the JSON
+/// media type is a document that all clients can parse. Responses can therefore embed it verbatim.
 ///
 /// ```compile_fail,E0594
 /// let mut value = kvstore_types::Value::from("{");
@@ -74,17 +79,17 @@ pub struct Value(ValueParts);
 /// The parts of a [`Value`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ValueParts {
-    /// The bytes.
+    /// The content of the value.
     pub bytes: Bytes,
-    /// What they are; `None` for text and for bytes without a type.
+    /// The media type, or `None` for plain strings and untyped bytes.
     pub media_type: Option<MediaType>,
 }
 
 impl Value {
-    /// Bytes of some type as a value.
+    /// Creates a value with an optional media type.
     ///
     /// # Errors
-    /// The type is JSON, and some client could not read them.
+    /// Fails if the media type is JSON and the bytes are not a document that all clients can parse.
     pub fn new(bytes: impl Into<Bytes>, media_type: Option<MediaType>) -> Result<Self, String> {
         let bytes = bytes.into();
         if media_type.as_ref().is_some_and(MediaType::is_json) {
@@ -93,41 +98,43 @@ impl Value {
         Ok(Self::from_stored(bytes, media_type))
     }
 
-    /// A JSON document as a value.
+    /// Creates a JSON value.
     ///
     /// # Errors
-    /// Says what some client could not read.
+    /// Returns a description of the problem if `text` is not a document that all clients can parse.
     pub fn json(text: &str) -> Result<Self, String> {
         check_json(text).map(|()| {
             Self::from_stored(Bytes::copy_from_slice(text.as_bytes()), Some(MediaType::json()))
         })
     }
 
-    /// A value that was checked before it was stored. For backends alone, as the test `tidy` checks.
+    /// Creates a value without validation, for data that was validated before it was stored. Only
+    /// backends may call this, which the `tidy` test enforces.
     #[must_use]
     pub const fn from_stored(bytes: Bytes, media_type: Option<MediaType>) -> Self {
         Self(ValueParts { bytes, media_type })
     }
 
-    /// Takes it apart.
+    /// Splits the value into its bytes and media type.
     #[must_use]
     pub fn into_parts(self) -> ValueParts {
         self.0
     }
 
-    /// The same value, whose bytes keep something alive, such as their share of a memory budget.
+    /// Attaches `kept`, such as a memory reservation, to the value's bytes so that it is dropped
+    /// together with them.
     #[must_use]
     pub fn keeping(self, kept: impl Send + 'static) -> Self {
         Self::from_stored(keep_alive(self.0.bytes, kept), self.0.media_type)
     }
 
-    /// Bytes of the value alone.
+    /// Returns the length in bytes, excluding the media type.
     #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether the value has no bytes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
@@ -148,7 +155,8 @@ impl Deref for Value {
     }
 }
 
-/// Bytes that keep something alive: it is dropped with the last handle to them, be it one in a socket's write queue.
+/// Wraps `bytes` so that `kept` is dropped together with the last reference to them, even if that
+/// reference is in a socket's write queue.
 #[must_use]
 pub fn keep_alive(bytes: impl AsRef<[u8]> + Send + 'static, kept: impl Send + 'static) -> Bytes {
     struct GuardedBytes<B, K>(B, K);
@@ -186,7 +194,7 @@ mod tests {
         assert_eq!(MediaType::new("Application/JSON ; charset=utf-8"), Ok(MediaType::json()));
         let long = format!("a/{}", "b".repeat(MEDIA_TYPE_BYTES_MAX));
         for text in ["", "png", " a/b", "a/b\r\nX: y", "a/é", "a/\u{7f}", &long] {
-            assert_eq!(MediaType::new(text), Err(MediaTypeError), "{text:?} was taken");
+            assert_eq!(MediaType::new(text), Err(MediaTypeError), "{text:?} was accepted");
         }
     }
 }

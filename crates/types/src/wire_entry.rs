@@ -1,5 +1,6 @@
-//! `WireEntry`: the JSON form of an entry, with the one list of its members. Restore, import and the client read it, and the OpenAPI
-//! document describes it by the same list. What a member's text means is left to them.
+//! Defines `WireEntry`, the JSON representation of an entry, and the authoritative list of its
+//! fields. Restore, import and the client parse entries with this type, and the OpenAPI schema is
+//! generated from the same list. Callers interpret the field values themselves.
 
 use std::fmt;
 
@@ -11,55 +12,55 @@ use serde_json::value::RawValue;
 
 use crate::json::Text;
 
-/// A member of an entry's JSON form.
+/// Describes a field of an entry's JSON representation.
 #[derive(Debug, Clone, Copy)]
 pub struct WireMember {
-    /// Its name.
+    /// The field name.
     pub name: &'static str,
-    /// Its type.
+    /// The type of the field.
     pub form: MemberForm,
-    /// Whether a whole entry may lack it.
+    /// Whether a complete entry may omit the field.
     pub is_optional: bool,
-    /// What it means.
+    /// The description of the field in the API documentation.
     pub description: &'static str,
 }
 
-/// The type of a member.
+/// The type of an entry field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberForm {
-    /// Any JSON; `null` too.
+    /// Any JSON value, including `null`.
     Json,
     /// A string.
     Text,
-    /// A whole number from 1 on.
+    /// A positive integer.
     Counter,
-    /// A time in RFC 3339, with six decimals.
+    /// An RFC 3339 timestamp with six fractional digits.
     Time,
 }
 
 macro_rules! members {
     ($($name:ident $form:ident $presence:ident $description:literal)*) => {
-        /// The members of an entry, each as its JSON text.
+        /// The fields of an entry, each as raw JSON text.
         #[derive(Debug, Clone, Copy)]
         pub struct WireEntry<'a> { $(#[doc = $description] pub $name: Option<&'a RawValue>,)* }
 
         const COUNT: usize = [$(stringify!($name)),*].len();
 
         impl<'a> WireEntry<'a> {
-            /// The names of the members, in the order of answers.
+            /// The field names, in the order in which responses list them.
             pub const NAMES: [&'static str; COUNT] = [$(stringify!($name)),*];
-            /// The members, in the same order.
+            /// The field descriptions, in the same order as [`Self::NAMES`].
             pub const MEMBERS: [WireMember; COUNT] = [$(
                 WireMember { name: stringify!($name), form: MemberForm::$form, is_optional: $presence, description: $description }
             ),*];
 
-            /// An entry of texts in the same order.
+            /// Creates an entry from raw field values in the order of [`Self::NAMES`].
             #[must_use]
             pub const fn from_texts([$($name),*]: [Option<&'a RawValue>; COUNT]) -> Self {
                 Self { $($name),* }
             }
 
-            /// The members that it has, by name.
+            /// Returns the name and raw value of each field that is present.
             pub fn members(&self) -> impl Iterator<Item = (&'static str, &'a RawValue)> + use<'a> {
                 [$((stringify!($name), self.$name)),*].into_iter().filter_map(|(name, text)| Some((name, text?)))
             }
@@ -73,20 +74,23 @@ const REQUIRED: bool = false;
 members! {
     key          Text    REQUIRED "The key."
     value        Json    REQUIRED "The value."
-    encoding     Text    OPTIONAL "There where the value is base64."
+    encoding     Text    OPTIONAL "Present if the value is encoded as base64."
     content_type Text    OPTIONAL "The media type that the value was stored with, if it has one."
-    version      Counter REQUIRED "1 at creation, one more at each update."
-    revision     Counter REQUIRED "The batch that wrote this state; the ETag."
+    version      Counter REQUIRED "Starts at 1 when the key is created and increases by one with \
+        each update."
+    revision     Counter REQUIRED "The revision of the batch that last wrote the entry. It is \
+        also the entry's ETag."
     created_at   Time    REQUIRED "When the key was created."
-    updated_at   Time    REQUIRED "When it was last written."
-    expires_at   Time    OPTIONAL "When it expires, if it does."
+    updated_at   Time    REQUIRED "When the key was last written."
+    expires_at   Time    OPTIONAL "When the key expires, if it has a TTL."
 }
 
 impl<'a> WireEntry<'a> {
-    /// Reads an object, and hands each member that is not in the list to `unknown`. A member that is `null` is absent, but for the value.
+    /// Parses a JSON object and passes each unknown field to `unknown`. A field that is `null` is
+    /// treated as missing, except for `value`.
     ///
     /// # Errors
-    /// The text is no JSON object, a member occurs twice, or `unknown` refuses one.
+    /// Fails if `text` is not a JSON object, a field occurs twice, or `unknown` rejects a field.
     pub fn parse(
         text: &'a str,
         unknown: impl FnMut(&str, &'a RawValue) -> Result<(), String>,
@@ -97,7 +101,7 @@ impl<'a> WireEntry<'a> {
     }
 }
 
-/// For answers, which may grow: unknown members are passed over.
+/// Ignores unknown fields, because newer servers may add fields to their responses.
 impl<'de> Deserialize<'de> for WireEntry<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(EntryVisitor(|_: &str, _| Ok(())))

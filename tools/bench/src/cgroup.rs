@@ -1,5 +1,6 @@
-//! A Linux cgroup (version 1 or 2) with a memory limit and an optional limit on disk read IOPS, for one server under test.
-//! It is removed when it is dropped, so its processes must have ended before.
+//! Creates a Linux cgroup (version 1 or 2) for a server under test, with a memory limit and an
+//! optional limit on disk read IOPS. The cgroup is removed on drop, so its processes must have
+//! exited by then.
 
 use std::{
     ffi::OsString,
@@ -26,7 +27,7 @@ enum CgroupVersion {
     Two,
 }
 
-/// A cgroup, removed when dropped.
+/// A cgroup that is removed on drop.
 #[derive(Debug)]
 pub(crate) struct Cgroup {
     version: CgroupVersion,
@@ -38,17 +39,18 @@ pub(crate) struct Cgroup {
 /// The I/O controller of the cgroup.
 #[derive(Debug)]
 struct IoController {
-    /// In version 1 each controller has a hierarchy of its own.
+    /// In version 1, each controller has a separate hierarchy.
     dir: PathBuf,
-    /// `major:minor`.
+    /// The device number, as `major:minor`.
     device: String,
 }
 
 impl Cgroup {
-    /// Creates a cgroup with this memory limit. Reads can be limited on the disk that holds `folder`.
+    /// Creates a cgroup with the given memory limit. Reads can later be limited on the disk that
+    /// contains `directory`.
     ///
     /// # Errors
-    /// The memory controller is missing or not writable; the message names it.
+    /// Fails if the memory controller is missing or not writable.
     pub(crate) fn create(name: &str, limit_bytes: u64, directory: &Path) -> Result<Self> {
         let (version, parent) = find_controller("memory", "memory.limit_in_bytes")?;
         let name = format!("kvstore-bench-{}-{name}", std::process::id());
@@ -57,7 +59,7 @@ impl Cgroup {
         match version {
             CgroupVersion::One => {
                 group.write("memory.limit_in_bytes", &limit_bytes.to_string())?;
-                // Exists only where swap accounting is enabled.
+                // This file exists only if swap accounting is enabled.
                 let _ = group.write("memory.memsw.limit_in_bytes", &limit_bytes.to_string());
             }
             CgroupVersion::Two => {
@@ -68,10 +70,10 @@ impl Cgroup {
         Ok(group)
     }
 
-    /// Limits the read IOPS of the processes in the cgroup; `None` removes the limit.
+    /// Limits the read IOPS of the processes in the cgroup. `None` removes the limit.
     ///
     /// # Errors
-    /// The I/O controller is missing or not writable; the message names it.
+    /// Fails if the I/O controller is missing or not writable.
     pub(crate) fn limit_disk_reads(&self, per_second: Option<u64>) -> Result<()> {
         let IoController { dir, device } =
             self.disk.as_ref().map_err(|error| anyhow!("{error:#}"))?;
@@ -89,7 +91,8 @@ impl Cgroup {
         fs::write(&path, &limit).with_context(|| format!("writing {limit:?} to {}", path.display()))
     }
 
-    /// A wrapper command that joins the cgroup before it executes the program, so that all of the program's memory is counted.
+    /// Returns a wrapper command that joins the cgroup before it executes the program, so that all
+    /// of the program's memory is counted.
     pub(crate) fn wrapper(&self) -> [OsString; 5] {
         let script = r#"echo $$ > "$0" && echo $$ > "$1" && shift && exec "$@""#;
         let disk_dir = self.disk.as_ref().map_or(&self.dir, |disk| &disk.dir);
@@ -102,7 +105,7 @@ impl Cgroup {
         ]
     }
 
-    /// Processes in the cgroup that the OOM killer killed.
+    /// Returns the number of processes in the cgroup that the OOM killer has killed.
     pub(crate) fn oom_kills(&self) -> Result<u64> {
         let (file, name) = match self.version {
             CgroupVersion::One => ("memory.oom_control", "oom_kill"),
@@ -111,7 +114,8 @@ impl Cgroup {
         self.field(file, name)
     }
 
-    /// Anonymous memory in bytes. Unlike the page cache, the kernel can't reclaim it by dropping pages.
+    /// Returns the anonymous memory in bytes. Unlike the page cache, the kernel cannot reclaim it
+    /// by dropping pages.
     pub(crate) fn anonymous_bytes(&self) -> Result<u64> {
         let name = match self.version {
             CgroupVersion::One => "total_rss",
@@ -146,7 +150,8 @@ impl Drop for Cgroup {
 }
 
 impl IoController {
-    /// The I/O controller for the cgroup `name`, whose memory controller is at `memory_dir`.
+    /// Sets up the I/O controller for the cgroup `name`, whose memory controller is at
+    /// `memory_dir`.
     fn new(
         directory: &Path,
         name: &str,
@@ -167,7 +172,8 @@ impl IoController {
     }
 }
 
-/// The version and the directory of a controller. `file` exists in version 1 only.
+/// Returns the cgroup version and the directory of a controller. `file` is a file that exists only
+/// in version 1.
 fn find_controller(controller: &str, file: &str) -> Result<(CgroupVersion, PathBuf)> {
     let one = Path::new(ROOT).join(controller);
     if one.join(file).exists() {
@@ -186,11 +192,12 @@ fn find_controller(controller: &str, file: &str) -> Result<(CgroupVersion, PathB
 
 fn create_cgroup_dir(parent: &Path, name: &str) -> Result<PathBuf> {
     let dir = parent.join(name);
-    fs::create_dir(&dir).with_context(|| format!("making the cgroup {}", dir.display()))?;
+    fs::create_dir(&dir).with_context(|| format!("creating the cgroup {}", dir.display()))?;
     Ok(dir)
 }
 
-/// The block device that holds a folder, as `major:minor`. Limits apply to whole disks, not to partitions.
+/// Returns the block device that contains `directory`, as `major:minor`. Limits apply to whole
+/// disks, so a partition is resolved to its disk.
 fn block_device(directory: &Path) -> Result<String> {
     let device = fs::metadata(directory)?.dev();
     let sysfs_path = PathBuf::from(format!(
@@ -200,7 +207,7 @@ fn block_device(directory: &Path) -> Result<String> {
     ));
     let mut dir = sysfs_path
         .canonicalize()
-        .with_context(|| format!("{} is on no disk of its own", directory.display()))?;
+        .with_context(|| format!("{} is not on a block device", directory.display()))?;
     if dir.join("partition").exists() {
         dir.pop();
     }
@@ -232,7 +239,7 @@ impl MemorySampler {
         Self { peak, task }
     }
 
-    /// The peak in bytes since the last call.
+    /// Returns the peak in bytes since the last call.
     pub(crate) fn take_peak(&self) -> u64 {
         self.peak.swap(0, Ordering::Relaxed)
     }

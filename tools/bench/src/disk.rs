@@ -1,7 +1,8 @@
-//! A disk probe: the fsync latency of a plain program that overwrites blocks of a file and syncs each one.
+//! Measures the disk's fsync latency with a simple loop that overwrites blocks of a file and syncs
+//! each one.
 //!
-//! A server that syncs before it acknowledges a write can't have a steadier latency than that. So tail latencies are reported
-//! together with the stalls of the disk.
+//! A server that syncs before it acknowledges a write cannot have a more stable latency than this
+//! loop. Tail latencies are therefore reported together with the disk's stalls.
 
 use std::{
     fmt,
@@ -17,28 +18,30 @@ use tempfile::NamedTempFile;
 
 use crate::load::RunDeadline;
 
-/// A sync that takes longer counts as a stall.
+/// A sync that takes longer than this counts as a stall.
 const STALL_THRESHOLD: Duration = Duration::from_millis(5);
-/// The largest share of time in stalls that leaves percentiles alone. With a hundredth, stalls would decide p99.
+/// The largest fraction of time in stalls that does not affect the percentiles. At 1%, stalls would
+/// determine p99.
 const STALL_FRACTION_MAX: f64 = 0.001;
 const BLOCK_BYTES: usize = 4096;
-/// Few enough for the page cache to hold the file, and more than one, so that no block is written twice in a row.
+/// The file is small enough to fit in the page cache. It has more than one block so that no block
+/// is written twice in a row.
 const BLOCKS: u64 = 256;
 
-/// The fsync latencies of a probe.
+/// The fsync latencies that a probe measured.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct FsyncStats {
     median: Duration,
     longest: Duration,
-    /// The share of time in stalls. Pauses count as time without stalls.
+    /// The fraction of time spent in stalls. Pauses count as time without stalls.
     stall_fraction: f64,
 }
 
 impl FsyncStats {
-    /// Runs the probe in a folder until `stop`, with a pause between two syncs.
+    /// Runs the probe in `directory` until `stop`, pausing between syncs.
     ///
     /// # Errors
-    /// The file can't be created, written or synced.
+    /// Fails if the file cannot be created, written or synced.
     pub(crate) async fn probe(
         directory: &Path,
         pause: Duration,
@@ -52,7 +55,7 @@ impl FsyncStats {
             .context("the disk probe")
     }
 
-    /// Whether stalls are rare enough to ignore.
+    /// Returns whether stalls are rare enough to ignore.
     pub(crate) fn is_stable(&self) -> bool {
         self.stall_fraction <= STALL_FRACTION_MAX
     }
@@ -63,7 +66,7 @@ impl fmt::Display for FsyncStats {
         let ms = |time: Duration| time.as_secs_f64() * 1e3;
         write!(
             f,
-            "p50 {:.2} ms, {:.1} at most, {:.2} % of the time in stalls",
+            "p50 {:.2} ms, max {:.1} ms, {:.2} % of the time in stalls",
             ms(self.median),
             ms(self.longest),
             self.stall_fraction * 100.0
@@ -71,7 +74,7 @@ impl fmt::Display for FsyncStats {
     }
 }
 
-/// Ends the probe's thread if its future is dropped.
+/// Stops the probe's thread if its future is dropped.
 struct StopOnDrop(RunDeadline);
 
 impl Drop for StopOnDrop {
@@ -80,11 +83,14 @@ impl Drop for StopOnDrop {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a pause of a load is no wait for a condition")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "this sleep paces the load and does not wait for a condition"
+)]
 fn overwrite(file: &File, pause: Duration, stop: &RunDeadline) -> Result<FsyncStats> {
     let block = [1; BLOCK_BYTES];
     let write = |index: u64| file.write_all_at(&block, index * BLOCK_BYTES as u64);
-    // The first write of a block allocates it, and the file system's work for that is not to be measured.
+    // The first write to a block allocates it, which should not be part of the measurement.
     for index in 0..BLOCKS {
         write(index)?;
     }
@@ -136,14 +142,21 @@ mod tests {
             FsyncStats { stall_fraction: 0.0, ..stalls.clone() }.is_stable()
                 && !FsyncStats { stall_fraction: 0.01, ..stalls }.is_stable()
         );
-        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0, "the file is gone");
+        assert_eq!(
+            std::fs::read_dir(directory.path()).unwrap().count(),
+            0,
+            "the probe's file should be removed"
+        );
         let stop = RunDeadline::after(Duration::from_secs(600));
         let dropped = tokio::time::timeout(
             Duration::from_millis(1),
             FsyncStats::probe(directory.path(), Duration::ZERO, stop.clone()),
         )
         .await;
-        assert!(dropped.is_err() && stop.is_past(Instant::now()), "what nobody waits for is ended");
+        assert!(
+            dropped.is_err() && stop.is_past(Instant::now()),
+            "dropping the future should stop the probe"
+        );
         assert!(
             FsyncStats::probe(
                 &directory.path().join("missing"),

@@ -1,4 +1,5 @@
-//! An HTTP/1.1 client with one connection to loopback, for setup and checks. It has no connection pool and no retries.
+//! An HTTP/1.1 client with one connection to loopback, for setup and checks. It has no connection
+//! pool and no retries.
 
 use std::{
     future::{Future, poll_fn},
@@ -17,18 +18,19 @@ use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
 
-/// The time-out of a request.
+/// The timeout for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One keep-alive connection.
 pub(crate) struct HttpClient {
     sender: SendRequest<Full<Bytes>>,
-    /// Polled by the task that waits for the response. A task of its own would cost two more context switches per request.
+    /// Polled by the task that waits for the response, because a separate task would add two
+    /// context switches per request.
     connection: Connection<TokioIo<TcpStream>, Full<Bytes>>,
     host: String,
 }
 
-/// A response with its whole body.
+/// A response with its complete body.
 #[derive(Debug)]
 pub(crate) struct HttpResponse {
     pub(crate) status: StatusCode,
@@ -72,7 +74,7 @@ impl HttpClient {
         let driven = drive(Pin::new(connection), exchange);
         Ok(tokio::time::timeout(REQUEST_TIMEOUT, driven)
             .await
-            .with_context(|| format!("no answer within {REQUEST_TIMEOUT:?}"))??)
+            .with_context(|| format!("no response within {REQUEST_TIMEOUT:?}"))??)
     }
 
     pub(crate) async fn get(&mut self, path: &str) -> Result<HttpResponse> {
@@ -80,7 +82,8 @@ impl HttpClient {
         self.send(request).await
     }
 
-    /// Sends a POST with a JSON body and parses the JSON response. A status other than 2xx is an error.
+    /// Sends a POST with a JSON body and parses the JSON response. A status other than 2xx is an
+    /// error.
     pub(crate) async fn post_json<T: DeserializeOwned>(
         &mut self,
         path: &str,
@@ -104,11 +107,12 @@ async fn drive<T>(
     let mut exchange = pin!(exchange);
     let mut is_open = true;
     poll_fn(|cx| {
-        // Before the connection, which then finds the request to send; and after it, since it brings the response.
+        // Poll the exchange first, so that the connection has a request to send. It is polled again
+        // afterward to pick up the response.
         if let Poll::Ready(result) = exchange.as_mut().poll(cx) {
             return Poll::Ready(result);
         }
-        // The exchange returns the error of a broken connection.
+        // If the connection fails, the exchange reports the error.
         is_open = is_open && connection.as_mut().poll(cx).is_pending();
         exchange.as_mut().poll(cx)
     })
@@ -116,13 +120,14 @@ async fn drive<T>(
 }
 
 impl HttpResponse {
-    /// Parses the body as JSON. A status other than 2xx is an error that contains the start of the body.
+    /// Parses the body as JSON. A status other than 2xx is an error that contains the start of the
+    /// body.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T> {
         if !self.status.is_success() {
-            bail!("answered {}: {}", self.status, self.body_excerpt());
+            bail!("the server returned {}: {}", self.status, self.body_excerpt());
         }
         serde_json::from_slice(&self.body)
-            .with_context(|| format!("unexpected answer: {}", self.body_excerpt()))
+            .with_context(|| format!("unexpected response: {}", self.body_excerpt()))
     }
 
     fn body_excerpt(&self) -> String {

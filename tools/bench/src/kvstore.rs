@@ -1,4 +1,5 @@
-//! The system under test: a `kvstore serve` process with a temporary data directory, and checks of its responses and metrics.
+//! Runs the system under test, a `kvstore serve` process with a temporary data directory, and
+//! checks its responses and metrics.
 
 use std::{
     path::{Path, PathBuf},
@@ -20,9 +21,9 @@ use crate::{
 
 /// The configuration of a server.
 pub(crate) struct Setup<'a> {
-    /// The binary.
+    /// The path of the `kvstore` binary.
     pub(crate) binary: &'a Path,
-    /// The parent folder of the data directory.
+    /// The parent directory of the data directory.
     pub(crate) work_dir: &'a Path,
     pub(crate) cgroup: Option<&'a Cgroup>,
     /// Settings that differ from the defaults, as environment variables.
@@ -51,17 +52,18 @@ impl Kvstore {
         Ok(server)
     }
 
-    /// The target for load generators.
+    /// Returns the target for load generators.
     pub(crate) const fn server(&self) -> LoadTarget {
         LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Kvstore }
     }
 
-    /// The total size of the files in the data directory whose names end like this.
+    /// Returns the total size of the files in the data directory whose names end with `extension`.
     pub(crate) fn stored_bytes(&self, extension: &str) -> u64 {
         total_file_bytes(&self.launch.data_dir, extension)
     }
 
-    /// Starts a new process with the same data. Returns the time from exec to the first successful read of `known`.
+    /// Starts a new process with the same data. Returns the time from exec until the key `known`
+    /// can be read.
     pub(crate) async fn restart(&mut self, known: u64) -> Result<Duration> {
         self.process = self.launch.start()?;
         self.wait_for(&key_path(known)).await
@@ -95,7 +97,7 @@ impl Kvstore {
         Ok(response.body)
     }
 
-    /// A smoke test: sends one request of each measured operation and checks the responses.
+    /// Sends one request of each measured operation as a smoke test and checks the responses.
     pub(crate) async fn check_operations(
         &self,
         keys: u64,
@@ -108,20 +110,20 @@ impl Kvstore {
             Bytes::from(format!(r#"{{"value":"{}"}}"#, crate::workload::value(1, value_bytes)));
         let request = http.request(Method::PUT, &key_path(1), body)?;
         let entry: Entry = http.send(request).await?.json()?;
-        ensure!(entry.key == key(1) && entry.value.len() == value_bytes, "PUT answered {entry:?}");
+        ensure!(entry.key == key(1) && entry.value.len() == value_bytes, "PUT returned {entry:?}");
         self.check_entry(keys - 1, value_bytes).await?;
 
         let found: Page =
             http.get_json(&format!("{BASE}/kv/?start={}&limit={page}", key(0))).await?;
         ensure!(
             found.count == page && found.results.len() == page,
-            "a page of {page} held {}",
+            "expected a page of {page} entries, but got {}",
             found.results.len()
         );
         for (number, entry) in found.results.iter().enumerate() {
             ensure!(
                 entry.key == key(number as u64) && entry.value.len() == value_bytes,
-                "a page held {entry:?}"
+                "unexpected entry in a page: {entry:?}"
             );
         }
 
@@ -130,16 +132,16 @@ impl Kvstore {
         let entries: Vec<Entry> = http.send(request).await?.json()?;
         ensure!(
             entries.len() == batch,
-            "a batch of {batch} answered with {} entries",
+            "a batch of {batch} items returned {} entries",
             entries.len()
         );
         Ok(())
     }
 
-    /// The sum of a Prometheus metric over its labels; `None` if it does not exist.
+    /// Returns the sum of a Prometheus metric over all its labels, or `None` if it does not exist.
     pub(crate) async fn metric(&self, name: &str) -> Result<Option<f64>> {
         let response = self.connect().await?.get("/metrics").await?;
-        ensure!(response.status.is_success(), "/metrics answered {}", response.status);
+        ensure!(response.status.is_success(), "/metrics returned {}", response.status);
         Ok(metric_sum(&String::from_utf8_lossy(&response.body), name))
     }
 
@@ -149,7 +151,8 @@ impl Kvstore {
     }
 }
 
-/// The total size of the files below a directory whose names end like this. Files deleted meanwhile are skipped.
+/// Returns the total size of the files under `dir` whose names end with `extension`. Files that are
+/// deleted during the scan are skipped.
 fn total_file_bytes(dir: &Path, extension: &str) -> u64 {
     let Ok(entries) = std::fs::read_dir(dir) else { return 0 };
     entries
@@ -166,14 +169,18 @@ fn total_file_bytes(dir: &Path, extension: &str) -> u64 {
         .sum()
 }
 
-/// The server's binary: the given one, or `kvstore` beside this program.
+/// Returns the path of the server binary. The default is `kvstore` in the same directory as this
+/// program.
 pub(crate) fn binary(explicit: Option<&Path>) -> Result<PathBuf> {
     let path = match explicit {
         Some(path) => path.to_path_buf(),
         None => std::env::current_exe()?.with_file_name("kvstore"),
     };
     path.canonicalize().with_context(|| {
-        format!("no kvstore at {}; build it, or name it with --server", path.display())
+        format!(
+            "kvstore was not found at {}; build it, or specify its path with --server",
+            path.display()
+        )
     })
 }
 
@@ -191,7 +198,8 @@ mod tests {
 
     #[test]
     fn metric_is_matched_by_exact_name_and_summed_over_labels() {
-        let text = "# HELP a_total x\n# TYPE a_total counter\na_total{l=\"x y\"} 2\na_total{l=\"z\"} 3.5\na_total_more 100\n\nb 7\n";
+        let text = "# HELP a_total x\n# TYPE a_total counter\na_total{l=\"x y\"} 2\n\
+         a_total{l=\"z\"} 3.5\na_total_more 100\n\nb 7\n";
         assert_eq!(metric_sum(text, "a_total"), Some(5.5));
         assert_eq!(metric_sum(text, "b"), Some(7.0));
         assert_eq!(metric_sum(text, "c"), None);

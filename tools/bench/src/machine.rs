@@ -1,11 +1,12 @@
-//! The hardware and the kernel on which results were measured, and the versions of the measured programs.
+//! Describes the hardware and kernel on which results were measured, and the versions of the
+//! measured programs.
 
 use std::{fmt, path::Path, time::Duration};
 
 use serde::Serialize;
 use tokio::process::Command;
 
-/// The time-out of `--version`.
+/// The timeout for running a program with `--version`.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The environment of a benchmark run.
@@ -18,7 +19,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Reads `/proc`.
+    /// Reads this machine's properties from `/proc`.
     pub(crate) fn detect() -> Self {
         let field = |path: &str, name: &str| -> Option<String> {
             let text = std::fs::read_to_string(path).ok()?;
@@ -48,7 +49,7 @@ impl fmt::Display for Machine {
     }
 }
 
-/// The first line of the output of `--version`.
+/// Returns the first line that `program --version` prints.
 pub(crate) async fn program_version(program: &Path) -> Option<String> {
     let command = Command::new(program).arg("--version").kill_on_drop(true).output();
     let output = tokio::time::timeout(VERSION_TIMEOUT, command).await.ok()?.ok()?;

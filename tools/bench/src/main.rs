@@ -1,8 +1,9 @@
-//! `kvstore-bench`: a comparative benchmark of throughput, latency percentiles, processor time and memory. It measures kvstore,
-//! Redis, etcd and PostgreSQL on one machine, and checks the results against performance targets.
+//! `kvstore-bench` compares the throughput, latency percentiles, CPU time and memory usage of
+//! kvstore, Redis, etcd and PostgreSQL on one machine. It also checks the results against
+//! performance targets.
 //!
-//! Each server runs in a process of its own, on loopback, with a temporary data directory. kvstore is known by its command line and
-//! its REST API only.
+//! Each server runs as a separate process on loopback with a temporary data directory. The
+//! benchmark uses only kvstore's command line and network interfaces.
 
 mod archive;
 mod cgroup;
@@ -31,13 +32,14 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{archive::RestoreSizes, large::LargeSettings, report::Report, settings::Settings};
 
-// The same allocator as the server's, for a fair comparison with the peers in this binary.
+// Use the same allocator as the server, so that the baselines in this binary are a fair comparison.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Benchmark kvstore against Redis, etcd and PostgreSQL on this machine
 ///
-/// Exit codes: 0 all floors are met, 1 one is not, 2 the benchmark failed, 3 something could not run.
+/// Exit codes: 0 if all minimum targets are met, 1 if one is missed, 2 if the benchmark failed, and
+/// 3 if a measurement could not run.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Cli {
@@ -51,15 +53,15 @@ struct Cli {
 enum Command {
     /// Benchmark a data set larger than memory, in a cgroup with a memory limit
     Large(LargeSettings),
-    /// Measure a restore from the archive, and the rates of a server that writes one
+    /// Measure the time to restore from an archive, and the effect of archiving on throughput
     Archive(RestoreSizes),
-    /// A baseline: an HTTP route that returns a file
+    /// Run a baseline HTTP server with a single route that returns a file
     #[command(hide = true)]
     BareRoute {
-        /// The port on loopback
+        /// The loopback port to listen on
         #[arg(long)]
         port: u16,
-        /// The file
+        /// The file to return
         #[arg(long)]
         entry: PathBuf,
     },
@@ -80,7 +82,7 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     runtime.block_on(async {
         tokio::select! {
             result = measure(cli) => result,
-            // Dropping the future of the benchmark ends its processes and removes its folders.
+            // Dropping the benchmark's future kills its processes and removes its directories.
             name = interrupted() => bail!("interrupted by {}", name?),
         }
     })

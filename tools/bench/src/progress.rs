@@ -1,4 +1,4 @@
-//! Progress messages on stderr; stdout is for the results.
+//! Prints progress messages to stderr, so that stdout contains only the results.
 
 /// Prints a progress message.
 macro_rules! progress {

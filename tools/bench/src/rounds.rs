@@ -1,4 +1,5 @@
-//! Interleaved rounds: the servers are measured in turn, several times, so that noise of the machine affects all of them alike.
+//! Runs interleaved rounds. Each round measures every server once, so that noise on the machine
+//! affects all of them equally.
 
 use std::time::Duration;
 
@@ -13,23 +14,23 @@ use crate::{
     report::{Measurement, REQUESTS, RateUnit, Report},
 };
 
-/// A load generator with its target.
+/// A load generator and its target.
 pub(crate) enum Runner {
     BuiltIn(LoadTarget, WorkloadSpec),
     Redis(RedisBenchmark),
     Pgbench(Pgbench),
 }
 
-/// A server with its workload.
+/// A server and the workload to run on it.
 pub(crate) struct Contender {
     pub(crate) peer: &'static str,
-    /// The name of the workload. Servers with the same name are compared.
+    /// The name of the workload. Contenders with the same workload name are compared.
     pub(crate) load: String,
     pub(crate) unit: RateUnit,
     pub(crate) runner: Runner,
 }
 
-/// The number and the length of the rounds, and the numbers of connections.
+/// The number and duration of the rounds, and the connection counts to measure.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Schedule {
     pub(crate) rounds: usize,
@@ -38,13 +39,13 @@ pub(crate) struct Schedule {
 }
 
 impl Contender {
-    /// A contender whose rate is counted in requests.
+    /// Creates a contender whose rate is counted in requests.
     pub(crate) fn new(peer: &'static str, load: &str, runner: Runner) -> Self {
         Self { peer, load: load.to_owned(), unit: REQUESTS, runner }
     }
 }
 
-/// The same workload on each of these servers.
+/// Creates a contender for the same workload on each of `servers`.
 pub(crate) fn on_each(
     load: &str,
     plan: WorkloadSpec,
@@ -57,7 +58,7 @@ pub(crate) fn on_each(
 }
 
 impl Runner {
-    /// The name of the load generator.
+    /// Returns the name of the load generator.
     pub(crate) const fn generator(&self) -> &'static str {
         match self {
             Self::BuiltIn(..) => "kvstore-bench",
@@ -78,7 +79,8 @@ impl Runner {
     }
 }
 
-/// Runs the contenders in turn and adds their measurements to the report. Every second round has the reverse order.
+/// Runs the contenders in interleaved rounds and adds their measurements to the report. The order
+/// is reversed in every second round.
 pub(crate) async fn run_interleaved(
     contenders: &mut [Contender],
     connections: usize,

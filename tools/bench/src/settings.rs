@@ -11,49 +11,52 @@ use tempfile::TempDir;
 
 use crate::{report::RunPurpose, rounds::Schedule};
 
-/// The numbers of connections at which workloads are measured.
+/// The connection counts at which workloads are measured.
 const CONNECTIONS: [usize; 3] = [1, 64, 256];
-/// The same for a smoke test (`--quick`).
+/// The connection counts for a smoke test (`--quick`).
 const QUICK_CONNECTIONS: [usize; 1] = [64];
 const QUICK_TIME: Duration = Duration::from_millis(100);
 
-/// Options of all commands.
+/// The options that all subcommands share.
 #[derive(Debug, Args)]
 pub(crate) struct Settings {
-    /// Measure only this group; can be given several times
+    /// Measure only this group. Can be repeated
     #[arg(long, global = true, value_name = "NAME")]
     only: Vec<String>,
 
-    /// Seconds of each measurement [default: 2; 15 for `large`, 12 for `archive`]
+    /// Duration of each measurement in seconds [default: 2; 15 for `large`, 12 for `archive`]
     #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: Option<u64>,
 
-    /// Rounds of each measurement; the median counts [default: 5, and 3 for `large`]
+    /// Number of rounds per measurement, of which the median is reported [default: 5; 3 for
+    /// `large`]
     #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=99))]
     rounds: Option<u64>,
 
-    /// Smoke test: one round of a fraction of a second each, 64 connections; its figures are not representative
+    /// Run a smoke test with one very short round and 64 connections. Its results are not
+    /// representative
     #[arg(long, global = true)]
     quick: bool,
 
-    /// Write the results as JSON too
+    /// Also write the results to this file as JSON
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
 
-    /// Draw the rates as SVG too
+    /// Also draw the throughput as an SVG chart in this file
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) svg: Option<PathBuf>,
 
-    /// The kvstore binary [default: the one beside this program]
+    /// Path of the kvstore binary [default: `kvstore` in the same directory as this program]
     #[arg(long, global = true, value_name = "PATH")]
     pub(crate) server: Option<PathBuf>,
 
-    /// The folder for temporary data; it must be on a real disk [default: the system's]
+    /// Directory for temporary data, which must be on a real disk [default: the system's temporary
+    /// directory]
     #[arg(long, global = true, value_name = "DIR")]
     work_dir: Option<PathBuf>,
 }
 
-/// The default number of rounds and their default length.
+/// A benchmark's default number of rounds and their duration.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Defaults {
     pub(crate) rounds: u64,
@@ -61,7 +64,7 @@ pub(crate) struct Defaults {
 }
 
 impl Settings {
-    /// Whether `--only` selects this group.
+    /// Returns whether `--only` selects this group.
     pub(crate) fn is_selected(&self, group: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|name| name == group)
     }
@@ -71,14 +74,14 @@ impl Settings {
         for name in &self.only {
             ensure!(
                 groups.contains(&name.as_str()),
-                "there is no group {name:?}; there are {}",
+                "unknown group {name:?}; the available groups are {}",
                 groups.join(", ")
             );
         }
         Ok(())
     }
 
-    /// The schedule: options over defaults.
+    /// Returns the schedule, in which command-line options override `defaults`.
     pub(crate) fn schedule(&self, defaults: Defaults) -> Schedule {
         if self.quick {
             let time = self.seconds.map_or(QUICK_TIME, Duration::from_secs);
@@ -96,45 +99,49 @@ impl Settings {
         if self.quick { RunPurpose::Try } else { RunPurpose::Judge }
     }
 
-    /// The settings for the head of the report.
+    /// Returns the settings to show at the top of the report.
     pub(crate) fn describe(&self, defaults: Defaults) -> Vec<(&'static str, String)> {
         let Schedule { rounds, time, .. } = self.schedule(defaults);
         let mut all = vec![
             ("rounds", rounds.to_string()),
-            ("seconds of each", time.as_secs_f64().to_string()),
+            ("seconds per round", time.as_secs_f64().to_string()),
         ];
         if self.quick {
-            all.push(("note", "a smoke test, whose figures are not representative".to_owned()));
+            all.push((
+                "note",
+                "this is a smoke test, so its results are not representative".to_owned(),
+            ));
         }
         all
     }
 
-    /// Creates the work directory, which is removed when it is dropped. File systems in memory are refused: fsync is free there.
+    /// Creates the work directory, which is removed on drop. In-memory file systems are rejected
+    /// because fsync costs nothing on them.
     pub(crate) fn work_dir(&self) -> Result<TempDir> {
         let parent = self.work_dir.clone().unwrap_or_else(std::env::temp_dir);
         ensure!(
             !is_in_memory(&parent)?,
-            "{} is in memory; name a folder on a disk with --work-dir",
+            "{} is on an in-memory file system; choose a directory on a disk with --work-dir",
             parent.display()
         );
         tempfile::Builder::new()
             .prefix("kvstore-bench-")
             .tempdir_in(&parent)
-            .with_context(|| format!("making a folder in {}", parent.display()))
+            .with_context(|| format!("creating a directory in {}", parent.display()))
     }
 }
 
-/// Whether a folder is on a file system in memory (tmpfs, ramfs), where fsync is free.
+/// Returns whether `path` is on an in-memory file system (tmpfs or ramfs).
 pub(crate) fn is_in_memory(path: &Path) -> Result<bool> {
     const TMPFS: i64 = 0x0102_1994;
     const RAMFS: u32 = 0x8584_58f6;
     let kind = rustix::fs::statfs(path)
-        .with_context(|| format!("asking for the file system of {}", path.display()))?
+        .with_context(|| format!("querying the file system of {}", path.display()))?
         .f_type;
     Ok(kind == TMPFS || kind == i64::from(RAMFS))
 }
 
-/// Free bytes on the file system of a folder.
+/// Returns the free bytes on the file system that contains `path`.
 pub(crate) fn free_bytes(path: &Path) -> Result<u64> {
     let stats = rustix::fs::statvfs(path)?;
     Ok(stats.f_bavail.saturating_mul(stats.f_frsize))

@@ -1,4 +1,5 @@
-//! Command-line tools: run to completion within a time limit, with their output or their peak memory usage (RSS).
+//! Runs command-line tools with a time limit and captures their output or their peak memory usage
+//! (RSS).
 
 use std::{
     process::Stdio,
@@ -12,15 +13,15 @@ use crate::usage::peak_resident;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The cost of running a tool.
+/// The duration and memory usage of a tool's run.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ToolUsage {
     pub(crate) elapsed: Duration,
-    /// In bytes, sampled every [`SAMPLE_INTERVAL`].
+    /// The peak RSS in bytes, sampled every [`SAMPLE_INTERVAL`].
     pub(crate) peak_resident: u64,
 }
 
-/// Runs a tool to completion within a time limit, and samples its peak RSS.
+/// Runs a tool to completion within a time limit and samples its peak RSS.
 pub(crate) async fn run_measured(
     name: &'static str,
     mut command: Command,
@@ -29,19 +30,19 @@ pub(crate) async fn run_measured(
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
     let started = Instant::now();
     let child = command.spawn().with_context(|| format!("starting {name}"))?;
-    let pid = child.id().context("the process ended at once")?;
+    let pid = child.id().context("the process exited immediately")?;
     let mut peak = 0;
     let sample = async {
         loop {
-            // Fails once the process has exited.
+            // This fails once the process has exited, so keep the last sample.
             peak = peak_resident(pid).unwrap_or(peak);
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     };
     let output = tokio::select! {
         output = child.wait_with_output() => output?,
-        () = sample => bail!("sampling the memory ended"),
-        () = tokio::time::sleep(limit) => bail!("{name} did not end within {limit:?}"),
+        () = sample => bail!("memory sampling stopped unexpectedly"),
+        () = tokio::time::sleep(limit) => bail!("{name} did not finish within {limit:?}"),
     };
     ensure!(
         output.status.success(),
@@ -52,13 +53,14 @@ pub(crate) async fn run_measured(
     Ok(ToolUsage { elapsed: started.elapsed(), peak_resident: peak })
 }
 
-/// Runs a tool to completion within a time limit, and returns its stdout. The error of a failed run contains its stderr.
+/// Runs a tool to completion within a time limit and returns its stdout. If the tool fails, the
+/// error contains its stderr.
 pub(crate) async fn run_tool(name: &str, mut command: Command, limit: Duration) -> Result<String> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let child = command.spawn().with_context(|| format!("starting {name}; is it installed?"))?;
     let output = tokio::time::timeout(limit, child.wait_with_output())
         .await
-        .with_context(|| format!("{name} did not end within {limit:?}"))??;
+        .with_context(|| format!("{name} did not finish within {limit:?}"))??;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if !output.status.success() {
         bail!(

@@ -1,4 +1,5 @@
-//! Resource usage during a measurement: CPU time of the server and of the load generator, and the server's memory.
+//! Measures resource usage: the CPU time of the server and of the load generator, and the server's
+//! memory.
 
 use std::time::{Duration, Instant};
 
@@ -9,12 +10,12 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The resource usage of one measurement. Cores are CPU seconds per second.
+/// The resource usage of one measurement. Core counts are CPU seconds per second of wall time.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Usage {
     pub(crate) server_cores: f64,
     pub(crate) generator_cores: f64,
-    /// Bytes at the end of the measurement, mapped files included.
+    /// The resident bytes at the end of the measurement, including mapped files.
     pub(crate) resident: u64,
     /// The part of `resident` that is anonymous memory.
     pub(crate) anonymous: u64,
@@ -28,12 +29,12 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// Begins a measurement.
+    /// Starts a measurement.
     pub(crate) fn start(pid: u32) -> Result<Self> {
         Ok(Self { pid, started: Instant::now(), server: ProcessTime::read(pid)?.own })
     }
 
-    /// Ends the measurement. `generator` is the CPU time that the load generator used meanwhile.
+    /// Ends the measurement. `generator` is the CPU time that the load generator used during it.
     pub(crate) fn stop(&self, generator: Duration) -> Result<Usage> {
         let elapsed = self.started.elapsed().as_secs_f64();
         let server = ProcessTime::read(self.pid)?.own.saturating_sub(self.server);
@@ -48,21 +49,21 @@ impl Meter {
     }
 }
 
-/// CPU time of the calling thread.
+/// Returns the CPU time of the calling thread.
 pub(crate) fn thread_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
-/// CPU time of the child processes that have exited.
+/// Returns the CPU time of all child processes that have exited.
 pub(crate) fn children_time() -> Result<Duration> {
     Ok(ProcessTime::read(std::process::id())?.children)
 }
 
-/// CPU time of a process, user and system together.
+/// The combined user and system CPU time of a process.
 #[derive(Debug, PartialEq, Eq)]
 struct ProcessTime {
     own: Duration,
-    /// That of children that it waited for.
+    /// The CPU time of the children that the process has waited for.
     children: Duration,
 }
 
@@ -70,11 +71,13 @@ impl ProcessTime {
     /// Reads `/proc/PID/stat`.
     fn read(pid: u32) -> Result<Self> {
         let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        Self::parse(&text, clock_ticks_per_second()).context("no times in the process's stat")
+        Self::parse(&text, clock_ticks_per_second())
+            .context("the process's stat file contains no CPU times")
     }
 
     fn parse(stat: &str, ticks_per_second: u64) -> Option<Self> {
-        // The name of the program is in parentheses and may contain spaces and parentheses, so the fields are counted from its end.
+        // The program name is in parentheses and may itself contain spaces and parentheses, so
+        // count the fields from the last closing parenthesis.
         let (_, after) = stat.rsplit_once(") ")?;
         let fields: Vec<&str> = after.split_whitespace().collect();
         let sum = |first: usize| -> Option<Duration> {
@@ -86,10 +89,10 @@ impl ProcessTime {
     }
 }
 
-/// Memory usage of a process, in bytes.
+/// The memory usage of a process, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ProcessMemory {
-    /// Resident set size (RSS), mapped files included.
+    /// The resident set size (RSS), including mapped files.
     pub(crate) resident: u64,
     /// Anonymous resident pages.
     pub(crate) anonymous: u64,
@@ -110,7 +113,7 @@ impl ProcessMemory {
     }
 }
 
-/// The peak RSS of a process in bytes, mapped files included.
+/// Returns the peak RSS of a process in bytes, including mapped files.
 pub(crate) fn peak_resident(pid: u32) -> Result<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     kib_field(&text, "VmHWM:").context("no VmHWM in the process's status")

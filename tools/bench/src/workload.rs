@@ -1,4 +1,5 @@
-//! The data set of the benchmarks: keys, values, and batch bodies. All servers get the same.
+//! Generates the keys, values and batch bodies for the benchmarks. Every server receives the same
+//! data.
 
 use std::{
     fmt::Write,
@@ -11,42 +12,43 @@ use serde::Deserialize;
 pub(crate) const BASE: &str = "/kv-store/v1";
 /// The number of keys in the standard benchmark.
 const KEYS: u64 = 100_000;
-/// The same for a smoke test, which would spend most of its time with loading them.
+/// The number of keys in a smoke test, which would otherwise spend most of its time loading them.
 const QUICK_KEYS: u64 = 10_000;
 /// The size of a value in the standard benchmark.
 pub(crate) const VALUE_BYTES: usize = 100;
 pub(crate) const BATCH_ITEMS: usize = 1_000;
 pub(crate) const PAGE_ENTRIES: usize = 100;
-/// The key of workloads with one hot key.
+/// The key that hot-key workloads use.
 pub(crate) const HOT_KEY: u64 = 4_711;
 
 static IS_QUICK: AtomicBool = AtomicBool::new(false);
 
-/// From now on there are as many keys as a smoke test has.
+/// Switches to the smaller key count of a smoke test.
 pub(crate) fn use_few_keys() {
     IS_QUICK.store(true, Ordering::Relaxed);
 }
 
-/// The number of keys.
+/// Returns the number of keys.
 pub(crate) fn keys() -> u64 {
     if IS_QUICK.load(Ordering::Relaxed) { QUICK_KEYS } else { KEYS }
 }
 
-/// The letters of values, which need no escapes in JSON.
+/// The characters used in values. None of them needs escaping in JSON.
 pub(crate) const ALPHABET: &[u8; 64] =
     b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
-/// A 16-byte key in the format of redis-benchmark.
+/// Returns a 16-byte key in the format that redis-benchmark uses.
 pub(crate) fn key(number: u64) -> String {
     format!("key:{number:012}")
 }
 
-/// The URL path of a key.
+/// Returns the URL path of a key.
 pub(crate) fn key_path(number: u64) -> String {
     format!("{BASE}/kv/{}/", key(number))
 }
 
-/// A pseudo-random text, so that compression does not distort the results. `number` is its seed.
+/// Returns a pseudo-random string seeded by `number`, so that compression does not distort the
+/// results.
 pub(crate) fn value(number: u64, bytes: usize) -> String {
     let mut state = number;
     let mut text = String::with_capacity(bytes + 8);
@@ -63,19 +65,20 @@ pub(crate) fn value(number: u64, bytes: usize) -> String {
     text
 }
 
-/// A permutation of the numbers below `count`, so that keys are not loaded in their sort order.
+/// Maps `position` through a permutation of the numbers below `count`, so that keys are not loaded
+/// in sorted order.
 pub(crate) fn scattered(position: u64, count: u64) -> u64 {
-    /// A prime, so that it is coprime to every count that is not a multiple of it.
+    /// This is prime, so it is coprime to every count that is not a multiple of it.
     const STRIDE: u64 = 7_368_787;
     position.wrapping_mul(STRIDE) % count
 }
 
-/// The JSON body of a batch that puts these keys.
+/// Returns the JSON body of a batch that puts the given keys.
 pub(crate) fn batch_body(numbers: impl Iterator<Item = u64>, value_bytes: usize) -> String {
     let mut body = String::from(r#"{"items":["#);
     for (position, number) in numbers.enumerate() {
         let comma = if position == 0 { "" } else { "," };
-        // Writing to a String can't fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(
             body,
             r#"{comma}{{"key":"{}","value":"{}"}}"#,

@@ -1,4 +1,4 @@
-//! Cases of C1, C2: a batch is whole, and outcomes are those of `evaluate`.
+//! Cases for C1 and C2: batches are atomic, and their outcomes match `evaluate`.
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
@@ -35,18 +35,22 @@ async fn batch_is_applied_atomically(harness: TestStore) -> Result<(), CaseError
     ensure_eq!(
         kinds,
         vec![Kind::Created, Kind::Updated, Kind::Deleted, Kind::Missing],
-        "the kinds in the order of the items"
+        "the outcome kinds, in item order"
     );
     let read = harness.get_many(&["new", "old", "gone", "never"]).await?;
     let headers: Vec<_> =
         read.iter().map(|entry| entry.as_ref().map(|entry| entry.header)).collect();
     let acknowledged: Vec<_> = done.items.iter().map(|item| item.header).collect();
-    ensure_eq!(headers, acknowledged, "the headers read against those acknowledged");
+    ensure_eq!(
+        headers,
+        acknowledged,
+        "the headers that were read, compared with those acknowledged"
+    );
     for header in headers.into_iter().flatten() {
         ensure_eq!(
             (header.revision, header.updated_at),
             (done.revision, done.stamp),
-            "revision and stamp are the batch's"
+            "the entry has the revision and timestamp of its batch"
         );
     }
     Ok(())
@@ -61,7 +65,8 @@ async fn failed_condition_rejects_the_whole_batch(harness: TestStore) -> Result<
         if_present(put("none", "2")),
         at(Revision(u64::MAX), delete("guard")),
     ] {
-        // The failing item comes first, last and between: none of the others may slip through.
+        // Put the failing item first, in the middle and last. None of the other items may be
+        // applied.
         let others = [put("kept", "2"), put("fresh", "2"), delete("kept")];
         for position in 0..=2 {
             let mut items = vec![others[position % 3].clone(), others[(position + 1) % 3].clone()];
@@ -71,7 +76,7 @@ async fn failed_condition_rejects_the_whole_batch(harness: TestStore) -> Result<
             ensure_eq!(
                 harness.contents().await?,
                 before,
-                "the contents after a batch that failed at {position}"
+                "the contents after a batch that failed at item {position}"
             );
         }
     }
@@ -87,7 +92,7 @@ async fn batch_of_maximum_size_is_applied(harness: TestStore) -> Result<(), Case
     let contents = harness.contents().await?;
     ensure_eq!(contents.len(), BATCH_ITEMS_MAX, "entries");
     for (number, entry) in contents.iter().enumerate() {
-        ensure_eq!(entry.key.as_str(), format!("key-{number:05}"), "the key at {number}");
+        ensure_eq!(entry.key.as_str(), format!("key-{number:05}"), "the key at index {number}");
         ensure_eq!(
             entry.value.as_deref(),
             Some(number.to_string().as_bytes()),
@@ -99,10 +104,10 @@ async fn batch_of_maximum_size_is_applied(harness: TestStore) -> Result<(), Case
     Ok(())
 }
 
-/// Keys that the same batches overwrite under readers.
+/// The keys that every batch overwrites while the readers run.
 const SHARED_KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 
-/// Writes the number of the round under all shared keys; one more key is there in even rounds alone.
+/// Writes the round number to all shared keys. An additional key exists only in even rounds.
 async fn write_round(harness: TestStore, round: u64) -> Result<(), CaseError> {
     let mut items: Vec<_> = SHARED_KEYS.iter().map(|key| put(key, round.to_string())).collect();
     items.push(if round.is_multiple_of(2) {
@@ -113,7 +118,7 @@ async fn write_round(harness: TestStore, round: u64) -> Result<(), CaseError> {
     harness.apply(items).await.map(drop)
 }
 
-/// What a reader found in one snapshot: all of a batch, or nothing of it.
+/// Checks that a snapshot contains either all of a batch or none of it.
 fn check_snapshot<'a>(
     values: impl IntoIterator<Item = (&'a str, Option<(Revision, Vec<u8>)>)>,
 ) -> Result<Option<Revision>, CaseError> {
@@ -123,7 +128,7 @@ fn check_snapshot<'a>(
         ensure_eq!(
             found.get(key).cloned().flatten(),
             first,
-            "{key} in one snapshot with a, all of it: {found:?}"
+            "{key} compared with key a in the snapshot {found:?}"
         );
     }
     let even = found.get("even").cloned().flatten();
@@ -132,7 +137,7 @@ fn check_snapshot<'a>(
         .map(|(_, value)| String::from_utf8_lossy(value).parse::<u64>())
         .transpose()?;
     let expected = first.clone().filter(|_| round.is_some_and(|round| round % 2 == 0));
-    ensure_eq!(even, expected, "the key that only even rounds hold, in round {round:?}");
+    ensure_eq!(even, expected, "the key that exists only in even rounds, in round {round:?}");
     Ok(first.map(|(revision, _)| revision))
 }
 
@@ -147,7 +152,7 @@ async fn readers_never_see_a_partial_batch(harness: TestStore) -> Result<(), Cas
         });
         if harness.has_common_snapshot() {
             let revision = check_snapshot(keys.iter().copied().zip(states))?.unwrap_or(last);
-            ensure!(revision >= last, "a later read showed revision {revision} after {last}");
+            ensure!(revision >= last, "a later read returned revision {revision} after {last}");
             last = revision;
         }
     }
@@ -156,7 +161,7 @@ async fn readers_never_see_a_partial_batch(harness: TestStore) -> Result<(), Cas
     harness.snapshot_verdict()
 }
 
-/// Checks all that is there, in both directions.
+/// Reads all entries in both directions and checks that no batch is partially visible.
 async fn check_pages_are_consistent(harness: &TestStore) -> Result<(), CaseError> {
     for reverse in [false, true] {
         let page =
@@ -187,7 +192,8 @@ async fn pages_never_show_a_partial_batch(harness: TestStore) -> Result<(), Case
     harness.snapshot_verdict()
 }
 
-/// What a store is: headers, records, and the last revision and stamp. Evaluates without any store.
+/// A model of a store's headers and idempotency records, which evaluates batches without a real
+/// store.
 #[derive(Default)]
 struct Model {
     headers: BTreeMap<String, Header>,
@@ -195,12 +201,12 @@ struct Model {
 }
 
 impl Model {
-    /// Evaluates a batch under the revision and stamp that the store says it gave it.
+    /// Evaluates a batch with the revision and timestamp that the store assigned to it.
     fn write(&mut self, batch: &WriteBatch, revision: Revision, timestamp: Timestamp) -> Outcome {
         let current: Vec<_> =
             batch.items().iter().map(|item| self.headers.get(item.key.as_str()).copied()).collect();
         let record = batch.idempotency().and_then(|(key, _)| self.records.get(key.as_str()));
-        // Nothing is patched here, so no value is asked for.
+        // These batches contain no patches, so no value is ever requested.
         let no_value = |_: &Key| Ok::<_, Infallible>(Value::default());
         let Ok(evaluation) = evaluate(batch, &current, no_value, record, revision, timestamp);
         for change in &evaluation.changes {
@@ -268,7 +274,7 @@ async fn write_is_ordered_after_previously_acknowledged_writes(
                 |harness, task| async move { harness.put(&format!("other-{task}"), "x").await },
             )
             .await?;
-        ensure_eq!(others.len(), 4, "the other writers' answers");
+        ensure_eq!(others.len(), 4, "the number of results from the other writers");
         let header = harness.put("key", round.to_string()).await?;
         ensure!(
             header.revision > last.revision,
@@ -278,7 +284,7 @@ async fn write_is_ordered_after_previously_acknowledged_writes(
         );
         ensure!(
             header.updated_at > last.updated_at,
-            "stamp {:?} came after {:?}",
+            "timestamp {:?} came after {:?}",
             header.updated_at,
             last.updated_at
         );
@@ -309,7 +315,7 @@ async fn batches_with_opposite_key_order_are_serialized(
                     .collect();
                 ensure!(
                     versions.len() == 2 && versions[0] == versions[1],
-                    "both keys were written by the same batches: {versions:?}"
+                    "both keys must be written by the same batches: {versions:?}"
                 );
                 revisions.push((versions[0], done.revision));
             }
@@ -319,17 +325,17 @@ async fn batches_with_opposite_key_order_are_serialized(
     let mut order: Vec<_> = done.into_iter().flatten().collect();
     order.sort_unstable();
     let versions: Vec<_> = order.iter().map(|(version, _)| *version).collect();
-    ensure_eq!(versions, (1..=240).collect::<Vec<u64>>(), "each batch was one update of both keys");
+    ensure_eq!(versions, (1..=240).collect::<Vec<u64>>(), "each batch updated both keys once");
     ensure!(
         order.windows(2).all(|pair| pair[0].1 < pair[1].1),
-        "revisions grow with versions: {order:?}"
+        "revisions must increase with versions: {order:?}"
     );
     let read = harness.get_many(&["left", "right"]).await?;
     let final_states: Vec<_> =
         read.into_iter().flatten().map(|entry| (entry.header, entry.value)).collect();
     ensure!(
         final_states.len() == 2 && final_states[0] == final_states[1],
-        "both keys end with the last batch: {final_states:?}"
+        "both keys must have the value of the last batch: {final_states:?}"
     );
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Cases of C30: who reads the changes alone knows what the store holds. A store that keeps no changes says so, and its cases are skipped.
+//! Cases for C30: a reader can rebuild the store's contents from the change feed. These cases are
+//! skipped for a store without a change feed.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,7 +21,7 @@ cases! {
 
 fn feed_end(harness: &TestStore) -> Result<FeedCursor, CaseError> {
     match harness.store.changes_end() {
-        Err(StoreError::NotSupported(_)) => Err(CaseError::Skipped("the store keeps no changes")),
+        Err(StoreError::NotSupported(_)) => Err(CaseError::Skipped("the store has no change feed")),
         end => Ok(end?),
     }
 }
@@ -33,7 +34,7 @@ async fn read(harness: &TestStore, query: FeedQuery) -> Result<FeedPage, CaseErr
     Ok(harness.store.read_changes(query, Duration::ZERO).await?.value)
 }
 
-/// Applies events to what a reader has rebuilt.
+/// Applies change events to the reader's rebuilt contents.
 fn apply_events(
     rebuilt: &mut BTreeMap<Key, Entry>,
     events: Vec<ChangeEvent>,
@@ -43,11 +44,11 @@ fn apply_events(
             ChangeEvent::Put(entry) => drop(rebuilt.insert(entry.key.clone(), entry)),
             ChangeEvent::Deleted { key, .. } => ensure!(
                 rebuilt.remove(&key).is_some(),
-                "{key} was deleted, and had not been told of"
+                "{key} was deleted without an earlier put event"
             ),
             ChangeEvent::Expired { key, revision } => {
                 let expired = rebuilt.remove(&key).map(|entry| entry.header.revision);
-                ensure_eq!(expired, Some(revision), "the revision of {key}, which has expired");
+                ensure_eq!(expired, Some(revision), "the revision of the expired key {key}");
             }
         }
     }
@@ -73,7 +74,7 @@ async fn change_feed_rebuilds_the_store_across_restarts_and_a_crash(
             harness = harness.reopen().await?;
         }
         harness.advance(1);
-        // Few at a time, and not all of them.
+        // Read only a few changes at a time, so that the reader stays behind.
         let page = read(&harness, FeedQuery { limit: 2, ..start_after(cursor) }).await?;
         ensure!(page.next != cursor, "round {round}: nothing was read");
         cursor = page.next;
@@ -86,11 +87,11 @@ async fn change_feed_rebuilds_the_store_across_restarts_and_a_crash(
         cursor = page.next;
         apply_events(&mut rebuilt, page.events)?;
     }
-    // What has expired may not be removed yet.
+    // Expired entries may not have been reclaimed yet.
     rebuilt.retain(|_, entry| entry.header.expires_at.is_none_or(|end| end > harness.now()));
     let stored = harness.contents().await?;
     ensure!(stored.len() > 5, "only {} entries are left", stored.len());
-    ensure_eq!(rebuilt.into_values().collect::<Vec<_>>(), stored, "what was rebuilt");
+    ensure_eq!(rebuilt.into_values().collect::<Vec<_>>(), stored, "the rebuilt contents");
     Ok(())
 }
 
@@ -111,7 +112,7 @@ async fn change_pages_keep_batches_intact_and_advance_without_matches(
         ensure_eq!(
             page.events.iter().map(key).collect::<Vec<_>>(),
             expected,
-            "a page of batch {batch}"
+            "the page for batch {batch}"
         );
         cursor = page.next;
     }
@@ -124,11 +125,15 @@ async fn change_pages_keep_batches_intact_and_advance_without_matches(
         |event: &ChangeEvent| matches!(event, ChangeEvent::Put(entry) if entry.value.is_none());
     ensure!(
         one.events.len() == 4 && one.events.iter().all(is_header),
-        "headers of one prefix: {:?}",
+        "expected only the headers under one prefix: {:?}",
         one.events
     );
     let none = read(&harness, FeedQuery { prefix: "none".into(), ..start_after(start) }).await?;
-    ensure_eq!((none.events, none.next), (Vec::new(), cursor), "where nothing matches");
+    ensure_eq!(
+        (none.events, none.next),
+        (Vec::new(), cursor),
+        "the page for a prefix that matches nothing"
+    );
     Ok(())
 }
 
@@ -146,7 +151,7 @@ async fn expiry_is_reported_even_if_the_key_is_rewritten(
             ChangeEvent::Deleted { .. } => "delete",
             ChangeEvent::Expired { .. } => "expire",
         });
-    ensure_eq!(kinds.collect::<Vec<_>>(), ["put", "expire", "put"], "what became of the key");
+    ensure_eq!(kinds.collect::<Vec<_>>(), ["put", "expire", "put"], "the events for the key");
     Ok(())
 }
 
@@ -163,18 +168,22 @@ async fn long_poll_returns_on_matching_change_timeout_or_shutdown(
     for number in 0..50 {
         harness.put(&format!("other-{number}"), "v").await?;
     }
-    ensure!(!long_poll.is_finished(), "it was answered with what it did not ask for");
+    ensure!(!long_poll.is_finished(), "the long poll returned for changes outside its prefix");
     harness.put("wanted", "v").await?;
     let page = long_poll.await??;
     ensure_eq!(page.events.len(), 1, "changes");
-    // Who gives up knows up to where there was nothing.
+    // A long poll that times out still advances the cursor past the changes that did not match.
     harness.put("other", "v").await?;
     let none =
         wait(FeedQuery { after: page.next, ..query.clone() }, Duration::from_millis(20)).await??;
-    ensure_eq!((none.events, none.next), (Vec::new(), feed_end(&harness)?), "after the wait");
-    // A shutdown waits for nobody.
+    ensure_eq!(
+        (none.events, none.next),
+        (Vec::new(), feed_end(&harness)?),
+        "the page after the timeout"
+    );
+    // Shutdown does not wait for long polls.
     let long_poll = wait(FeedQuery { after: none.next, ..query }, LONG);
     harness.store.shutdown().await?;
-    ensure_eq!(long_poll.await??.events, Vec::new(), "at a shutdown");
+    ensure_eq!(long_poll.await??.events, Vec::new(), "the events returned at shutdown");
     Ok(())
 }

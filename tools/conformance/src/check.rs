@@ -1,13 +1,14 @@
-//! How a case ends: what stops it, and the two checks that all cases are made of.
+//! The error type that ends a case, and the assertion macros that all cases use.
 
-/// What stops a case before its end.
+/// The reason why a case ended early.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CaseError {
-    /// The store does not do what the case expects.
+    /// The store did not behave as expected.
     Failed(String),
-    /// The store kept what its capabilities leave of the case: the case ends here, and well.
+    /// The store passed the part of the case that its capabilities require. This does not count as
+    /// a failure.
     WeakerGuarantee(&'static str),
-    /// The backend can't do what the case needs, such as being opened again.
+    /// The backend lacks a feature that the case needs, such as reopening.
     Skipped(&'static str),
 }
 
@@ -17,7 +18,8 @@ impl<E: std::error::Error> From<E> for CaseError {
     }
 }
 
-/// Values can be megabytes: a message shows where two differ only as far as a person would read.
+/// Formats a value for a failure message and truncates it, because values can be several megabytes
+/// long.
 pub(super) fn brief(value: &impl std::fmt::Debug) -> String {
     const MESSAGE_CHARS_MAX: usize = 600;
     let text = format!("{value:?}");
@@ -40,7 +42,7 @@ macro_rules! ensure {
     };
 }
 
-// A match, since its operands live to its end.
+// A `match` keeps the temporaries of both operands alive until its end.
 macro_rules! ensure_eq {
     ($found:expr, $expected:expr, $($message:tt)+) => {
         match (&$found, &$expected) {
@@ -57,7 +59,7 @@ macro_rules! ensure_eq {
     };
 }
 
-/// The table of a module's cases: each is a function of its own name.
+/// Defines a module's list of cases. Each case is implemented by the function with the same name.
 macro_rules! cases {
     ($($name:ident: [$($clause:literal),+]),+ $(,)?) => {
         pub(super) const CASES: &[$crate::Case] = &[

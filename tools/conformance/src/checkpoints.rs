@@ -1,5 +1,5 @@
-//! Cases of C26: a checkpoint holds what was acknowledged, whole batches only, and lies still. A store that makes none says so, and
-//! its cases are skipped.
+//! Cases for C26: a checkpoint contains all acknowledged writes, contains no partial batch and is
+//! immutable. These cases are skipped for a store without checkpoints.
 
 use std::io::Read;
 
@@ -20,7 +20,7 @@ cases! {
 async fn checkpoint(harness: &TestStore) -> Result<Checkpoint, CaseError> {
     match harness.store.checkpoint().await {
         Err(StoreError::NotSupported(_)) => {
-            Err(CaseError::Skipped("the store makes no checkpoints"))
+            Err(CaseError::Skipped("the store does not support checkpoints"))
         }
         created => Ok(created?),
     }
@@ -41,12 +41,12 @@ async fn checkpoint_contains_acknowledged_writes_and_is_immutable(
     let created = checkpoint(&harness).await?;
     ensure!(
         created.position().revision >= revision,
-        "it says that it ends at {}, and {revision} was applied",
+        "the checkpoint ends at revision {}, but {revision} was applied",
         created.position().revision
     );
     ensure!(
         !created.identity().is_empty() && !created.files().is_empty(),
-        "it names its store and its files"
+        "the checkpoint must identify its store and list its files"
     );
 
     harness
@@ -63,18 +63,21 @@ async fn checkpoint_contains_acknowledged_writes_and_is_immutable(
         ensure_eq!(bytes.len() as u64, file.bytes, "the length of {}", file.name);
     }
     let restored = harness.open_checkpoint(created).await?;
-    ensure_eq!(restored.contents().await?, before, "the contents of the copy");
-    ensure_eq!(restored.store.applied_revision(), revision, "its revision");
+    ensure_eq!(restored.contents().await?, before, "the contents of the checkpoint");
+    ensure_eq!(restored.store.applied_revision(), revision, "the revision of the checkpoint");
     ensure_eq!(
         restored.write_once(once.clone(), "once").await?,
         harness.write_once(once, "once").await?,
-        "the answer to a repeat"
+        "the outcome of a retry"
     );
-    ensure!(restored.put("small", "4").await?.revision > revision, "it can be written");
+    ensure!(
+        restored.put("small", "4").await?.revision > revision,
+        "the store opened from the checkpoint must accept writes"
+    );
     ensure_eq!(
         harness.value("small").await?.as_deref(),
         Some(&b"3"[..]),
-        "the store that it was taken from"
+        "the value in the original store"
     );
     Ok(())
 }
@@ -86,7 +89,7 @@ async fn checkpoint_during_writes_is_consistent(harness: TestStore) -> Result<()
         large.resize(6_000, 7);
         harness.apply(vec![put("left", round.to_be_bytes()), put("right", large)]).await.map(drop)
     });
-    // Something must have been acknowledged before the first look.
+    // Wait until a write has been acknowledged before taking the first checkpoint.
     while harness.value("left").await?.is_none() {
         kvstore_testkit::pause().await;
     }
@@ -98,13 +101,17 @@ async fn checkpoint_during_writes_is_consistent(harness: TestStore) -> Result<()
         let [left, right] = [0, 1].map(|index| found.get(index).and_then(Option::as_ref));
         ensure!(
             revision(left) >= before,
-            "look {look} misses {before:?}, which was acknowledged: {left:?}"
+            "checkpoint {look} is missing the acknowledged revision {before:?}: {left:?}"
         );
-        ensure_eq!(revision(left), revision(right), "revisions of one batch in look {look}");
+        ensure_eq!(
+            revision(left),
+            revision(right),
+            "the revisions of one batch in checkpoint {look}"
+        );
         let value = |entry: Option<&Entry>| {
             entry.and_then(|entry| entry.value.as_ref()?.get(..8).map(<[u8]>::to_vec))
         };
-        ensure_eq!(value(left), value(right), "values of one batch in look {look}");
+        ensure_eq!(value(left), value(right), "the values of one batch in checkpoint {look}");
     }
     writing.stop().await
 }

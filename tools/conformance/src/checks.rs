@@ -1,4 +1,4 @@
-//! Cases of C28 and C29: media types, items that only check, and updates that leave the expiry.
+//! Cases for C28 and C29: media types, check-only items, and updates that preserve the expiration.
 
 use kvstore_types::{
     Condition, Consistency, Item, ItemOutcome, Kind, MediaType, Mutation, Outcome, Projection,
@@ -34,7 +34,7 @@ fn typed(value: Vec<u8>, media_type: Option<&str>) -> Result<Value, CaseError> {
 async fn media_type_is_returned_with_its_value(harness: TestStore) -> Result<(), CaseError> {
     let long = format!("a/{}", "b".repeat(253));
     let types = [Some("image/png"), None, Some("application/json"), Some(&*long), None];
-    // Sizes on both sides of what is stored inline.
+    // Use sizes below and above the limit for inline values.
     for (round, size) in [2, 5_000, 0, 70_000].into_iter().enumerate() {
         for media_type in types {
             let value = typed(pattern(size), media_type)?;
@@ -49,18 +49,18 @@ async fn media_type_is_returned_with_its_value(harness: TestStore) -> Result<(),
                 let entry = harness
                     .get("key")
                     .await?
-                    .ok_or_else(|| CaseError::Failed("the key is gone".into()))?;
+                    .ok_or_else(|| CaseError::Failed("the key is missing".into()))?;
                 ensure_eq!(
                     (entry.value, &entry.media_type),
                     (Some(value.bytes.clone()), &value.media_type),
-                    "look {attempt} at {description}"
+                    "read {attempt} of {description}"
                 );
             }
             let many = harness.get_many(&["key"]).await?.into_iter().flatten().next();
             ensure_eq!(
                 many.and_then(|entry| entry.media_type),
                 value.media_type.clone(),
-                "a read of many, {description}"
+                "a multi-key read, {description}"
             );
             ensure_eq!(
                 harness.contents().await?.first().and_then(|entry| entry.media_type.clone()),
@@ -74,7 +74,7 @@ async fn media_type_is_returned_with_its_value(harness: TestStore) -> Result<(),
             ensure_eq!(
                 header.and_then(|entry| entry.media_type),
                 value.media_type.clone(),
-                "a read of the header, {description}"
+                "a header-only read, {description}"
             );
         }
     }
@@ -84,7 +84,11 @@ async fn media_type_is_returned_with_its_value(harness: TestStore) -> Result<(),
         .await?;
     if let Some(harness) = harness.reopen_if_persistent().await? {
         let kept = harness.get("kept").await?.and_then(|entry| entry.media_type);
-        ensure_eq!(kept.as_ref().map(MediaType::as_str), Some("a/b"), "after a reopening");
+        ensure_eq!(
+            kept.as_ref().map(MediaType::as_str),
+            Some("a/b"),
+            "the media type after reopening"
+        );
     }
     Ok(())
 }
@@ -104,8 +108,15 @@ async fn check_passes_or_rejects_its_batch(harness: TestStore) -> Result<(), Cas
             checked,
             "check {number}"
         );
-        ensure_eq!(harness.write(vec![item]).await?, Outcome::Unchanged, "check {number} alone");
-        ensure!(harness.get(&name).await?.is_some(), "what stands beside check {number} is stored");
+        ensure_eq!(
+            harness.write(vec![item]).await?,
+            Outcome::Unchanged,
+            "a batch with only check {number}"
+        );
+        ensure!(
+            harness.get(&name).await?.is_some(),
+            "the put in the batch with check {number} must be stored"
+        );
     }
     let before = harness.contents().await?;
     for (number, item) in
@@ -115,7 +126,7 @@ async fn check_passes_or_rejects_its_batch(harness: TestStore) -> Result<(), Cas
         ensure_eq!(
             failed.first().map(|failed| failed.index),
             Some(1),
-            "the check that failed, {number}"
+            "the index of failed check {number}"
         );
     }
     ensure_eq!(harness.contents().await?, before, "the contents after failed checks");
@@ -135,10 +146,10 @@ async fn check_does_not_modify_its_key(harness: TestStore) -> Result<(), CaseErr
         ensure_eq!(
             harness.get_many(&["key"]).await?,
             vec![before.clone()],
-            "a read of many after check {round}"
+            "a multi-key read after check {round}"
         );
     }
-    // In a group with other writes of the same key it is what they leave.
+    // A check must not overwrite other writes to the same key in its commit group.
     harness
         .race(8, |harness, task| async move {
             let items = if task % 2 == 0 {
@@ -152,7 +163,7 @@ async fn check_does_not_modify_its_key(harness: TestStore) -> Result<(), CaseErr
     ensure_eq!(
         harness.value("key").await?,
         Some(b"new".to_vec()),
-        "the key after a race of checks and writes"
+        "the value after concurrent checks and writes"
     );
     Ok(())
 }
@@ -166,7 +177,7 @@ async fn checks_prevent_write_skew_across_two_nodes(harness: TestStore) -> Resul
     check_no_write_skew([&harness, &other]).await
 }
 
-/// Write skew: each batch changes the key that the other one checks.
+/// Tests for write skew. Each batch modifies the key that the other one checks.
 async fn check_no_write_skew(nodes: [&TestStore; 2]) -> Result<(), CaseError> {
     for round in 0..50 {
         let keys = [format!("x{round}"), format!("y{round}")];
@@ -182,7 +193,7 @@ async fn check_no_write_skew(nodes: [&TestStore; 2]) -> Result<(), CaseError> {
             .await?;
         let winners =
             outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Applied(_))).count();
-        ensure_eq!(winners, 1, "batches that were applied in round {round}");
+        ensure_eq!(winners, 1, "the number of batches applied in round {round}");
     }
     Ok(())
 }
@@ -206,9 +217,12 @@ async fn update_preserves_the_expiry(harness: TestStore) -> Result<(), CaseError
             expiry(before),
             "the expiry of the {name} key after an update"
         );
-        ensure_eq!(harness.header(name).await?, after.items[0].header, "what is stored");
+        ensure_eq!(harness.header(name).await?, after.items[0].header, "the stored header");
         let retry = applied(harness.write_once(vec![update(name)], name).await?)?;
-        ensure!(retry.replayed && retry.items == after.items, "the repeat of an update: {retry:?}");
+        ensure!(
+            retry.replayed && retry.items == after.items,
+            "the retry of an update must be replayed: {retry:?}"
+        );
     }
     Ok(())
 }

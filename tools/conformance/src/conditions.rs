@@ -1,4 +1,4 @@
-//! Cases of C11 and of each condition by itself, one writer at a time.
+//! Cases for C11 and for each individual condition, with one writer at a time.
 
 use kvstore_types::{FailedCondition, Item, Kind, Outcome, Revision};
 
@@ -22,7 +22,12 @@ async fn each_condition_passes_and_fails_as_specified(harness: TestStore) -> Res
     let table: [(&str, Conditional, bool, bool); 5] = [
         ("absent", |_, _, item| if_absent(item), false, true),
         ("present", |_, _, item| if_present(item), true, false),
-        ("the revision", |_, current_revision, item| at(current_revision, item), true, false),
+        (
+            "the current revision",
+            |_, current_revision, item| at(current_revision, item),
+            true,
+            false,
+        ),
         ("an older revision", |old, _, item| at(old, item), false, false),
         (
             "a later revision",
@@ -44,7 +49,7 @@ async fn each_condition_passes_and_fails_as_specified(harness: TestStore) -> Res
                 ensure_eq!(
                     done.items.first().map(|item| item.kind),
                     Some(kind),
-                    "{name} of a key that is there"
+                    "condition '{name}' on an existing key"
                 );
                 (old, current_revision) = (
                     harness.put("there", "1").await?.revision,
@@ -55,9 +60,13 @@ async fn each_condition_passes_and_fails_as_specified(harness: TestStore) -> Res
                 ensure_eq!(
                     failed_conditions(outcome)?,
                     vec![FailedCondition { index: 0, current }],
-                    "{name} of a key that is there"
+                    "condition '{name}' on an existing key"
                 );
-                ensure_eq!(harness.get("there").await?, before, "the key after {name} failed");
+                ensure_eq!(
+                    harness.get("there").await?,
+                    before,
+                    "the key after condition '{name}' failed"
+                );
             }
             let outcome =
                 harness.write(vec![condition(old, current_revision, write("none"))]).await?;
@@ -66,22 +75,28 @@ async fn each_condition_passes_and_fails_as_specified(harness: TestStore) -> Res
                     ensure_eq!(
                         failed_conditions(outcome)?,
                         vec![FailedCondition { index: 0, current: None }],
-                        "{name} of an absent key"
+                        "condition '{name}' on a missing key"
                     );
                 }
-                (true, true) => {
-                    ensure_eq!(outcome, Outcome::Unchanged, "{name} on the delete of an absent key")
-                }
+                (true, true) => ensure_eq!(
+                    outcome,
+                    Outcome::Unchanged,
+                    "condition '{name}' on the delete of a missing key"
+                ),
                 (true, false) => {
                     ensure_eq!(
                         super::test_store::applied(outcome)?.items[0].kind,
                         Kind::Created,
-                        "{name} on the put of an absent key"
+                        "condition '{name}' on the put of a missing key"
                     );
                     harness.delete("none").await?;
                 }
             }
-            ensure_eq!(harness.get("none").await?, None, "the absent key after {name}");
+            ensure_eq!(
+                harness.get("none").await?,
+                None,
+                "the missing key after condition '{name}'"
+            );
         }
     }
     Ok(())
@@ -103,7 +118,7 @@ async fn every_failed_item_is_reported(harness: TestStore) -> Result<(), CaseErr
     ensure_eq!(
         failed_conditions(harness.write(items).await?)?,
         expected.to_vec(),
-        "the failed items, with the entries as they are"
+        "the failed items with their current headers"
     );
     ensure_eq!(harness.contents().await?, before, "the contents after the failed batch");
     Ok(())
@@ -112,7 +127,8 @@ async fn every_failed_item_is_reported(harness: TestStore) -> Result<(), CaseErr
 async fn condition_sees_concurrent_writes_with_a_frozen_clock(
     harness: TestStore,
 ) -> Result<(), CaseError> {
-    // The clock stands, and every batch depends on the one before it. Sent at once, they may be committed as one group.
+    // The clock is frozen, and every batch depends on the previous one. Because they are sent
+    // concurrently, they may be committed as one group.
     for round in 0..20 {
         let key = format!("chain-{round}");
         let outcomes = harness
@@ -137,11 +153,11 @@ async fn condition_sees_concurrent_writes_with_a_frozen_clock(
             .filter(|outcome| matches!(outcome, Outcome::Applied(_)))
             .count();
         let existing = usize::from(harness.get(&key).await?.is_some());
-        ensure!(created >= 1, "the first of the creators is applied: {outcomes:?}");
+        ensure!(created >= 1, "the first create must be applied: {outcomes:?}");
         ensure_eq!(
             created,
             deleted + existing,
-            "each creation follows the start or a deletion: {outcomes:?}"
+            "each create after the first must follow a delete: {outcomes:?}"
         );
     }
     Ok(())
@@ -153,10 +169,10 @@ async fn revision_detects_a_recreated_key_but_version_does_not(
     let first = harness.put("lock", "mine").await?;
     harness.delete("lock").await?;
     let second = harness.put("lock", "theirs").await?;
-    ensure_eq!(second.version, first.version, "the version of the key created anew");
+    ensure_eq!(second.version, first.version, "the version of the recreated key");
     ensure!(
         second.revision > first.revision,
-        "its revision {} is after {}",
+        "the new revision {} must be greater than {}",
         second.revision,
         first.revision
     );
@@ -165,7 +181,7 @@ async fn revision_detects_a_recreated_key_but_version_does_not(
         ensure_eq!(
             failed,
             vec![FailedCondition { index: 0, current: Some(second) }],
-            "a write under the first revision"
+            "a write conditional on the first revision"
         );
     }
     ensure_eq!(harness.value("lock").await?, Some(b"theirs".to_vec()), "the value");

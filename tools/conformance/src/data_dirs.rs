@@ -1,4 +1,5 @@
-//! Helpers for tests that use data directories. The tests of `kvstore-embedded` and `kvstore-cluster` share them.
+//! Helpers for tests that use data directories. The tests of `kvstore-embedded` and
+//! `kvstore-cluster` share them.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -15,11 +16,11 @@ pub fn config(dir: &Path, reclaim_interval: Option<Duration>) -> EmbeddedConfig 
     }
 }
 
-/// Copies a directory as it is at a moment, if nothing but expiry goes on in it.
+/// Copies a directory. The copy is consistent as long as nothing but expiry is modifying it.
 pub fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
     fs::create_dir(to)?;
     let mut items = fs::read_dir(from)?.collect::<Result<Vec<_>, _>>()?;
-    // The mark first: in a crash it is never ahead of the log.
+    // Copy the high-water mark first, because after a real crash it is never ahead of the log.
     items.sort_by_key(|item| item.file_name() != "MARK");
     for item in items {
         let target = to.join(item.file_name());

@@ -1,4 +1,5 @@
-//! Cases of C22 to C25: what was acknowledged stays, values come back, and errors tell what happened.
+//! Cases for C22 to C25: acknowledged writes are durable, values round-trip, and errors report
+//! whether a write may have been applied.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -23,7 +24,8 @@ cases! {
     store_is_ready_and_complete_after_shutdown_and_reopen: ["C25"],
 }
 
-/// Writes of every kind, so that what is left has been put, overwritten, deleted and created anew, in all sizes.
+/// Creates, overwrites, deletes and recreates values of various sizes, and returns the resulting
+/// contents.
 async fn write_mixed_workload(harness: &TestStore) -> Result<Vec<Entry>, CaseError> {
     for round in 0..60_usize {
         let size = [0, 20, 4096, 4097, 50_000][round % 5];
@@ -46,14 +48,18 @@ async fn acknowledged_writes_survive_reopening(harness: TestStore) -> Result<(),
     let mut harness = harness;
     for round in 0..3 {
         let before = write_mixed_workload(&harness).await?;
-        ensure!(before.len() > 10, "the history leaves entries");
+        ensure!(before.len() > 10, "the writes must leave enough entries");
         harness = harness.reopen().await?;
-        ensure_eq!(harness.contents().await?, before, "the contents after opening {round}");
+        ensure_eq!(
+            harness.contents().await?,
+            before,
+            "the contents after reopening in round {round}"
+        );
         for entry in before {
             ensure_eq!(
                 harness.get(entry.key.as_str()).await?,
                 Some(entry),
-                "an entry after opening {round}"
+                "an entry after reopening in round {round}"
             );
         }
     }
@@ -69,13 +75,16 @@ async fn acknowledged_writes_survive_a_crash(harness: TestStore) -> Result<(), C
     ensure_eq!(
         after.contents().await?,
         before,
-        "the contents after a crash right behind the acknowledgement"
+        "the contents after a crash right after the acknowledgment"
     );
     ensure!(
         applied(after.write_once(once, "once").await?)?.replayed,
-        "the idempotency record is there after a crash"
+        "the idempotency record must survive a crash"
     );
-    ensure!(after.put("next", "1").await?.revision > revision, "revisions go on after a crash");
+    ensure!(
+        after.put("next", "1").await?.revision > revision,
+        "revisions must keep increasing after a crash"
+    );
     Ok(())
 }
 
@@ -91,7 +100,7 @@ async fn values_round_trip_byte_for_byte(harness: TestStore) -> Result<(), CaseE
     values.insert("text".into(), "é\u{10ffff}\r\n\t\"".as_bytes().to_vec());
     for (key, value) in &values {
         let header = harness.put(key, value.clone()).await?;
-        ensure_eq!(header.value_len, value.len() as u64, "the length told for {key}");
+        ensure_eq!(header.value_len, value.len() as u64, "the length reported for {key}");
     }
     check_values(&harness, &values).await?;
     match harness.reopen_if_persistent().await? {
@@ -107,12 +116,15 @@ async fn check_values(
     let names: Vec<_> = values.keys().map(String::as_str).collect();
     let many = harness.get_many(&names).await?;
     let page = harness.contents().await?;
-    ensure_eq!(page.len(), values.len(), "entries in all pages");
+    ensure_eq!(page.len(), values.len(), "the number of entries in all pages");
     for (((key, value), found), listed) in values.iter().zip(many).zip(page) {
-        ensure!(harness.value(key).await?.as_ref() == Some(value), "the value of {key} by a read");
+        ensure!(
+            harness.value(key).await?.as_ref() == Some(value),
+            "the value of {key} from a single read"
+        );
         ensure!(
             found.and_then(|entry| entry.value).as_deref() == Some(&value[..]),
-            "the value of {key} by a read of many"
+            "the value of {key} from a multi-key read"
         );
         ensure!(
             listed.key.as_str() == key && listed.value.as_deref() == Some(&value[..]),
@@ -130,22 +142,26 @@ async fn large_and_small_values_replace_each_other(harness: TestStore) -> Result
         ensure_eq!(
             (header.version, header.value_len),
             (round as u64 + 1, size as u64),
-            "the header of {size} bytes"
+            "the header of the {size}-byte value"
         );
         ensure!(
             harness.value("key").await? == Some(pattern(size)),
-            "the value of {size} bytes in round {round}"
+            "the {size}-byte value in round {round}"
         );
         let page = harness.contents().await?;
         ensure!(
             page.len() == 1 && page[0].value.as_deref() == Some(&pattern(size)[..]),
-            "{size} bytes in a page in round {round}"
+            "the {size}-byte value in a page in round {round}"
         );
     }
     harness.delete("key").await?;
     ensure_eq!(harness.get("key").await?, None, "a large value after its deletion");
     harness.put("key", "small").await?;
-    ensure_eq!(harness.value("key").await?, Some(b"small".to_vec()), "a small value after that");
+    ensure_eq!(
+        harness.value("key").await?,
+        Some(b"small".to_vec()),
+        "a small value written after the deletion"
+    );
     Ok(())
 }
 
@@ -173,9 +189,9 @@ async fn keys_of_maximum_length_round_trip(harness: TestStore) -> Result<(), Cas
     }
     for key in &names {
         applied(harness.delete(key).await?)?;
-        ensure_eq!(harness.get(key).await?, None, "the deleted {key:?}");
+        ensure_eq!(harness.get(key).await?, None, "the deleted key {key:?}");
     }
-    ensure_eq!(harness.contents().await?, vec![], "the contents in the end");
+    ensure_eq!(harness.contents().await?, vec![], "the final contents");
     Ok(())
 }
 
@@ -199,7 +215,8 @@ async fn canceled_write_is_atomic(harness: TestStore) -> Result<(), CaseError> {
     for task in running {
         results.push(task.await.ok());
     }
-    // A write that was taken goes on without its caller: this one comes after all of them.
+    // An accepted write continues even if its caller is canceled. This write is ordered after all
+    // of them.
     harness.put("end", "x").await?;
     for (number, result) in results.into_iter().enumerate() {
         let names = ["a", "b", "c"].map(|part| format!("{number:03}-{part}"));
@@ -212,21 +229,21 @@ async fn canceled_write_is_atomic(harness: TestStore) -> Result<(), CaseError> {
         let revisions: Vec<_> = found.iter().map(|entry| entry.header.revision).collect();
         ensure!(
             revisions.is_empty() || revisions.len() == 3,
-            "batch {number} is whole or absent: {revisions:?}"
+            "batch {number} must be applied completely or not at all: {revisions:?}"
         );
         ensure!(
             revisions.windows(2).all(|pair| pair[0] == pair[1]),
-            "batch {number} has one revision: {revisions:?}"
+            "batch {number} must have a single revision: {revisions:?}"
         );
         match result {
             Some(Ok(outcome)) => ensure_eq!(
                 revisions,
                 vec![applied(outcome)?.revision; 3],
-                "batch {number}, which was acknowledged"
+                "the revisions of the acknowledged batch {number}"
             ),
             Some(Err(error)) => ensure!(
                 revisions.is_empty() || !error.is_not_applied(),
-                "batch {number} is there, but got {error}"
+                "batch {number} was applied, but failed with: {error}"
             ),
             None => {}
         }
@@ -241,12 +258,12 @@ async fn shutdown_rejects_writes_as_not_applied(harness: TestStore) -> Result<()
         match harness.store.write(batch(items, None)?).await {
             Ok(outcome) => {
                 return Err(CaseError::Failed(format!(
-                    "a write after the shutdown got {outcome:?}"
+                    "a write after shutdown returned {outcome:?}"
                 )));
             }
             Err(error) => ensure!(
                 error.is_not_applied(),
-                "a write after the shutdown got {error}, which is not certain"
+                "a write after shutdown failed with an unknown outcome: {error}"
             ),
         }
     }
@@ -286,7 +303,7 @@ async fn shutdown_under_load_loses_nothing(harness: TestStore) -> Result<(), Cas
         .iter()
         .filter(|(_, result)| matches!(result, Err(error) if error.is_not_applied()))
         .count();
-    ensure_eq!(rejected, 8, "writers that were refused in the end, as not applied");
+    ensure_eq!(rejected, 8, "the number of writers whose last write was rejected as not applied");
     let harness = harness.reopen().await?;
     let found: BTreeMap<_, _> = harness
         .contents()
@@ -304,7 +321,7 @@ async fn shutdown_under_load_loses_nothing(harness: TestStore) -> Result<(), Cas
                     "{key}, which was acknowledged before the shutdown"
                 );
             }
-            Err(_) => ensure!(!found.contains_key(&key), "{key}, which was refused, is not there"),
+            Err(_) => ensure!(!found.contains_key(&key), "the rejected key {key} must not exist"),
         }
     }
     Ok(())

@@ -1,6 +1,8 @@
-//! The suite of engines: clauses E1 to E3, and what a committer relies on below a [`Store`](kvstore_storage::Store).
+//! The conformance suite for storage engines. It covers clauses E1 to E3 and the behavior that a
+//! committer relies on below a [`Store`](kvstore_storage::Store).
 //!
-//! An engine brings an [`EngineFixture`]; [`run_all`] gives a fresh one to each case. Cases block, as engines do.
+//! An engine provides an [`EngineFixture`], and [`run_all`] creates a fresh fixture for each case.
+//! The cases are synchronous, like the engines.
 
 mod checkpoints;
 mod grouping;
@@ -16,16 +18,16 @@ use self::harness::EngineHarness;
 pub use self::harness::{EngineCase, EngineFixture};
 use super::{CaseResult, CaseVerdict, ConformanceReport, runner::CASE_SECONDS_MAX};
 
-/// Makes a fresh fixture for a case.
+/// Creates a fresh fixture for a case.
 pub type EngineFactory<'a> = &'a dyn Fn() -> Arc<dyn EngineFixture>;
 
-/// Every case, in the order in which they run.
+/// Returns all cases in the order in which they run.
 #[must_use]
 pub fn cases() -> Vec<EngineCase> {
     [grouping::CASES, checkpoints::CASES, reclaiming::CASES].concat()
 }
 
-/// Runs every case, each in a thread of its own with a deadline. A panic or a hang is that case's failure.
+/// Runs each case on a separate thread with a timeout. A panic or a hang fails only that case.
 #[must_use]
 pub fn run_all(factory: EngineFactory<'_>) -> ConformanceReport {
     let rulings = cases()
@@ -47,7 +49,7 @@ fn run_case(case: &EngineCase, fixture: Arc<dyn EngineFixture>) -> CaseVerdict {
     match receiver.recv_timeout(Duration::from_secs(CASE_SECONDS_MAX)) {
         Ok(result) => result.into(),
         Err(mpsc::RecvTimeoutError::Timeout) => {
-            CaseVerdict::Failed(format!("no end after {CASE_SECONDS_MAX} seconds"))
+            CaseVerdict::Failed(format!("timed out after {CASE_SECONDS_MAX} seconds"))
         }
         Err(mpsc::RecvTimeoutError::Disconnected) => {
             let panic = thread.join().err().and_then(|panic| panic.downcast::<String>().ok());

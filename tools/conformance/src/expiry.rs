@@ -1,4 +1,4 @@
-//! Cases of C17, C18, C34: expiry, and reclaiming that nobody sees.
+//! Cases for C17, C18 and C34: keys expire on time, and reclaiming them has no visible effect.
 
 use kvstore_types::{
     Consistency, Item, KeyRange, Kind, Mutation, Outcome, Projection, RangeQuery, Timestamp, Ttl,
@@ -31,20 +31,20 @@ fn just_before(at: Timestamp) -> Timestamp {
     Timestamp::from_micros(at.as_micros() - 1)
 }
 
-/// Every kind of read agrees on whether the key is there.
+/// Returns whether the key exists, and checks that every kind of read agrees.
 async fn key_exists(harness: &TestStore, key: &str) -> Result<bool, CaseError> {
     let exists = harness.get(key).await?.is_some();
     let id = key_of(key)?;
     ensure_eq!(
         harness.get_many(&[key]).await?[0].is_some(),
         exists,
-        "a read of many keys finds {key}"
+        "whether a multi-key read finds {key}"
     );
     for projection in [Projection::Header, Projection::Full] {
         ensure_eq!(
             harness.store.read(&id, projection, Consistency::Stale).await?.is_some(),
             exists,
-            "{projection:?} finds {key}"
+            "whether a {projection:?} read finds {key}"
         );
         for reverse in [false, true] {
             let found = harness
@@ -57,7 +57,7 @@ async fn key_exists(harness: &TestStore, key: &str) -> Result<bool, CaseError> {
             ensure_eq!(
                 keys(&found).contains(&key),
                 exists,
-                "a page, {projection:?}, reverse: {reverse}, finds {key}"
+                "whether a {projection:?} page (reverse: {reverse}) contains {key}"
             );
         }
     }
@@ -68,7 +68,7 @@ async fn expiry_of(harness: &TestStore, key: &str) -> Result<Timestamp, CaseErro
     let header = harness
         .header(key)
         .await?
-        .ok_or_else(|| CaseError::Failed(format!("{key} is not there")))?;
+        .ok_or_else(|| CaseError::Failed(format!("{key} does not exist")))?;
     header.expires_at.ok_or_else(|| CaseError::Failed(format!("{key} has no expiry")))
 }
 
@@ -86,13 +86,16 @@ async fn millisecond_ttls_and_deadlines_are_exact(harness: TestStore) -> Result<
     for (key, expiry) in [("millis", after(timestamp, 1_500_000)), ("dated", deadline)] {
         ensure_eq!(expiry_of(&harness, key).await?, expiry, "the expiry of {key}");
         harness.set_clock(just_before(expiry));
-        ensure!(key_exists(&harness, key).await?, "{key} is there a microsecond before its expiry");
+        ensure!(
+            key_exists(&harness, key).await?,
+            "{key} must exist one microsecond before it expires"
+        );
         harness.set_clock(expiry);
-        ensure!(!key_exists(&harness, key).await?, "{key} is absent at its expiry");
+        ensure!(!key_exists(&harness, key).await?, "{key} must not exist at its expiration time");
     }
     let late = harness.apply(vec![item("late", Some(Ttl::until(timestamp)))]).await?;
     let expiry = late.items.first().and_then(|item| item.header?.expires_at);
-    ensure_eq!(expiry, Some(after(late.stamp, 1)), "the expiry of a deadline that has passed");
+    ensure_eq!(expiry, Some(after(late.stamp, 1)), "the expiry for a deadline in the past");
     Ok(())
 }
 
@@ -100,14 +103,21 @@ async fn key_exists_until_exactly_its_expiry(harness: TestStore) -> Result<(), C
     for (key, size) in [("small", 10), ("large", 10_000)] {
         let done = harness.apply(vec![put_ttl(key, pattern(size), 10)]).await?;
         let expiry = expiry_of(&harness, key).await?;
-        ensure_eq!(expiry, done.stamp.plus_seconds(10), "the expiry counts from the stamp");
-        ensure!(key_exists(&harness, key).await?, "{key} is there at first");
+        ensure_eq!(
+            expiry,
+            done.stamp.plus_seconds(10),
+            "the TTL counts from the write's timestamp"
+        );
+        ensure!(key_exists(&harness, key).await?, "{key} must exist initially");
         harness.set_clock(just_before(expiry));
-        ensure!(key_exists(&harness, key).await?, "{key} is there a microsecond before its expiry");
+        ensure!(
+            key_exists(&harness, key).await?,
+            "{key} must exist one microsecond before it expires"
+        );
         harness.set_clock(expiry);
-        ensure!(!key_exists(&harness, key).await?, "{key} is absent at its expiry");
+        ensure!(!key_exists(&harness, key).await?, "{key} must not exist at its expiration time");
         harness.advance(1_000_000);
-        ensure!(!key_exists(&harness, key).await?, "{key} is absent long after");
+        ensure!(!key_exists(&harness, key).await?, "{key} must not exist long after it expired");
     }
     Ok(())
 }
@@ -127,7 +137,7 @@ async fn every_write_treats_an_expired_key_as_missing(harness: TestStore) -> Res
         let failed = failed_conditions(harness.write(vec![item]).await?)?;
         ensure!(
             failed.len() == 1 && failed[0].current.is_none(),
-            "no expired entry is shown as current: {failed:?}"
+            "an expired entry must not be reported as current: {failed:?}"
         );
     }
     ensure_eq!(harness.delete("delete").await?, Outcome::Unchanged, "a delete of an expired key");
@@ -137,24 +147,24 @@ async fn every_write_treats_an_expired_key_as_missing(harness: TestStore) -> Res
         ensure_eq!(
             done.items[0].header.map(|header| (header.version, header.created_at)),
             Some((1, done.stamp)),
-            "a new life"
+            "the version and creation time of the recreated key"
         );
     }
-    ensure_eq!(keys(&harness.contents().await?), vec!["absent", "put"], "what is there in the end");
+    ensure_eq!(keys(&harness.contents().await?), vec!["absent", "put"], "the final keys");
     Ok(())
 }
 
 async fn put_without_ttl_clears_the_expiry(harness: TestStore) -> Result<(), CaseError> {
     harness.apply(vec![put_ttl("key", "1", 10)]).await?;
     let header = harness.put("key", "2").await?;
-    ensure_eq!((header.version, header.expires_at), (2, None), "version and expiry");
+    ensure_eq!((header.version, header.expires_at), (2, None), "the version and expiry");
     harness.advance(1_000);
     ensure!(
         key_exists(&harness, "key").await?,
-        "the key is there after the expiry that was cleared"
+        "the key must exist after its original expiration time"
     );
     harness.put("other", "x").await?;
-    ensure_eq!(harness.header("key").await?, Some(header), "its header");
+    ensure_eq!(harness.header("key").await?, Some(header), "the key's header");
     Ok(())
 }
 
@@ -163,27 +173,27 @@ async fn new_ttl_replaces_the_old_one(harness: TestStore) -> Result<(), CaseErro
     harness.advance(5);
     harness.apply(vec![put_ttl("longer", "2", 100), put_ttl("shorter", "2", 10)]).await?;
     harness.advance(20);
-    ensure!(key_exists(&harness, "longer").await?, "the first expiry no longer counts");
-    ensure!(!key_exists(&harness, "shorter").await?, "the second expiry counts");
+    ensure!(key_exists(&harness, "longer").await?, "the original TTL must no longer apply");
+    ensure!(!key_exists(&harness, "shorter").await?, "the new, shorter TTL must apply");
     harness.advance(100);
-    ensure!(!key_exists(&harness, "longer").await?, "the second expiry counts");
+    ensure!(!key_exists(&harness, "longer").await?, "the new, longer TTL must apply");
     Ok(())
 }
 
 async fn key_stays_expired_if_the_clock_moves_back(harness: TestStore) -> Result<(), CaseError> {
     harness.apply(vec![put_ttl("read", "1", 10), put_ttl("written", "1", 10)]).await?;
     harness.set_clock(expiry_of(&harness, "written").await?);
-    ensure!(!key_exists(&harness, "read").await?, "the key is absent at its expiry");
+    ensure!(!key_exists(&harness, "read").await?, "the key must not exist at its expiration time");
     harness.rewind_clock(3600);
     ensure!(
         !key_exists(&harness, "read").await?,
-        "it stays absent to reads, though the clock went back"
+        "reads must not find the key after the clock moved back"
     );
     let done = harness.apply(vec![if_absent(put("written", "2"))]).await?;
     ensure_eq!(
         done.items[0].kind,
         Kind::Created,
-        "it stays absent to writes, though the clock went back"
+        "writes must not find the key after the clock moved back"
     );
     failed_conditions(harness.write(vec![if_present(put("read", "2"))]).await?)?;
     Ok(())
@@ -197,47 +207,53 @@ async fn expiry_survives_reopening(harness: TestStore) -> Result<(), CaseError> 
     let harness = harness.reopen().await?;
     ensure_eq!(harness.contents().await?, before, "the contents after reopening");
     harness.set_clock(expiry);
-    ensure!(!key_exists(&harness, "key").await?, "the key is absent at its expiry");
+    ensure!(!key_exists(&harness, "key").await?, "the key must not exist at its expiration time");
     harness.put("marker", "x").await?;
     let harness = harness.reopen().await?;
     harness.rewind_clock(3600);
-    // The marker's stamp is past the expiry and was saved, so store time can't be before it.
+    // The marker's timestamp is after the expiration time and was persisted, so the store clock
+    // cannot be earlier than that.
     ensure!(
         !key_exists(&harness, "key").await?,
-        "the key stays absent after reopening, though the clock went back"
+        "the key must stay expired after reopening, even though the clock moved back"
     );
     failed_conditions(harness.write(vec![if_present(put("key", "2"))]).await?)?;
     ensure_eq!(
         keys(&harness.contents().await?),
         vec!["lasting", "later", "marker"],
-        "what is there in the end"
+        "the final keys"
     );
     Ok(())
 }
 
 async fn write_timestamp_can_expire_another_key(harness: TestStore) -> Result<(), CaseError> {
-    // Stamps run ahead of a clock that stands: so many writes at one instant carry store time past the expiry.
+    // Timestamps keep increasing while the clock is frozen, so several writes at one instant move
+    // the store clock past the expiration time.
     harness.apply(vec![put_ttl("key", "1", 1)]).await?;
     harness.set_clock(just_before(expiry_of(&harness, "key").await?));
-    ensure!(key_exists(&harness, "key").await?, "the key is there a microsecond before its expiry");
+    ensure!(
+        key_exists(&harness, "key").await?,
+        "the key must exist one microsecond before it expires"
+    );
     harness.put("other", "1").await?;
     let timestamp = harness.put("other", "2").await?.updated_at;
     let seen = harness.header("key").await?;
     if !harness.has_store_wide_order() {
-        // There only the clock ends a life. What reads say, writes say too.
+        // Without a store-wide order, only the clock expires a key. Reads and writes must still
+        // agree.
         let outcome = harness.write(vec![if_present(put_ttl("key", "2", 1))]).await?;
         ensure_eq!(
             matches!(outcome, Outcome::Applied(_)),
             seen.is_some(),
-            "whether a write finds what a read finds: {outcome:?}"
+            "whether a write and a read agree that the key exists: {outcome:?}"
         );
         return Err(CaseError::WeakerGuarantee(
-            "the stamp of one key does not move the time of another",
+            "a write to one key does not advance the time of another key",
         ));
     }
     ensure!(
         seen.is_none() || timestamp < expiry_or_zero(seen),
-        "the key is absent once a stamp {timestamp:?} reached its expiry"
+        "the key must not exist once a timestamp ({timestamp:?}) has reached its expiration time"
     );
     failed_conditions(harness.write(vec![if_present(put("key", "2"))]).await?)?;
     Ok(())
@@ -254,14 +270,20 @@ async fn recreated_key_survives_reclaiming_of_the_old_entry(
     let old =
         harness.apply(names.iter().map(|key| put_ttl(key, pattern(5000), 5)).collect()).await?;
     harness.advance(6);
-    // Half of them live again, without an expiry or with a later one; whatever reclaims the old must not touch these.
+    // Recreate half of the keys, without a TTL or with a longer one. Reclaiming the old entries
+    // must not affect them.
     let again = names.iter().step_by(2).enumerate();
     let items =
         again.map(
             |(at, key)| if at % 2 == 0 { put(key, "new") } else { put_ttl(key, "new", 1_000_000) },
         );
     let new = harness.apply(items.collect()).await?;
-    ensure!(new.revision > old.revision, "revision {} is after {}", new.revision, old.revision);
+    ensure!(
+        new.revision > old.revision,
+        "revision {} must be greater than {}",
+        new.revision,
+        old.revision
+    );
     let expected = harness.contents().await?;
     ensure_eq!(
         keys(&expected),
@@ -270,18 +292,18 @@ async fn recreated_key_survives_reclaiming_of_the_old_entry(
     );
     ensure!(
         expected.iter().all(|entry| entry.header.version == 1),
-        "their versions are 1: {expected:?}"
+        "the recreated keys must have version 1: {expected:?}"
     );
     for round in 0..100 {
         harness.advance(1);
-        ensure_eq!(harness.contents().await?, expected, "the contents at look {round}");
+        ensure_eq!(harness.contents().await?, expected, "the contents in round {round}");
         for key in names.iter().skip(1).step_by(2) {
-            ensure_eq!(harness.get(key).await?, None, "{key}, which expired, at look {round}");
+            ensure_eq!(harness.get(key).await?, None, "the expired key {key} in round {round}");
         }
         ensure_eq!(
             harness.delete("key-01").await?,
             Outcome::Unchanged,
-            "the delete of an expired key at look {round}"
+            "the delete of an expired key in round {round}"
         );
     }
     Ok(())
@@ -296,7 +318,8 @@ async fn concurrent_reclaiming_does_not_affect_recreated_keys(
             let mut last = harness.apply(vec![put_ttl(&key, pattern(5000), 1)]).await?;
             for round in 0..60_u64 {
                 harness.advance(2);
-                // Store time stands while a write of another task is under way. The case has a deadline.
+                // The store clock does not advance while another task's write is in flight. The
+                // case's timeout bounds this loop.
                 while harness.get(&key).await?.is_some() {}
                 let done = harness
                     .apply(vec![if_absent(put_ttl(
@@ -307,7 +330,7 @@ async fn concurrent_reclaiming_does_not_affect_recreated_keys(
                     .await?;
                 ensure!(
                     done.revision > last.revision,
-                    "revision {} is after {}",
+                    "revision {} must be greater than {}",
                     done.revision,
                     last.revision
                 );
@@ -330,7 +353,7 @@ async fn concurrent_reclaiming_does_not_affect_recreated_keys(
                 ensure_eq!(
                     last.items[0].header.map(|header| header.version),
                     Some(2),
-                    "the version of the second write of a life"
+                    "the version of the second write after the key was recreated"
                 );
             }
             Ok(())
@@ -343,17 +366,17 @@ async fn expired_large_values_leave_no_trace(harness: TestStore) -> Result<(), C
     for round in 0..5_usize {
         harness.apply(vec![put_ttl("key", pattern(100_000 + round), 1)]).await?;
         harness.advance(2);
-        ensure!(!key_exists(&harness, "key").await?, "the key is absent in round {round}");
+        ensure!(!key_exists(&harness, "key").await?, "the key must have expired in round {round}");
         if round % 2 == 0 {
             harness.put("key", pattern(3)).await?;
             ensure_eq!(
                 harness.value("key").await?,
                 Some(pattern(3)),
-                "a small value in place of a large one that expired"
+                "a small value that replaced an expired large value"
             );
             harness.delete("key").await?;
         }
     }
-    ensure_eq!(harness.contents().await?, vec![], "the contents in the end");
+    ensure_eq!(harness.contents().await?, vec![], "the final contents");
     Ok(())
 }

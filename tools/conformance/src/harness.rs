@@ -1,4 +1,4 @@
-//! The suite as a `#[test]` runs it, and the constants that fixtures share.
+//! Helpers for running the suite from a `#[test]`, and constants that fixtures share.
 
 use std::{io::Write, time::Duration};
 
@@ -6,17 +6,17 @@ use kvstore_types::Timestamp;
 
 use crate::{ConformanceReport, Factory, run_all};
 
-/// The time at which the clocks of tests begin: late in 2026.
+/// The initial time of the test clocks, which is in late 2026.
 pub const START: Timestamp = Timestamp::from_micros(1_795_000_000_000_000);
 
-/// How often a store reclaims in the runs that are to meet reclaiming everywhere. Longer than a reclaiming takes, which in the
-/// specification looks at every entry.
+/// The reclaim interval for test runs in which reclaiming should overlap with every case. It is
+/// longer than one reclaim pass, which scans every entry in the reference implementation.
 pub const EAGER_RECLAIM_INTERVAL: Option<Duration> = Some(Duration::from_millis(20));
 
-/// What a backend that keeps nothing can't prove.
+/// The clauses that only a persistent backend can satisfy.
 pub const PERSISTENCE_CLAUSES: [&str; 4] = ["C14", "C22", "C26", "C30"];
 
-/// Runs every case on a runtime of its own, and panics where one fails.
+/// Runs all cases on a dedicated runtime, and panics if any case fails.
 pub fn run_suite(factory: Factory<'_>) -> ConformanceReport {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(4)
@@ -26,15 +26,15 @@ pub fn run_suite(factory: Factory<'_>) -> ConformanceReport {
     assert_passed(runtime.block_on(run_all(factory)))
 }
 
-/// Prints the report and fails with the name and the clauses of each case that failed.
+/// Prints the report. If any cases failed, panics with their names and clauses.
 pub fn assert_passed(report: ConformanceReport) -> ConformanceReport {
-    writeln!(std::io::stderr(), "{report}").expect("a place to report to");
+    writeln!(std::io::stderr(), "{report}").expect("stderr is writable");
     let failures = report.failures();
     assert!(failures.is_empty(), "{} cases failed:\n{}", failures.len(), failures.join("\n"));
     report
 }
 
-/// The clauses of stores that no passed case cites.
+/// Returns the store clauses that no passing case covers.
 pub fn unproven_store_clauses(report: &ConformanceReport) -> Vec<&'static str> {
     report.unproven().into_iter().filter(|clause| clause.starts_with('C')).collect()
 }

@@ -1,4 +1,4 @@
-//! Cases of C19 to C21: repeats under an idempotency key.
+//! Cases for C19 to C21: retries with an idempotency key.
 
 use kvstore_types::{Kind, Outcome, limits::IDEMPOTENCY_KEPT_SECONDS};
 
@@ -24,10 +24,10 @@ cases! {
     replay_does_not_extend_the_idempotency_record: ["C21"],
 }
 
-/// The outcome of a repeat: the first answer, marked as a repeat.
+/// Returns the expected outcome of a retry, which is the original outcome marked as replayed.
 fn replay_of(first: &Outcome) -> Result<Outcome, CaseError> {
     let mut done = applied(first.clone())?;
-    ensure!(!done.replayed, "the first answer is no repeat");
+    ensure!(!done.replayed, "the original outcome must not be marked as replayed");
     done.replayed = true;
     Ok(Outcome::Applied(done))
 }
@@ -63,13 +63,13 @@ async fn retry_gets_the_original_outcome(harness: TestStore) -> Result<(), CaseE
             ensure_eq!(
                 harness.write_once(items.clone(), key).await?,
                 replay_of(first)?,
-                "repeat {round} of {key}"
+                "retry {round} of {key}"
             );
         }
         ensure_eq!(
             harness.contents().await?,
             before,
-            "the contents after round {round} of repeats"
+            "the contents after round {round} of retries"
         );
         harness.advance(5);
     }
@@ -82,19 +82,19 @@ async fn retry_does_not_reevaluate_conditions(harness: TestStore) -> Result<(), 
     ensure_eq!(
         harness.write_once(create.clone(), "create").await?,
         replay_of(&first)?,
-        "a repeat whose condition no longer holds"
+        "a retry whose condition is no longer true"
     );
     let remove = vec![if_present(delete("a"))];
     let removed = harness.write_once(remove.clone(), "remove").await?;
     ensure_eq!(
         harness.write_once(remove, "remove").await?,
         replay_of(&removed)?,
-        "a repeat of a conditional delete"
+        "a retry of a conditional delete"
     );
     ensure_eq!(
         harness.write_once(create, "create").await?,
         replay_of(&first)?,
-        "a repeat whose condition would hold again"
+        "a retry whose condition is true again"
     );
     ensure_eq!(harness.get("a").await?, None, "the key stays deleted");
     Ok(())
@@ -111,7 +111,7 @@ async fn retry_after_key_expiry_gets_the_original_outcome(
         ensure_eq!(
             harness.write_once(items.clone(), "once").await?,
             replay_of(&first)?,
-            "repeat {round}, long after the expiry"
+            "retry {round}, long after the key expired"
         );
         ensure_eq!(harness.get("key").await?, None, "the key stays expired");
     }
@@ -126,35 +126,35 @@ async fn different_request_with_the_same_idempotency_key_is_a_mismatch(
     let others = [
         ("value", vec![put_ttl("key", "2", 60)]),
         ("key", vec![put_ttl("kez", "1", 60)]),
-        ("time to live", vec![put_ttl("key", "1", 61)]),
-        ("no time to live", vec![put("key", "1")]),
+        ("TTL", vec![put_ttl("key", "1", 61)]),
+        ("lack of a TTL", vec![put("key", "1")]),
         ("condition", vec![if_present(put_ttl("key", "1", 60))]),
         ("kind", vec![delete("key")]),
-        ("more items", vec![put_ttl("key", "1", 60), put("more", "1")]),
-        ("an empty value", vec![put_ttl("key", "", 60)]),
-        ("where key and value part", vec![put_ttl("ke", "y1", 60)]),
+        ("number of items", vec![put_ttl("key", "1", 60), put("more", "1")]),
+        ("empty value", vec![put_ttl("key", "", 60)]),
+        ("boundary between key and value", vec![put_ttl("ke", "y1", 60)]),
     ];
     for (difference, items) in others {
         ensure_eq!(
             harness.write_once(items, "once").await?,
             Outcome::IdempotencyMismatch,
-            "another request by its {difference}"
+            "a request that differs in its {difference}"
         );
         ensure_eq!(
             harness.contents().await?,
             before,
-            "the contents after a mismatch by its {difference}"
+            "the contents after a request that differs in its {difference}"
         );
     }
     ensure_eq!(
         harness.write_once(vec![put_ttl("key", "1", 60)], "once").await?,
         replay_of(&first)?,
-        "the first request again"
+        "a retry of the original request"
     );
     let done = applied(harness.write_once(vec![put_ttl("key", "1", 60)], "twice").await?)?;
     ensure!(
         !done.replayed && done.items[0].kind == Kind::Updated,
-        "the same request under another key is a new one: {done:?}"
+        "the same request with a different idempotency key must be applied again: {done:?}"
     );
     Ok(())
 }
@@ -164,29 +164,30 @@ async fn failures_are_not_remembered(harness: TestStore) -> Result<(), CaseError
     failed_conditions(harness.write_once(update.clone(), "update").await?)?;
     harness.put("key", "0").await?;
     let done = applied(harness.write_once(update, "update").await?)?;
-    ensure!(!done.replayed, "a request that failed before is evaluated anew");
+    ensure!(!done.replayed, "a request that failed earlier must be evaluated again");
     Ok(())
 }
 
-/// A repeated delete that had found nothing deleted what somebody had stored since.
+/// Otherwise, the retry of a delete that found nothing would delete a value that another client has
+/// stored since.
 async fn noop_batch_is_remembered(harness: TestStore) -> Result<(), CaseError> {
     let items = vec![delete("key"), delete("none")];
     let first = harness.write_once(items.clone(), "delete").await?;
     ensure!(
         applied(first.clone())?.items.iter().all(|item| item.kind == Kind::Missing),
-        "deletes of absent keys: {first:?}"
+        "the deletes must report missing keys: {first:?}"
     );
     let stored = harness.put("key", "1").await?;
     ensure_eq!(
         harness.write_once(items, "delete").await?,
         replay_of(&first)?,
-        "a repeat after somebody stored the key"
+        "a retry after another client stored the key"
     );
-    ensure_eq!(harness.header("key").await?, Some(stored), "the key stays");
+    ensure_eq!(harness.header("key").await?, Some(stored), "the key is not deleted");
     ensure_eq!(
         harness.write_once(vec![put("key", "x")], "delete").await?,
         Outcome::IdempotencyMismatch,
-        "another request under its key"
+        "a different request with the same idempotency key"
     );
     Ok(())
 }
@@ -204,18 +205,18 @@ async fn concurrent_retries_are_applied_once(harness: TestStore) -> Result<(), C
             .await?;
         let results = outcomes.into_iter().map(applied).collect::<Result<Vec<_>, _>>()?;
         let originals: Vec<_> = results.iter().filter(|done| !done.replayed).collect();
-        ensure_eq!(originals.len(), 1, "first answers among racing repeats");
+        ensure_eq!(originals.len(), 1, "the number of concurrent retries that were not replayed");
         for done in &results {
             ensure_eq!(
                 (&done.items, done.revision, done.stamp),
                 (&originals[0].items, originals[0].revision, originals[0].stamp),
-                "a repeat"
+                "the outcome of a retry"
             );
         }
         ensure_eq!(
             harness.header("key").await?.map(|header| header.version),
             Some(round + 1),
-            "updates after round {round}"
+            "the version after round {round}"
         );
     }
     Ok(())
@@ -237,7 +238,7 @@ async fn only_one_of_two_mismatching_concurrent_requests_is_applied(
             })
             .await?;
         let Some(value) = harness.value("key").await? else {
-            return Err(CaseError::Failed("no side was applied".into()));
+            return Err(CaseError::Failed("neither side was applied".into()));
         };
         let winner = usize::from(value == b"side 1");
         for (task, outcome) in outcomes.iter().enumerate() {
@@ -246,12 +247,12 @@ async fn only_one_of_two_mismatching_concurrent_requests_is_applied(
                 Outcome::IdempotencyMismatch => task % 2 != winner,
                 _ => false,
             };
-            ensure!(agrees, "task {task} got {outcome:?} while side {winner} won");
+            ensure!(agrees, "task {task} got {outcome:?}, but side {winner} won");
         }
         ensure_eq!(
             harness.header("key").await?.map(|header| header.version),
             Some(round + 1),
-            "updates after round {round}"
+            "the version after round {round}"
         );
     }
     Ok(())
@@ -267,19 +268,23 @@ async fn idempotency_records_survive_reopening(harness: TestStore) -> Result<(),
         ensure_eq!(
             harness.write_once(items.clone(), "once").await?,
             replay_of(&first)?,
-            "a repeat after reopening {round}"
+            "a retry after reopening in round {round}"
         );
         ensure_eq!(
             harness.write_once(vec![delete("key")], "once").await?,
             Outcome::IdempotencyMismatch,
-            "another request"
+            "a different request with the same idempotency key"
         );
-        ensure_eq!(harness.contents().await?, before, "the contents after reopening {round}");
+        ensure_eq!(
+            harness.contents().await?,
+            before,
+            "the contents after reopening in round {round}"
+        );
     }
     Ok(())
 }
 
-/// Moves the clock to where store time is this many microseconds before the end of a record.
+/// Sets the clock to `micros` microseconds before the idempotency record of `first` expires.
 fn set_clock_before_record_expiry(
     harness: &TestStore,
     first: &Outcome,
@@ -296,25 +301,26 @@ async fn idempotency_records_expire_after_a_day(harness: TestStore) -> Result<()
     ensure_eq!(
         harness.write_once(vec![put("key", "1")], "once").await?,
         replay_of(&first)?,
-        "a repeat at the last moment"
+        "a retry just before the record expires"
     );
     set_clock_before_record_expiry(&harness, &first, 0)?;
     let second = harness.write_once(vec![put("key", "1")], "once").await?;
     let done = applied(second.clone())?;
     ensure!(
         !done.replayed && done.items[0].kind == Kind::Updated,
-        "a repeat a day later is a new request: {done:?}"
+        "a retry a day later must be a new request: {done:?}"
     );
-    // The new record counts from its own stamp, whatever becomes of the old one.
+    // The new record's lifetime starts at its own timestamp, regardless of when the old record is
+    // reclaimed.
     harness.advance(IDEMPOTENCY_KEPT_SECONDS / 2);
     ensure_eq!(
         harness.write_once(vec![put("key", "1")], "once").await?,
         replay_of(&second)?,
-        "a repeat of the new request"
+        "a retry of the new request"
     );
     set_clock_before_record_expiry(&harness, &second, 0)?;
     let done = applied(harness.write_once(vec![put("key", "other")], "once").await?)?;
-    ensure!(!done.replayed, "the key is free for another request");
+    ensure!(!done.replayed, "the idempotency key must be free for a different request");
     Ok(())
 }
 
@@ -328,13 +334,13 @@ async fn replay_does_not_extend_the_idempotency_record(
         ensure_eq!(
             harness.write_once(vec![put("key", "1")], "once").await?,
             replay_of(&first)?,
-            "a repeat after {hour} hours"
+            "a retry after {hour} hours"
         );
     }
     set_clock_before_record_expiry(&harness, &first, 0)?;
     ensure!(
         !applied(harness.write_once(vec![put("key", "1")], "once").await?)?.replayed,
-        "the record ended a day after the first request"
+        "the record must expire a day after the original request"
     );
     Ok(())
 }

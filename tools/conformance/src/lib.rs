@@ -1,12 +1,13 @@
-//! The conformance suite for every backend: small named cases, each of which cites the clauses of the
-//! [`contract`](kvstore_storage::contract) that it holds a store to.
+//! The conformance suite that every backend must pass. It consists of small named cases, each of
+//! which cites the clauses of the [`contract`](kvstore_storage::contract) that it verifies.
 //!
-//! A backend brings a [`Fixture`]; [`run_all`] gives a fresh one to each case. The suite treats a store as a black box: it knows
-//! no backend, and engines are held to their own clauses in [`engine`].
+//! A backend provides a [`Fixture`], and [`run_all`] creates a fresh fixture for each case. The
+//! suite treats a store as a black box. The clauses for storage engines are tested separately in
+//! [`engine`].
 
 #![expect(
     clippy::indexing_slicing,
-    reason = "a suite of tests: an index out of range fails the case that did it"
+    reason = "this is a test suite, so an out-of-range index only fails the current case"
 )]
 
 mod atomicity;
@@ -50,35 +51,39 @@ pub use self::{
 };
 use kvstore_storage::{Checkpoint, ManualClock, Store};
 
-/// A backend under test, with data of its own that no other case sees.
+/// A backend under test, with its own data that no other case can see.
 #[async_trait]
 pub trait Fixture: Send + Sync + 'static {
-    /// The backend's name, for the report.
+    /// Returns the backend's name for the report.
     fn name(&self) -> &str;
 
-    /// The clock that the store runs on.
+    /// Returns the clock that the store uses.
     fn clock(&self) -> &ManualClock;
 
-    /// The store, open and empty at the first call; later calls give the same store.
+    /// Returns the store. The first call opens an empty store, and later calls return the same one.
     async fn store(&self) -> Result<Arc<dyn Store>, CaseError>;
 
-    /// Shuts the store down and opens the same data again. `None` where the backend keeps nothing.
+    /// Shuts the store down and reopens the same data. Returns `None` if the backend is not
+    /// persistent.
     async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, CaseError>;
 
-    /// Opens the data as a crash of the process at this moment would leave it: without a shutdown. `None` where that can't be had.
+    /// Opens the data as a process crash would leave it now, without a shutdown. Returns `None` if
+    /// the backend cannot simulate a crash.
     async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError>;
 
-    /// Opens another node on the same data, beside the first. `None` where one node owns its data.
+    /// Opens a second node on the same data. Returns `None` if the backend does not support several
+    /// nodes.
     async fn second_node(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         Ok(None)
     }
 
-    /// Ends what a case leaves, its data included. The case's stores have been dropped.
+    /// Cleans up after a case, including its data. The case's stores have already been dropped.
     async fn close(&self) -> Result<(), CaseError> {
         Ok(())
     }
 
-    /// Opens a store from the files of a checkpoint, beside the one that it was taken from. `None` where that can't be had.
+    /// Opens a separate store from the files of a checkpoint. Returns `None` if the backend does
+    /// not support this.
     async fn open_checkpoint(
         &self,
         _checkpoint: Checkpoint,
@@ -87,22 +92,22 @@ pub trait Fixture: Send + Sync + 'static {
     }
 }
 
-/// Makes a fresh fixture for a case.
+/// Creates a fresh fixture for a case.
 pub type Factory<'a> = &'a (dyn Fn() -> Arc<dyn Fixture> + Send + Sync);
 
 type CaseFuture = Pin<Box<dyn Future<Output = Result<(), CaseError>> + Send>>;
 
-/// A case of the suite.
+/// A test case of the suite.
 #[derive(Clone, Copy)]
 pub struct Case {
-    /// What the store must do, as a name.
+    /// The name, which describes the expected behavior.
     pub name: &'static str,
-    /// The clauses that it holds the store to.
+    /// The contract clauses that the case verifies.
     pub clauses: &'static [&'static str],
     run: fn(test_store::TestStore) -> CaseFuture,
 }
 
-/// Every case, in the order in which they run.
+/// Returns all cases in the order in which they run.
 #[must_use]
 pub fn cases() -> Vec<Case> {
     [

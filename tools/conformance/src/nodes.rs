@@ -1,4 +1,5 @@
-//! Cases of two nodes on the same data: what one acknowledged the other sees, and of races between them one wins.
+//! Cases for two nodes that share the same data. Each node sees the writes that the other has
+//! acknowledged, and a race between them has exactly one winner.
 
 use std::collections::BTreeSet;
 
@@ -33,18 +34,22 @@ async fn each_node_reads_the_other_nodes_writes(harness: TestStore) -> Result<()
     for round in 0..60_usize {
         let (writer, reader) = (&nodes[round % 2], &nodes[(round + 1) % 2]);
         let header = writer.put("key", round.to_string()).await?;
-        ensure!(header.revision > last, "revision {} comes after {last}", header.revision);
+        ensure!(header.revision > last, "revision {} must be greater than {last}", header.revision);
         last = header.revision;
         ensure_eq!(
             reader.header("key").await?,
             Some(header),
-            "what the other node reads in round {round}"
+            "the header read by the other node in round {round}"
         );
-        ensure_eq!(reader.get_many(&["key"]).await?.len(), 1, "an answer");
+        ensure_eq!(
+            reader.get_many(&["key"]).await?.len(),
+            1,
+            "the number of results of a multi-key read"
+        );
         ensure_eq!(
             reader.contents().await?.first().map(|entry| entry.header),
             Some(header),
-            "its page in round {round}"
+            "the other node's page in round {round}"
         );
         if round % 5 == 4 {
             last = applied(reader.delete("key").await?)?.revision;
@@ -69,15 +74,16 @@ async fn concurrent_creates_on_two_nodes_have_one_winner(
             .await?;
         let winners =
             outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Applied(_))).count();
-        ensure_eq!(winners, 1, "creators of {key} that won");
+        ensure_eq!(winners, 1, "the number of successful creates of {key}");
     }
     Ok(())
 }
 
-/// Adds one to a number, if nobody did meanwhile. Says whether it was added.
+/// Increments the counter unless it is modified concurrently. Returns whether the increment was
+/// applied.
 async fn try_increment(node: &TestStore) -> Result<bool, CaseError> {
     let Some(entry) = node.get("count").await? else {
-        return Err(CaseError::Failed("the count is gone".into()));
+        return Err(CaseError::Failed("the counter is missing".into()));
     };
     let number: u64 = String::from_utf8_lossy(&entry.value.unwrap_or_default()).parse()?;
     let outcome =
@@ -104,12 +110,12 @@ async fn counting_on_two_nodes_loses_no_update(harness: TestStore) -> Result<(),
         ensure_eq!(
             node.value("count").await?,
             Some((6 * INCREMENTS_PER_TASK).to_string().into_bytes()),
-            "the count"
+            "the counter"
         );
         ensure_eq!(
             node.header("count").await?.map(|header| header.version),
             Some(6 * INCREMENTS_PER_TASK + 1),
-            "its version"
+            "the counter's version"
         );
     }
     Ok(())
@@ -133,21 +139,25 @@ async fn revisions_increase_across_deletes_and_creates_on_two_nodes(
                     let version = done.items[0].header.map(|header| header.version);
                     ensure!(
                         done.items[0].kind != Kind::Created || version == Some(1),
-                        "a new life has version {version:?}"
+                        "a newly created key has version {version:?}"
                     );
                     revisions.push(done.revision);
                 }
             }
-            // Each came after the one before it was acknowledged.
+            // Each write was sent after the previous one was acknowledged.
             ensure!(
                 revisions.windows(2).all(|pair| pair[0] < pair[1]),
-                "the revisions of task {task} grow: {revisions:?}"
+                "the revisions of task {task} must increase: {revisions:?}"
             );
             Ok(revisions)
         }
     });
     let all: Vec<_> = done.await?.into_iter().flatten().collect();
-    ensure_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len(), "distinct revisions");
+    ensure_eq!(
+        all.iter().collect::<BTreeSet<_>>().len(),
+        all.len(),
+        "the number of distinct revisions"
+    );
     Ok(())
 }
 
@@ -160,14 +170,18 @@ async fn retry_on_the_other_node_gets_the_original_outcome(
             (vec![put(&format!("key-{round}"), "1"), delete("none")], format!("once-{round}"));
         let first = applied(nodes[round % 2].write_once(items.clone(), &once).await?)?;
         let again = applied(nodes[(round + 1) % 2].write_once(items, &once).await?)?;
-        ensure!(again.replayed && !first.replayed, "the repeat is one");
+        ensure!(again.replayed && !first.replayed, "only the retry must be marked as replayed");
         ensure_eq!(
             (again.revision, again.stamp, &again.items),
             (first.revision, first.stamp, &first.items),
-            "the answer"
+            "the outcome of the retry"
         );
         let other = nodes[(round + 1) % 2].write_once(vec![put("else", "1")], &once).await?;
-        ensure_eq!(other, Outcome::IdempotencyMismatch, "another request under the same key");
+        ensure_eq!(
+            other,
+            Outcome::IdempotencyMismatch,
+            "a different request with the same idempotency key"
+        );
     }
     Ok(())
 }
@@ -183,11 +197,11 @@ async fn concurrent_retries_on_two_nodes_are_applied_once(
             async move { applied(node.write_once(vec![put("key", "x")], &once).await?) }
         });
         let originals = outcomes.await?.iter().filter(|done| !done.replayed).count();
-        ensure_eq!(originals, 1, "first answers in round {round}");
+        ensure_eq!(originals, 1, "the number of writes that were not replayed in round {round}");
         ensure_eq!(
             nodes[1].header("key").await?.map(|header| header.version),
             Some(round + 1),
-            "updates after round {round}"
+            "the version after round {round}"
         );
     }
     Ok(())
@@ -199,7 +213,8 @@ async fn conditions_prevent_write_skew_across_two_nodes(
     let nodes = two_nodes(harness).await?;
     for round in 0..60 {
         let (left, right) = (format!("left-{round}"), format!("right-{round}"));
-        // Each creates its own key where the other's is absent: were both applied, no order would explain it.
+        // Each node creates its own key only if the other node's key is missing, so no serial order
+        // allows both batches to be applied.
         let outcomes = nodes[0].race(2, |_, task| {
             let (own, other) = if task == 0 { (&left, &right) } else { (&right, &left) };
             let (node, items) =
@@ -208,7 +223,7 @@ async fn conditions_prevent_write_skew_across_two_nodes(
         });
         let winners =
             outcomes.await?.iter().filter(|outcome| matches!(outcome, Outcome::Applied(_))).count();
-        ensure_eq!(winners, 1, "batches that were applied in round {round}");
+        ensure_eq!(winners, 1, "the number of batches applied in round {round}");
     }
     Ok(())
 }
@@ -219,7 +234,7 @@ async fn key_expires_on_both_nodes_at_once(harness: TestStore) -> Result<(), Cas
         nodes[round % 2].apply(vec![put_ttl("key", "1", 5)]).await?;
         ensure!(
             nodes[0].get("key").await?.is_some() && nodes[1].get("key").await?.is_some(),
-            "it is there in round {round}"
+            "the key must exist on both nodes in round {round}"
         );
         nodes[0].advance(6);
         for node in &nodes {
@@ -227,20 +242,16 @@ async fn key_expires_on_both_nodes_at_once(harness: TestStore) -> Result<(), Cas
             ensure_eq!(
                 node.get_many(&["key"]).await?,
                 vec![None],
-                "a read of many after its expiry in round {round}"
+                "a multi-key read after the expiry in round {round}"
             );
         }
         let done = nodes[(round + 1) % 2].apply(vec![if_absent(put("key", "new"))]).await?;
-        ensure_eq!(
-            done.items[0].kind,
-            Kind::Created,
-            "the write of the other node in round {round}"
-        );
+        ensure_eq!(done.items[0].kind, Kind::Created, "the other node's write in round {round}");
     }
     Ok(())
 }
 
-/// Moves one from an account to another, if neither changed meanwhile.
+/// Transfers one unit between two accounts, unless either account is modified concurrently.
 async fn transfer(node: &TestStore, from: &str, to: &str) -> Result<(), CaseError> {
     let read = node.get_many(&[from, to]).await?;
     let mut items = Vec::new();
@@ -283,6 +294,6 @@ async fn transfers_on_two_nodes_preserve_the_total(harness: TestStore) -> Result
         sum += String::from_utf8_lossy(&nodes[1].value(key).await?.unwrap_or_default())
             .parse::<i64>()?;
     }
-    ensure_eq!(sum, 400, "the sum of all accounts at the end");
+    ensure_eq!(sum, 400, "the final sum of all accounts");
     nodes[0].snapshot_verdict()
 }

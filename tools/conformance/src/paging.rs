@@ -1,4 +1,4 @@
-//! Cases of C5, C6: a page is bounded, and pages that follow each other neither skip nor repeat.
+//! Cases for C5 and C6: a page is bounded, and consecutive pages neither skip nor duplicate keys.
 
 use std::sync::{
     Arc,
@@ -46,18 +46,18 @@ async fn page_ends_at_its_entry_limit(harness: TestStore) -> Result<(), CaseErro
             let expected: Vec<_> =
                 if reverse { names.iter().rev().collect() } else { names.iter().collect() };
             let page = harness.read_range(&RangeQuery { limit, reverse, ..everything() }).await?;
-            // On a busy machine a long page may end at its time.
+            // On a busy machine, a long page may end early because of its time limit.
             let key_count =
                 if limit == PAGE_ENTRIES_MAX { page.entries.len().clamp(1, limit) } else { limit };
             ensure_eq!(
                 keys(&page.entries),
                 expected.iter().take(key_count).map(|name| name.as_str()).collect::<Vec<_>>(),
-                "{limit}, {reverse}"
+                "the keys with limit {limit}, reverse: {reverse}"
             );
             ensure_eq!(
                 page.next.as_ref().map(|key| key.as_str()),
                 expected.get(key_count - 1).map(|name| name.as_str()),
-                "its cursor"
+                "the page's cursor"
             );
         }
     }
@@ -79,12 +79,13 @@ async fn full_page_has_a_cursor_only_if_more_entries_follow(
                 ensure_eq!(
                     page.entries.len(),
                     key_count.min(limit),
-                    "entries of {range:?} with limit {limit}"
+                    "the number of entries in {range:?} with limit {limit}"
                 );
                 ensure_eq!(
                     page.next.is_some(),
                     limit < key_count,
-                    "whether a page of {limit} out of {key_count} has a next, reverse: {reverse}"
+                    "whether a page with limit {limit} over {key_count} keys has a cursor, \
+                     reverse: {reverse}"
                 );
             }
         }
@@ -109,25 +110,25 @@ async fn page_ends_at_its_byte_limit(harness: TestStore) -> Result<(), CaseError
                 .sum();
             ensure!(
                 bytes <= PAGE_BYTES_MAX || page.entries.len() == 1,
-                "page {index} holds {bytes} bytes of values"
+                "page {index} contains {bytes} bytes of values"
             );
-            // It must not end long before its budget either: only the last page may be small.
+            // A page must not end far below its byte limit either. Only the last page may be small.
             ensure!(
                 bytes + VALUE_BYTES + count >= PAGE_BYTES_MAX || page.next.is_none(),
                 "page {index} ended at {bytes} bytes"
             );
             ensure!(
                 !page.entries.is_empty() || pages.len() == index + 1,
-                "page {index} holds an entry"
+                "page {index} must contain at least one entry"
             );
         }
         let read: Vec<_> = pages.iter().flat_map(|page| &page.entries).collect();
-        ensure_eq!(read.len(), count, "entries in all pages");
+        ensure_eq!(read.len(), count, "the number of entries in all pages");
         for entry in read {
             let number: usize = entry.key.as_str().parse()?;
             ensure!(
                 entry.value.as_deref() == Some(&pattern(VALUE_BYTES + number)),
-                "the value of {} came back",
+                "the value of {} must be returned unchanged",
                 entry.key
             );
         }
@@ -137,7 +138,8 @@ async fn page_ends_at_its_byte_limit(harness: TestStore) -> Result<(), CaseError
         ensure_eq!(
             headers.first().map(|page| page.entries.len()),
             Some(count),
-            "a page of headers, which weigh nothing"
+            "the number of entries in a header-only page, where values do not count toward the \
+             limit"
         );
     }
     Ok(())
@@ -154,13 +156,14 @@ async fn page_ends_at_its_scan_budget(harness: TestStore) -> Result<(), CaseErro
     }
     harness.put("z-last", "x").await?;
     harness.advance(2);
-    // Backends that read as many records as the page may hold entries get past the expired ones in other steps where it holds few.
+    // Test two limits, because some backends read as many records at a time as the page limit, so
+    // they skip the expired entries in different steps.
     for (reverse, limit) in [(false, PAGE_ENTRIES_MAX), (true, 1_000)] {
         let pages = harness.pages(RangeQuery { limit, reverse, ..everything() }).await?;
         for page in &pages {
             ensure!(
                 !page.entries.is_empty() || page.next.is_some() || pages.len() > 1,
-                "an empty page goes on"
+                "an empty page must be followed by another page"
             );
         }
         let mut expected = vec!["a-first", "z-last"];
@@ -171,21 +174,22 @@ async fn page_ends_at_its_scan_budget(harness: TestStore) -> Result<(), CaseErro
         ensure_eq!(
             read,
             expected,
-            "what is left among {expired} expired entries, reverse: {reverse}"
+            "the live keys among {expired} expired entries, reverse: {reverse}"
         );
         let found = harness
             .pages(RangeQuery { limit, reverse, ..RangeQuery::of(KeyRange::prefix("dead-")) })
             .await?;
         ensure!(
             found.iter().all(|page| page.entries.is_empty()),
-            "a range of expired entries alone is empty"
+            "a range with only expired entries must be empty"
         );
     }
     Ok(())
 }
 
 async fn page_is_a_consistent_snapshot(harness: TestStore) -> Result<(), CaseError> {
-    // One batch deletes the first key and creates the last, then the other way round: a scan that is not a snapshot finds both or none.
+    // Batches alternately move a token between the first and the last key. A scan that is not a
+    // snapshot would find both keys or neither.
     async fn move_token(harness: TestStore, round: u64) -> Result<(), CaseError> {
         let (from, to) = if round.is_multiple_of(2) { ("a", "z") } else { ("z", "a") };
         harness.apply(vec![delete(from), put(to, "token")]).await.map(drop)
@@ -201,21 +205,25 @@ async fn page_is_a_consistent_snapshot(harness: TestStore) -> Result<(), CaseErr
         let found = page.entries.len();
         ensure!(
             found == 501 || !harness.has_common_snapshot(),
-            "{found} entries of a snapshot: the filler and one token"
+            "a snapshot must contain the filler keys and one token, but has {found} entries"
         );
         let filler =
             page.entries.iter().filter(|entry| entry.key.as_str().starts_with("m-")).count();
-        ensure_eq!(filler, 500, "entries that are there throughout");
+        ensure_eq!(filler, 500, "the number of unmodified filler entries");
     }
     writing.stop().await?;
-    ensure_eq!(harness.read_range(&everything()).await?.entries.len(), 501, "entries at the end");
+    ensure_eq!(
+        harness.read_range(&everything()).await?.entries.len(),
+        501,
+        "the final number of entries"
+    );
     harness.snapshot_verdict()
 }
 
 async fn pages_add_up_to_the_range(harness: TestStore) -> Result<(), CaseError> {
     put_numbered(&harness, 200).await?;
     let whole = harness.read_range(&everything()).await?.entries;
-    ensure_eq!(whole.len(), 200, "entries in one page");
+    ensure_eq!(whole.len(), 200, "the number of entries in a single page");
     for reverse in [false, true] {
         let mut expected = whole.clone();
         if reverse {
@@ -225,10 +233,10 @@ async fn pages_add_up_to_the_range(harness: TestStore) -> Result<(), CaseError> 
             let pages = harness.pages(RangeQuery { limit, reverse, ..everything() }).await?;
             ensure!(
                 pages.iter().all(|page| page.entries.len() <= limit),
-                "no page is over its limit of {limit}"
+                "no page may exceed its limit of {limit}"
             );
             let read: Vec<_> = pages.into_iter().flat_map(|page| page.entries).collect();
-            ensure_eq!(read, expected, "all pages of {limit}, reverse: {reverse}");
+            ensure_eq!(read, expected, "all pages with limit {limit}, reverse: {reverse}");
         }
     }
     Ok(())
@@ -254,7 +262,7 @@ async fn paging_continues_after_the_cursor_key_is_deleted(
         ensure_eq!(
             read,
             names,
-            "the keys, with each cursor deleted after its page, reverse: {reverse}"
+            "the keys read while each page's cursor key is deleted, reverse: {reverse}"
         );
     }
     Ok(())
@@ -273,11 +281,11 @@ async fn paging_is_exact_under_writes(harness: TestStore) -> Result<(), CaseErro
     stop.store(true, Ordering::SeqCst);
     let rounds = super::test_store::joined(churn).await?;
     checked?;
-    ensure!(rounds > 0, "writers wrote while pages were read");
+    ensure!(rounds > 0, "the writer must run while the pages are read");
     Ok(())
 }
 
-/// Overwrites the stable keys, and creates and deletes keys beside each of them, until it is told to stop.
+/// Overwrites the stable keys, and creates and deletes neighboring keys, until `stop` is set.
 async fn churn(harness: &TestStore, stop: &AtomicBool, stable: usize) -> Result<u64, CaseError> {
     let mut round = 0_u64;
     while !stop.load(Ordering::SeqCst) {
@@ -306,14 +314,10 @@ async fn page_through(harness: &TestStore, stable: &[String]) -> Result<(), Case
         }
         ensure!(
             seen.windows(2).all(|pair| pair[0] < pair[1]),
-            "keys come in order and once, in pages of {limit}: {seen:?}"
+            "keys must be ordered and unique with page limit {limit}: {seen:?}"
         );
         let kept: Vec<_> = seen.into_iter().filter(|key| !key.contains('-')).collect();
-        ensure_eq!(
-            kept,
-            stable,
-            "the keys that exist throughout, in pages of {limit}, reverse: {reverse}"
-        );
+        ensure_eq!(kept, stable, "the stable keys with page limit {limit}, reverse: {reverse}");
     }
     Ok(())
 }

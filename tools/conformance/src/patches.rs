@@ -1,4 +1,4 @@
-//! Cases of C31: patches are made of what is there when their batch is applied.
+//! Cases for C31: a patch applies to the value that is current when its batch is applied.
 
 use kvstore_types::{
     Applied, Edit, Expiry, Item, Kind, MediaType, Mutation, Outcome, Patch, Ttl, Unfit, UnfitItem,
@@ -51,7 +51,7 @@ fn put_json(key: &str, text: &str) -> Item {
     Item { mutation: Mutation::Put { value, ttl: None }, ..delete(key) }
 }
 
-/// What the patches of a batch came to, as text.
+/// Returns the values that a batch's patches produced, as strings.
 fn values(applied: &Applied) -> Vec<(usize, String)> {
     applied
         .values
@@ -64,7 +64,8 @@ async fn text(harness: &TestStore, key: &str) -> Result<Option<String>, CaseErro
     Ok(harness.value(key).await?.map(|value| String::from_utf8_lossy(&value).into_owned()))
 }
 
-/// Counts as often as all clients do, some of them at another node, and says what each was told.
+/// Runs concurrent increments, split between two nodes, and returns the sorted results that the
+/// clients received.
 async fn increment_concurrently(nodes: [&TestStore; 2]) -> Result<Vec<i64>, CaseError> {
     let racing = nodes.map(|harness| {
         harness.race(CLIENTS / 2, |harness, _| async move {
@@ -91,18 +92,18 @@ async fn increment_concurrently(nodes: [&TestStore; 2]) -> Result<Vec<i64>, Case
 async fn concurrent_increments_are_all_counted(harness: TestStore) -> Result<(), CaseError> {
     let numbers = increment_concurrently([&harness, &harness]).await?;
     let total = (CLIENTS * INCREMENTS_PER_CLIENT) as i64;
-    ensure_eq!(numbers, (1..=total).collect::<Vec<_>>(), "the numbers that the clients were told");
-    ensure_eq!(text(&harness, "count").await?, Some(total.to_string()), "the number in the end");
+    ensure_eq!(numbers, (1..=total).collect::<Vec<_>>(), "the results that the clients received");
+    ensure_eq!(text(&harness, "count").await?, Some(total.to_string()), "the final counter value");
     ensure_eq!(
         harness.header("count").await?.map(|header| header.version),
         Some(total as u64),
-        "the version in the end"
+        "the final version"
     );
     if let Some(harness) = harness.reopen_if_persistent().await? {
         ensure_eq!(
             text(&harness, "count").await?,
             Some(total.to_string()),
-            "the number after a reopening"
+            "the counter value after reopening"
         );
     }
     Ok(())
@@ -116,7 +117,7 @@ async fn concurrent_increments_on_two_nodes_are_all_counted(
     ensure_eq!(
         numbers,
         (1..=(CLIENTS * INCREMENTS_PER_CLIENT) as i64).collect::<Vec<_>>(),
-        "the numbers that the clients of both were told"
+        "the results that the clients of both nodes received"
     );
     Ok(())
 }
@@ -131,12 +132,12 @@ async fn concurrent_merges_lose_no_field(harness: TestStore) -> Result<(), CaseE
     let found = text(&harness, "doc").await?.unwrap_or_default();
     ensure!(
         found.starts_with(r#"{"kept":1.10,"#),
-        "what no patch names keeps every digit and its place: {found}"
+        "an unpatched field must keep its exact digits and its position: {found}"
     );
     for task in 0..CLIENTS {
         ensure!(
             found.contains(&format!(r#""m{task}":{task}"#)),
-            "the member of client {task} is there: {found}"
+            "the field of client {task} must exist: {found}"
         );
     }
     Ok(())
@@ -153,9 +154,9 @@ async fn patch_preserves_the_parts_it_does_not_change(harness: TestStore) -> Res
     let done = harness
         .apply(vec![patch_expiry("png", Edit::Keep, Expiry::Set(Some(later))), increment("new", 5)])
         .await?;
-    ensure_eq!(done.values.first(), Some(&(0, png.clone())), "the value that stays is told");
+    ensure_eq!(done.values.first(), Some(&(0, png.clone())), "the unchanged value is returned");
     let entry =
-        harness.get("png").await?.ok_or_else(|| CaseError::Failed("the key is gone".into()))?;
+        harness.get("png").await?.ok_or_else(|| CaseError::Failed("the key is missing".into()))?;
     ensure_eq!(
         (entry.value, entry.media_type),
         (Some(png.bytes.clone()), png.media_type.clone()),
@@ -163,10 +164,10 @@ async fn patch_preserves_the_parts_it_does_not_change(harness: TestStore) -> Res
     );
     ensure!(
         entry.header.expires_at > previous_expiry,
-        "it expires later: {:?}, not {previous_expiry:?}",
+        "the new expiry {:?} must be later than {previous_expiry:?}",
         entry.header.expires_at
     );
-    ensure_eq!(done.items[1].kind, Kind::Created, "an increment of an absent key");
+    ensure_eq!(done.items[1].kind, Kind::Created, "an increment of a missing key");
     harness.apply(vec![patch_expiry("new", Edit::Increment(1), Expiry::Set(Some(later)))]).await?;
     let previous_expiry = harness.header("new").await?.and_then(|header| header.expires_at);
     harness.apply(vec![increment("new", 1)]).await?;
@@ -204,18 +205,18 @@ async fn inapplicable_patch_has_no_effect(harness: TestStore) -> Result<(), Case
         ensure_eq!(harness.contents().await?, before, "all entries after {description}");
     }
     let late = harness.write(vec![if_absent(merge("text", "{}"))]).await?;
-    ensure_eq!(failed_conditions(late)?.len(), 1, "a condition comes first");
-    // Nothing is remembered of it: the same request fits later.
+    ensure_eq!(failed_conditions(late)?.len(), 1, "a condition is checked before the patch");
+    // A failed patch leaves no idempotency record, so the same request can succeed later.
     let once = || vec![merge("doc", r#"{"a":1}"#)];
     ensure!(
         matches!(harness.write_once(once(), "once").await?, Outcome::Unfit(_)),
-        "an absent key can't be merged"
+        "a merge into a missing key must fail"
     );
     harness.apply(vec![put_json("doc", "{}")]).await?;
     ensure_eq!(
         values(&applied(harness.write_once(once(), "once").await?)?),
         [(0, r#"{"a":1}"#.to_owned())],
-        "the same once it fits"
+        "the same request once the key exists"
     );
     Ok(())
 }
@@ -231,15 +232,15 @@ async fn patch_treats_an_expired_entry_as_missing(harness: TestStore) -> Result<
     harness.advance(5);
     ensure!(
         matches!(harness.write(vec![merge("count", "{}")]).await?, Outcome::Unfit(_)),
-        "there is nothing to merge"
+        "a merge into an expired key must fail"
     );
     let again = harness.apply(vec![increment("count", 1)]).await?;
-    ensure_eq!(values(&again), [(0, "1".to_owned())], "it counts from nothing");
+    ensure_eq!(values(&again), [(0, "1".to_owned())], "the increment starts from zero");
     let header = again.items[0].header;
     ensure_eq!(
         header.map(|header| (header.version, header.expires_at)),
         Some((1, None)),
-        "version and expiry"
+        "the version and expiry"
     );
     Ok(())
 }
@@ -251,11 +252,23 @@ async fn retried_increment_returns_the_original_result(
     let first = applied(harness.write_once(items(), "once").await?)?;
     harness.apply(vec![increment("a", 40), delete("c")]).await?;
     let again = applied(harness.write_once(items(), "once").await?)?;
-    ensure_eq!(again, Applied { replayed: true, ..first.clone() }, "the answer to a repeat");
-    ensure_eq!(values(&first), [(0, "2".to_owned()), (2, "-3".to_owned())], "the numbers");
-    ensure_eq!(text(&harness, "a").await?, Some("42".into()), "it was added once");
+    ensure_eq!(again, Applied { replayed: true, ..first.clone() }, "the outcome of a retry");
+    ensure_eq!(
+        values(&first),
+        [(0, "2".to_owned()), (2, "-3".to_owned())],
+        "the increment results"
+    );
+    ensure_eq!(
+        text(&harness, "a").await?,
+        Some("42".into()),
+        "the counter is incremented only once"
+    );
     let other = harness.write_once(vec![increment("a", 3)], "once").await?;
-    ensure_eq!(other, Outcome::IdempotencyMismatch, "another number");
+    ensure_eq!(
+        other,
+        Outcome::IdempotencyMismatch,
+        "a different increment with the same idempotency key"
+    );
     Ok(())
 }
 
@@ -274,7 +287,7 @@ async fn large_document_is_merged(harness: TestStore) -> Result<(), CaseError> {
         Outcome::Unfit(vec![UnfitItem { index: 0, reason: Unfit::TooLarge { bytes } }]),
         "a document over the limit"
     );
-    ensure_eq!(text(&harness, "doc").await?, Some(merged), "the document after that");
+    ensure_eq!(text(&harness, "doc").await?, Some(merged), "the document after the rejected merge");
     Ok(())
 }
 
@@ -300,15 +313,15 @@ async fn incrementing_a_string_preserves_its_media_type(
     ensure_eq!(
         values(&first),
         [(0, "42".to_owned()), (1, "1".to_owned()), (2, "-1".to_owned())],
-        "the numbers"
+        "the increment results"
     );
     ensure_eq!(
         applied(harness.write_once(items(), "once").await?)?,
         Applied { replayed: true, ..first },
-        "the answer to a repeat"
+        "the outcome of a retry"
     );
     let stored = harness.get("text").await?.map(|entry| (entry.value, entry.media_type));
-    ensure_eq!(stored, Some((Some("42".into()), None)), "what is stored");
+    ensure_eq!(stored, Some((Some("42".into()), None)), "the stored value and media type");
     Ok(())
 }
 
@@ -321,23 +334,23 @@ async fn first_increment_sets_the_counter_expiry(harness: TestStore) -> Result<(
     };
     let first = harness.apply(vec![hit(60)?]).await?;
     let expires_at = first.items[0].header.and_then(|header| header.expires_at);
-    ensure!(expires_at.is_some(), "it has an end");
+    ensure!(expires_at.is_some(), "the counter must have an expiry");
     harness.advance(30);
     ensure_eq!(
         values(&harness.apply(vec![hit(600)?]).await?),
         [(0, "2".to_owned())],
-        "the number before the end"
+        "the counter before it expires"
     );
     ensure_eq!(
         harness.header("hits").await?.and_then(|header| header.expires_at),
         expires_at,
-        "the end after the second hit"
+        "the expiry after the second increment"
     );
     harness.advance(31);
     ensure_eq!(
         values(&harness.apply(vec![hit(600)?]).await?),
         [(0, "1".to_owned())],
-        "the number after the end"
+        "the counter after it expired"
     );
     Ok(())
 }

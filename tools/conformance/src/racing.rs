@@ -1,4 +1,5 @@
-//! Cases of C10: conditions are decided where the write is ordered, so that races have one winner.
+//! Cases for C10: conditions are evaluated at the point where writes are ordered, so a race has
+//! exactly one winner.
 
 use kvstore_types::{Kind, Outcome};
 
@@ -18,7 +19,8 @@ cases! {
     failed_batch_does_not_affect_concurrent_batches: ["C11"],
 }
 
-/// Writers in a race. More than fit one after the other between two looks of a committer.
+/// The number of writers in a race. It is large enough that several of them end up in the same
+/// commit group.
 const WRITERS: usize = 32;
 
 async fn concurrent_creates_have_one_winner(harness: TestStore) -> Result<(), CaseError> {
@@ -43,7 +45,7 @@ async fn concurrent_creates_have_one_winner(harness: TestStore) -> Result<(), Ca
             let failed = failed_conditions(outcome)?;
             ensure!(
                 failed.len() == 1 && failed[0].current == header,
-                "a loser is told of the winner's entry: {failed:?}"
+                "a loser must get the winner's header: {failed:?}"
             );
         }
     }
@@ -69,21 +71,23 @@ async fn concurrent_updates_of_one_revision_have_one_winner(
             "the value of the winner"
         );
         let Some(header) = harness.header("key").await? else {
-            return Err(CaseError::Failed("the key is gone".into()));
+            return Err(CaseError::Failed("the key is missing".into()));
         };
-        ensure_eq!(header.version, known.version + 1, "one update in round {round}");
+        ensure_eq!(header.version, known.version + 1, "the version after round {round}");
         known = header;
     }
     Ok(())
 }
 
-/// Write skew: each batch writes one key on a condition about another, which the other batch writes.
+/// Tests for write skew. Each batch writes one key with a condition on the key that the other batch
+/// writes.
 async fn conditions_prevent_write_skew(harness: TestStore) -> Result<(), CaseError> {
     for round in 0..50 {
         let keys = [format!("x{round}"), format!("y{round}")];
         let outcomes = harness
             .race(2, |harness, task| {
-                // Deletes an absent key, which changes nothing, and so rests on its absence alone.
+                // Deleting a missing key changes nothing, so this item only asserts that the key is
+                // missing.
                 let items = vec![if_absent(delete(&keys[task])), put(&keys[1 - task], "taken")];
                 async move { harness.write(items).await }
             })
@@ -107,7 +111,7 @@ async fn concurrent_deletes_have_one_winner(harness: TestStore) -> Result<(), Ca
     Ok(())
 }
 
-/// The position of the one batch that was applied.
+/// Checks that exactly one batch was applied, and returns its index.
 fn only_winner(outcomes: &[Outcome]) -> Result<usize, CaseError> {
     let winners: Vec<_> = outcomes
         .iter()
@@ -117,12 +121,12 @@ fn only_winner(outcomes: &[Outcome]) -> Result<usize, CaseError> {
         .collect();
     ensure!(
         winners.len() == 1,
-        "one of {} racing writers is applied, found {winners:?}",
+        "exactly one of {} concurrent writers must be applied, but the winners are {winners:?}",
         outcomes.len()
     );
     let losers =
         outcomes.iter().filter(|outcome| matches!(outcome, Outcome::ConditionFailed(_))).count();
-    ensure_eq!(losers, outcomes.len() - 1, "all others fail by their condition");
+    ensure_eq!(losers, outcomes.len() - 1, "the number of writers whose condition failed");
     Ok(winners[0])
 }
 
@@ -145,7 +149,7 @@ async fn counting_by_revision_loses_no_update(harness: TestStore) -> Result<(), 
     ensure_eq!(
         harness.header("counter").await?.map(|header| header.version),
         Some(8 * INCREMENTS_PER_TASK + 1),
-        "its version"
+        "the counter's version"
     );
     Ok(())
 }
@@ -153,7 +157,7 @@ async fn counting_by_revision_loses_no_update(harness: TestStore) -> Result<(), 
 async fn add_one(harness: &TestStore) -> Result<(), CaseError> {
     loop {
         let Some(entry) = harness.get("counter").await? else {
-            return Err(CaseError::Failed("the counter is gone".into()));
+            return Err(CaseError::Failed("the counter is missing".into()));
         };
         let count: u64 = String::from_utf8_lossy(&entry.value.unwrap_or_default()).parse()?;
         if let Outcome::Applied(_) = harness
@@ -188,24 +192,25 @@ async fn transfers_preserve_the_total(harness: TestStore) -> Result<(), CaseErro
         reads += 1;
     }
     let moved: usize = super::test_store::joined(transfers).await?.into_iter().sum();
-    ensure!(moved > 0, "some transfers were applied");
+    ensure!(moved > 0, "at least one transfer must be applied");
     let mut sum = 0_i64;
     for key in ACCOUNTS {
         sum += String::from_utf8_lossy(&harness.value(key).await?.unwrap_or_default())
             .parse::<i64>()?;
     }
-    ensure_eq!(sum, 400, "the sum of all accounts at the end");
+    ensure_eq!(sum, 400, "the final sum of all accounts");
     harness.snapshot_verdict()
 }
 
-/// Moves 1 from an account to the next, 25 times, each guarded by both revisions. Says how many went through.
+/// Attempts 25 transfers of one unit to the next account, each conditional on both revisions.
+/// Returns the number that succeeded.
 async fn transfer(harness: &TestStore, task: usize) -> Result<usize, CaseError> {
     let names = ["a", "b", "c", "d"];
     let (from, to) = (names[task % 4], names[(task + 1) % 4]);
     let mut moved = 0;
     for _ in 0..25 {
         let read: Vec<_> = harness.get_many(&[from, to]).await?.into_iter().flatten().collect();
-        ensure_eq!(read.len(), 2, "both accounts are there");
+        ensure_eq!(read.len(), 2, "the number of accounts found");
         let mut items = Vec::new();
         for (entry, (key, delta)) in read.iter().zip([(from, -1), (to, 1)]) {
             let amount: i64 =
@@ -235,7 +240,7 @@ async fn failed_batch_does_not_affect_concurrent_batches(
             let failed = failed_conditions(outcome)?;
             ensure!(
                 failed.len() == 1 && failed[0].index == 1,
-                "task {task} is told which item failed: {failed:?}"
+                "the outcome of task {task} must identify the failed item: {failed:?}"
             );
             ensure_eq!(value, None, "the key of the failed batch {task}");
         } else {

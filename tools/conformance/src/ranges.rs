@@ -1,4 +1,4 @@
-//! Cases of C3 and C7: the order of keys, and what start, end and prefix leave of it.
+//! Cases for clauses C3 and C7: key order, and how start, end and prefix restrict a range.
 
 use kvstore_types::{
     Condition, Consistency, Entry, Expiry, Item, Key, KeyFilter, KeyRange, Mutation, Projection,
@@ -23,7 +23,8 @@ cases! {
     access_document_is_excluded_from_ranges: ["C32"],
 }
 
-/// Keys whose order differs by bytes, by UTF-16, by case and by locale, with neighbours that end and begin with what the others do.
+/// Returns keys that sort differently by bytes, by UTF-16, by case and by locale, including keys
+/// that are prefixes of one another.
 fn unusual_keys() -> Vec<String> {
     let long = |text: &str| text.repeat(KEY_CHARS_MAX);
     [
@@ -86,7 +87,7 @@ fn unusual_keys() -> Vec<String> {
 async fn write_unusual_keys(harness: &TestStore) -> Result<Vec<Key>, CaseError> {
     let mut sorted: Vec<_> =
         unusual_keys().iter().map(|key| key_of(key)).collect::<Result<_, _>>()?;
-    // Written in an order that is neither theirs nor its reverse.
+    // Write the keys in an order that is neither ascending nor descending.
     sorted.sort_by_key(|key| {
         key.as_bytes().iter().map(|byte| u64::from(byte.reverse_bits())).sum::<u64>()
     });
@@ -109,7 +110,7 @@ async fn keys_are_ordered_by_their_bytes(harness: TestStore) -> Result<(), CaseE
             ensure_eq!(keys(&read), expected, "the keys, reverse: {reverse}, in pages of {limit}");
             ensure!(
                 read.iter().all(|entry| entry.value.as_deref() == Some(entry.key.as_bytes())),
-                "each value is its key's"
+                "each value should match its key"
             );
         }
     }
@@ -136,7 +137,7 @@ async fn access_document_is_excluded_from_ranges(harness: TestStore) -> Result<(
     ensure_eq!(
         read.and_then(|entry| entry.value).as_deref(),
         Some(long.as_bytes()),
-        "it is read by its key"
+        "the access document should be readable by its key"
     );
     for (reverse, limit) in [(false, 1), (true, 1), (false, 100), (true, 100)] {
         let read = harness
@@ -165,7 +166,7 @@ async fn start_and_end_are_inclusive(harness: TestStore) -> Result<(), CaseError
     Ok(())
 }
 
-/// Starts, ends and prefixes that lie before, in, at the edges of and after each other.
+/// Values for start, end and prefix that cover every relative position and edge case.
 const BOUNDS: [&str; 10] =
     ["A", "a", "a/", "aa", "b", "é", "é\u{1}", "\u{ffff}", "\u{10ffff}", "\u{10ffff}\u{10ffff}"];
 
@@ -198,7 +199,7 @@ async fn start_end_and_prefix_restrict_together(harness: TestStore) -> Result<()
     Ok(())
 }
 
-/// The clause itself, on bytes.
+/// The reference implementation of the clause, comparing bytes.
 fn in_range(key: &Key, start: Option<&str>, end: Option<&str>, prefix: Option<&str>) -> bool {
     let bytes = key.as_bytes();
     start.is_none_or(|start| bytes >= start.as_bytes())
@@ -223,7 +224,7 @@ async fn check_both_directions(
 async fn cursor_can_be_at_any_position(harness: TestStore) -> Result<(), CaseError> {
     let sorted = write_unusual_keys(&harness).await?;
     let range = KeyRange::new(Some(key_of("a")?), Some(key_of("é")?), None)?;
-    // Before the range, in it on a key and between keys, at its ends, and after it.
+    // The cursors are before the range, on and between its keys, at its ends, and after it.
     for after in ["\u{1}", "A", "Zz", "a", "a/a", "aa", "q", "z", "é", "é\u{1}", "ê", "\u{10ffff}"]
     {
         for reverse in [false, true] {
@@ -291,7 +292,7 @@ async fn prefixes_of_the_highest_code_points_are_bounded_correctly(
 
 async fn filter_selects_keys_that_contain_a_substring(harness: TestStore) -> Result<(), CaseError> {
     write_unusual_keys(&harness).await?;
-    // What patterns of a database mean otherwise.
+    // These keys contain characters that are special in database patterns.
     harness
         .apply(
             ["100%", "100_a", "100xa", "a\\b", "a%b", "A%B", "[ab]", "a*b"]
@@ -344,7 +345,8 @@ async fn filter_selects_keys_that_contain_a_substring(harness: TestStore) -> Res
                     ensure_eq!(
                         keys(&read),
                         expected,
-                        "keys with {text:?} under {prefix:?}, reverse: {reverse}, in pages of {limit}"
+                        "keys with {text:?} under {prefix:?}, reverse: {reverse}, in pages of \
+                         {limit}"
                     );
                     let has_value = projection == Projection::Full;
                     ensure!(
@@ -359,7 +361,7 @@ async fn filter_selects_keys_that_contain_a_substring(harness: TestStore) -> Res
 }
 
 async fn filtered_scan_advances_without_matches(harness: TestStore) -> Result<(), CaseError> {
-    // More than one page examines.
+    // Write more keys than one page examines.
     for batch in 0..11 {
         harness
             .apply(
@@ -378,14 +380,14 @@ async fn filtered_scan_advances_without_matches(harness: TestStore) -> Result<()
             ..RangeQuery::of(KeyRange::all())
         };
         let pages = harness.pages(scan.clone()).await?;
-        ensure!(pages.len() > 1, "all was searched by one page, reverse: {reverse}");
+        ensure!(pages.len() > 1, "the search should take more than one page, reverse: {reverse}");
         let found: Vec<_> = pages.iter().flat_map(|page| keys(&page.entries)).collect();
-        ensure_eq!(found, ["05/wanted"], "what was found, reverse: {reverse}");
+        ensure_eq!(found, ["05/wanted"], "the matching keys, reverse: {reverse}");
         let none =
             harness.pages(RangeQuery { filter: Some(KeyFilter::contains("none")), ..scan }).await?;
         ensure!(
             none.len() > 1 && none.iter().all(|page| page.entries.is_empty()),
-            "{} pages where nothing matches",
+            "{} pages for a filter that matches nothing",
             none.len()
         );
     }

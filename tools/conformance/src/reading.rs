@@ -1,4 +1,4 @@
-//! Cases of C4, C8, C9, C33: what a read sees, and in what order.
+//! Cases for clauses C4, C8, C9 and C33: which writes a read sees, and the order of its results.
 
 use std::sync::{
     Arc,
@@ -26,8 +26,8 @@ cases! {
 }
 
 async fn empty_store_returns_empty_results(harness: TestStore) -> Result<(), CaseError> {
-    ensure_eq!(harness.get("a").await?, None, "an absent key");
-    ensure_eq!(harness.get_many(&["a", "b"]).await?, vec![None, None], "absent keys");
+    ensure_eq!(harness.get("a").await?, None, "a missing key");
+    ensure_eq!(harness.get_many(&["a", "b"]).await?, vec![None, None], "missing keys");
     ensure_eq!(harness.get_many(&[]).await?, Vec::<Option<Entry>>::new(), "no keys");
     for reverse in [false, true] {
         let page =
@@ -44,7 +44,7 @@ async fn every_kind_of_read_sees_an_acknowledged_write(
     harness: TestStore,
 ) -> Result<(), CaseError> {
     for round in 0..100_usize {
-        // Sizes on both sides of what is stored inline, and every third round the key goes.
+        // Use sizes on both sides of the inline limit, and delete the key every third round.
         let value = pattern([0, 10, 4096, 4097, 20_000][round % 5]);
         let header = harness.put("key", value.clone()).await?;
         let entry = Entry::new(key_of("key")?, header, value.into());
@@ -68,7 +68,7 @@ async fn check_all_reads(
     ensure_eq!(
         harness.get_many(&["key"]).await?,
         vec![expected.clone()],
-        "a read of many in round {round}"
+        "a multi-key read in round {round}"
     );
     ensure_eq!(
         harness.contents().await?,
@@ -107,13 +107,28 @@ async fn reads_are_never_behind_an_acknowledged_write(harness: TestStore) -> Res
                 let entry = match reader {
                     0 => harness.get("key").await?,
                     1 => harness.get_many(&["key"]).await?.into_iter().next().flatten(),
-                    2 => harness.read_range(&RangeQuery::of(KeyRange::all())).await?.entries.into_iter().next(),
-                    _ => harness.store.read(&key_of("key")?, Projection::Header, Consistency::Linearizable).await?,
+                    2 => harness
+                        .read_range(&RangeQuery::of(KeyRange::all()))
+                        .await?
+                        .entries
+                        .into_iter()
+                        .next(),
+                    _ => {
+                        harness
+                            .store
+                            .read(&key_of("key")?, Projection::Header, Consistency::Linearizable)
+                            .await?
+                    }
                 };
                 let seen = entry.map_or(0, |entry| entry.header.version);
-                ensure!(seen >= min_version, "reader {reader} saw version {seen} after {min_version} was acknowledged or seen");
+                ensure!(
+                    seen >= min_version,
+                    "reader {reader} saw version {seen} after {min_version} was acknowledged or \
+                     seen"
+                );
                 last = seen;
-                // A reader that never waits would keep the writer off a single-threaded runtime.
+                // Yield, because a reader that never waits would starve the writer on a
+                // single-threaded runtime.
                 tokio::task::yield_now().await;
             }
             Ok(())
@@ -153,7 +168,7 @@ async fn stale_read_reflects_the_applied_revision(harness: TestStore) -> Result<
         );
         ensure!(
             harness.store.status().applied >= header.revision,
-            "the status of round {round} tells the applied revision"
+            "the status in round {round} should report the applied revision"
         );
         if !harness.has_store_wide_order() {
             continue;
@@ -163,12 +178,16 @@ async fn stale_read_reflects_the_applied_revision(harness: TestStore) -> Result<
             .read_range(&RangeQuery::of(KeyRange::all()), Consistency::Stale)
             .await?
             .value;
-        ensure!(page.applied >= header.revision, "a stale page tells the revision it shows");
+        ensure!(
+            page.applied >= header.revision,
+            "a stale page should report the revision that it reflects"
+        );
     }
     harness.store.probe().await?;
     if !harness.has_store_wide_order() {
         return Err(CaseError::WeakerGuarantee(
-            "revisions have no order in the whole store, so a stale read tells none that it shows",
+            "revisions are not ordered store-wide, so a stale read cannot report the revision \
+             that it reflects",
         ));
     }
     Ok(())
@@ -202,7 +221,8 @@ async fn header_reads_agree_with_full_reads(harness: TestStore) -> Result<(), Ca
     for entry in &full {
         let value = entry.value.as_ref().map(|value| value.len() as u64);
         ensure_eq!(value, Some(entry.header.value_len), "the length of the value of {}", entry.key);
-        // Header first, in case a full read warms a cache that the header read would then be answered from; and once more after it.
+        // Read the header both before and after a full read, because the full read may warm a cache
+        // that then serves the header.
         for _ in 0..2 {
             let header = harness
                 .store
@@ -229,9 +249,9 @@ async fn multi_key_read_preserves_the_requested_order(harness: TestStore) -> Res
     harness.apply(vec![put("a", "1"), put("b", pattern(5000)), put("é", "3")]).await?;
     let requested = ["é", "none", "b", "a", "b", "also none", "é"];
     let read = harness.get_many(&requested).await?;
-    ensure_eq!(read.len(), requested.len(), "an answer for each key");
+    ensure_eq!(read.len(), requested.len(), "one result per key");
     for (key, entry) in requested.iter().zip(read) {
-        ensure_eq!(entry, harness.get(key).await?, "the answer for {key}");
+        ensure_eq!(entry, harness.get(key).await?, "the result for {key}");
     }
     let all: Vec<_> = (0..1000).map(|number| format!("many-{number:04}")).collect();
     harness
@@ -240,12 +260,12 @@ async fn multi_key_read_preserves_the_requested_order(harness: TestStore) -> Res
     let names: Vec<_> = all.iter().rev().map(String::as_str).collect();
     let found: Vec<_> = harness.get_many(&names).await?.into_iter().flatten().collect();
     let expected: Vec<_> = names.iter().copied().filter(|key| key.ends_with('7')).collect();
-    ensure_eq!(keys(&found), expected, "the keys that are there, in the order asked for");
+    ensure_eq!(keys(&found), expected, "the existing keys, in the requested order");
     Ok(())
 }
 
 async fn multi_key_read_uses_one_snapshot(harness: TestStore) -> Result<(), CaseError> {
-    // The writer only ever moves a token from one key to the other: a snapshot holds exactly one.
+    // The writer only moves a token between two keys, so every snapshot contains exactly one.
     async fn move_token(harness: TestStore, round: u64) -> Result<(), CaseError> {
         let (from, to) =
             if round.is_multiple_of(2) { ("left", "right") } else { ("right", "left") };
@@ -291,11 +311,11 @@ async fn read_each_matches_single_reads(harness: TestStore) -> Result<(), CaseEr
                 .store
                 .read_each(&requested[before..], Consistency::Linearizable, &mut visit)
                 .await?;
-            ensure!(visited.len() > before, "no value was shown from key {before} on");
+            ensure!(visited.len() > before, "no value was returned starting at key {before}");
         }
         ensure!(
             visited == expected[..wanted],
-            "{} values were shown where {wanted} were wanted, or other ones",
+            "got {} values, which differ from the {wanted} expected",
             visited.len()
         );
     }

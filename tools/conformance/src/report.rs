@@ -1,21 +1,20 @@
-//! `ConformanceReport`: what became of each case on one backend, and the table of clauses that goes
-//! into the documentation.
+//! The result of each case on one backend, and the table of clauses for the documentation.
 
 use std::fmt;
 
 use super::{Case, CaseError};
 use crate::clauses::CLAUSES;
 
-/// What became of a case.
+/// The result of a case.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CaseVerdict {
-    /// The store keeps what the case checks.
+    /// The store provides the guarantee that the case checks.
     Passed,
-    /// It keeps it in a weaker form: what its capabilities leave of it.
+    /// The store provides a weaker guarantee, as its capabilities declare.
     Weaker(&'static str),
-    /// It does not.
+    /// The store violates the guarantee.
     Failed(String),
-    /// The backend can't run the case.
+    /// The backend cannot run the case.
     Skipped(&'static str),
 }
 
@@ -35,9 +34,9 @@ impl From<Result<(), CaseError>> for CaseVerdict {
 pub struct CaseResult {
     /// The case's name.
     pub name: &'static str,
-    /// The clauses that it cites.
+    /// The clauses that the case covers.
     pub clauses: &'static [&'static str],
-    /// What became of it.
+    /// The result of the case.
     pub verdict: CaseVerdict,
 }
 
@@ -47,17 +46,18 @@ impl CaseResult {
     }
 }
 
-/// The verdicts of a backend.
+/// The results of all cases on one backend.
 #[derive(Debug, Clone)]
 pub struct ConformanceReport {
     /// The backend's name.
     pub backend: String,
-    /// One for each case.
+    /// One result per case.
     pub results: Vec<CaseResult>,
 }
 
 impl ConformanceReport {
-    /// Cases that passed in a weaker form, with what that form is.
+    /// Returns the cases that passed with a weaker guarantee, each with a description of that
+    /// guarantee.
     #[must_use]
     pub fn weaker(&self) -> Vec<(&'static str, &'static str)> {
         let weaker = |result: &CaseResult| match result.verdict {
@@ -67,7 +67,7 @@ impl ConformanceReport {
         self.results.iter().filter_map(weaker).collect()
     }
 
-    /// Cases that the backend can't run, with the reason.
+    /// Returns the cases that the backend cannot run, each with the reason.
     pub fn skipped(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         self.results.iter().filter_map(|result| match result.verdict {
             CaseVerdict::Skipped(reason) => Some((result.name, reason)),
@@ -75,7 +75,8 @@ impl ConformanceReport {
         })
     }
 
-    /// Cases that passed, failed and were skipped. Those that passed in a weaker form are in none of these.
+    /// Returns the numbers of passed, failed and skipped cases. Cases that passed with a weaker
+    /// guarantee are not counted.
     #[must_use]
     pub fn counts(&self) -> (usize, usize, usize) {
         let count = |predicate: fn(&CaseVerdict) -> bool| {
@@ -88,7 +89,7 @@ impl ConformanceReport {
         )
     }
 
-    /// One line for each case that failed: its name, its clauses and what was found. Empty where all is well.
+    /// Returns one line for each failed case, with its name, its clauses and the failure.
     #[must_use]
     pub fn failures(&self) -> Vec<String> {
         self.results
@@ -105,7 +106,7 @@ impl ConformanceReport {
             .collect()
     }
 
-    /// The clauses that no passed case cites.
+    /// Returns the clauses that no passing case covers.
     #[must_use]
     pub fn unproven(&self) -> Vec<&'static str> {
         let passed = |result: &CaseResult| {

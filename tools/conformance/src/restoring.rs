@@ -1,4 +1,4 @@
-//! Cases of C27: entries that come back with their metadata.
+//! Cases for clause C27: restoring entries with their metadata.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ async fn restore(
     Ok(harness.store.restore(Arc::new(RestoreBatch::new(expected, items)?)).await?)
 }
 
-/// Restores entries that must be taken.
+/// Restores entries, and fails the case unless they are accepted.
 async fn restore_ok(
     harness: &TestStore,
     expected: Revision,
@@ -66,7 +66,7 @@ async fn restore_ok(
     }
 }
 
-/// What the store holds, as items.
+/// Returns the store's contents as restore items.
 async fn contents(harness: &TestStore) -> Result<Vec<RestoreItem>, CaseError> {
     let entries = harness.contents().await?.into_iter();
     let item = |entry: Entry| {
@@ -102,25 +102,25 @@ async fn restore_preserves_values_and_metadata(harness: TestStore) -> Result<(),
         );
     }
     harness.advance(1_001);
-    ensure_eq!(harness.get("c").await?, None, "the entry that expired since");
+    ensure_eq!(harness.get("c").await?, None, "the entry that has since expired");
     Ok(())
 }
 
 async fn writes_after_a_restore_are_ordered_after_it(harness: TestStore) -> Result<(), CaseError> {
-    // Read before: what was known of the key must not be taken for what is there now.
-    ensure_eq!(harness.get("a").await?, None, "the key before");
+    // Read the key first, to verify that the restore invalidates any cached state.
+    ensure_eq!(harness.get("a").await?, None, "the key before the restore");
     let mut ahead = item(&harness, "a", 40, b"1".to_vec())?;
     ahead.header.updated_at = harness.now().plus_seconds(60);
     let before = ahead.header;
     ensure_eq!(
         restore_ok(&harness, Revision(0), vec![ahead]).await?,
         Revision(40),
-        "the revision after it"
+        "the revision after the restore"
     );
     ensure_eq!(harness.store.applied_revision(), Revision(40), "the applied revision");
     let after = harness.put("a", "2").await?;
     ensure_eq!(after.version, before.version + 1, "the version of an update");
-    ensure_eq!(after.created_at, before.created_at, "the creation of an update");
+    ensure_eq!(after.created_at, before.created_at, "created_at after an update");
     ensure!(
         after.revision > before.revision,
         "revision {} comes after {}",
@@ -151,7 +151,7 @@ async fn restore_fails_after_another_write(harness: TestStore) -> Result<(), Cas
         matches!(outcome, RestoreOutcome::Moved { applied: now } if now > applied),
         "a batch after another write: {outcome:?}"
     );
-    ensure_eq!(harness.get("b").await?, None, "what the refused batches held");
+    ensure_eq!(harness.get("b").await?, None, "the key from the rejected batches");
     Ok(())
 }
 
@@ -160,12 +160,12 @@ async fn restore_is_idempotent(harness: TestStore) -> Result<(), CaseError> {
         vec![item(&harness, "a", 9, b"1".to_vec())?, item(&harness, "b", 7, b"2".to_vec())?];
     let applied = restore_ok(&harness, Revision(0), batch.clone()).await?;
     let before = contents(&harness).await?;
-    // Sent again by a caller who does not know what became of it: under the revision of then, and under the one of now.
+    // A caller that does not know the outcome retries with either the old or the new revision.
     for expected in [Revision(0), applied] {
         ensure_eq!(
             restore_ok(&harness, expected, batch.clone()).await?,
             applied,
-            "the answer to a repeat that expects {expected}"
+            "the result of a retry that expects {expected}"
         );
     }
     let mut more = batch;
@@ -173,10 +173,10 @@ async fn restore_is_idempotent(harness: TestStore) -> Result<(), CaseError> {
     ensure_eq!(
         restore_ok(&harness, applied, more).await?,
         applied,
-        "the answer where some are there"
+        "the result if some entries already exist"
     );
     let after = contents(&harness).await?;
-    ensure_eq!(after.get(..2), Some(&before[..]), "what was there");
+    ensure_eq!(after.get(..2), Some(&before[..]), "the previously restored entries");
     ensure_eq!(after.len(), 3, "entries");
     Ok(())
 }
@@ -191,7 +191,7 @@ async fn conflicting_key_fails_the_entire_restore_batch(
         RestoreOutcome::Occupied(failed) => {
             let reported: Vec<_> =
                 failed.iter().map(|failed| (failed.index, failed.current)).collect();
-            ensure_eq!(reported, vec![(1, Some(existing))], "the items named");
+            ensure_eq!(reported, vec![(1, Some(existing))], "the reported items");
         }
         other => {
             return Err(CaseError::Failed(format!(
@@ -211,19 +211,22 @@ async fn expired_entries_are_invisible_after_a_restore(
     expired.header.expires_at = Some(Timestamp::from_micros(harness.now().as_micros() - 1));
     let batch = vec![expired, item(&harness, "there", 70, b"2".to_vec())?];
     let applied = restore_ok(&harness, Revision(0), batch.clone()).await?;
-    ensure_eq!(applied, Revision(90), "the revision of an entry that nobody sees counts too");
+    ensure_eq!(applied, Revision(90), "the revision of an expired entry should count too");
     ensure_eq!(super::test_store::keys(&harness.contents().await?), vec!["there"], "the keys");
     ensure_eq!(
         restore_ok(&harness, Revision(0), batch).await?,
         applied,
-        "the answer to a repeat, reclaimed or not"
+        "the result of a retry, whether or not the entry was reclaimed"
     );
     let recreated = harness.apply(vec![put_ttl("gone", "new", 100)]).await?;
-    ensure!(recreated.revision > applied, "a new life comes after the old one: {recreated:?}");
+    ensure!(
+        recreated.revision > applied,
+        "a recreated key should get a later revision: {recreated:?}"
+    );
     ensure_eq!(
         recreated.items[0].header.map(|header| header.version),
         Some(1),
-        "the version of a new life"
+        "the version of a recreated key"
     );
     Ok(())
 }
@@ -246,6 +249,9 @@ async fn restored_entries_survive_reopening(harness: TestStore) -> Result<(), Ca
     ensure_eq!(contents(&harness).await?, batch, "the contents");
     let deleted =
         super::test_store::applied(harness.write(vec![delete("a"), put("c", "3")]).await?)?;
-    ensure!(deleted.revision > Revision(90), "revisions go on: {deleted:?}");
+    ensure!(
+        deleted.revision > Revision(90),
+        "revisions should continue after the restored ones: {deleted:?}"
+    );
     Ok(())
 }

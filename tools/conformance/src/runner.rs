@@ -1,5 +1,6 @@
-//! Running cases: each on a fresh fixture, in a task of its own, with a deadline. A panic or a hang is that case's failure. Some run at
-//! the same time, since most wait for a disk or a database.
+//! Runs each case on a fresh fixture, in a separate task with a timeout. A panic or a hang fails
+//! only that case. Several cases run concurrently, because most of them wait for a disk or a
+//! database.
 
 use std::{future::Future, sync::Arc, time::Duration};
 
@@ -10,7 +11,8 @@ use super::{
     test_store::TestStore,
 };
 
-/// A case that takes longer hangs: the slowest takes some seconds on a busy machine.
+/// A case that takes longer is considered hung. The slowest case takes a few seconds on a busy
+/// machine.
 pub(super) const CASE_SECONDS_MAX: u64 = 120;
 const CONCURRENT_CASES: usize = 4;
 
@@ -19,10 +21,10 @@ pub async fn run_all(factory: Factory<'_>) -> ConformanceReport {
     run(factory, cases()).await
 }
 
-/// Runs the cases of these names.
+/// Runs the cases with these names.
 ///
 /// # Errors
-/// A name that no case has.
+/// Fails if a name does not match any case.
 pub async fn run_named(
     factory: Factory<'_>,
     names: &[&str],
@@ -51,12 +53,12 @@ async fn run_case(factory: Factory<'_>, case: Case) -> CaseResult {
     let mut verdict =
         run_with_timeout(async move { (case.run)(TestStore::on(case_fixture).await?).await }).await;
     if let Err(CaseError::Failed(reason)) = fixture.close().await {
-        verdict = CaseVerdict::Failed(format!("its data could not be removed: {reason}"));
+        verdict = CaseVerdict::Failed(format!("the fixture's data could not be removed: {reason}"));
     }
     CaseResult::of(&case, verdict)
 }
 
-/// Awaits a case in a task of its own.
+/// Runs a case in a separate task with a timeout.
 pub(super) async fn run_with_timeout(
     case: impl Future<Output = Result<(), CaseError>> + Send + 'static,
 ) -> CaseVerdict {
@@ -67,7 +69,7 @@ pub(super) async fn run_with_timeout(
         Ok(Err(error)) => CaseVerdict::Failed(error.to_string()),
         Err(_) => {
             abort.abort();
-            CaseVerdict::Failed(format!("no end after {CASE_SECONDS_MAX} seconds"))
+            CaseVerdict::Failed(format!("timed out after {CASE_SECONDS_MAX} seconds"))
         }
     }
 }

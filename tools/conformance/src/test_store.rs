@@ -1,4 +1,4 @@
-//! `TestStore`: a store on its fixture, with short words for what cases do to it.
+//! A store and its fixture, with short helper methods for writing cases.
 
 use std::{
     future::Future,
@@ -32,30 +32,34 @@ impl TestStore {
         Ok(Self { fixture, store })
     }
 
-    /// The same data after a shutdown and an opening.
+    /// Shuts the store down and reopens the same data. Skips the case if the backend is not
+    /// persistent.
     pub(super) async fn reopen(self) -> Result<Self, CaseError> {
-        self.reopen_if_persistent().await?.ok_or(CaseError::Skipped("the backend keeps nothing"))
+        self.reopen_if_persistent()
+            .await?
+            .ok_or(CaseError::Skipped("the backend is not persistent"))
     }
 
-    /// The same, for cases that have something to check on a backend that keeps nothing too.
+    /// Like [`Self::reopen`], but returns `None` instead of skipping the case if the backend is not
+    /// persistent.
     pub(super) async fn reopen_if_persistent(self) -> Result<Option<Self>, CaseError> {
         let Self { fixture, store } = self;
-        // The old handle must go first: a backend locks its data.
+        // Drop the old handle first, because a backend locks its data.
         drop(store);
         Ok(fixture.reopen().await?.map(|store| Self { fixture, store }))
     }
 
-    /// The same data after a crash.
+    /// Opens the same data after a simulated crash.
     pub(super) async fn crash(&self) -> Result<Self, CaseError> {
         let store = self
             .fixture
             .crash()
             .await?
-            .ok_or(CaseError::Skipped("the fixture can't crash its store"))?;
+            .ok_or(CaseError::Skipped("the fixture cannot crash its store"))?;
         Ok(Self { fixture: Arc::clone(&self.fixture), store })
     }
 
-    /// Another node on the same data.
+    /// Opens a second node on the same data.
     pub(super) async fn second_node(&self) -> Result<Self, CaseError> {
         let store = self
             .fixture
@@ -65,31 +69,32 @@ impl TestStore {
         Ok(Self { fixture: Arc::clone(&self.fixture), store })
     }
 
-    /// What a case ends with that showed a weaker form where reads of several keys show no common moment.
+    /// Returns the result for a case that depends on snapshots, which passes only with a weaker
+    /// guarantee if multi-key reads have no common snapshot.
     pub(super) fn snapshot_verdict(&self) -> Result<(), CaseError> {
         if self.store.capabilities().common_snapshot {
             return Ok(());
         }
-        Err(CaseError::WeakerGuarantee("a batch may be seen in part while it is being committed"))
+        Err(CaseError::WeakerGuarantee("a batch may be partly visible while it is being committed"))
     }
 
-    /// Whether reads of several keys show one moment.
+    /// Returns whether multi-key reads use a single snapshot.
     pub(super) fn has_common_snapshot(&self) -> bool {
         self.store.capabilities().common_snapshot
     }
 
-    /// Whether revisions and stamps follow one order in the whole store.
+    /// Returns whether revisions and timestamps are ordered across the entire store.
     pub(super) fn has_store_wide_order(&self) -> bool {
         self.store.capabilities().store_wide_order
     }
 
-    /// A store from a checkpoint.
+    /// Opens a store from a checkpoint.
     pub(super) async fn open_checkpoint(&self, checkpoint: Checkpoint) -> Result<Self, CaseError> {
         let store = self
             .fixture
             .open_checkpoint(checkpoint)
             .await?
-            .ok_or(CaseError::Skipped("the fixture can't open a checkpoint"))?;
+            .ok_or(CaseError::Skipped("the fixture cannot open a checkpoint"))?;
         Ok(Self { fixture: Arc::clone(&self.fixture), store })
     }
 
@@ -121,7 +126,7 @@ impl TestStore {
         Ok(self.store.write(batch(items, Some(idempotency))?).await?)
     }
 
-    /// Writes items that must be applied.
+    /// Writes items, and fails the case unless they are applied.
     pub(super) async fn apply(&self, items: Vec<Item>) -> Result<Applied, CaseError> {
         applied(self.write(items).await?)
     }
@@ -136,7 +141,7 @@ impl TestStore {
             .items
             .first()
             .and_then(|item| item.header)
-            .ok_or_else(|| CaseError::Failed(format!("a put of {key:?} gave no header")))
+            .ok_or_else(|| CaseError::Failed(format!("a put of {key:?} returned no header")))
     }
 
     pub(super) async fn delete(&self, key: &str) -> Result<Outcome, CaseError> {
@@ -167,7 +172,7 @@ impl TestStore {
         Ok(self.store.read_range(scan, Consistency::Linearizable).await?.value)
     }
 
-    /// Follows `next` to the end of the range. The pages must get on: a cursor that stands still is a failure.
+    /// Reads all pages of a range. Fails the case if the cursor does not advance.
     pub(super) async fn pages(&self, mut scan: RangeQuery) -> Result<Vec<Page>, CaseError> {
         let mut pages = Vec::new();
         loop {
@@ -189,17 +194,17 @@ impl TestStore {
         }
     }
 
-    /// All entries of a scan, page by page.
+    /// Returns all entries of a scan, across all pages.
     pub(super) async fn entries(&self, scan: RangeQuery) -> Result<Vec<Entry>, CaseError> {
         Ok(self.pages(scan).await?.into_iter().flat_map(|page| page.entries).collect())
     }
 
-    /// All that the store holds, in order.
+    /// Returns all entries of the store in key order.
     pub(super) async fn contents(&self) -> Result<Vec<Entry>, CaseError> {
         self.entries(RangeQuery::of(KeyRange::all())).await
     }
 
-    /// Starts a writer that goes on from round to round while a case looks.
+    /// Starts a background writer that runs round after round while a case reads.
     pub(super) fn keep_writing<W>(&self, write: fn(Self, u64) -> W) -> BackgroundWriter
     where
         W: Future<Output = Result<(), CaseError>> + Send + 'static,
@@ -218,7 +223,7 @@ impl TestStore {
         BackgroundWriter { writer: Some(writer), rounds, is_stopped, checks: 0 }
     }
 
-    /// Runs as many tasks as asked for at once, each with its number, and gives their answers in that order.
+    /// Runs `tasks` numbered tasks concurrently, and returns their results in order.
     pub(super) async fn race<T, F, R>(&self, tasks: usize, run: F) -> Result<Vec<T>, CaseError>
     where
         T: Send + 'static,
@@ -235,12 +240,13 @@ impl TestStore {
     }
 }
 
-/// A read may be answered without ever waiting. A loop of such reads would keep the writers it waits for from running at all.
+/// Yields to the runtime. A read may complete without waiting, so a loop of reads could otherwise
+/// starve the writers.
 async fn yield_to_writers() {
     tokio::task::yield_now().await;
 }
 
-/// A writer that goes on until it is ended, or dropped by a case that failed.
+/// A background writer that runs until it is stopped or dropped.
 pub(super) struct BackgroundWriter {
     writer: Option<JoinHandle<Result<(), CaseError>>>,
     rounds: Arc<AtomicU64>,
@@ -249,8 +255,8 @@ pub(super) struct BackgroundWriter {
 }
 
 impl BackgroundWriter {
-    /// The number of the next look; `None` once there were enough looks, and enough rounds between them for the looks to mean
-    /// something, or the writer failed.
+    /// Returns the number of the next check. Returns `None` if the writer has failed, or once there
+    /// have been enough checks and write rounds for a meaningful test.
     pub(super) fn next_check(&mut self) -> Option<u64> {
         const MIN_COUNT: u64 = 200;
         let enough = self.checks >= MIN_COUNT && self.rounds.load(Ordering::SeqCst) >= MIN_COUNT;
@@ -275,19 +281,16 @@ impl Drop for BackgroundWriter {
 }
 
 pub(super) async fn joined<T>(task: JoinHandle<Result<T, CaseError>>) -> Result<T, CaseError> {
-    task.await.map_err(|error| CaseError::Failed(format!("a task of the case ended: {error}")))?
+    task.await.map_err(|error| CaseError::Failed(format!("a task of the case failed: {error}")))?
 }
 
 pub(super) fn key_of(text: &str) -> Result<Key, CaseError> {
     Ok(Key::new(text)?)
 }
 
-#[expect(
-    clippy::expect_used,
-    reason = "cases name valid keys; a wrong one is a mistake in the suite"
-)]
+#[expect(clippy::expect_used, reason = "an invalid key in a case is a bug in the suite")]
 fn literal(text: &str) -> Key {
-    Key::new(text).expect("cases name valid keys")
+    Key::new(text).expect("cases should use valid keys")
 }
 
 pub(super) fn put(key: &str, value: impl Into<Vec<u8>>) -> Item {
@@ -355,9 +358,11 @@ pub(super) fn keys(entries: &[Entry]) -> Vec<&str> {
     entries.iter().map(|entry| entry.key.as_str()).collect()
 }
 
-/// Bytes that no codec can make smaller unseen and no text function can take: a pattern that depends on the length.
+/// Returns a binary pattern that depends on `len`, so that truncation or treatment as text is
+/// detected.
 pub(super) fn pattern(len: usize) -> Vec<u8> {
-    // Copied in pieces, each from another place: unoptimised code takes long for a byte.
+    // Copy in chunks with varying offsets, because byte-by-byte generation is slow in unoptimized
+    // builds.
     let steps: Vec<u8> = (0..512_usize).map(|at| (at * 31 % 256) as u8).collect();
     let mut bytes = Vec::with_capacity(len + 256);
     while bytes.len() < len {

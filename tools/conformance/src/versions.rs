@@ -1,4 +1,4 @@
-//! Cases of C12 to C16: versions, revisions and stamps.
+//! Cases for clauses C12 to C16: versions, revisions and timestamps.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -28,22 +28,22 @@ async fn version_counts_updates_since_the_key_was_created(
     for incarnation in 0..3 {
         for version in 1..=5_u64 {
             let header = harness.put("key", format!("{incarnation}-{version}")).await?;
-            ensure_eq!(header.version, version, "the version in life {incarnation}");
+            ensure_eq!(header.version, version, "the version in incarnation {incarnation}");
             ensure!(
                 header.revision > last.revision,
-                "revision {} in life {incarnation} is after {}",
+                "revision {} in incarnation {incarnation} should be after {}",
                 header.revision,
                 last.revision
             );
             ensure_eq!(
                 harness.header("key").await?,
                 Some(header),
-                "the header read in life {incarnation}"
+                "the header read in incarnation {incarnation}"
             );
             last = header;
         }
         let applied = super::test_store::applied(harness.delete("key").await?)?;
-        ensure!(applied.revision > last.revision, "a delete has a revision of its own");
+        ensure!(applied.revision > last.revision, "a delete should get a new revision");
         last.revision = applied.revision;
     }
     Ok(())
@@ -52,16 +52,20 @@ async fn version_counts_updates_since_the_key_was_created(
 async fn expired_key_is_recreated_with_version_1(harness: TestStore) -> Result<(), CaseError> {
     let mut last = harness.apply(vec![put_ttl("key", "0", 5)]).await?;
     for incarnation in 1..5 {
-        // A second more than the time to live: stamps may run ahead of the clock.
+        // Advance one second past the TTL, because timestamps may run ahead of the clock.
         harness.advance(6);
         let applied = harness.apply(vec![put_ttl("key", incarnation.to_string(), 5)]).await?;
         let item = applied.items[0];
-        ensure_eq!(item.kind, Kind::Created, "the kind of the write of life {incarnation}");
+        ensure_eq!(item.kind, Kind::Created, "the kind of the write in incarnation {incarnation}");
         let header = item.header.map(|header| (header.version, header.created_at));
-        ensure_eq!(header, Some((1, applied.stamp)), "version and creation in life {incarnation}");
+        ensure_eq!(
+            header,
+            Some((1, applied.stamp)),
+            "version and created_at in incarnation {incarnation}"
+        );
         ensure!(
             applied.revision > last.revision,
-            "revision {} in life {incarnation} is after {}",
+            "revision {} in incarnation {incarnation} should be after {}",
             applied.revision,
             last.revision
         );
@@ -89,7 +93,7 @@ async fn revisions_are_never_shared_by_batches(harness: TestStore) -> Result<(),
     for (task, task_revisions) in revisions.iter().enumerate() {
         ensure!(
             task_revisions.windows(2).all(|pair| pair[0] < pair[1]),
-            "the revisions of task {task} grow: {task_revisions:?}"
+            "the revisions of task {task} should increase: {task_revisions:?}"
         );
     }
     let all: BTreeSet<_> = revisions.into_iter().flatten().collect();
@@ -108,9 +112,10 @@ async fn revisions_and_timestamps_increase_after_reopening(
     let mut harness = harness;
     let mut last = harness.apply(vec![put("key", "0")]).await?;
     for round in 0..3 {
-        // The last revision may be known from nothing but the position: the entry that it wrote is gone.
+        // After this delete, no entry carries the last revision, so only the stored position
+        // records it.
         let deleted = super::test_store::applied(harness.delete("key").await?)?;
-        ensure!(deleted.revision > last.revision, "a delete comes after the put");
+        ensure!(deleted.revision > last.revision, "the delete should be ordered after the put");
         last = deleted;
         harness.rewind_clock(3600);
         harness = harness.reopen().await?;
@@ -123,11 +128,11 @@ async fn revisions_and_timestamps_increase_after_reopening(
         );
         ensure!(
             applied.stamp > last.stamp,
-            "stamp {:?} after reopening, {:?} before",
+            "timestamp {:?} after reopening, {:?} before",
             applied.stamp,
             last.stamp
         );
-        // Where another node has ordered the write, this one may be a moment behind.
+        // If another node ordered the write, this node may lag briefly.
         let is_applied = async {
             while harness.store.applied_revision() < applied.revision {
                 kvstore_testkit::pause().await;
@@ -135,7 +140,7 @@ async fn revisions_and_timestamps_increase_after_reopening(
         };
         ensure!(
             tokio::time::timeout(Duration::from_secs(30), is_applied).await.is_ok(),
-            "the applied revision is told"
+            "the applied revision should catch up"
         );
         last = applied;
     }
@@ -150,7 +155,11 @@ async fn deleting_missing_keys_changes_nothing(harness: TestStore) -> Result<(),
     for items in
         [vec![delete("never")], vec![delete("gone")], vec![delete("never"), delete("gone")]]
     {
-        ensure_eq!(harness.write(items).await?, Outcome::Unchanged, "deletes of absent keys alone");
+        ensure_eq!(
+            harness.write(items).await?,
+            Outcome::Unchanged,
+            "a batch that deletes only missing keys"
+        );
     }
     ensure_eq!(harness.contents().await?, before, "the contents");
     ensure_eq!(harness.store.applied_revision(), revision, "the applied revision");
@@ -159,7 +168,7 @@ async fn deleting_missing_keys_changes_nothing(harness: TestStore) -> Result<(),
     ensure_eq!(
         kinds,
         vec![(Kind::Missing, None), (Kind::Deleted, None)],
-        "one absent key beside one that was there"
+        "a batch that deletes a missing key and an existing key"
     );
     Ok(())
 }
@@ -203,12 +212,15 @@ async fn updated_at_increases_while_the_clock_moves_back(
     }
     harness.set_clock(Timestamp::ZERO);
     let header = harness.put("key", "at the epoch").await?;
-    ensure!(header.updated_at > last.updated_at, "a clock at the epoch changes nothing");
+    ensure!(
+        header.updated_at > last.updated_at,
+        "updated_at should increase even with the clock at the epoch"
+    );
     harness.delete("key").await?;
     let recreated = harness.put("key", "anew").await?;
     ensure!(
         recreated.created_at > header.updated_at,
-        "a key created anew is younger than what was deleted"
+        "a recreated key should be newer than the deleted entry"
     );
     Ok(())
 }
@@ -219,12 +231,12 @@ async fn timestamps_follow_the_clock_forward(harness: TestStore) -> Result<(), C
         let header = harness.put("key", round.to_string()).await?;
         ensure!(
             header.updated_at >= harness.now(),
-            "the stamp {:?} is not before the clock {:?}",
+            "the timestamp {:?} should not be before the clock {:?}",
             header.updated_at,
             harness.now()
         );
         let lead_micros = header.updated_at.as_micros() - harness.now().as_micros();
-        ensure!(lead_micros < 1_000_000, "the stamp is {lead_micros} us ahead of the clock");
+        ensure!(lead_micros < 1_000_000, "the timestamp is {lead_micros} us ahead of the clock");
     }
     Ok(())
 }

@@ -1,8 +1,9 @@
-//! The user's cache, for what is slow to make and the same in every run.
+//! Locates the user's cache directory, which stores files that are slow to create and identical in
+//! every test run.
 
 use std::path::PathBuf;
 
-/// The folder of this name there. None without a home directory.
+/// Returns the cache subdirectory with this name, or `None` if there is no home directory.
 pub(crate) fn cache_dir(name: &str) -> Option<PathBuf> {
     let cache_dir = std::env::var_os("XDG_CACHE_HOME")
         .filter(|cache_dir| !cache_dir.is_empty())

@@ -1,4 +1,4 @@
-//! `TestCa`: certificates for test servers, of an authority that nobody else knows.
+//! Issues certificates for test servers from a throwaway certificate authority (CA).
 
 use std::{
     fs,
@@ -9,29 +9,30 @@ use anyhow::Result;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tempfile::TempDir;
 
-/// An authority, with its own certificate in a file.
+/// A test CA whose certificate is stored in a temporary file.
 pub struct TestCa {
     issuer: CertifiedIssuer<'static, KeyPair>,
     dir: TempDir,
 }
 
-/// A server's certificate and its key, as PEM.
+/// A server certificate and its private key.
 #[derive(Debug, Clone)]
 pub struct ServerCertificate {
-    /// The certificate.
+    /// The certificate in PEM format.
     pub certificate: String,
-    /// Its key.
+    /// The private key in PEM format.
     pub key: String,
 }
 
 impl TestCa {
-    /// A new one.
+    /// Generates a new CA.
     ///
     /// # Errors
-    /// The system gives no random numbers or no folder.
+    /// Returns an error if the key cannot be generated or the certificate cannot be written.
     pub fn new() -> Result<Self> {
         let mut parameters = CertificateParams::new(Vec::new())?;
-        // Two authorities of one name would be told apart by their signatures alone.
+        // Use the unique directory name as the CA's name. Two CAs with the same name could only be
+        // distinguished by their signatures.
         let dir = tempfile::Builder::new().prefix("kvstore-authority-").tempdir()?;
         parameters.distinguished_name.push(DnType::CommonName, dir.path().display().to_string());
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -40,16 +41,16 @@ impl TestCa {
         Ok(Self { issuer, dir })
     }
 
-    /// The file with its certificate.
+    /// Returns the path of the CA certificate.
     #[must_use]
     pub fn file(&self) -> PathBuf {
         self.dir.path().join("ca.pem")
     }
 
-    /// A certificate for a server of these names or addresses.
+    /// Issues a server certificate for these host names or IP addresses.
     ///
     /// # Errors
-    /// A name is malformed.
+    /// Returns an error if a name is malformed.
     pub fn issue(&self, names: &[&str]) -> Result<ServerCertificate> {
         let names: Vec<_> = names.iter().map(ToString::to_string).collect();
         let key = KeyPair::generate()?;
@@ -59,10 +60,10 @@ impl TestCa {
 }
 
 impl ServerCertificate {
-    /// Writes both into a folder, and gives the paths.
+    /// Writes the certificate and the key to a directory and returns their paths.
     ///
     /// # Errors
-    /// They can't be written.
+    /// Returns an error if the files cannot be written.
     pub fn write_to(&self, dir: &Path) -> Result<(PathBuf, PathBuf)> {
         let (certificate, key) = (dir.join("server.crt"), dir.join("server.key"));
         fs::write(&certificate, &self.certificate)?;

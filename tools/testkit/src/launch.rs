@@ -1,4 +1,5 @@
-//! `Launch`: the command line, the environment and the log file of a `kvstore serve` process, which may be started many times.
+//! The command line, environment and log file of a `kvstore serve` process, which can be started
+//! repeatedly.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +12,7 @@ use tokio::process::Command;
 
 use crate::{process::Process, wait::free_port};
 
-/// The directories in which wrapper commands are searched.
+/// The search path for wrapper commands.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The configuration of a server.
@@ -24,16 +25,16 @@ pub struct Launch {
     pub data_dir: PathBuf,
     /// A wrapper command with its arguments, such as a tracer.
     pub wrapper: Vec<OsString>,
-    /// The variables that the server gets. Each setting has one.
+    /// The server's environment variables, which can configure any setting.
     pub environment: BTreeMap<&'static str, OsString>,
 }
 
 impl Launch {
-    /// A server with its data in `folder/name` and its output in `folder/name.log`. It listens on a free port of loopback, the same at
-    /// each start, so that clients can reconnect.
+    /// Configures a server with its data in `dir/name` and its output in `dir/name.log`. It listens
+    /// on a free loopback port that stays the same across restarts, so that clients can reconnect.
     ///
     /// # Errors
-    /// No port is free.
+    /// Returns an error if no port is free.
     pub fn new(binary: &Path, dir: &Path, name: &str) -> Result<Self> {
         Ok(Self {
             binary: binary.to_owned(),
@@ -45,22 +46,22 @@ impl Launch {
         })
     }
 
-    /// The port on 127.0.0.1.
+    /// Returns the port on 127.0.0.1.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
     }
 
-    /// The server's URL.
+    /// Returns the server's URL.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
 
-    /// Starts the server. It does not listen yet.
+    /// Starts the server without waiting for it to listen.
     ///
     /// # Errors
-    /// The log can't be written, or the program can't be executed.
+    /// Returns an error if the log cannot be written or the program cannot be executed.
     pub fn start(&self) -> Result<Process> {
         let mut arguments =
             self.wrapper.iter().map(OsString::as_os_str).chain([self.binary.as_os_str()]);
@@ -73,7 +74,7 @@ impl Launch {
         Process::start("kvstore", command, self.log.clone())
     }
 
-    /// A client command of the same binary for this server.
+    /// Returns a client subcommand of the same binary that connects to this server.
     #[must_use]
     pub fn client(&self, subcommand: &str) -> Command {
         let mut command = self.command();
@@ -81,14 +82,15 @@ impl Launch {
         command
     }
 
-    /// The same binary, without arguments or settings.
+    /// Returns a command for the same binary, without arguments or settings.
     #[must_use]
     pub fn command(&self) -> Command {
         isolated(self.binary.as_os_str())
     }
 }
 
-/// A command without the environment of this process, in which many variables are settings of kvstore.
+/// Creates a command that does not inherit this process's environment, which may contain kvstore
+/// settings.
 fn isolated(program: &OsStr) -> Command {
     let mut command = Command::new(program);
     command.env_clear().env("PATH", PATH);

@@ -1,8 +1,12 @@
-//! Servers for tests: PostgreSQL, PgBouncer, Redis, nginx and Prometheus from Debian's packages, each in a temporary folder and on free ports of loopback;
-//! an S3 server from PyPI; a link between a client and a server that can be broken; and the processes of `kvstore serve` that are measured and killed.
+//! Starts the servers that tests need. PostgreSQL, PgBouncer, Redis, nginx and Prometheus come from
+//! Debian packages, and each runs in a temporary directory on free loopback ports. The S3 server
+//! comes from PyPI. The crate also provides a TCP proxy that injects network faults, and runs
+//! `kvstore serve` processes that tests can measure and kill.
 //!
-//! A server ends with the value that started it, and those of Debian's packages with its process too where that one is killed: nothing is
-//! left running, and no folder is left behind but a new cluster's files and moto in the user's cache. Of kvstore it knows the command line only.
+//! A server stops when the value that started it is dropped. The Debian servers also stop if the
+//! test process is killed. No process or directory is left behind, except for a PostgreSQL cluster
+//! template and moto in the user's cache directory. The crate only depends on kvstore's command
+//! line.
 
 mod cache;
 mod certificates;

@@ -1,4 +1,4 @@
-//! `Nginx`: a proxy that speaks TLS before a server of the tests.
+//! Runs nginx as a TLS-terminating proxy in front of a test server.
 
 use std::{fs, net::TcpStream, path::PathBuf, time::Duration};
 
@@ -20,10 +20,11 @@ pub struct Nginx {
 }
 
 impl Nginx {
-    /// Starts one with this certificate, which has the server at `upstream` (`http://host:port`) under the path `/store/`.
+    /// Starts nginx with this certificate. It forwards requests under `/store/` to `upstream`
+    /// (`http://host:port`).
     ///
     /// # Errors
-    /// nginx is not installed or does not start.
+    /// Returns an error if nginx is not installed or fails to start.
     pub fn start(upstream: &str, certificate: &ServerCertificate) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("kvstore-nginx-").tempdir()?.keep();
         let port = free_port()?;
@@ -31,12 +32,16 @@ impl Nginx {
         fs::write(dir.join("key.pem"), &certificate.key)?;
         let file = dir.join("nginx.conf");
         let settings = format!(
-            "daemon off; pid nginx.pid; error_log stderr;\nevents {{}}\n\
+            "daemon off; pid nginx.pid; error_log stderr;\n\
+             events {{}}\n\
              http {{\n  access_log off; client_body_temp_path body; proxy_temp_path proxy;\n\
              fastcgi_temp_path fastcgi; uwsgi_temp_path uwsgi; scgi_temp_path scgi;\n\
-             server {{\n    listen 127.0.0.1:{port} ssl; ssl_certificate certificate.pem; ssl_certificate_key key.pem;\n\
+             server {{\n    listen 127.0.0.1:{port} ssl; ssl_certificate certificate.pem; \
+             ssl_certificate_key key.pem;\n\
              merge_slashes off; client_max_body_size 0;\n\
-             location /store/ {{ proxy_pass {upstream}/; proxy_http_version 1.1; proxy_set_header Host $http_host; }}\n  }}\n}}\n"
+             location /store/ {{ proxy_pass {upstream}/; proxy_http_version 1.1; \
+             proxy_set_header Host $http_host; }}\n  }}\n\
+             }}\n"
         );
         fs::write(&file, settings)?;
         let log = dir.join("log");
@@ -45,24 +50,24 @@ impl Nginx {
             .into_iter()
             .find(|path| path.exists());
         let Some(program) = program else {
-            bail!("nginx is missing: scripts/install-deps.sh test installs it")
+            bail!("nginx is not installed; run scripts/install-deps.sh test")
         };
         let arguments = [&program, &PathBuf::from("-p"), &dir, &PathBuf::from("-c"), &file];
         let command: Vec<_> =
             arguments.iter().map(|argument| argument.display().to_string()).collect();
         let server = SupervisedServer::start(&command, "TERM", &dir, &log)?;
         let mut up = false;
-        wait_until("an answer of nginx", STARTUP_TIMEOUT, || {
+        wait_until("nginx to accept connections", STARTUP_TIMEOUT, || {
             up = TcpStream::connect(("127.0.0.1", port)).is_ok();
             Ok(up || server.has_exited())
         })?;
         if !up {
-            bail!("nginx does not start: {}", fs::read_to_string(log).unwrap_or_default().trim());
+            bail!("nginx failed to start: {}", fs::read_to_string(log).unwrap_or_default().trim());
         }
         Ok(Self { _server: server, port })
     }
 
-    /// Where it has the server.
+    /// Returns the URL at which the upstream server is reachable through the proxy.
     #[must_use]
     pub fn url(&self) -> String {
         format!("https://localhost:{}/store", self.port)

@@ -1,4 +1,4 @@
-//! `PgBouncer`: a pooler before a PostgreSQL of the tests.
+//! Runs PgBouncer in front of a test PostgreSQL server.
 
 use std::{fs, net::TcpStream, path::PathBuf, time::Duration};
 
@@ -12,16 +12,16 @@ use crate::{
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// When a client gives its server connection back.
+/// When a server connection is returned to the pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PoolMode {
-    /// With its own connection.
+    /// When the client disconnects.
     Session,
     /// After each transaction.
     Transaction,
 }
 
-/// A running pooler. Whoever connects is the superuser.
+/// A running PgBouncer. Every client connects as the superuser.
 #[derive(Debug)]
 pub struct PgBouncer {
     _server: SupervisedServer,
@@ -29,10 +29,11 @@ pub struct PgBouncer {
 }
 
 impl PgBouncer {
-    /// Starts one before the PostgreSQL on this port of loopback, with so many connections to each database at most.
+    /// Starts PgBouncer in front of the PostgreSQL server on this loopback port, with at most
+    /// `connections` server connections per database.
     ///
     /// # Errors
-    /// PgBouncer is not installed or does not start.
+    /// Returns an error if PgBouncer is not installed or fails to start.
     pub fn start(postgres: u16, mode: PoolMode, connections: u16) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("kvstore-pgbouncer-").tempdir()?.keep();
         let port = free_port()?;
@@ -41,9 +42,18 @@ impl PgBouncer {
             PoolMode::Transaction => "transaction",
         };
         let settings = format!(
-            "[databases]\n* = host=127.0.0.1 port={postgres} user=postgres\n\
-             [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n\
-             pool_mode = {mode}\ndefault_pool_size = {connections}\nmax_client_conn = 1000\nserver_round_robin = 1\nserver_idle_timeout = 5\n"
+            "[databases]\n\
+             * = host=127.0.0.1 port={postgres} user=postgres\n\
+             [pgbouncer]\n\
+             listen_addr = 127.0.0.1\n\
+             listen_port = {port}\n\
+             unix_socket_dir =\n\
+             auth_type = any\n\
+             pool_mode = {mode}\n\
+             default_pool_size = {connections}\n\
+             max_client_conn = 1000\n\
+             server_round_robin = 1\n\
+             server_idle_timeout = 5\n"
         );
         let file = dir.join("pgbouncer.ini");
         fs::write(&file, settings)?;
@@ -55,20 +65,20 @@ impl PgBouncer {
             .collect();
         let server = SupervisedServer::start(&command, "INT", &dir, &log)?;
         let mut up = false;
-        wait_until("an answer of PgBouncer", STARTUP_TIMEOUT, || {
+        wait_until("PgBouncer to accept connections", STARTUP_TIMEOUT, || {
             up = TcpStream::connect(("127.0.0.1", port)).is_ok();
             Ok(up || server.has_exited())
         })?;
         if !up {
             bail!(
-                "PgBouncer does not start: {}",
+                "PgBouncer failed to start: {}",
                 fs::read_to_string(log).unwrap_or_default().trim()
             );
         }
         Ok(Self { _server: server, port })
     }
 
-    /// The same database by way of the pooler.
+    /// Returns the URL that reaches a database through PgBouncer.
     #[must_use]
     pub fn url(&self, database: &str) -> String {
         format!("postgres://postgres@127.0.0.1:{}/{database}", self.port)
@@ -78,7 +88,7 @@ impl PgBouncer {
 fn binary() -> Result<PathBuf> {
     let paths = ["/usr/sbin/pgbouncer", "/usr/bin/pgbouncer"].map(PathBuf::from);
     let Some(path) = paths.into_iter().find(|path| path.exists()) else {
-        bail!("PgBouncer is missing: scripts/install-deps.sh test installs it")
+        bail!("PgBouncer is not installed; run scripts/install-deps.sh test")
     };
     Ok(path)
 }

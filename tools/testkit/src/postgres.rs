@@ -1,4 +1,5 @@
-//! `Postgres`: a cluster of PostgreSQL in a temporary folder, with a database per test.
+//! Runs a PostgreSQL cluster in a temporary directory and creates a separate database for each
+//! test.
 
 use std::{
     fs,
@@ -21,33 +22,35 @@ use crate::{
     wait::{free_port, wait_until},
 };
 
-/// How long a start may take, recovery after a crash included.
+/// The startup timeout, including crash recovery.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
-/// PostgreSQL refuses to run as root, so root starts it as this user, whom Debian's package makes.
+/// The user that runs PostgreSQL if the tests run as root, which PostgreSQL does not allow. The
+/// Debian package creates this user.
 const USER: &str = "postgres";
 
-/// Whether commits wait for the disk.
+/// Whether commits are synced to disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SyncMode {
-    /// As in production: for what is measured, and for what is killed.
+    /// Syncs as in production. Use this for benchmarks and crash tests.
     On,
-    /// Much faster, and enough where nothing crashes.
+    /// Does not sync. This is much faster, and sufficient for tests without crashes.
     #[default]
     Off,
 }
 
-/// How a cluster is to be.
+/// The configuration of a test cluster.
 #[derive(Debug, Clone, Default)]
 pub struct PostgresOptions {
-    /// Whether commits wait for the disk.
+    /// Whether commits are synced to disk.
     pub sync_mode: SyncMode,
-    /// More settings of `postgresql.conf`, such as `("max_connections", "20")`.
+    /// Additional `postgresql.conf` settings, such as `("max_connections", "20")`.
     pub settings: Vec<(String, String)>,
-    /// The server's certificate; without one it takes no TLS.
+    /// The server certificate. Without one, TLS is disabled.
     pub certificate: Option<ServerCertificate>,
 }
 
-/// A running cluster. Its superuser is `postgres`; over TCP a role named `guarded` needs its password, every other role needs none.
+/// A running cluster whose superuser is `postgres`. Over TCP, the role `guarded` requires a
+/// password, and all other roles are trusted.
 #[derive(Debug)]
 pub struct Postgres {
     dir: PathBuf,
@@ -58,22 +61,23 @@ pub struct Postgres {
 }
 
 impl Postgres {
-    /// Makes a cluster and starts it.
+    /// Creates a cluster and starts it.
     ///
     /// # Errors
-    /// PostgreSQL is not installed or does not start; the error shows what it printed.
+    /// Returns an error with the server's output if PostgreSQL is not installed or fails to start.
     pub fn start(options: PostgresOptions) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("kvstore-postgres-").tempdir()?;
         chown_to_postgres(dir.path())?;
         let data = dir.path().join("data");
         init_data_dir(&data)?;
-        let access = "local all all trust\nhost all guarded all scram-sha-256\nhost all all 127.0.0.1/32 trust\n";
+        let access = "local all all trust\nhost all guarded all scram-sha-256\nhost all all \
+            127.0.0.1/32 trust\n";
         fs::write(data.join("pg_hba.conf"), access)?;
         if let Some(certificate) = &options.certificate {
             let (_, key) = certificate.write_to(&data)?;
             chown_to_postgres(&key)?;
         }
-        // From here on the guard removes the folder.
+        // From here on, the supervisor or `Drop` removes the directory.
         let cluster = Self {
             dir: dir.keep(),
             port: free_port()?,
@@ -85,10 +89,11 @@ impl Postgres {
         Ok(cluster)
     }
 
-    /// A cluster with a copy of this one's files as they are now, as a snapshot of its disk has them. This one is stopped meanwhile.
+    /// Starts a second cluster from a copy of this cluster's files, like a disk snapshot. This
+    /// cluster is stopped during the copy and then restarted.
     ///
     /// # Errors
-    /// Either does not start, or there is no room for the copy.
+    /// Returns an error if the copy fails or if either cluster fails to start.
     pub fn copy(&self) -> Result<Self> {
         self.stop()?;
         let dir = tempfile::Builder::new().prefix("kvstore-postgres-").tempdir()?;
@@ -110,10 +115,11 @@ impl Postgres {
         Ok(copy)
     }
 
-    /// The cluster that all tests of a process share, started at the first call, without syncs. It ends with the process.
+    /// Returns the cluster that all tests in this process share. It starts on the first call, does
+    /// not sync, and stops when the process exits.
     ///
     /// # Errors
-    /// As for `start`.
+    /// The same as for `start`.
     pub fn shared() -> Result<Arc<Self>> {
         static SHARED: LazyLock<Mutex<Option<Arc<Postgres>>>> = LazyLock::new(Mutex::default);
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -126,22 +132,24 @@ impl Postgres {
         Ok(Arc::clone(shared.insert(cluster)))
     }
 
-    /// Starts the server again, on the same port, after `stop` or `kill`, and waits until it answers.
+    /// Restarts the server on the same port after `stop` or `kill`, and waits until it accepts
+    /// connections.
     ///
     /// # Errors
-    /// It does not start.
+    /// Returns an error if the server fails to start.
     pub fn restart(&self) -> Result<()> {
         let log = self.log();
         let mut server = self.lock();
-        // What a killed server leaves runs on for a moment, and a new one refuses to start beside it.
-        wait_until("the start of PostgreSQL", STARTUP_TIMEOUT, || {
-            // Dropped, an earlier one would take the folder along.
+        // Retry, because the backends of a killed server keep running briefly and prevent a new
+        // server from starting.
+        wait_until("PostgreSQL to start", STARTUP_TIMEOUT, || {
+            // Stop a previous server explicitly, because dropping it would delete the directory.
             if let Some(previous) = server.take() {
                 previous.stop("QUIT")?;
             }
             let supervised = SupervisedServer::start(&self.command()?, "QUIT", &self.dir, &log)?;
             let mut up = false;
-            wait_until("an answer of PostgreSQL", STARTUP_TIMEOUT, || {
+            wait_until("PostgreSQL to accept connections", STARTUP_TIMEOUT, || {
                 up = self.tool("pg_isready")?.arg("-q").status()?.success();
                 Ok(up || supervised.has_exited())
             })?;
@@ -153,7 +161,7 @@ impl Postgres {
                 if !log_tail.contains("pre-existing shared memory")
                     && !log_tail.contains("lock file")
                 {
-                    bail!("PostgreSQL does not start: {log_tail}");
+                    bail!("PostgreSQL failed to start: {log_tail}");
                 }
             }
             Ok(up)
@@ -186,80 +194,80 @@ impl Postgres {
         Ok(command)
     }
 
-    /// Ends the server in order: sessions are cut, and what was committed is written out.
+    /// Performs a fast shutdown, which disconnects all sessions and flushes committed data.
     ///
     /// # Errors
-    /// It does not run, or does not end.
+    /// Returns an error if the server is not running or does not exit.
     pub fn stop(&self) -> Result<()> {
         self.stop_with("INT")
     }
 
-    /// Ends the server as a crash would, with SIGKILL.
+    /// Kills the server with SIGKILL to simulate a crash.
     ///
     /// # Errors
-    /// It does not run.
+    /// Returns an error if the server is not running.
     pub fn kill(&self) -> Result<()> {
         self.stop_with("KILL")
     }
 
     fn stop_with(&self, signal: &str) -> Result<()> {
-        self.lock().take().context("PostgreSQL does not run")?.stop(signal)
+        self.lock().take().context("PostgreSQL is not running")?.stop(signal)
     }
 
-    /// Sends a signal to the server's first process.
+    /// Sends a signal to the postmaster process.
     ///
     /// # Errors
-    /// It does not run.
+    /// Returns an error if the server is not running.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        self.lock().as_ref().context("PostgreSQL does not run")?.signal(signal)
+        self.lock().as_ref().context("PostgreSQL is not running")?.signal(signal)
     }
 
-    /// The id of the server's first process.
+    /// Returns the process ID of the postmaster.
     ///
     /// # Errors
-    /// It does not run.
+    /// Returns an error if the server is not running.
     pub fn pid(&self) -> Result<i32> {
-        Ok(self.lock().as_ref().context("PostgreSQL does not run")?.pid().as_raw_nonzero().get())
+        Ok(self.lock().as_ref().context("PostgreSQL is not running")?.pid().as_raw_nonzero().get())
     }
 
-    /// Makes a new, empty database and gives its URL.
+    /// Creates an empty database and returns its URL.
     ///
     /// # Errors
-    /// The server refuses.
+    /// Returns an error if the database cannot be created.
     pub fn database(&self) -> Result<String> {
         let name = format!("test_{}", self.databases.fetch_add(1, Ordering::Relaxed) + 1);
         self.sql("postgres", &format!("CREATE DATABASE {name}"))?;
         Ok(self.url(&name))
     }
 
-    /// The URL of a database, for the superuser over TCP.
+    /// Returns the URL for connecting to a database as the superuser over TCP.
     #[must_use]
     pub fn url(&self, database: &str) -> String {
         format!("postgres://postgres@127.0.0.1:{}/{database}", self.port)
     }
 
-    /// The port on 127.0.0.1.
+    /// Returns the port on 127.0.0.1.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
     }
 
-    /// The folder of the socket.
+    /// Returns the directory of the Unix socket.
     #[must_use]
     pub fn socket_dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Where the server's log goes.
+    /// Returns the path of the server log.
     #[must_use]
     pub fn log(&self) -> PathBuf {
         self.dir.join("log")
     }
 
-    /// Runs SQL as the superuser and gives what `psql` prints: rows, unaligned.
+    /// Runs SQL as the superuser and returns the unaligned rows that `psql` prints.
     ///
     /// # Errors
-    /// The SQL fails.
+    /// Returns an error if the SQL fails.
     pub fn sql(&self, database: &str, sql: &str) -> Result<String> {
         let mut psql = self.tool("psql")?;
         psql.args([
@@ -279,10 +287,11 @@ impl Postgres {
         checked_stdout("psql", psql.output()?)
     }
 
-    /// One of PostgreSQL's own tools, aimed at this server: `psql`, `pgbench`, `pg_dump`.
+    /// Returns a command for a PostgreSQL client tool, such as `psql`, `pgbench` or `pg_dump`, that
+    /// connects to this server.
     ///
     /// # Errors
-    /// PostgreSQL is not installed.
+    /// Returns an error if PostgreSQL is not installed.
     pub fn tool(&self, name: &str) -> Result<Command> {
         let mut command = Command::new(binary(name)?);
         command
@@ -306,13 +315,13 @@ impl Postgres {
 impl Drop for Postgres {
     fn drop(&mut self) {
         drop(self.lock().take());
-        // A server that was stopped has no guard to remove it.
+        // A stopped server has no supervisor that would remove the directory.
         fs::remove_dir_all(&self.dir).ok();
     }
 }
 
-/// Makes the files of a new cluster. initdb takes ten times as long as a copy of what it makes, so one is kept in the user's cache, if there
-/// is room for it.
+/// Creates the files of a new cluster. `initdb` takes ten times as long as copying its output, so
+/// the output is cached as a template in the user's cache directory if possible.
 fn init_data_dir(data: &Path) -> Result<()> {
     let initdb = binary("initdb")?;
     let options =
@@ -327,24 +336,25 @@ fn init_data_dir(data: &Path) -> Result<()> {
         .args(options)
         .arg("-D")
         .arg(data)
-        .current_dir(data.parent().context("a folder for the cluster")?);
+        .current_dir(data.parent().context("a parent directory for the cluster")?);
     checked_stdout("initdb", initdb.output()?)?;
     if let Some(template) = template {
-        // Without it the next cluster takes longer, and that is all.
+        // Ignore errors, because a missing template only makes the next cluster slower to create.
         let _ = save_template(data, &template);
     }
     Ok(())
 }
 
 fn save_template(data: &Path, template: &Path) -> Result<()> {
-    let dir = template.parent().context("a folder for the copy")?;
+    let dir = template.parent().context("a parent directory for the template")?;
     fs::create_dir_all(dir)?;
     let staging = tempfile::tempdir_in(dir)?;
     let copy = staging.path().join("data");
     copy_files(data, &copy)?;
-    // What a power failure leaves half written would be used for ever.
+    // Sync before the rename, because a template left incomplete by a power failure would be reused
+    // forever.
     rustix::fs::syncfs(fs::File::open(&copy)?)?;
-    // Another process may have been first.
+    // This fails if another process created the template first.
     Ok(fs::rename(&copy, template)?)
 }
 
@@ -352,7 +362,7 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
     checked_stdout("cp", Command::new("cp").arg("-a").args([from, to]).output()?).map(drop)
 }
 
-/// The newest PostgreSQL on this machine.
+/// Returns the path of a program from the newest installed PostgreSQL version.
 fn binary(name: &str) -> Result<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql")
         .into_iter()
@@ -367,12 +377,13 @@ fn binary(name: &str) -> Result<PathBuf> {
         number.unwrap_or_default()
     });
     Ok(newest
-        .context("PostgreSQL is missing: scripts/install-deps.sh test installs it")?
+        .context("PostgreSQL is not installed; run scripts/install-deps.sh test")?
         .join("bin")
         .join(name))
 }
 
-/// The user that PostgreSQL runs as, where it is not this one.
+/// Returns the user and group IDs that PostgreSQL runs as, or `None` if it runs as the current
+/// user.
 fn other_user() -> Result<Option<(u32, u32)>> {
     if !geteuid().is_root() {
         return Ok(None);
@@ -382,14 +393,17 @@ fn other_user() -> Result<Option<(u32, u32)>> {
         .lines()
         .map(|line| line.split(':').collect::<Vec<_>>())
         .find(|fields| fields.first() == Some(&USER));
-    let fields = fields.context("there is no user named postgres: scripts/install-deps.sh test installs PostgreSQL, which makes it")?;
+    let fields = fields.context(
+        "the user postgres does not exist; run scripts/install-deps.sh test, which installs \
+         PostgreSQL and creates the user",
+    )?;
     let number = |at: usize| {
-        fields.get(at).and_then(|field| field.parse().ok()).context("a damaged /etc/passwd")
+        fields.get(at).and_then(|field| field.parse().ok()).context("/etc/passwd is malformed")
     };
     Ok(Some((number(2)?, number(3)?)))
 }
 
-/// Makes that user the owner of a file or folder.
+/// Makes the PostgreSQL user the owner of a file or directory.
 pub(crate) fn chown_to_postgres(path: &Path) -> Result<()> {
     if let Some((uid, gid)) = other_user()? {
         std::os::unix::fs::chown(path, Some(uid), Some(gid))?;
@@ -397,7 +411,8 @@ pub(crate) fn chown_to_postgres(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// What comes before a command for it to run as that user. The signal at the parent's death is set anew: changing the user clears it.
+/// Returns the command prefix that runs a program as the PostgreSQL user. It sets the parent-death
+/// signal again, because changing the user clears it.
 pub(crate) fn run_as_postgres_prefix() -> Result<Vec<String>> {
     let Some((uid, gid)) = other_user()? else { return Ok(Vec::new()) };
     let parts = [

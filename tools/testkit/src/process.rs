@@ -1,4 +1,5 @@
-//! `Process`: a server process of the benchmark and of the fault-injection tests: readiness check, signals, exit status, log file.
+//! Manages a server process for the benchmark and the fault-injection tests, including its
+//! readiness check, signals, exit status and log file.
 
 use std::{
     fs::File,
@@ -13,7 +14,7 @@ use tokio::process::{Child, Command};
 
 use crate::supervisor::Signal;
 
-/// Time-outs of a start, of an exit, and of the exit of a process that is dropped.
+/// The timeouts for startup, for a normal exit, and for the exit of a dropped process.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 const REAP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,29 +33,29 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a command. `log` is overwritten.
+    /// Starts a command and overwrites `log` with its output.
     ///
     /// # Errors
-    /// The log can't be written, or the program can't be executed.
+    /// Returns an error if the log cannot be written or the program cannot be executed.
     pub fn start(name: &'static str, mut command: Command, log: PathBuf) -> Result<Self> {
         let out = File::create(&log).with_context(|| format!("writing {}", log.display()))?;
         command.stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out).kill_on_drop(true);
         let started = Instant::now();
         let child = command.spawn().with_context(|| format!("starting {name}"))?;
-        let pid = child.id().context("the process ended at once")?;
+        let pid = child.id().context("the process exited immediately")?;
         Ok(Self { name, child, pid, log, started })
     }
 
-    /// The process id.
+    /// Returns the process ID.
     #[must_use]
     pub const fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// Polls `ready` until it is true. Returns the time since the start.
+    /// Polls `ready` until it returns true. Returns the time since the process started.
     ///
     /// # Errors
-    /// The process exits first, or is not ready in time.
+    /// Returns an error if the process exits or does not become ready in time.
     pub async fn wait_ready<F: Future<Output = bool>>(
         &mut self,
         mut ready: impl FnMut() -> F,
@@ -69,49 +70,49 @@ impl Process {
         bail!("{} was not ready after {STARTUP_TIMEOUT:?}: {}", self.name, self.log_tail())
     }
 
-    /// Fails if the process has exited.
+    /// Checks that the process is still running.
     ///
     /// # Errors
-    /// It has. The message contains the exit status and the end of the log.
+    /// If it has exited, returns an error with the exit status and the end of the log.
     pub fn check_running(&mut self) -> Result<()> {
         match self.child.try_wait()? {
             None => Ok(()),
-            Some(status) => bail!("{} ended with {status}: {}", self.name, self.log_tail()),
+            Some(status) => bail!("{} exited with {status}: {}", self.name, self.log_tail()),
         }
     }
 
     /// Sends a signal, such as SIGSTOP.
     ///
     /// # Errors
-    /// The process has exited.
+    /// Returns an error if the process has exited.
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let pid = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-        Ok(kill_process(pid.with_context(|| format!("{} has ended", self.name))?, signal)?)
+        Ok(kill_process(pid.with_context(|| format!("{} has exited", self.name))?, signal)?)
     }
 
-    /// Waits for the exit.
+    /// Waits for the process to exit.
     ///
     /// # Errors
-    /// The process does not exit in time.
+    /// Returns an error if it does not exit in time.
     pub async fn wait(&mut self) -> Result<ExitStatus> {
         let status = tokio::time::timeout(EXIT_TIMEOUT, self.child.wait()).await;
         Ok(status
             .with_context(|| format!("{} did not exit within {EXIT_TIMEOUT:?}", self.name))??)
     }
 
-    /// Sends SIGTERM and waits for the exit.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Errors
-    /// The process has exited before, or does not exit in time.
+    /// Returns an error if it has already exited or does not exit in time.
     pub async fn stop(&mut self) -> Result<ExitStatus> {
         self.signal(Signal::TERM)?;
         self.wait().await
     }
 
-    /// The same, and SIGKILL if that fails.
+    /// Like `stop`, but falls back to SIGKILL.
     ///
     /// # Errors
-    /// The process does not exit even then.
+    /// Returns an error if the process still does not exit.
     pub async fn stop_or_kill(&mut self) -> Result<()> {
         match self.stop().await {
             Ok(_) => Ok(()),
@@ -119,10 +120,11 @@ impl Process {
         }
     }
 
-    /// Sends SIGKILL (a crash) and waits for the exit. The process may have exited before.
+    /// Sends SIGKILL to simulate a crash, and waits for the process to exit. It is not an error if
+    /// it has already exited.
     ///
     /// # Errors
-    /// The process does not exit in time.
+    /// Returns an error if it does not exit in time.
     pub async fn kill(&mut self) -> Result<()> {
         self.child.start_kill().ok();
         self.wait().await.map(drop)
@@ -142,10 +144,10 @@ impl Drop for Process {
     }
 }
 
-/// Kills a process and waits for its exit, since its folder and its cgroup are removed next.
+/// Kills a process and waits for it to exit, so that its directory and cgroup can be removed.
 pub fn reap(child: &mut Child) {
     let deadline = Instant::now() + REAP_TIMEOUT;
-    // Fails if it has exited already.
+    // This fails if the process has already exited.
     child.start_kill().ok();
     while matches!(child.try_wait(), Ok(None)) && Instant::now() < deadline {
         std::thread::park_timeout(POLL_INTERVAL);

@@ -1,4 +1,4 @@
-//! `Prometheus`: scrapes servers of the tests, and evaluates alerts.
+//! Runs Prometheus to scrape test servers and evaluate alerts.
 
 use std::{
     fs,
@@ -26,18 +26,19 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts one with this configuration, and these rules beside it.
+    /// Starts Prometheus with this configuration, and copies the rules file into the same
+    /// directory.
     ///
     /// # Errors
-    /// Prometheus is not installed, or refuses the configuration.
+    /// Returns an error if Prometheus is not installed or rejects the configuration.
     pub fn start(configuration: &str, rules: &Path) -> Result<Self> {
         if !Path::new(PROGRAM).exists() {
-            bail!("Prometheus is missing: scripts/install-deps.sh test installs it");
+            bail!("Prometheus is not installed; run scripts/install-deps.sh test");
         }
         let dir = tempfile::Builder::new().prefix("kvstore-prometheus-").tempdir()?.keep();
         let (file, log, port) = (dir.join("prometheus.yml"), dir.join("log"), free_port()?);
         fs::write(&file, configuration)?;
-        fs::copy(rules, dir.join(rules.file_name().context("the name of the rules")?))?;
+        fs::copy(rules, dir.join(rules.file_name().context("the name of the rules file")?))?;
         let command = [
             PROGRAM.to_owned(),
             format!("--config.file={}", file.display()),
@@ -47,37 +48,37 @@ impl Prometheus {
         let prometheus =
             Self { server: SupervisedServer::start(&command, "TERM", &dir, &log)?, port };
         let mut up = false;
-        wait_until("an answer of Prometheus", STARTUP_TIMEOUT, || {
+        wait_until("Prometheus to become ready", STARTUP_TIMEOUT, || {
             up = prometheus.get("/-/ready").is_ok_and(|response| response.contains("Ready"));
             Ok(up || prometheus.server.has_exited())
         })?;
         if !up {
             bail!(
-                "Prometheus does not start: {}",
+                "Prometheus failed to start: {}",
                 fs::read_to_string(log).unwrap_or_default().trim()
             );
         }
         Ok(prometheus)
     }
 
-    /// The body of an answer.
+    /// Sends a GET request and returns the response body.
     ///
     /// # Errors
-    /// It does not answer.
+    /// Returns an error if Prometheus does not respond.
     pub fn get(&self, path: &str) -> Result<String> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         stream.set_read_timeout(Some(STARTUP_TIMEOUT))?;
-        // Of this version, so that the body comes in one piece.
+        // Use HTTP/1.0, so that the response is not chunked.
         write!(stream, "GET {path} HTTP/1.0\r\n\r\n")?;
         let mut response = String::new();
         stream.read_to_string(&mut response)?;
-        Ok(response.split_once("\r\n\r\n").context("an answer without a body")?.1.to_owned())
+        Ok(response.split_once("\r\n\r\n").context("the response has no body")?.1.to_owned())
     }
 
-    /// What it answers to a query in PromQL, as JSON.
+    /// Runs a PromQL query and returns the JSON response.
     ///
     /// # Errors
-    /// It does not answer.
+    /// Returns an error if Prometheus does not respond.
     pub fn query(&self, query: &str) -> Result<String> {
         let escaped: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
         self.get(&format!("/api/v1/query?query={escaped}"))

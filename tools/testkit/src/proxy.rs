@@ -1,6 +1,8 @@
-//! `Proxy`: a TCP link that a test can break: cut, delayed, held still, closed in one direction, or refusing.
+//! A TCP proxy that injects network faults. A test can close, delay, stall, half-close or refuse
+//! its connections.
 //!
-//! What a link does is a state that all its connections follow at once, those that are open and those to come. It knows bytes alone.
+//! The faults are a shared state that applies immediately to all existing and future connections.
+//! The proxy is independent of the protocol.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -24,7 +26,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Which way bytes go.
+/// A direction of traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
     /// From the client to the server.
@@ -33,63 +35,65 @@ pub enum Direction {
     ToClient,
 }
 
-/// What becomes of the bytes that go one way.
+/// How the proxy handles the traffic in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Flow {
-    /// They pass.
+    /// Forwards the bytes immediately.
     #[default]
     Pass,
-    /// Each piece passes after this long.
+    /// Waits this long before forwarding each chunk, which also limits the throughput.
     Delay(Duration),
-    /// They arrive this much later, without reducing the throughput.
+    /// Delays the bytes by this much, without limiting the throughput.
     Latency(Duration),
-    /// They wait until this changes: as behind a link that drops every packet, until it is well again.
+    /// Holds the bytes until the flow changes, like a network that temporarily drops every packet.
     Hold,
-    /// The next ones are swallowed, and their connection is cut. To the client: the server has done its work, and the answer is lost.
+    /// Discards the next bytes and closes their connection. Toward the client, this loses the
+    /// response to a request that the server has executed.
     CutAtNext,
 }
 
-/// What the link does now.
+/// The current faults of the proxy.
 #[derive(Debug, Clone, Default)]
 struct ProxyState {
-    /// The port that it leads to.
+    /// The port of the upstream server.
     server: u16,
     to_server: Flow,
     to_client: Flow,
     refusing: bool,
-    /// Clients whose bytes wait in both directions.
+    /// The clients whose traffic is held in both directions.
     held: BTreeSet<IpAddr>,
-    /// How often everything was cut.
+    /// A counter that is incremented to close all open connections.
     cuts: u64,
-    /// How often each direction was closed.
+    /// Counters that are incremented to half-close each direction.
     closes_to_server: u64,
     closes_to_client: u64,
 }
 
-/// A link to a server on loopback. It ends with this value.
+/// A proxy to a server on a loopback port. It stops when this value is dropped.
 #[derive(Debug)]
 pub struct Proxy {
     port: u16,
     state: watch::Sender<ProxyState>,
     accepted: Arc<AtomicUsize>,
     open: Arc<AtomicUsize>,
-    /// Its own, so that it serves tests with and without a runtime. `None` only while it is dropped.
+    /// A dedicated runtime, so that the proxy works in both sync and async tests. It is only `None`
+    /// during drop.
     runtime: Option<Runtime>,
 }
 
-/// Bytes that are read at once.
+/// The size of the read buffer.
 const CHUNK_BYTES: usize = 16 << 10;
-/// The number of reads that [`Flow::Latency`] holds back at most.
+/// The maximum number of chunks that [`Flow::Latency`] buffers.
 const DELAYED_MAX: usize = 256;
 
 impl Proxy {
-    /// A link to this port on 127.0.0.1.
+    /// Starts a proxy to this port on 127.0.0.1.
     ///
     /// # Errors
-    /// The system has no port or no thread to give.
+    /// Returns an error if no port is available or the thread cannot be started.
     pub fn start(server: u16) -> Result<Self> {
-        let listener =
-            StdListener::bind((Ipv4Addr::LOCALHOST, 0)).context("no port for a proxy")?;
+        let listener = StdListener::bind((Ipv4Addr::LOCALHOST, 0))
+            .context("cannot bind a port for the proxy")?;
         listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
         let runtime =
@@ -101,13 +105,13 @@ impl Proxy {
         Ok(Self { port, state, accepted, open, runtime: Some(runtime) })
     }
 
-    /// The port on 127.0.0.1 that clients connect to.
+    /// Returns the port on 127.0.0.1 that clients connect to.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
     }
 
-    /// Says what becomes of the bytes that go this way.
+    /// Sets how the traffic in one direction is handled.
     pub fn set(&self, direction: Direction, flow: Flow) {
         self.state.send_modify(|state| match direction {
             Direction::ToServer => state.to_server = flow,
@@ -115,20 +119,22 @@ impl Proxy {
         });
     }
 
-    /// The same for both ways.
+    /// Sets how the traffic in both directions is handled.
     pub fn set_both(&self, flow: Flow) {
         self.set(Direction::ToServer, flow);
         self.set(Direction::ToClient, flow);
     }
 
-    /// Holds both directions for the clients at one address, until `heal`. Other clients are not affected.
+    /// Holds the traffic of clients at one address in both directions, until `heal` is called.
+    /// Other clients are not affected.
     pub fn hold_client(&self, address: IpAddr) {
         self.state.send_modify(|state| {
             state.held.insert(address);
         });
     }
 
-    /// Cuts every connection, and leads new ones to another port on 127.0.0.1: a failover.
+    /// Simulates a failover by closing all connections and forwarding new ones to another port on
+    /// 127.0.0.1.
     pub fn fail_over_to(&self, server: u16) {
         self.state.send_modify(|state| {
             state.cuts += 1;
@@ -136,17 +142,18 @@ impl Proxy {
         });
     }
 
-    /// Leads new connections to another port on 127.0.0.1. Those that are open go on: a failover from a server that nobody shut off.
+    /// Forwards new connections to another port on 127.0.0.1 but keeps the existing ones, like a
+    /// failover that did not fence the old server.
     pub fn route_new_connections_to(&self, server: u16) {
         self.state.send_modify(|state| state.server = server);
     }
 
-    /// Cuts every connection that is open now. New ones are taken.
+    /// Closes all open connections. New connections are still accepted.
     pub fn cut(&self) {
         self.state.send_modify(|state| state.cuts += 1);
     }
 
-    /// Cuts every connection, and closes new ones at once, until `heal`.
+    /// Closes all open connections, and closes new ones immediately until `heal` is called.
     pub fn refuse(&self) {
         self.state.send_modify(|state| {
             state.cuts += 1;
@@ -154,7 +161,8 @@ impl Proxy {
         });
     }
 
-    /// Ends this direction of every connection that is open now, as if its sender had nothing more to say. The other goes on.
+    /// Half-closes all open connections in one direction, as if the sender had shut down its side.
+    /// The other direction keeps working.
     pub fn half_close(&self, direction: Direction) {
         self.state.send_modify(|state| match direction {
             Direction::ToServer => state.closes_to_server += 1,
@@ -162,7 +170,7 @@ impl Proxy {
         });
     }
 
-    /// Everything passes again. What was cut stays cut.
+    /// Removes all faults. Connections that were closed remain closed.
     pub fn heal(&self) {
         self.state.send_modify(|state| {
             *state = ProxyState {
@@ -175,13 +183,13 @@ impl Proxy {
         });
     }
 
-    /// Connections that were ever taken.
+    /// Returns the total number of accepted connections.
     #[must_use]
     pub fn accepted(&self) -> usize {
         self.accepted.load(Ordering::SeqCst)
     }
 
-    /// Connections that are open.
+    /// Returns the number of open connections.
     #[must_use]
     pub fn open(&self) -> usize {
         self.open.load(Ordering::SeqCst)
@@ -191,7 +199,7 @@ impl Proxy {
 impl Drop for Proxy {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            // Within another runtime, waiting for the end would panic.
+            // Do not wait for the shutdown, because blocking inside another runtime would panic.
             runtime.shutdown_background();
         }
     }
@@ -230,7 +238,7 @@ async fn accept(
         let (states, open) = (states.clone(), Arc::clone(&open));
         tokio::spawn(async move {
             open.fetch_add(1, Ordering::SeqCst);
-            // However it ends, both sides are closed by it.
+            // Ignore the result, because both sockets are closed in any case.
             let _result = connection(client, states).await;
             open.fetch_sub(1, Ordering::SeqCst);
         });
@@ -259,7 +267,8 @@ async fn connection(client: TcpStream, mut states: watch::Receiver<ProxyState>) 
     }
 }
 
-/// Carries bytes one way until their end, which it carries too. An error cuts the connection.
+/// Forwards bytes in one direction and propagates the end of the stream. An error closes the
+/// connection.
 async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
@@ -305,7 +314,7 @@ async fn forward(
     result
 }
 
-/// Waits until bytes may pass.
+/// Waits until the current flow allows bytes to be forwarded.
 async fn wait_for_flow(
     direction: Direction,
     client: IpAddr,

@@ -1,4 +1,5 @@
-//! `Redis`: a server in a temporary folder, which keeps nothing unless it is told to.
+//! Runs a Redis server in a temporary directory. Persistence is disabled unless the arguments
+//! enable it.
 
 use std::{
     fs,
@@ -29,10 +30,11 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts a server with more arguments, such as `--maxmemory 10mb`. Without any it keeps nothing on disk.
+    /// Starts a server with additional arguments, such as `--maxmemory 10mb`. By default, it writes
+    /// nothing to disk.
     ///
     /// # Errors
-    /// Redis is not installed or does not start.
+    /// Returns an error if Redis is not installed or fails to start.
     pub fn start(arguments: &[&str]) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("kvstore-redis-").tempdir()?.keep();
         let arguments = arguments.iter().map(ToString::to_string).collect();
@@ -41,10 +43,10 @@ impl Redis {
         Ok(redis)
     }
 
-    /// Starts it again, on the same port and in the same folder, after `stop` or `kill`.
+    /// Restarts the server on the same port and in the same directory, after `stop` or `kill`.
     ///
     /// # Errors
-    /// It does not start.
+    /// Returns an error if the server fails to start.
     pub fn restart(&self) -> Result<()> {
         let mut command: Vec<String> =
             ["redis-server", "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--port"]
@@ -53,25 +55,26 @@ impl Redis {
         command.extend([self.port.to_string(), "--dir".into(), self.dir.display().to_string()]);
         command.extend(self.arguments.iter().cloned());
         let mut server = self.lock();
-        // Dropped, an earlier one would take the folder along.
+        // Stop a previous server explicitly, because dropping it would delete the directory.
         if let Some(previous) = server.take() {
             previous.stop("TERM")?;
         }
         let log = self.dir.join("log");
         let supervised = SupervisedServer::start(&command, "KILL", &self.dir, &log)?;
         let mut up = false;
-        wait_until("an answer of Redis", STARTUP_TIMEOUT, || {
+        wait_until("Redis to accept connections", STARTUP_TIMEOUT, || {
             up = self.is_ready();
             Ok(up || supervised.has_exited())
         })?;
         if !up {
-            bail!("Redis does not start: {}", fs::read_to_string(log).unwrap_or_default().trim());
+            bail!("Redis failed to start: {}", fs::read_to_string(log).unwrap_or_default().trim());
         }
         *server = Some(supervised);
         Ok(())
     }
 
-    /// Any answer counts: with a password set it is an error, and while it loads its file it is another.
+    /// Returns whether the server replies to PING. An authentication error counts as ready, but
+    /// `LOADING` does not.
     fn is_ready(&self) -> bool {
         let ping = || -> std::io::Result<bool> {
             let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
@@ -84,41 +87,41 @@ impl Redis {
         ping().unwrap_or(false)
     }
 
-    /// Ends it with SIGTERM: it saves its data first where it is told to keep any.
+    /// Stops the server with SIGTERM, which saves its data if persistence is enabled.
     ///
     /// # Errors
-    /// It does not run.
+    /// Returns an error if the server is not running.
     pub fn stop(&self) -> Result<()> {
         self.stop_with("TERM")
     }
 
-    /// Ends it with SIGKILL.
+    /// Kills the server with SIGKILL.
     ///
     /// # Errors
-    /// It does not run.
+    /// Returns an error if the server is not running.
     pub fn kill(&self) -> Result<()> {
         self.stop_with("KILL")
     }
 
     fn stop_with(&self, signal: &str) -> Result<()> {
-        self.lock().take().context("Redis does not run")?.stop(signal)
+        self.lock().take().context("Redis is not running")?.stop(signal)
     }
 
     /// Sends a signal, such as SIGSTOP.
     ///
     /// # Errors
-    /// It does not run.
+    /// Returns an error if the server is not running.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        self.lock().as_ref().context("Redis does not run")?.signal(signal)
+        self.lock().as_ref().context("Redis is not running")?.signal(signal)
     }
 
-    /// Its URL.
+    /// Returns the server's URL.
     #[must_use]
     pub fn url(&self) -> String {
         format!("redis://127.0.0.1:{}", self.port)
     }
 
-    /// Its port on 127.0.0.1.
+    /// Returns the port on 127.0.0.1.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
@@ -132,7 +135,7 @@ impl Redis {
 impl Drop for Redis {
     fn drop(&mut self) {
         drop(self.lock().take());
-        // A server that was stopped has no guard to remove it.
+        // A stopped server has no supervisor that would remove the directory.
         fs::remove_dir_all(&self.dir).ok();
     }
 }

@@ -1,6 +1,6 @@
-//! `SupervisedServer`: a server process beside a shell that waits for our end of a pipe to close.
-//! So the server ends, and its folder goes, also where the test panics or is killed, or keeps the
-//! server in a `static`. The kernel ends the server should the shell be killed.
+//! Runs a server under a supervising shell that waits for a pipe from this process to close. The
+//! shell then stops the server and removes its directory, even if the test panics, is killed, or
+//! keeps the server in a `static`. If the shell itself is killed, the kernel stops the server.
 
 use std::{
     fs::File,
@@ -16,14 +16,15 @@ use rustix::process::{Pid, kill_process};
 
 use crate::wait::wait_until;
 
-/// What a server is told.
+/// A Unix signal to send to a server.
 pub type Signal = rustix::process::Signal;
 
-/// How long a server may take to end.
+/// How long to wait for a server to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Arguments: the signal that ends the server if nothing else is said, the folder, the command.
-/// What it reads: a signal, and `keep` where the folder is to stay.
+/// The supervisor script. Its arguments are the default stop signal, the server's directory and the
+/// command. From stdin, it reads an optional stop signal, followed by `keep` if the directory must
+/// be preserved.
 const SCRIPT: &str = r#"
 signal=$1 folder=$2; shift 2
 setpriv --pdeathsig "$signal" -- "$@" </dev/null >&2 &
@@ -36,7 +37,7 @@ wait $server
 [ "$keep" = keep ] || rm -rf -- "$folder"
 "#;
 
-/// A running server.
+/// A running server and its supervising shell.
 #[derive(Debug)]
 pub(crate) struct SupervisedServer {
     shell: Child,
@@ -44,7 +45,8 @@ pub(crate) struct SupervisedServer {
 }
 
 impl SupervisedServer {
-    /// Starts a command whose output goes to `log`. `signal` ends it, by name and without SIG; `folder` goes with it.
+    /// Starts a command and appends its output to `log`. On drop, the server receives `signal` (a
+    /// name without the SIG prefix) and `dir` is removed.
     pub(crate) fn start(command: &[String], signal: &str, dir: &Path, log: &Path) -> Result<Self> {
         let log = File::options()
             .create(true)
@@ -53,42 +55,43 @@ impl SupervisedServer {
             .with_context(|| format!("opening {}", log.display()))?;
         let mut shell = Command::new("sh");
         shell.args(["-c", SCRIPT, "guard", signal]).arg(dir).args(command);
-        // A process group of its own: Ctrl-C at the tests must not end the shell before it has cleaned up.
+        // Use a separate process group, so that Ctrl-C on the tests does not kill the shell before
+        // it has cleaned up.
         shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).process_group(0);
         let mut shell = shell.spawn().context("starting a shell")?;
         let mut line = String::new();
         BufReader::new(shell.stdout.take().context("the shell's output")?).read_line(&mut line)?;
         let pid =
-            line.trim().parse().ok().and_then(Pid::from_raw).context("the server's process id")?;
+            line.trim().parse().ok().and_then(Pid::from_raw).context("the server's process ID")?;
         Ok(Self { shell, pid })
     }
 
-    /// The server's process id.
     pub(crate) const fn pid(&self) -> Pid {
         self.pid
     }
 
-    /// Sends a signal.
     pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
         kill_process(self.pid, signal)
             .with_context(|| format!("sending {signal:?} to process {:?}", self.pid))
     }
 
-    /// Whether the server has ended, by itself or by a signal.
+    /// Returns whether the server has exited.
     pub(crate) fn has_exited(&self) -> bool {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid.as_raw_nonzero()))
             .unwrap_or_default();
-        // The state follows the name, which is in brackets. An ended process stays until the shell asks for it.
+        // The state follows the process name in parentheses. An exited process remains a zombie
+        // until the shell reaps it.
         stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with('Z'))
     }
 
-    /// Ends the server with this signal, waits for its end, and keeps its folder.
+    /// Stops the server with this signal and waits for it to exit, without removing its directory.
     pub(crate) fn stop(mut self, signal: &str) -> Result<()> {
         let pipe = self.shell.stdin.as_mut().context("the pipe to the shell")?;
-        writeln!(pipe, "{signal} keep").context("telling the shell")?;
-        // A process that was stopped takes no other signal but SIGKILL.
+        writeln!(pipe, "{signal} keep").context("writing to the shell")?;
+        // Resume a stopped process, because it handles no signal except SIGKILL while it is
+        // stopped.
         self.signal(Signal::CONT).ok();
-        wait_until("the end of a server", EXIT_TIMEOUT, || Ok(self.shell.try_wait()?.is_some()))
+        wait_until("the server to exit", EXIT_TIMEOUT, || Ok(self.shell.try_wait()?.is_some()))
     }
 }
 
@@ -98,7 +101,7 @@ impl Drop for SupervisedServer {
         if !self.has_exited() {
             self.signal(Signal::CONT).ok();
         }
-        wait_until("the end of a server", EXIT_TIMEOUT, || Ok(self.shell.try_wait()?.is_some()))
+        wait_until("the server to exit", EXIT_TIMEOUT, || Ok(self.shell.try_wait()?.is_some()))
             .ok();
     }
 }

@@ -1,4 +1,4 @@
-//! Waiting for a condition, with a deadline; and ports that nobody listens on.
+//! Helpers for polling a condition with a timeout and for finding free ports.
 
 use std::{
     net::{Ipv4Addr, TcpListener},
@@ -8,14 +8,14 @@ use std::{
 
 use anyhow::{Result, bail};
 
-/// Between two looks at a condition, at least and at most.
+/// The minimum and maximum interval between two checks of a condition.
 const POLL_MIN: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_millis(200);
 
-/// Asks until the condition holds.
+/// Polls a condition until it is true.
 ///
 /// # Errors
-/// It does not within `limit`, or asking fails.
+/// Returns an error if the condition is not met within `limit`, or if checking it fails.
 pub fn wait_until(
     what: &str,
     limit: Duration,
@@ -28,37 +28,40 @@ pub fn wait_until(
             return Ok(());
         }
         if Instant::now() > deadline {
-            bail!("{what}: not within {limit:?}");
+            bail!("timed out after {limit:?} waiting for: {what}");
         }
-        // A look may start a process. What is waited for gets most of the time.
+        // A check may be expensive, for example if it starts a process, so leave most of the CPU
+        // time to the awaited work.
         std::thread::park_timeout((started.elapsed() * 4).clamp(POLL_MIN, POLL_MAX));
     }
 }
 
-/// Leaves the processor to others between two looks at a condition.
+/// Sleeps briefly between two checks of a condition.
 pub async fn pause() {
     tokio::time::sleep(Duration::from_millis(1)).await;
 }
 
-/// Ports below those that Linux gives to outgoing connections. A client that keeps trying one of those while its server is down may
-/// be connected to itself, and then holds the port.
+/// A range below Linux's ephemeral ports. A client that keeps retrying an ephemeral port while the
+/// server is down can connect to itself and occupy that port.
 const PORTS: std::ops::Range<u16> = 15_000..32_000;
 
-/// A port on loopback that nothing listens on now. It stays free for its server also while that one is down.
+/// Returns a loopback port that is currently free. Because it is not an ephemeral port, it stays
+/// free while its server is down.
 ///
 /// # Errors
-/// All are in use.
+/// Returns an error if all ports are in use.
 pub fn free_port() -> Result<u16> {
     free_ports(1)
 }
 
-/// The first of so many ports in a row, of the same kind.
+/// Returns the first of `count` consecutive free ports.
 ///
 /// # Errors
-/// There are not so many.
+/// Returns an error if there is no such range.
 pub fn free_ports(count: u16) -> Result<u16> {
     static ALLOCATED: AtomicU32 = AtomicU32::new(0);
-    // Processes that ask at the same time begin at different places.
+    // Start at an offset derived from the process ID, so that concurrent processes are unlikely to
+    // collide.
     let start_offset = std::process::id().wrapping_mul(193);
     for _ in PORTS {
         let offset = start_offset
@@ -72,5 +75,5 @@ pub fn free_ports(count: u16) -> Result<u16> {
             return Ok(first);
         }
     }
-    bail!("there are no {count} free ports in a row from {} to {}", PORTS.start, PORTS.end)
+    bail!("found no {count} consecutive free ports between {} and {}", PORTS.start, PORTS.end)
 }

@@ -1,4 +1,4 @@
-//! The command line: selects the fault-injection tests to run, and how often each fault is injected.
+//! The command line, which selects the tests to run and how often each fault is injected.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,52 +15,56 @@ use crate::{
 
 #[derive(Debug, Parser)]
 #[command(
-    about = "Fault-injection tests: crashes kvstore, and checks durability and linearizability",
-    after_help = "Exit codes: 0 all passed; 1 a guarantee was violated; 2 the run was aborted; 3 something could not run here."
+    about = "Crash kvstore and inject faults to check durability and linearizability",
+    after_help = "Exit codes: 0 if all tests passed, 1 if a guarantee was violated, 2 if the run \
+        was aborted, 3 if a test could not run on this machine."
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,
-    /// The server's binary [default: the one beside this program].
+    /// Path of the server binary [default: `kvstore` in the same directory as this program].
     #[arg(long, global = true)]
     binary: Option<PathBuf>,
-    /// Run this test only; may be repeated.
+    /// Run only this test. You can repeat this option.
     #[arg(long, global = true)]
     only: Vec<Test>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// A smoke test: all tests but power loss and the archive, with a few faults each.
+    /// Run a smoke test with a few faults per test, skipping the power loss and archive tests.
     Short,
-    /// All tests, power loss included.
+    /// Run all single-node tests, including power loss and the archive.
     Full {
-        /// How many times the server is killed (kill -9).
+        /// Number of times to kill the server (kill -9).
         #[arg(long, default_value_t = 200)]
         cycles: u32,
-        /// How many power losses are simulated.
+        /// Number of power losses to simulate.
         #[arg(long, default_value_t = 10)]
         power_cuts: u32,
-        /// How many histories are recorded and checked for linearizability.
+        /// Number of histories to record and check for linearizability.
         #[arg(long, default_value_t = 20)]
         histories: u32,
-        /// How many times the disk runs full under load.
+        /// Number of times to fill the disk under load.
         #[arg(long, default_value_t = 100)]
         full_disks: u32,
-        /// How many rounds of failures an archive goes through, in a bucket and in a directory; 22 have each kind once.
+        /// Number of failure rounds for each archive type (bucket and directory). 22 rounds cover
+        /// every scenario once.
         #[arg(long, default_value_t = 22)]
         archive_rounds: u32,
-        /// How many random seconds are restored from each.
+        /// Number of random points in time to restore from each archive.
         #[arg(long, default_value_t = 100)]
         archive_seconds: u32,
     },
-    /// Two nodes over one PostgreSQL and one Redis; processes and network links fail.
+    /// Test two nodes that share one PostgreSQL server and one Redis server, with process and
+    /// network failures.
     Postgres(postgres::Options),
-    /// Failover of a PostgreSQL cluster under Patroni: its primary is killed.
+    /// Test failover by killing the primary of a PostgreSQL cluster that Patroni manages.
     Ha(ha::Options),
-    /// A cluster; its nodes and the links between them fail.
+    /// Test a Raft cluster with node and network failures.
     Cluster(cluster::Options),
-    /// A cluster whose servers have a deliberate fault, one after the other: all must be caught. They need a build with the feature `mutants`.
+    /// Run a cluster with one deliberate bug at a time, and check that every bug is detected.
+    /// Requires a server built with the `mutants` feature.
     ClusterMutants(cluster::mutants::Options),
 }
 
@@ -83,7 +87,7 @@ pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
     let scratch = tempfile::Builder::new()
         .prefix("kvstore-torture-")
         .tempdir()
-        .context("no temporary directory")?;
+        .context("cannot create a temporary directory")?;
     let setup = Setup { binary: binary(cli)?, scratch: scratch.path().to_owned() };
     let mut summary = Summary::default();
     let is_selected = |test| cli.only.is_empty() || cli.only.contains(&test);
@@ -134,20 +138,20 @@ pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
         Command::Postgres(options) => postgres::run(&setup, options, &mut summary).await,
         Command::Cluster(options) => cluster::run(&setup, options, &mut summary).await,
         Command::ClusterMutants(options) => {
-            summary.add("mutants of a cluster", cluster::mutants::run(&setup, options).await)
+            summary.add("cluster mutants", cluster::mutants::run(&setup, options).await)
         }
         Command::Ha(options) => {
             summary.add("failover under Patroni", ha::run(&setup, options).await)
         }
     }
     if summary.has_failed() {
-        // The logs and the data of the servers are needed to find the cause.
+        // The server logs and data are needed to find the cause.
         print_line(&format!("kept for inspection: {}", scratch.keep().display()));
     }
     Ok(summary)
 }
 
-/// How often each fault is injected, and how long a sync stalls.
+/// How often each fault is injected, and how long a stalled sync lasts.
 struct Repetitions {
     kills: u32,
     power_cuts: Option<u32>,
@@ -170,7 +174,7 @@ async fn run_single_node_tests(
     }
     if is_selected(Test::KillPipelines) {
         summary.add(
-            "kill -9 under Redis's protocol",
+            "kill -9 with Redis pipelines",
             kill_pipelines::run(setup, repetitions.kills.div_ceil(4)).await,
         );
     }
@@ -178,13 +182,13 @@ async fn run_single_node_tests(
         summary.add("histories", histories::run(setup, repetitions.histories).await);
     }
     if is_selected(Test::SyncOrder) {
-        summary.add("sync before answer", sync_order::run(setup).await);
+        summary.add("sync before acknowledgment", sync_order::run(setup).await);
     }
     if is_selected(Test::IoErrors) {
         summary.add("I/O errors", io_errors::run(setup).await);
     }
     if is_selected(Test::StalledSync) {
-        summary.add("a sync that stalls", stalled_sync::run(setup, repetitions.stall).await);
+        summary.add("stalled sync", stalled_sync::run(setup, repetitions.stall).await);
     }
     if is_selected(Test::FullDisk) {
         summary.add("full disk", full_disk::run(setup).await);
@@ -205,7 +209,7 @@ fn binary(cli: &Cli) -> anyhow::Result<PathBuf> {
     };
     anyhow::ensure!(
         binary.is_file(),
-        "there is no server at {}; build it, or name it with --binary",
+        "no server binary at {}; build it, or specify its path with --binary",
         binary.display()
     );
     Ok(std::path::absolute(binary)?)

@@ -1,5 +1,5 @@
-//! `DiskFiller`: another program on the server's disk, which takes blocks or inodes and gives them
-//! back.
+//! Simulates another program on the server's disk that uses up blocks or inodes and later frees
+//! them.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -10,52 +10,52 @@ use anyhow::Context as _;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
 
-/// What is left free on the disk.
+/// How much of the disk to leave free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum FreeSpace {
-    /// So many bytes at most.
+    /// At most this many bytes stay free.
     Bytes(u64),
-    /// All blocks, and no inode.
+    /// All blocks stay free, but no inodes do.
     NoInodes,
 }
 
-/// The smallest piece that is taken, and the allocation unit of the disk images.
+/// The smallest allocation, which is the block size of the disk images.
 const BLOCK: u64 = 4 << 10;
 
-/// The time within which the disk must be full, though a server frees space meanwhile.
+/// The time limit for filling the disk, during which the server may be freeing space.
 const FILL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The files of the other program. They stay when this is dropped.
+/// Manages the files that fill the disk. Dropping it does not delete them.
 #[derive(Debug, Clone)]
 pub(crate) struct DiskFiller {
     dir: PathBuf,
 }
 
 impl DiskFiller {
-    /// Creates its folder, while the disk has room for one.
+    /// Creates the filler's directory. Call this while the disk still has free space.
     pub(crate) fn new(disk: &Path) -> anyhow::Result<DiskFiller> {
         let dir = disk.join("filler");
         fs::create_dir_all(&dir)?;
         Ok(DiskFiller { dir })
     }
 
-    /// Takes what is free, but for what shall be left.
+    /// Fills the disk until only `free_space` remains.
     pub(crate) async fn fill(&self, free_space: FreeSpace) -> anyhow::Result<()> {
         let dir = self.dir.clone();
         let task = tokio::task::spawn_blocking(move || match free_space {
             FreeSpace::Bytes(bytes) => fill_blocks(&dir, bytes),
             FreeSpace::NoInodes => fill_inodes(&dir),
         });
-        task.await?.with_context(|| format!("filling the disk until {free_space:?}"))
+        task.await?.with_context(|| format!("filling the disk (leaving {free_space:?})"))
     }
 
-    /// Gives everything back.
+    /// Frees all space that the filler occupies.
     pub(crate) async fn release(&self) -> anyhow::Result<()> {
         let dir = self.dir.clone();
         let task = tokio::task::spawn_blocking(move || {
             fs::remove_dir_all(&dir).and_then(|()| fs::create_dir(&dir))
         });
-        task.await?.context("making room on the disk")
+        task.await?.context("freeing disk space")
     }
 }
 
@@ -68,17 +68,17 @@ fn fill_blocks(dir: &Path, free_space: u64) -> anyhow::Result<()> {
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         chunk = chunk.min(free.saturating_sub(free_space)) / BLOCK * BLOCK;
         if chunk == 0 {
-            // A power cut must not make room.
+            // Sync the allocation so that a power cut does not free the space.
             return Ok(file.sync_all()?);
         }
         match fallocate(&file, FallocateFlags::empty(), file.metadata()?.len(), chunk) {
             Ok(()) => chunk = u64::MAX,
-            // Some blocks are for the file's own metadata.
+            // The file's own metadata needs some blocks, so try a smaller allocation.
             Err(Errno::NOSPC) => chunk /= 2,
             Err(error) => return Err(error.into()),
         }
     }
-    anyhow::bail!("not within {FILL_TIMEOUT:?}")
+    anyhow::bail!("timed out after {FILL_TIMEOUT:?}")
 }
 
 fn fill_inodes(dir: &Path) -> anyhow::Result<()> {
@@ -90,7 +90,7 @@ fn fill_inodes(dir: &Path) -> anyhow::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => break,
             Err(error) => return Err(error.into()),
         }
-        anyhow::ensure!(Instant::now() < deadline, "not within {FILL_TIMEOUT:?}");
+        anyhow::ensure!(Instant::now() < deadline, "timed out after {FILL_TIMEOUT:?}");
     }
     Ok(File::open(dir)?.sync_all()?)
 }

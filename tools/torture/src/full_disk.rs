@@ -1,6 +1,10 @@
-//! Disk full (ENOSPC), while nothing is written. Below the free-space floor puts are rejected with 507, while deletes are accepted; puts
-//! succeed again once space is freed. On a disk without a free block a server still starts and serves reads, with a large store and with
-//! one of a single key; it accepts puts after a restart with free space. `disk_pressure` fills a disk under load.
+//! Tests a full disk (ENOSPC) without concurrent load. The `disk_pressure` module covers a full
+//! disk under load.
+//!
+//! Below the free-space threshold, puts are rejected with 507 while deletes are still accepted, and
+//! puts succeed again once space is freed. On a disk with no free blocks, a server must still start
+//! and serve reads, whether its store is large or has a single key. It must accept puts again after
+//! a restart with free space.
 
 use std::time::Duration;
 
@@ -22,13 +26,14 @@ const DISK_MIB: u64 = 320;
 const THRESHOLD_MIB: &str = "96";
 const VALUE_BYTES: usize = 1 << 20;
 
-/// The size of a file that is on the disk from the start. Deleting it frees enough space, whatever the store itself has freed.
+/// The size of a file that is created before the main store. Deleting it frees enough space
+/// regardless of how much the store has freed.
 const BALLAST_BYTES: usize = 64 << 20;
 
-/// The number of puts after which the free-space floor must have been reached.
+/// The number of puts within which the free-space threshold must be reached.
 const PUTS_MAX: u64 = 2 * DISK_MIB;
 
-/// The time within which the server must notice that space was freed.
+/// How soon the server must notice that space was freed.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -54,7 +59,7 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
     test.fill_to_threshold(&server.client).await?;
     test.check_delete(&server.client, 0).await;
     std::fs::remove_file(&ballast)?;
-    test.check_writes_resume(&server.client, "once there is room above the floor").await;
+    test.check_writes_resume(&server.client, "after free space rose above the threshold").await;
     let server = test.restart_on_full_disk(server).await?;
     test.check_all_values(&server.client, "after a restart on a full disk").await?;
     test.check_put_rejected(&server.client).await;
@@ -63,13 +68,15 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
     test.check_all_values(&server.client, "after a kill on a full disk").await?;
     test.filler.release().await?;
     server.stop().await?;
-    let server = Server::start(&test.launch).await.context("with room again")?;
-    test.check_all_values(&server.client, "with room again").await?;
-    test.check_writes_resume(&server.client, "after a restart with room").await;
+    let server = Server::start(&test.launch).await.context("after space was freed")?;
+    test.check_all_values(&server.client, "after space was freed").await?;
+    test.check_writes_resume(&server.client, "after a restart with free space").await;
     test.check_delete(&server.client, 1).await;
     server.kill().await?;
     let summary = format!(
-        "{} values of 1 MiB to the floor of {THRESHOLD_MIB} MiB, then 507; deletes taken; 2 restarts without a free byte, and 2 of a store with one key",
+        "{} values of 1 MiB stored before reaching the threshold of {THRESHOLD_MIB} MiB, then \
+         507; deletes accepted; 2 restarts on a completely full disk, and 2 more with a \
+         single-key store",
         test.stored
     );
     Ok(TestReport::new(test.violations, summary))
@@ -82,11 +89,12 @@ struct FullDiskTest {
     violations: Vec<String>,
 }
 
-/// The first of the stored values that is never deleted.
+/// The index of the first stored value that the test never deletes.
 const FIRST_UNDELETED: u64 = 2;
 
 impl FullDiskTest {
-    /// Starts a store with one key twice on a disk without a free byte: what it keeps for a start may be less than a large one keeps.
+    /// Starts a single-key store twice on a completely full disk. A small store is tested
+    /// separately because it may reserve less space for startup than a large one.
     async fn check_small_store(
         &mut self,
         mut launch: Launch,
@@ -99,19 +107,19 @@ impl FullDiskTest {
         request::put(&server.client, &key(0), value.clone()).await?;
         server.stop().await?;
         self.filler.fill(FreeSpace::Bytes(0)).await?;
-        for start in ["the first start", "the second start"] {
+        for start in ["the first startup", "the second startup"] {
             match Server::start(&launch).await {
                 Ok(server) => {
                     if request::get(&server.client, &key(0)).await?.as_ref() != Some(&value) {
                         self.violations.push(format!(
-                            "{start} of a store with one key on a full disk lost the key"
+                            "{start} of a single-key store on a full disk lost the key"
                         ));
                     }
                     server.kill().await?;
                 }
-                Err(error) => self
-                    .violations
-                    .push(format!("{start} of a store with one key on a full disk: {error:#}")),
+                Err(error) => self.violations.push(format!(
+                    "{start} of a single-key store on a full disk failed: {error:#}"
+                )),
             }
         }
         self.filler.release().await?;
@@ -123,7 +131,7 @@ impl FullDiskTest {
             match request::put(client, &key(n), large_value(n)).await {
                 Ok(()) => self.stored += 1,
                 Err(error) => {
-                    self.expect_507("a put below the floor", &error);
+                    self.expect_507("a put below the free-space threshold", &error);
                     anyhow::ensure!(
                         self.stored > FIRST_UNDELETED,
                         "the disk was full after {} values",
@@ -133,7 +141,7 @@ impl FullDiskTest {
                 }
             }
         }
-        anyhow::bail!("{PUTS_MAX} MiB were taken on a disk of {DISK_MIB} MiB");
+        anyhow::bail!("{PUTS_MAX} MiB were accepted on a disk of {DISK_MIB} MiB");
     }
 
     /// Stops the server, fills the disk completely, and starts the server again.
@@ -142,18 +150,20 @@ impl FullDiskTest {
         let status = server.stop().await?;
         if !status.success() {
             self.violations
-                .push(format!("on a full disk the server ended with {status} on SIGTERM"));
+                .push(format!("the server exited with {status} after SIGTERM on a full disk"));
         }
-        // Also the space that the server freed while it stopped.
+        // Also fill the space that the server freed during shutdown.
         self.filler.fill(FreeSpace::Bytes(0)).await?;
-        Server::start(&self.launch).await.context("on a disk without a free byte")
+        Server::start(&self.launch).await.context("on a completely full disk")
     }
 
     async fn check_all_values(&mut self, client: &Client, when: &str) -> anyhow::Result<()> {
         for n in FIRST_UNDELETED..self.stored {
             if request::get(client, &key(n)).await?.as_ref() != Some(&large_value(n)) {
-                self.violations
-                    .push(format!("{when}, {} is not there or is not what was stored", key(n)));
+                self.violations.push(format!(
+                    "{when}, {} is missing or differs from the stored value",
+                    key(n)
+                ));
             }
         }
         Ok(())
@@ -162,7 +172,7 @@ impl FullDiskTest {
     async fn check_put_rejected(&mut self, client: &Client) {
         match request::put(client, "full/refused", large_value(0)).await {
             Ok(()) => {
-                self.violations.push("a put was taken on a disk without a free byte".to_owned())
+                self.violations.push("a put was accepted on a completely full disk".to_owned())
             }
             Err(error) => self.expect_507("a put on a full disk", &error),
         }
@@ -173,16 +183,16 @@ impl FullDiskTest {
             Ok(true) => match request::get(client, &key(n)).await {
                 Ok(None) => {}
                 Ok(Some(_)) => {
-                    self.violations.push(format!("{} was deleted, and is there", key(n)))
+                    self.violations.push(format!("{} still exists after it was deleted", key(n)))
                 }
                 Err(error) => self
                     .violations
-                    .push(format!("{} was deleted, and a read says {error:#}", key(n))),
+                    .push(format!("{} was deleted, but reading it failed: {error:#}", key(n))),
             },
-            Ok(false) => self.violations.push(format!("{} was not there to delete", key(n))),
-            Err(error) => {
-                self.violations.push(format!("a delete below the floor was refused: {error}"))
-            }
+            Ok(false) => self.violations.push(format!("{} was not found by the delete", key(n))),
+            Err(error) => self
+                .violations
+                .push(format!("a delete below the free-space threshold was rejected: {error}")),
         }
     }
 
@@ -204,7 +214,9 @@ impl FullDiskTest {
 
     fn expect_507(&mut self, description: &str, error: &ClientError) {
         if error.status() != Some(507) || error.outcome() != WriteOutcome::NotApplied {
-            self.violations.push(format!("{description} should be answered 507 with outcome not_applied, and was answered: {error:?}"));
+            self.violations.push(format!(
+                "{description} should return 507 with outcome not_applied, but returned {error:?}"
+            ));
         }
     }
 }
@@ -213,7 +225,7 @@ fn key(n: u64) -> String {
     format!("full/{n:05}")
 }
 
-/// An incompressible value.
+/// Returns an incompressible value.
 fn large_value(n: u64) -> Bytes {
     value::value(3 * n, 0, VALUE_BYTES)
 }

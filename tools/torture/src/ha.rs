@@ -1,5 +1,6 @@
-//! High availability: failover of a PostgreSQL cluster under Patroni. The primary is killed repeatedly under load; no acknowledged write
-//! may be lost, and writes must resume in time. It runs the deployment of `examples/patroni`, and so tests that example too.
+//! Tests failover of a PostgreSQL cluster that Patroni manages. The primary is killed repeatedly
+//! under load. No acknowledged write may be lost, and writes must resume within a time limit. The
+//! test runs the deployment in `examples/patroni`, so it also tests that example.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -17,25 +18,26 @@ use crate::round::RoundRunner;
 use crate::setup::Setup;
 use crate::summary::{TestReport, print_line};
 
-/// Options of `ha`.
+/// Options for the `ha` subcommand.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// How many times the primary is killed.
+    /// Number of times to kill the primary.
     #[arg(long, default_value_t = 10)]
     failovers: u32,
-    /// The script that starts the deployment and kills its primary.
+    /// Script that starts the deployment and kills its primary.
     #[arg(long, default_value = "examples/patroni/run.sh")]
     script: PathBuf,
 }
 
-/// The maximum write unavailability after the primary was killed: 30 s for Patroni's failover, and 2 s for kvstore to reconnect.
+/// The longest acceptable write outage after the primary is killed. It allows 30 s for Patroni's
+/// failover and 2 s for kvstore to reconnect.
 const MAX_WRITE_OUTAGE: Duration = Duration::from_secs(32);
 
-/// The time-out for the recovery of all kinds of writes. It exceeds [`MAX_WRITE_OUTAGE`], so that a
-/// slow recovery is measured too.
+/// How long to wait for all kinds of writes to succeed again. It exceeds [`MAX_WRITE_OUTAGE`] so
+/// that a slow recovery is still measured.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The load runs this long before the primary is killed, and after the recovery.
+/// How long the load runs before the primary is killed and after recovery.
 const LOAD_MS: std::ops::Range<u64> = 1_000..3_000;
 
 const COVERAGE_MIN: Coverage = Coverage { successes: 300, during_faults: 10 };
@@ -57,7 +59,7 @@ pub(crate) async fn run(setup: &Setup, options: &Options) -> anyhow::Result<Test
         }
     }
     let summary = format!(
-        "{} failovers, writes back within {:.1?} at the most; {}; {}",
+        "{} failovers, writes resumed within {:.1?}; {}; {}",
         options.failovers,
         test.longest_outage,
         test.rounds.summary(),
@@ -71,7 +73,7 @@ struct FailoverTest {
     clients: Vec<Client>,
     rounds: RoundRunner,
     history_stats: HistoryStats,
-    /// The longest write unavailability.
+    /// The longest write outage so far.
     longest_outage: Duration,
 }
 
@@ -97,10 +99,13 @@ impl FailoverTest {
         ));
         let outage = longest_write_outage(&ops, killed_at);
         print_line(&format!(
-            "failover {failover}: {killed} killed, writes back after {outage:.1?}"
+            "failover {failover}: killed {killed}, writes resumed after {outage:.1?}"
         ));
         if outage > MAX_WRITE_OUTAGE {
-            self.rounds.violations.push(format!("failover {failover}: no write for {outage:.1?}, and {MAX_WRITE_OUTAGE:?} is the most"));
+            self.rounds.violations.push(format!(
+                "failover {failover}: no write succeeded for {outage:.1?}; the limit is \
+                 {MAX_WRITE_OUTAGE:?}"
+            ));
         }
         self.longest_outage = self.longest_outage.max(outage);
         let reader =
@@ -112,7 +117,7 @@ impl FailoverTest {
     }
 }
 
-/// The example's deployment, stopped when this is dropped.
+/// The deployment from the example. Dropping it stops all processes.
 struct PatroniDeployment {
     script: PathBuf,
     binary: PathBuf,
@@ -128,17 +133,18 @@ impl PatroniDeployment {
         let script = std::path::absolute(script)?;
         anyhow::ensure!(
             script.is_file(),
-            "there is no {}; start from the repository, or name it with --script",
+            "{} does not exist; run from the repository root, or specify the script with --script",
             script.display()
         );
-        // Not in the scratch directory: the servers run as another user, who must have access.
+        // Do not use the scratch directory, because the servers run as another user who cannot
+        // access it.
         let dir = tempfile::Builder::new().prefix("kvstore-ha-").tempdir()?.keep();
         let port = kvstore_testkit::free_port()?.min(u16::MAX - PORT_COUNT);
         let deployment = PatroniDeployment { script, binary: setup.binary.clone(), dir, port };
         let started_at = Instant::now();
         deployment.run(&["up"])?;
         print_line(&format!(
-            "three PostgreSQL under Patroni and two nodes, up in {:.1?}",
+            "started three PostgreSQL servers under Patroni and two nodes in {:.1?}",
             started_at.elapsed()
         ));
         Ok(deployment)
@@ -154,7 +160,7 @@ impl PatroniDeployment {
             .collect()
     }
 
-    /// Runs the script, and returns its output.
+    /// Runs the script and returns its output.
     fn run(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let output = block_in_place(|| self.call(arguments))?;
         let stdout = String::from_utf8_lossy(&output.stdout).trim().to_owned();
@@ -179,7 +185,7 @@ impl PatroniDeployment {
 impl Drop for PatroniDeployment {
     fn drop(&mut self) {
         if let Err(error) = self.run(&["clean"]) {
-            print_line(&format!("the deployment could not be ended: {error:#}"));
+            print_line(&format!("cannot stop the deployment: {error:#}"));
         }
     }
 }

@@ -1,5 +1,6 @@
-//! I/O error injection: a library (`LD_PRELOAD`) makes writes or fsyncs of the write-ahead log fail with EIO or ENOSPC. The server must
-//! report the outcome of the affected writes as unknown, and exit. After a restart, all acknowledged writes must be there.
+//! Injects I/O errors. A preloaded library (`LD_PRELOAD`) makes writes or fsyncs of the write-ahead
+//! log fail with EIO or ENOSPC. The server must report the outcome of the affected writes as
+//! unknown and then exit. After a restart, all acknowledged writes must be present.
 
 use std::time::Duration;
 
@@ -16,19 +17,19 @@ use crate::workload::{LoadState, is_applied, request};
 /// The faults, in the format of the library's trigger file.
 const FAULTS: [&str; 5] = ["write EIO", "write ENOSPC", "torn EIO", "sync EIO", "sync ENOSPC"];
 
-/// `Exit::StoreFailed` of the server.
+/// The server's exit code for `Exit::StoreFailed`.
 const STORE_FAILED: i32 = 5;
 
 const LOAD_DURATION: Duration = Duration::from_millis(300);
 
-/// The time within which the server must exit after a failure of its log.
+/// How soon the server must exit after its log fails.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
     let shim = match Shim::compile(&setup.scratch).await {
         Ok(shim) => shim,
         Err(error) => {
-            return not_run(format!("the library for fault injection can't be compiled: {error:#}"));
+            return not_run(format!("cannot compile the fault injection library: {error:#}"));
         }
     };
     let mut rounds = RoundRunner::default();
@@ -40,7 +41,7 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
         }
     }
     let summary = format!(
-        "{} faults, each under one write and under load: {}; {}",
+        "{} faults, injected into a single write and under load: {}; {}",
         2 * FAULTS.len(),
         FAULTS.join(", "),
         rounds.summary()
@@ -63,11 +64,14 @@ async fn single_write(
     match request::put(&server.client, "during", "2".into()).await {
         Ok(()) => violations.push(format!("{fault}: the failed write was acknowledged")),
         Err(error) => {
-            // 504, or a connection that broke.
+            // Expect a 504 response or a broken connection.
             let reported_unknown = error.outcome() == WriteOutcome::Unknown
                 && matches!(error.status(), None | Some(504));
             if !reported_unknown {
-                violations.push(format!("{fault}: the outcome of the failed write must be reported as unknown; got: {error:?}"));
+                violations.push(format!(
+                    "{fault}: the outcome of the failed write must be reported as unknown; got: \
+                     {error:?}"
+                ));
             }
         }
     }
@@ -75,7 +79,7 @@ async fn single_write(
     std::fs::remove_file(&trigger)?;
     let server = Server::start(&launch).await?;
     if request::get(&server.client, "before").await?.as_deref() != Some(b"1".as_slice()) {
-        violations.push(format!("{fault}: the write before it is gone"));
+        violations.push(format!("{fault}: the write before the fault was lost"));
     }
     server.kill().await
 }
@@ -112,16 +116,18 @@ async fn expect_exit(
     let started_at = tokio::time::Instant::now();
     let status = server.process.wait().await?;
     if status.code() != Some(STORE_FAILED) {
-        violations
-            .push(format!("{fault}: the server ended with {status}, not with code {STORE_FAILED}"));
+        violations.push(format!(
+            "{fault}: the server exited with {status} instead of code {STORE_FAILED}"
+        ));
     }
     if started_at.elapsed() > EXIT_TIMEOUT {
-        violations.push(format!("{fault}: the server took {:?} to end", started_at.elapsed()));
+        violations.push(format!("{fault}: the server took {:?} to exit", started_at.elapsed()));
     }
     Ok(())
 }
 
-/// Responses that must not occur: a 500 or 507, or a success of a request that was sent after the fault began.
+/// Returns a violation for each 500 or 507 response, and for each successful request that was sent
+/// after the fault began.
 fn invalid_responses(
     fault: &str,
     since: std::time::Instant,
@@ -130,11 +136,13 @@ fn invalid_responses(
 ) -> Vec<String> {
     let acknowledged = ops.iter().filter(|op| op.invoked_at > since && is_applied(op));
     let mut violations: Vec<String> = acknowledged
-        .map(|op| format!("{fault}: operation {} began after it and was acknowledged", op.id))
+        .map(|op| {
+            format!("{fault}: operation {} was sent after the fault but was acknowledged", op.id)
+        })
         .collect();
     let failures = shared.failures.lock();
     let wrong = failures.iter().filter(|(_, status)| matches!(status, 500 | 507));
     violations
-        .extend(wrong.map(|(op, status)| format!("{fault}: operation {op} was answered {status}")));
+        .extend(wrong.map(|(op, status)| format!("{fault}: operation {op} got status {status}")));
     violations
 }

@@ -1,5 +1,5 @@
-//! The client-side journal: records each request, its time and its outcome. It survives crashes of the server, since it is in the memory
-//! of the test process.
+//! The client-side journal, which records each request with its timing and outcome. It survives
+//! server crashes because it lives in the memory of the test process.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ pub(crate) struct Op {
     pub(crate) if_match: Option<u64>,
     /// The idempotency key.
     pub(crate) idempotency_key: Option<String>,
-    /// The logical time of its invocation, in the order of all invocations and responses.
+    /// The logical time of the invocation. Logical time orders all invocations and responses.
     pub(crate) invoked: u64,
     pub(crate) invoked_at: Instant,
     pub(crate) outcome: RequestOutcome,
@@ -37,12 +37,12 @@ pub(crate) enum KeyChange {
     Delete,
 }
 
-/// The outcome of a request, as far as it is known.
+/// The outcome of a request, as far as the client knows.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum RequestOutcome {
-    /// No response, or one that says that the outcome is unknown.
+    /// There was no response, or the response reported an unknown outcome.
     Unknown,
-    /// The request had no effect, and will have none.
+    /// The request had no effect and never will.
     NotApplied,
     Applied {
         /// `None` for a delete, whose response has no revision.
@@ -53,7 +53,7 @@ pub(crate) enum RequestOutcome {
 }
 
 impl Op {
-    /// The value that the request writes as item `item`.
+    /// Returns the value that the request writes at index `item`.
     pub(crate) fn value(&self, item: usize) -> Option<Bytes> {
         match self.writes.get(item)?.change {
             KeyChange::Put { length, .. } => Some(value::value(self.id, item, length)),
@@ -62,7 +62,7 @@ impl Op {
     }
 }
 
-/// The requests since the last restart, and the counters for ids and logical time.
+/// The requests since the last restart, plus the counters for IDs and logical time.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     inner: Mutex<JournalState>,
@@ -83,7 +83,8 @@ pub(crate) struct RequestHandle {
 }
 
 impl Journal {
-    /// Records a request before it is sent. `again` is the id of the original request if this one repeats it.
+    /// Records a request before it is sent. If the request is a retry, `retry_of` is the ID of the
+    /// original.
     pub(crate) fn begin(
         &self,
         retry_of: Option<u64>,
@@ -127,12 +128,12 @@ impl Journal {
         self.inner.lock().set(handle, RequestOutcome::NotApplied);
     }
 
-    /// The recorded request.
+    /// Returns a copy of the recorded request.
     pub(crate) fn op(&self, handle: RequestHandle) -> Option<Op> {
         self.inner.lock().ops.get(handle.index).cloned()
     }
 
-    /// Removes and returns all requests. All tasks that use the journal must have ended.
+    /// Removes and returns all requests. All tasks that use the journal must have finished.
     pub(crate) fn take(&self) -> Vec<Op> {
         std::mem::take(&mut self.inner.lock().ops)
     }
@@ -141,20 +142,23 @@ impl Journal {
 impl JournalState {
     fn set(&mut self, handle: RequestHandle, outcome: RequestOutcome) {
         if let Some(op) = self.ops.get_mut(handle.index) {
-            debug_assert_eq!(op.id, handle.id, "a ticket outlived its journal");
+            debug_assert_eq!(op.id, handle.id, "a request handle outlived its journal");
             op.outcome = outcome;
         }
     }
 }
 
-/// All keys that the requests write.
+/// Returns all keys that the requests write.
 pub(crate) fn keys(ops: &[Op]) -> BTreeSet<&str> {
     ops.iter().flat_map(|op| &op.writes).map(|write| write.key.as_str()).collect()
 }
 
-/// Treats responses after a power loss as unknown: a machine without power sends none. Here the process lives on for a moment, and
-/// Linux may report success for a sync that the shutdown interrupted (`jbd2_complete_transaction` does not check for an aborted journal
-/// if the transaction is gone).
+/// Marks requests that were acknowledged after a power cut as unknown, because a real machine
+/// without power sends no responses.
+///
+/// In this simulation the process keeps running briefly, and Linux may report success for a sync
+/// that the file system shutdown interrupted. The reason is that `jbd2_complete_transaction` does
+/// not check for an aborted journal if the transaction no longer exists.
 pub(crate) fn discard_acks_after(cut_at: Instant, ops: &mut [Op]) {
     for op in ops {
         if matches!(op.outcome, RequestOutcome::Applied { completed_at, .. } if completed_at > cut_at)
@@ -164,7 +168,8 @@ pub(crate) fn discard_acks_after(cut_at: Instant, ops: &mut [Op]) {
     }
 }
 
-/// The write unavailability: the longest time after this moment without an acknowledged write.
+/// Returns the write outage, which is the longest interval after `since` without an acknowledged
+/// write.
 pub(crate) fn longest_write_outage(ops: &[Op], since: Instant) -> Duration {
     let acknowledged = ops.iter().filter_map(|op| match op.outcome {
         RequestOutcome::Applied { completed_at, .. } if completed_at > since => Some(completed_at),

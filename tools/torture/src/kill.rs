@@ -1,5 +1,6 @@
-//! Crash recovery: SIGKILL (kill -9) at random times under load, in repeated cycles on the same data directory. After each restart the
-//! data is compared with the journal of acknowledged writes, and with what a listener was told of.
+//! Tests crash recovery by sending SIGKILL (kill -9) at random times under load, in repeated cycles
+//! on the same data directory. After each restart, the data is compared with the journal of
+//! acknowledged writes and with the changes that a watcher received.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use crate::server::Server;
 use crate::setup::Setup;
 use crate::summary::{TestReport, print_line};
 
-/// The load runs for at least a random time in this range before the kill.
+/// The minimum time that the load runs before each kill is chosen randomly from this range.
 const LOAD_MS: std::ops::Range<u64> = 200..1_800;
 
 /// The number of cycles between two progress messages.
@@ -39,13 +40,14 @@ pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<TestReport
             ));
         }
     }
-    // Each cycle verifies what the check of the one before it retried.
+    // Each cycle verifies the retries of the previous cycle, so the last cycle's retries still need
+    // a check.
     rounds.check_retries(&server.client, cycles).await?;
     let status = server.stop().await?;
     if !status.success() {
-        rounds
-            .violations
-            .push(format!("after the last cycle the server ended with {status} on SIGTERM"));
+        rounds.violations.push(format!(
+            "the server exited with {status} after SIGTERM at the end of the last cycle"
+        ));
     }
     let summary =
         format!("{cycles} cycles, slowest restart {slowest_restart:.2?}; {}", rounds.summary());

@@ -1,5 +1,6 @@
-//! Crash recovery under Redis's protocol: SIGKILL while clients send pipelines with MULTI, scripts and plain writes. Each client counts
-//! its steps in keys of its own, and all count them in one hot key, so the numbers after a restart show a lost or a half write.
+//! Tests crash recovery over the Redis protocol by sending SIGKILL while clients send pipelines
+//! with MULTI, scripts and plain writes. Each client counts its steps in its own keys and in one
+//! shared hot key, so the counters after a restart reveal lost or partially applied writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -15,12 +16,12 @@ use crate::setup::Setup;
 use crate::summary::TestReport;
 
 const CLIENTS: usize = 8;
-/// The load runs for a random time in this range, once each client has had a step acknowledged.
+/// After every client has had a step acknowledged, the load runs for a random time in this range.
 const LOAD_MS: std::ops::Range<u64> = 100..1_000;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const HOT_KEY: &str = "steps";
-const TRANSFER_SCRIPT: &str =
-    "redis.call('DECR', KEYS[1]) redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[3])";
+const TRANSFER_SCRIPT: &str = "redis.call('DECR', KEYS[1]) redis.call('INCR', KEYS[2]) return \
+    redis.call('INCR', KEYS[3])";
 
 pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<TestReport> {
     let (mut launch, address) =
@@ -45,7 +46,7 @@ pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<TestReport
         };
         tokio::time::timeout(WAIT_TIMEOUT, all_started)
             .await
-            .context("a client had no step acknowledged")?;
+            .context("a client did not get any step acknowledged")?;
         tokio::time::sleep(random_duration(LOAD_MS)).await;
         server.kill().await?;
         let errors =
@@ -60,16 +61,17 @@ pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<TestReport
                 redis::cmd("MGET").arg(&keys(cycle, number)).query_async(&mut connection).await?;
             let [from, to, x, y, last] = found.map(Option::unwrap_or_default);
             if from != -to || x != y || ![acknowledged, last, x, to, acknowledged + 1].is_sorted() {
-                violations.push(format!("cycle {cycle}: client {number} had {acknowledged} steps acknowledged, and its keys are {found:?}"));
+                violations.push(format!(
+                    "cycle {cycle}: client {number} had {acknowledged} steps acknowledged, but \
+                     its keys contain {found:?}"
+                ));
             }
             (transfers, steps) = (transfers + to, steps + acknowledged);
         }
         let counted: i64 = redis::cmd("GET").arg(HOT_KEY).query_async(&mut connection).await?;
-        violations.extend(
-            (counted != transfers).then(|| {
-                format!("cycle {cycle}: the hot key has {counted} of {transfers} transfers")
-            }),
-        );
+        violations.extend((counted != transfers).then(|| {
+            format!("cycle {cycle}: the hot key counted {counted} transfers instead of {transfers}")
+        }));
         if !violations.is_empty() {
             break;
         }
@@ -82,7 +84,7 @@ fn keys(cycle: u32, client: usize) -> [String; 5] {
     ["from", "to", "x", "y", "last"].map(|name| format!("{cycle}:{client}:{name}"))
 }
 
-/// The port may open a moment after HTTP's.
+/// Connects with retries, because the Redis port may open slightly later than the HTTP port.
 async fn connect(client: &redis::Client) -> anyhow::Result<MultiplexedConnection> {
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(None)
@@ -97,10 +99,10 @@ async fn connect(client: &redis::Client) -> anyhow::Result<MultiplexedConnection
     };
     tokio::time::timeout(WAIT_TIMEOUT, connected)
         .await
-        .context("the server does not speak Redis's protocol")
+        .context("cannot connect to the server over the Redis protocol")
 }
 
-/// Sends a pipeline for each step, until one fails.
+/// Sends one pipeline per step until a pipeline fails.
 async fn write(
     mut connection: MultiplexedConnection,
     [from, to, x, y, last]: &[String; 5],

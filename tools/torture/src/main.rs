@@ -1,11 +1,17 @@
-//! `kvstore-torture`: fault-injection and crash tests of a real `kvstore serve`, which check durability, atomicity and linearizability.
+//! `kvstore-torture` runs fault-injection and crash tests against a real `kvstore serve` process to
+//! check durability, atomicity and linearizability.
 //!
-//! Each test is a file or folder: crashes (kill -9), linearizability, fsync before acknowledgement, power loss, I/O errors, a sync that
-//! stalls, a full disk, a disk that runs full under load, the archive, failures of PostgreSQL and Redis, failover. The clients' requests are recorded in
-//! a journal, which `verify` compares with the contents of the store; a `listener` rebuilds them from the change feed; `linear` checks
-//! histories of single keys, and `transactions` those over several.
-//! The server is a black box, known as a process and by its protocols only. All processes, mounts and files are removed at the end;
-//! after a failure, logs and data are kept.
+//! Each test has its own module. The tests cover crashes (kill -9), linearizability, fsync before
+//! acknowledgment, power loss, I/O errors, a stalled sync, a full disk, a disk that fills up under
+//! load, the archive, PostgreSQL and Redis failures, and failover.
+//!
+//! Client requests are recorded in a journal, which `verify` compares with the contents of the
+//! store. A watcher rebuilds the same contents from the change feed. `linear` checks single-key
+//! histories, and `transactions` checks multi-key histories. The server is treated as a black box,
+//! so the tests interact only with its process and its protocols.
+//!
+//! All processes, mounts and files are removed at the end, except that logs and data are kept if a
+//! test fails.
 
 mod archive;
 mod cli;
@@ -47,7 +53,7 @@ async fn main() -> ExitCode {
     let cli = cli::Cli::parse();
     let result = tokio::select! {
         result = cli::run(&cli) => result,
-        // Dropping the future of the tests ends their processes and mounts.
+        // Dropping the test future kills the child processes and unmounts the disks.
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
         _ = wait_for_sigterm() => Err(anyhow::anyhow!("terminated")),
     };

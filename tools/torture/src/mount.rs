@@ -1,5 +1,5 @@
-//! `LoopDisk`: an ext4 file system in an image file, mounted through a loop device, whose power can
-//! be cut. It is unmounted when it is dropped.
+//! Provides an ext4 file system in an image file, mounted through a loop device, that can simulate
+//! a power cut. It is unmounted on drop.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -9,10 +9,11 @@ use std::process::{Command, Stdio};
 use anyhow::Context as _;
 use rustix::ioctl::{Setter, ioctl};
 
-/// `EXT4_IOC_SHUTDOWN` of Linux's `fs/ext4/ext4.h`.
+/// `EXT4_IOC_SHUTDOWN` from `fs/ext4/ext4.h` in Linux.
 const EXT4_IOC_SHUTDOWN: u32 = 0x8004_587d;
 
-/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: shut down at once, without flushing the journal.
+/// `EXT4_GOING_FLAGS_NOLOGFLUSH`, which shuts the file system down immediately without flushing its
+/// journal.
 const NO_LOG_FLUSH: u32 = 2;
 
 /// A mounted disk image.
@@ -23,7 +24,8 @@ pub(crate) struct LoopDisk {
 }
 
 impl LoopDisk {
-    /// Creates a disk image of `mib` MiB in `scratch`, and mounts it. The inner error is the reason why this machine can't do that.
+    /// Creates a disk image of `mib` MiB in `scratch` and mounts it. The inner error explains why
+    /// this is not possible on this machine.
     pub(crate) fn mounted(
         scratch: &Path,
         name: &str,
@@ -32,7 +34,7 @@ impl LoopDisk {
         LoopDisk::create(scratch, name, mib, &[])
     }
 
-    /// The same, with room for so many files and folders.
+    /// Creates and mounts a disk image like [`Self::mounted`], but with a limited number of inodes.
     pub(crate) fn with_inodes(
         scratch: &Path,
         name: &str,
@@ -64,12 +66,11 @@ impl LoopDisk {
         match disk.mount() {
             Ok(()) => Ok(Ok(disk)),
             Err(error) => {
-                Ok(Err(format!("a loop device cannot be mounted (root is needed): {error:#}")))
+                Ok(Err(format!("cannot mount a loop device (this requires root): {error:#}")))
             }
         }
     }
 
-    /// Mounts the image.
     pub(crate) fn mount(&mut self) -> anyhow::Result<()> {
         run_command(
             "mount",
@@ -92,11 +93,12 @@ impl LoopDisk {
         Ok(std::fs::remove_file(&self.image)?)
     }
 
-    /// Simulates a power loss: what was not synced is lost once the image is unmounted.
-    #[expect(unsafe_code, reason = "rustix cannot know an ioctl of one file system")]
+    /// Simulates a power loss. Unsynced data is lost once the image is unmounted.
+    #[expect(unsafe_code, reason = "rustix has no safe wrapper for this ext4-specific ioctl")]
     pub(crate) fn cut_power(&self) -> anyhow::Result<()> {
         let root = File::open(&self.path)?;
-        // SAFETY: the opcode is that of `EXT4_IOC_SHUTDOWN`, which reads one u32 through the pointer and does not keep it.
+        // SAFETY: The opcode is `EXT4_IOC_SHUTDOWN`, which reads one `u32` through the pointer and
+        // does not retain the pointer.
         unsafe { ioctl(&root, Setter::<EXT4_IOC_SHUTDOWN, u32>::new(NO_LOG_FLUSH))? };
         Ok(())
     }
@@ -104,7 +106,8 @@ impl LoopDisk {
 
 impl Drop for LoopDisk {
     fn drop(&mut self) {
-        // The file system is busy while a server exits. A lazy unmount detaches it, and takes effect when the last file is closed.
+        // The file system is busy while a server is exiting. A lazy unmount detaches it now and
+        // completes when the last file is closed.
         if self.mounted && self.unmount().is_err() {
             let _ = run_command("umount", ["--lazy".as_ref(), self.path.as_os_str()]);
         }
@@ -119,7 +122,7 @@ fn run_command<'a>(
         .args(arguments)
         .stdin(Stdio::null())
         .output()
-        .with_context(|| format!("{program} cannot be started"))?;
+        .with_context(|| format!("cannot start {program}"))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     anyhow::ensure!(output.status.success(), "{program} failed: {}", stderr.trim());
     Ok(())

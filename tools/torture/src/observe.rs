@@ -1,4 +1,5 @@
-//! Reads the contents of the store for verification: all pages of the load's keys, and a sample of the keys by GET as a cross-check.
+//! Reads the store contents for verification. It lists all of the workload's keys, and cross-checks
+//! a sample of them with GET requests.
 
 use std::time::Instant;
 
@@ -8,16 +9,16 @@ use kvstore_client::{Client, PageQuery};
 use crate::verify::{ReadEntry, ReadInterval, StoreContents};
 use crate::workload::{PREFIX, request};
 
-/// The contents of the store under the load's prefix, and the time of reading.
+/// The store contents under the workload's prefix, and the interval in which they were read.
 pub(crate) struct StoreScan {
     pub(crate) contents: StoreContents,
     pub(crate) interval: ReadInterval,
 }
 
-/// One key in this many is also read by GET.
+/// Every nth key is also read with a GET request.
 const SAMPLE_EVERY: usize = 8;
 
-/// Reads all pages, and a sample of the keys by GET.
+/// Lists all entries and cross-checks a sample of them with GET requests.
 pub(crate) async fn scan(client: &Client) -> anyhow::Result<StoreScan> {
     let began = Instant::now();
     let mut contents = StoreContents::new();
@@ -29,14 +30,18 @@ pub(crate) async fn scan(client: &Client) -> anyhow::Result<StoreScan> {
     let mut pages = client.pages(&query);
     while let Some(page) = pages.next_page().await.context("reading a page")? {
         for entry in page {
-            let value = entry.value.context("an entry of a page has no value")?;
+            let value = entry.value.context("a listed entry has no value")?;
             let read = ReadEntry {
                 revision: entry.revision.0,
                 value,
                 has_ttl: entry.expires_at.is_some(),
             };
             let duplicate = contents.insert(entry.key.as_str().to_owned(), read);
-            anyhow::ensure!(duplicate.is_none(), "the pages name {:?} twice", entry.key.as_str());
+            anyhow::ensure!(
+                duplicate.is_none(),
+                "the listing contains {:?} twice",
+                entry.key.as_str()
+            );
         }
     }
     let interval = ReadInterval { began, ended: Instant::now() };
@@ -44,13 +49,13 @@ pub(crate) async fn scan(client: &Client) -> anyhow::Result<StoreScan> {
         let value = request::get(client, name).await?;
         anyhow::ensure!(
             value.as_ref() == Some(&entry.value),
-            "{name:?} read alone is not what the page said"
+            "a GET of {name:?} does not match the listing"
         );
     }
     Ok(StoreScan { contents, interval })
 }
 
-/// Deletes the keys of earlier runs.
+/// Deletes the keys left by earlier runs.
 pub(crate) async fn clear(client: &Client) -> anyhow::Result<()> {
     for name in scan(client).await?.contents.keys() {
         request::delete(client, name).await.with_context(|| format!("deleting {name}"))?;

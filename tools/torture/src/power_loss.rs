@@ -1,5 +1,6 @@
-//! Simulated power loss: the ext4 file system under a loaded server is shut down without flushing its journal, which loses all data that
-//! was not synced (fsync). Then it is mounted again, and the data is compared with the journal of acknowledged writes.
+//! Simulates power loss. While the server is under load, its ext4 file system is shut down without
+//! flushing the file system journal, which discards all unsynced data. The file system is then
+//! mounted again, and the data is compared with the client's journal of acknowledged writes.
 
 use std::time::Instant;
 
@@ -29,13 +30,14 @@ pub(crate) async fn run(setup: &Setup, cuts: u32) -> anyhow::Result<TestReport> 
         rounds.watch(&server.client).await?;
         let load = rounds.start_load(std::slice::from_ref(&server.client));
         RoundRunner::wait_for_all_kinds(&load, random_duration(LOAD_MS)).await?;
-        // What it is told of after the power loss does not count: see `discard_acks_after`.
+        // Changes reported after the power cut do not count, for the reason given at
+        // `discard_acks_after`.
         rounds.pause_watcher().await;
         let cut_at = Instant::now();
         if let Err(error) = disk.cut_power() {
-            return not_run(format!("the file system cannot be shut down: {error:#}"));
+            return not_run(format!("cannot shut down the file system: {error:#}"));
         }
-        // The server may have exited by itself by now. `kill` handles both cases.
+        // The server may already have exited, which `kill` tolerates.
         let (mut ops, _) = rounds.abort_load(load).await;
         discard_acks_after(cut_at, &mut ops);
         server.kill().await?;

@@ -1,5 +1,6 @@
-//! Exactly-once semantics of idempotency keys over a crash: requests are retried after the restart. Each must be applied at most once, and
-//! a replayed response must equal the first one.
+//! Checks that idempotency keys provide exactly-once semantics across a crash. Requests are retried
+//! after the restart. Each must be applied at most once, and a replayed response must equal the
+//! original one.
 
 use std::collections::HashMap;
 
@@ -17,13 +18,14 @@ const MAX_RETRIES: usize = 24;
 #[derive(Debug, Default)]
 pub(crate) struct RetryResults {
     pub(crate) violations: Vec<DurabilityViolation>,
-    /// Retried requests with a response before the crash.
+    /// The number of retried requests that had been acknowledged before the crash.
     pub(crate) acknowledged: u64,
-    /// Retried requests without a response before the crash.
+    /// The number of retried requests that had no response before the crash.
     pub(crate) unknown: u64,
 }
 
-/// Retries the newest idempotent requests among `ops`, whose effects are in `now`. What the retries apply is recorded in `journal`.
+/// Retries the newest idempotent requests in `ops`, given the current store `contents`. Any retry
+/// that takes effect is recorded in `journal`.
 pub(crate) async fn retry_requests(
     client: &Client,
     journal: &Journal,
@@ -48,7 +50,8 @@ pub(crate) async fn retry_requests(
             OriginalOutcome::Visible(_) | OriginalOutcome::NotVisible => results.unknown += 1,
         }
         if ack.replayed {
-            // The original request took effect, and has an entry in the journal. The retry must have no effect.
+            // The original request took effect and is already in the journal, so the retry must
+            // have no effect.
             journal.not_applied(handle);
         } else {
             journal.applied(handle, Some(ack.revision));
@@ -69,9 +72,10 @@ pub(crate) async fn retry_requests(
 #[derive(Debug, Clone, Copy)]
 enum OriginalOutcome {
     Acknowledged(u64),
-    /// No response, but its value is there.
+    /// There was no response, but the store contains the request's value.
     Visible(u64),
-    /// No response, and its value is not there. It may have been overwritten.
+    /// There was no response, and the store does not contain the request's value. The value may
+    /// have been overwritten.
     NotVisible,
 }
 
@@ -95,14 +99,15 @@ fn check_retry(original: OriginalOutcome, ack: &Ack) -> Option<String> {
             if !ack.replayed =>
         {
             Some(format!(
-                "applied as revision {revision}, and its repeat was applied as {retry_revision}"
+                "applied as revision {revision}, and its retry was applied again as revision \
+                 {retry_revision}"
             ))
         }
         OriginalOutcome::Acknowledged(revision) | OriginalOutcome::Visible(revision)
             if retry_revision != revision =>
         {
             Some(format!(
-                "applied as revision {revision}, and its repeat was answered {retry_revision}"
+                "applied as revision {revision}, but its retry returned revision {retry_revision}"
             ))
         }
         OriginalOutcome::Acknowledged(_) | OriginalOutcome::Visible(_) => None,
@@ -122,7 +127,7 @@ mod tests {
             assert!(check_retry(original, &fresh(8)).is_some(), "{original:?} applied again");
             assert!(
                 check_retry(original, &replayed(8)).is_some(),
-                "{original:?} with another answer"
+                "{original:?} with a different response"
             );
         }
         assert_eq!(check_retry(OriginalOutcome::NotVisible, &replayed(7)), None);

@@ -1,5 +1,6 @@
-//! The crash-test cycle: run a load, crash, restart, verify the data against the journal, and retry idempotent requests. The caller
-//! causes the crash.
+//! Implements the crash test cycle: run a load, crash and restart the server, verify the data
+//! against the journal, and retry idempotent requests. The caller is responsible for the crash and
+//! the restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,24 +15,24 @@ use crate::watcher::FeedWatcher;
 use crate::workload::{AckCounts, LoadConfig, LoadState, RunningLoad};
 use crate::{observe, retries};
 
-/// The state of the test over many cycles with the same store.
+/// The state of a test across many cycles on the same store.
 #[derive(Default)]
 pub(crate) struct RoundRunner {
     journal: Arc<Journal>,
     baseline: Baseline,
-    /// Reads the change feed beside the load, where the store has one.
+    /// Reads the change feed during the load, if the store has a change feed.
     watcher: Option<FeedWatcher>,
     shape: LoadConfig,
     pub(crate) violations: Vec<String>,
-    /// Acknowledged requests of all cycles.
+    /// The acknowledged requests of all cycles.
     pub(crate) counts: AckCounts,
     pub(crate) retried_acknowledged: u64,
     pub(crate) retried_unknown: u64,
-    /// Requests without a response because of a crash.
+    /// The number of requests that got no response because of a crash.
     pub(crate) unknown: u64,
 }
 
-/// The time within which every kind of request must succeed.
+/// How soon every kind of request must have succeeded.
 pub(crate) const ALL_KINDS_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -41,24 +42,25 @@ impl RoundRunner {
         Self { shape, ..Self::default() }
     }
 
-    /// Lets a listener follow the changes: before the first load, and after a crash where it paused or the address is a new one.
+    /// Starts or resumes the watcher. Call this before the first load, and again after a crash if
+    /// the watcher was paused or the server's address changed.
     pub(crate) async fn watch(&mut self, client: &Client) -> anyhow::Result<()> {
         self.watcher.get_or_insert_default().watch(client).await
     }
 
-    /// The listener reads nothing until the next `listen`.
+    /// Pauses the watcher until the next call to `watch`.
     pub(crate) async fn pause_watcher(&mut self) {
         if let Some(watcher) = &mut self.watcher {
             watcher.pause().await;
         }
     }
 
-    /// Starts the load.
     pub(crate) fn start_load(&self, clients: &[Client]) -> RunningLoad {
         RunningLoad::start(clients, &self.journal, self.shape)
     }
 
-    /// Runs the load for at least `least`, and until every kind of request was acknowledged.
+    /// Runs the load for at least `min_duration`, and until every kind of request has been
+    /// acknowledged.
     pub(crate) async fn wait_for_all_kinds(
         load: &RunningLoad,
         min_duration: Duration,
@@ -67,7 +69,8 @@ impl RoundRunner {
         RoundRunner::wait_for_all_kinds_since(load, &AckCounts::default(), ALL_KINDS_TIMEOUT).await
     }
 
-    /// Waits until every kind of request was acknowledged since the counts in `before`.
+    /// Waits until every kind of request has been acknowledged since the counts in `before` were
+    /// taken.
     pub(crate) async fn wait_for_all_kinds_since(
         load: &RunningLoad,
         before: &AckCounts,
@@ -89,13 +92,14 @@ impl RoundRunner {
         }
     }
 
-    /// Aborts the load after a crash, and returns its requests.
+    /// Aborts the load after a crash and returns its requests.
     pub(crate) async fn abort_load(&mut self, load: RunningLoad) -> (Vec<Op>, Arc<LoadState>) {
         let shared = load.abort().await;
         (self.collect_ops(&shared), shared)
     }
 
-    /// Stops the load while the servers keep running: waits for requests in flight, and returns all requests.
+    /// Stops the load while the servers keep running. Waits for in-flight requests and returns all
+    /// requests.
     pub(crate) async fn drain_load(&mut self, load: RunningLoad) -> anyhow::Result<Vec<Op>> {
         let shared = load.drain().await?;
         Ok(self.collect_ops(&shared))
@@ -112,7 +116,7 @@ impl RoundRunner {
         ops
     }
 
-    /// How many entries have expired, as the listener was told.
+    /// Returns the number of expirations that the watcher has received.
     pub(crate) fn expired(&self) -> u64 {
         self.watcher.as_ref().map_or(0, FeedWatcher::expired)
     }
@@ -134,7 +138,8 @@ impl RoundRunner {
         Ok(())
     }
 
-    /// Verifies the data after a crash against the journal, and returns it. Writes nothing, so the disk may be full.
+    /// Verifies the data against the journal after a crash, and returns the data. This performs no
+    /// writes, so it also works on a full disk.
     pub(crate) async fn compare(
         &mut self,
         client: &Client,
@@ -167,14 +172,15 @@ impl RoundRunner {
         self.check(client, round, &retried).await
     }
 
-    /// A summary of the counts.
+    /// Formats the counts for the report.
     pub(crate) fn summary(&self) -> String {
         let watcher = self
             .watcher
             .as_ref()
             .map_or_else(String::new, |watcher| format!("; {}", watcher.summary()));
         format!(
-            "{} acknowledged ({}); {} without an answer; repeated after a crash: {} answered before it, {} not{watcher}",
+            "{} acknowledged ({}); {} without a response; retried after a crash: {} acknowledged \
+             and {} unacknowledged{watcher}",
             self.counts.total(),
             self.counts.summary(),
             self.unknown,

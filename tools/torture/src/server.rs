@@ -1,4 +1,4 @@
-//! `Server`: a running `kvstore serve` process, and a client for it.
+//! Manages a running `kvstore serve` process together with a client for it.
 
 use std::net::Ipv4Addr;
 use std::process::ExitStatus;
@@ -8,16 +8,16 @@ use kvstore_client::{Client, Retries};
 use kvstore_testkit::{Launch, Process};
 use tokio::net::TcpStream;
 
-/// A running server. It is killed when it is dropped.
+/// A running server. Dropping it kills the process.
 pub(crate) struct Server {
     pub(crate) process: Process,
     pub(crate) client: Client,
-    /// The time from exec until the server listened.
+    /// The time from launching the process until it was listening.
     pub(crate) startup_time: Duration,
 }
 
 impl Server {
-    /// Starts a server and waits until it listens.
+    /// Starts a server and waits until it is listening.
     pub(crate) async fn start(launch: &Launch) -> anyhow::Result<Server> {
         let mut process = launch.start()?;
         let is_listening =
@@ -30,12 +30,12 @@ impl Server {
         })
     }
 
-    /// Sends SIGKILL and waits for the exit.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(crate) async fn kill(mut self) -> anyhow::Result<()> {
         self.process.kill().await
     }
 
-    /// Sends SIGTERM and waits for the exit.
+    /// Sends SIGTERM and waits for the process to exit.
     pub(crate) async fn stop(mut self) -> anyhow::Result<ExitStatus> {
         self.process.stop().await
     }

@@ -1,19 +1,18 @@
-//! `Setup`: the server's binary and the scratch directory, which all tests share.
+//! The server binary and the scratch directory that all tests share.
 
 use std::path::PathBuf;
 
 use kvstore_testkit::Launch;
 
-/// The setup that all tests share.
 pub(crate) struct Setup {
-    /// The server's binary.
+    /// The path of the server binary.
     pub(crate) binary: PathBuf,
-    /// A temporary directory, kept only after a failure.
+    /// A temporary directory that is kept only if a test fails.
     pub(crate) scratch: PathBuf,
 }
 
 impl Setup {
-    /// A server with its data and its log below the scratch directory, under this name.
+    /// Configures a server whose data and log are stored under `name` in the scratch directory.
     pub(crate) fn launch(&self, name: &str) -> anyhow::Result<Launch> {
         Launch::new(&self.binary, &self.scratch, name)
     }

@@ -1,5 +1,6 @@
-//! `Shim`: a preloaded library (`LD_PRELOAD`) through which writes and syncs of a server's write-ahead log fail or stall, and its
-//! connections get a source address.
+//! A preloaded library (`LD_PRELOAD`) that can fail or stall the writes and syncs of a server's
+//! write-ahead log. It can also shift the server's clock and set the source address of its
+//! connections.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -35,7 +36,8 @@ impl Shim {
         Ok(Shim { library })
     }
 
-    /// A server with the library. The fault begins when the returned file is written, and its text says which.
+    /// Configures a server that preloads the library, and returns the path of its trigger file.
+    /// Writing to that file starts the fault that its contents name.
     pub(crate) fn launch(&self, setup: &Setup, name: &str) -> anyhow::Result<(Launch, PathBuf)> {
         let trigger = setup.scratch.join(format!("{name}.trigger"));
         let mut launch = setup.launch(name)?;

@@ -1,5 +1,6 @@
-//! A sync of the write-ahead log that does not end for a while, as on a disk that stands still. Meanwhile the server must answer reads,
-//! `/livez` and health at once. Once the stall is long, health must say `stalled`, and the write that waits gets its answer: unknown.
+//! Stalls a sync of the write-ahead log, as a hung disk would. During the stall, the server must
+//! respond promptly to reads, `/livez` and health requests. If the stall lasts long enough, the
+//! health endpoint must report `stalled`, and the waiting write must fail with an unknown outcome.
 
 use std::time::Duration;
 
@@ -15,22 +16,23 @@ use crate::shim::Shim;
 use crate::summary::{TestReport, not_run};
 use crate::workload::request;
 
-/// The time within which a question must be answered. The machine may have other work to do.
+/// The time limit for each probe. It allows for a machine that is busy with other work.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// After 30 s the server reports a stall, and a write as unknown. It looks once a second.
+/// After 30 s, the server reports the stall and fails the write with an unknown outcome. It checks
+/// for this once per second.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(33);
 
-/// The time within which a write must succeed after the stall.
+/// How soon a write must succeed after the stall ends.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(setup: &Setup, stall: Duration) -> anyhow::Result<TestReport> {
     let shim = match Shim::compile(&setup.scratch).await {
         Ok(shim) => shim,
         Err(error) => {
-            return not_run(format!("the library for fault injection can't be compiled: {error:#}"));
+            return not_run(format!("cannot compile the fault injection library: {error:#}"));
         }
     };
     let (launch, trigger) = shim.launch(setup, "stalled-sync")?;
@@ -62,38 +64,40 @@ pub(crate) async fn run(setup: &Setup, stall: Duration) -> anyhow::Result<TestRe
         && probes.stalled_after.is_none_or(|after| after > REPORT_TIMEOUT)
     {
         violations.push(format!(
-            "health said `stalled` after {:?}, and should within {REPORT_TIMEOUT:?}",
+            "the health endpoint reported `stalled` after {:?}, but the limit is \
+             {REPORT_TIMEOUT:?}",
             probes.stalled_after
         ));
     }
     let recovery_time = wait_for_recovery(&client, stall_ended_at).await?;
     if request::get(&client, "during").await?.as_deref() != Some(b"2".as_slice()) {
-        violations.push("the write whose sync stalled and succeeded is not there".to_owned());
+        violations.push("the write whose sync stalled and then succeeded is missing".to_owned());
     }
     server.stop().await?;
     let stall_report = probes
         .stalled_after
-        .map_or_else(String::new, |after| format!(", `stalled` told after {after:.1?}"));
+        .map_or_else(String::new, |after| format!(", `stalled` reported after {after:.1?}"));
     let summary = format!(
-        "{stall:?}{stall_report}; meanwhile {} answers to reads, health and /livez, the slowest in {:.2?}; a write succeeded {recovery_time:.2?} after it",
+        "{stall:?}{stall_report}; {} responses to reads, health and /livez during the stall, the \
+         slowest in {:.2?}; a write succeeded {recovery_time:.2?} after the stall",
         probes.count, probes.slowest
     );
     Ok(TestReport::new(violations, summary))
 }
 
-/// Answers to what is asked during the stall.
+/// The results of the probes sent during the stall.
 #[derive(Default)]
 struct ProbeResults {
     count: u32,
     slowest: Duration,
-    /// When health first said `stalled`.
+    /// The time at which the health endpoint first reported `stalled`.
     stalled_after: Option<Duration>,
     violations: Vec<String>,
 }
 
 impl ProbeResults {
     async fn probe(&mut self, client: &Client, port: u16, started_at: Instant) {
-        let read = async { request::get(client, "before").await?.context("the value is gone") };
+        let read = async { request::get(client, "before").await?.context("the value is missing") };
         self.timed("a read", started_at, read).await;
         self.timed("/livez", started_at, livez(port)).await;
         let health = async { Ok(client.health().await?) };
@@ -118,14 +122,20 @@ impl ProbeResults {
         self.slowest = self.slowest.max(sent_at.elapsed());
         match response {
             Ok(Ok(response)) => return Some(response),
-            Ok(Err(error)) => self.violations.push(format!("{description}, {at:.1?} after the sync began: {error:#}")),
-            Err(_) => self.violations.push(format!("{description}, asked {at:.1?} after the sync began, had no answer within {PROBE_TIMEOUT:?}")),
+            Ok(Err(error)) => self
+                .violations
+                .push(format!("{description}, {at:.1?} after the sync began: {error:#}")),
+            Err(_) => self.violations.push(format!(
+                "{description}, sent {at:.1?} after the sync began, got no response within \
+                 {PROBE_TIMEOUT:?}"
+            )),
         }
         None
     }
 }
 
-/// The client's own question for readiness goes further than this one.
+/// Requests `/livez` directly, because the client only offers a readiness check, which tests more
+/// than liveness.
 async fn livez(port: u16) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
     stream
@@ -136,25 +146,28 @@ async fn livez(port: u16) -> anyhow::Result<()> {
         .await?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await?;
-    anyhow::ensure!(response.starts_with("HTTP/1.1 200 "), "answered {response:?}");
+    anyhow::ensure!(response.starts_with("HTTP/1.1 200 "), "unexpected response {response:?}");
     Ok(())
 }
 
-/// What is wrong with the answer to the write that waited for the sync.
+/// Checks the response to the write that waited for the sync, and returns a violation if it is
+/// wrong.
 fn check_write_response(
     response: &Result<(), ClientError>,
     is_early: bool,
     stall: Duration,
 ) -> Option<String> {
     match response {
-        Ok(()) if is_early => Some("a write was acknowledged before its sync had ended".to_owned()),
+        Ok(()) if is_early => {
+            Some("a write was acknowledged before its sync had finished".to_owned())
+        }
         Ok(()) if stall > REPORT_TIMEOUT => {
-            Some(format!("a write waited {stall:?} for its answer"))
+            Some(format!("a write waited {stall:?} for its response"))
         }
         Err(error)
             if stall < REPORT_TIMEOUT || !is_early || error.outcome() != WriteOutcome::Unknown =>
         {
-            Some(format!("the write that waited for the sync was answered: {error:?}"))
+            Some(format!("the write that waited for the sync failed unexpectedly: {error:?}"))
         }
         Ok(()) | Err(_) => None,
     }

@@ -1,15 +1,15 @@
-//! The summary of a run: the result of each test, printed as a table, and the exit code.
+//! Collects the result of each test, prints the results as a table, and determines the exit code.
 
 use std::io::Write as _;
 use std::process::ExitCode;
 
 /// The result of a test.
 pub(crate) enum TestReport {
-    /// No violation was found. The text holds the counts.
+    /// No violation was found. The string summarizes what the test covered.
     Passed(String),
-    /// These guarantees were violated.
+    /// The test found these violations.
     Failed(Vec<String>),
-    /// The reason why the test can't run on this machine.
+    /// The test cannot run on this machine, for the given reason.
     NotRun(String),
 }
 
@@ -19,11 +19,12 @@ pub(crate) struct Summary {
     rows: Vec<(&'static str, TestReport)>,
 }
 
-/// The maximum number of printed faults per test.
+/// The maximum number of violations to print per test.
 const MAX_VIOLATIONS_SHOWN: usize = 20;
 
 impl Summary {
-    /// Adds a result. An error of the test itself counts as a failure, since the test has shown nothing.
+    /// Adds a result. An error in the test itself counts as a failure, because the test has not
+    /// verified anything.
     pub(crate) fn add(&mut self, test_name: &'static str, result: anyhow::Result<TestReport>) {
         let report = result.unwrap_or_else(|error| {
             TestReport::Failed(vec![format!("the test was aborted: {error:#}")])
@@ -43,7 +44,7 @@ impl Summary {
 
     /// Prints the table and returns the exit code.
     pub(crate) fn print(&self) -> ExitCode {
-        print_line("\n| Part | Result |\n|---|---|");
+        print_line("\n| Test | Result |\n|---|---|");
         for (test_name, report) in &self.rows {
             print_line(&format!("| {test_name} | {} |", report.line()));
         }
@@ -66,7 +67,7 @@ impl Summary {
 }
 
 impl TestReport {
-    /// `Passed` with `counted`, or `Failed` if there are faults.
+    /// Returns `Passed` with `summary` if there are no violations, and `Failed` otherwise.
     pub(crate) fn new(violations: Vec<String>, summary: String) -> TestReport {
         if violations.is_empty() {
             TestReport::Passed(summary)
@@ -75,7 +76,7 @@ impl TestReport {
         }
     }
 
-    /// Adds faults to the result.
+    /// Adds violations to the result.
     pub(crate) fn with_violations(self, more: Vec<String>) -> TestReport {
         match self {
             TestReport::Failed(mut violations) => {
@@ -90,18 +91,19 @@ impl TestReport {
     fn line(&self) -> String {
         match self {
             TestReport::Passed(summary) => format!("passed: {summary}"),
-            TestReport::Failed(violations) => format!("BROKEN: {} faults", violations.len()),
+            TestReport::Failed(violations) => format!("FAILED: {} violations", violations.len()),
             TestReport::NotRun(reason) => format!("NOT RUN: {reason}"),
         }
     }
 }
 
-/// Prints a line to stdout. A closed pipe is ignored, so that the run continues.
+/// Prints a line to stdout. Write errors such as a closed pipe are ignored so that the run
+/// continues.
 pub(crate) fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// The result of a test that can't run on this machine.
+/// Returns the result for a test that cannot run on this machine.
 pub(crate) fn not_run(reason: impl std::fmt::Display) -> anyhow::Result<TestReport> {
     Ok(TestReport::NotRun(reason.to_string()))
 }

@@ -1,9 +1,10 @@
-//! Self-describing values: each names the operation that wrote it, and all its bytes are derived from that. So a corrupt, mixed or
-//! truncated value is detected.
+//! Generates self-describing values. Each value names the operation that wrote it, and all of its
+//! bytes are derived from that name, so corrupt, mixed or truncated values are detected.
 
 use bytes::Bytes;
 
-/// The value that item `item` of operation `op` writes. It has `length` bytes, or a few more if `length` is very small.
+/// Returns the value that item `item` of operation `op` writes. It has `length` bytes, or slightly
+/// more if `length` is too small for the header.
 pub(crate) fn value(op: u64, item: usize, length: usize) -> Bytes {
     let mut bytes = format!("op={op};item={item};").into_bytes();
     let mut state = op.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(item as u64);
@@ -17,7 +18,7 @@ pub(crate) fn value(op: u64, item: usize, length: usize) -> Bytes {
     bytes.into()
 }
 
-/// The operation and the item that wrote a value.
+/// Returns the operation and item that wrote a value.
 pub(crate) fn author(value: &[u8]) -> Option<(u64, usize)> {
     let mut parts = value.splitn(3, |byte| *byte == b';');
     let op = number(parts.next()?, "op=")?;
@@ -29,7 +30,7 @@ fn number(part: &[u8], name: &str) -> Option<u64> {
     std::str::from_utf8(part).ok()?.strip_prefix(name)?.parse().ok()
 }
 
-/// SplitMix64 (Steele, Lea, Flood 2014): one step and its mix.
+/// One step of SplitMix64 (Steele, Lea and Flood, 2014), including its mixing function.
 fn splitmix64(state: u64) -> u64 {
     let mut z = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

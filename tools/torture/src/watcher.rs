@@ -1,8 +1,8 @@
-//! `FeedWatcher`: a client that knows only the change feed, and rebuilds the store from it while
-//! the server crashes and starts again.
+//! A client that rebuilds the store from the change feed only, while the server crashes and
+//! restarts.
 //!
-//! It reads on from its cursor after each failure. What it has rebuilt is compared with what the
-//! store's pages show, and the puts that it received can be compared with those of other listeners.
+//! After each failure, the watcher resumes from its cursor. The rebuilt state is compared with a
+//! listing of the store, and the received puts can be compared with those of other watchers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,17 +19,17 @@ use crate::value;
 use crate::verify::{ReadEntry, StoreContents};
 use crate::workload::PREFIX;
 
-/// The time in which it must have read everything that was committed.
+/// How soon the watcher must have read all committed changes.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const ERROR_BACKOFF: Duration = Duration::from_millis(50);
 
-/// What was read so far.
+/// Follows the change feed and keeps the state rebuilt from it.
 #[derive(Default)]
 pub(crate) struct FeedWatcher {
     rebuilt: Arc<Mutex<RebuiltState>>,
-    /// One at most.
+    /// The task that reads the feed. The set contains at most one task.
     reader: JoinSet<()>,
 }
 
@@ -37,23 +37,24 @@ pub(crate) struct FeedWatcher {
 struct RebuiltState {
     cursor: Option<String>,
     entries: BTreeMap<String, Entry>,
-    /// The entries that were removed after they had expired, by their revisions.
+    /// The key and revision of each entry that was removed because it expired.
     expired: BTreeMap<String, u64>,
     counts: [u64; 3],
-    /// Whether a 410 is acceptable: the listener then reads the entries again.
+    /// Whether a 410 response is acceptable. If so, the watcher handles it by reading all entries
+    /// again.
     may_resync: bool,
     resyncs: u64,
-    /// Recorded where `may_resync` is set.
+    /// The received puts. They are recorded only if `may_resync` is set.
     stream: PutStream,
-    /// An answer that a listener must never get.
+    /// Describes a response that a watcher must never receive, if one occurred.
     violation: Option<String>,
 }
 
-/// The puts that a listener received, in their order.
+/// The puts that a watcher received, in order.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct PutStream {
     pub(crate) puts: Vec<ReceivedPut>,
-    /// The feed answered 410, and earlier puts are missing.
+    /// Whether earlier puts are missing because the feed returned 410.
     pub(crate) follows_gap: bool,
 }
 
@@ -62,12 +63,13 @@ pub(crate) struct PutStream {
 pub(crate) struct ReceivedPut {
     pub(crate) revision: u64,
     pub(crate) key: String,
-    /// The id of the request that wrote the value.
+    /// The ID of the request that wrote the value.
     pub(crate) op: Option<u64>,
 }
 
 impl FeedWatcher {
-    /// A listener at a node that may fall behind the log. It accepts 410, and records its stream.
+    /// Creates a watcher for a node that may fall behind the log. It accepts 410 responses and
+    /// records the puts that it receives.
     pub(crate) fn resyncing() -> Self {
         Self {
             rebuilt: Arc::new(Mutex::new(RebuiltState {
@@ -78,30 +80,30 @@ impl FeedWatcher {
         }
     }
 
-    /// The puts since those that were forgotten.
+    /// Returns the recorded puts that have not been discarded.
     pub(crate) fn stream(&self) -> PutStream {
         self.rebuilt.lock().stream.clone()
     }
 
-    /// Forgets the puts up to a revision, which the listener has reached.
+    /// Discards the recorded puts up to `revision`, which the watcher must have reached.
     pub(crate) fn discard_up_to(&self, revision: u64) {
         let stream = &mut self.rebuilt.lock().stream;
         stream.puts.retain(|put| put.revision > revision);
         stream.follows_gap = false;
     }
 
-    /// How often the feed answered 410.
+    /// Returns how many times the feed responded with 410.
     pub(crate) fn resyncs(&self) -> u64 {
         self.rebuilt.lock().resyncs
     }
 
-    /// Reads on, from a server that is there now. The first time it begins with an empty store.
+    /// Starts or resumes reading from the given server. On the first call, the store must be empty.
     pub(crate) async fn watch(&mut self, client: &Client) -> anyhow::Result<()> {
         self.pause().await;
         let from = self.rebuilt.lock().cursor.clone();
         let mut changes = client.changes(Some(PREFIX.to_owned()), false, from.clone());
         if from.is_none() {
-            changes.next().await.context("the place of now")?;
+            changes.next().await.context("getting the initial cursor")?;
             self.rebuilt.lock().cursor = changes.cursor().map(str::to_owned);
         }
         let (client, rebuilt) = (client.clone(), Arc::clone(&self.rebuilt));
@@ -109,12 +111,13 @@ impl FeedWatcher {
         Ok(())
     }
 
-    /// Stops reading until the next `listen`.
+    /// Stops reading until the next call to `watch`.
     pub(crate) async fn pause(&mut self) {
         self.reader.shutdown().await;
     }
 
-    /// Waits until what was rebuilt is what the store shows, while nobody writes. The differences that remain are faults.
+    /// Waits until the rebuilt state matches the store contents, and returns any differences that
+    /// remain after the timeout. No client may write during this call.
     pub(crate) async fn compare(&self, contents: &StoreContents) -> Vec<String> {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         loop {
@@ -126,17 +129,18 @@ impl FeedWatcher {
         }
     }
 
-    /// How many expired entries it was told of.
+    /// Returns the number of expirations that the feed has reported.
     pub(crate) fn expired(&self) -> u64 {
         let [_, _, expired] = self.rebuilt.lock().counts;
         expired
     }
 
-    /// "a listener rebuilt the store from 12 puts, ..."
+    /// Formats the counts for the report.
     pub(crate) fn summary(&self) -> String {
         let [puts, deletes, expired] = self.rebuilt.lock().counts;
         format!(
-            "a listener rebuilt the store from {puts} puts, {deletes} deletes and {expired} expired entries"
+            "a watcher rebuilt the store from {puts} puts, {deletes} deletes and {expired} \
+             expirations"
         )
     }
 }
@@ -153,20 +157,20 @@ async fn follow(client: &Client, mut changes: Changes, rebuilt: &Mutex<RebuiltSt
             Err(error) if may_resync && error.status() == Some(410) => {
                 changes = resync(client, rebuilt).await
             }
-            // A damaged node answers 500 until it is replaced.
+            // A corrupt node returns 500 until it is replaced.
             Err(error) if may_resync && error.status() == Some(500) => {
                 tokio::time::sleep(ERROR_BACKOFF).await
             }
             Err(error) if error.is_retryable() => tokio::time::sleep(ERROR_BACKOFF).await,
             Err(error) => {
-                rebuilt.lock().violation = Some(format!("the feed says {error}"));
+                rebuilt.lock().violation = Some(format!("the change feed failed: {error}"));
                 return;
             }
         }
     }
 }
 
-/// Reads the entries that are there, and returns a reader of the changes after them.
+/// Reads all existing entries and returns a reader for the changes that follow them.
 async fn resync(client: &Client, rebuilt: &Mutex<RebuiltState>) -> Changes {
     let mut changes = client.changes(Some(PREFIX.to_owned()), false, None).from_beginning();
     let mut entries = BTreeMap::new();
@@ -216,11 +220,13 @@ impl RebuiltState {
             Change::Expired(key, revision) => {
                 *expired += 1;
                 let removed = self.entries.remove(key.as_str());
-                // An entry that had expired before a resync was not among its entries.
+                // A resync does not return entries that have already expired, so their removal may
+                // refer to an unknown key.
                 let was_hidden = removed.is_none() && self.resyncs > 0;
                 if removed.as_ref().map(|entry| entry.revision) != Some(revision) && !was_hidden {
                     self.violation = Some(format!(
-                        "{key} expired with revision {revision}, and the feed had told of {removed:?}"
+                        "{key} expired at revision {revision}, but the feed had reported \
+                         {removed:?}"
                     ));
                 }
                 self.expired.insert(key.as_str().to_owned(), revision.0);
@@ -238,7 +244,7 @@ impl RebuiltState {
             if reported.as_ref() != Some(entry) && !has_expired {
                 let reported = reported.map(|reported| reported.revision);
                 differences.push(format!(
-                    "{key} has revision {}, and the feed told of {reported:?}",
+                    "{key} has revision {}, but the feed reported {reported:?}",
                     entry.revision
                 ));
             }
@@ -248,7 +254,7 @@ impl RebuiltState {
             .iter()
             .filter(|(key, entry)| !contents.contains_key(*key) && !is_expired(entry));
         differences.extend(extra.map(|(key, entry)| {
-            format!("{key} is not there, and the feed told of revision {}", entry.revision)
+            format!("{key} does not exist, but the feed reported revision {}", entry.revision)
         }));
         differences
     }
@@ -259,7 +265,7 @@ fn to_read_entry(entry: &Entry) -> ReadEntry {
     ReadEntry { revision: entry.revision.0, value, has_ttl: entry.expires_at.is_some() }
 }
 
-/// Whether an entry has expired, and is hidden until it is removed.
+/// Returns whether an entry has expired. The store hides such an entry until it is removed.
 fn is_expired(entry: &Entry) -> bool {
     let expiry: Option<Timestamp> =
         entry.expires_at.as_ref().and_then(|expiry| expiry.parse().ok());

@@ -1,8 +1,10 @@
-//! Fast path of plain requests, before hyper: a short request for one key that came whole is parsed, answered and sent without header maps
-//! and body streams.
+//! A fast path that serves simple requests without hyper. A short, fully received request for a
+//! single key is parsed and served without allocating header maps or body streams.
 //!
-//! What it checks and does are calls that the views' way makes too, so that both give the same answers. Whatever it does not take goes to
-//! hyper from its first byte on. A request whose answer only hyper can send goes there with that answer: none is carried out twice.
+//! The fast path calls the same validation and service functions as the regular handlers, so both
+//! produce the same responses. Any other request is passed to hyper, starting from its first byte.
+//! If a request has already been executed but only hyper can send its response, that response is
+//! passed along too, so no request runs twice.
 
 mod request;
 mod response_buffer;
@@ -42,27 +44,29 @@ use crate::{
     views,
 };
 
-/// Answers to requests that came together are sent together, up to about so many bytes.
+/// Responses to pipelined requests are sent in one write of up to about this many bytes.
 const WRITE_BATCH_BYTES_MAX: usize = 16 << 10;
-/// Room for what is read at one time.
+/// The buffer space reserved for each read.
 const READ_BYTES: usize = 4 << 10;
-/// How long the rest of a request is waited for, as where a client sends head and body apart.
+/// How long to wait for the rest of a request, for example if the client sends the headers and the
+/// body separately.
 const PARTIAL_REQUEST_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// Whether the fast path takes what begins with these bytes.
+/// Returns whether `bytes` starts with a request that the fast path can handle.
 pub(crate) fn can_handle(bytes: &[u8]) -> bool {
     request::targets_single_key(bytes) && matches!(request::parse(bytes), ParsedRequest::Simple(_))
 }
 
-/// How the fast path ended.
+/// The reason why the fast path stopped serving a connection.
 pub(crate) enum FastPathExit {
-    /// The client has gone, or was idle for too long, or the server stops.
+    /// The client disconnected, the idle timeout expired, or the server is shutting down.
     Closed,
-    /// These bytes are hyper's. The first request among them may have its answer already.
+    /// hyper must process these bytes. If their first request has already been executed, its
+    /// response is included.
     Fallback(Vec<u8>, Option<Response>),
 }
 
-/// The fast path on one connection.
+/// The fast path's state for one connection.
 pub(crate) struct FastPath<'a> {
     app: &'a App,
     watch: &'a RequestTracker,
@@ -71,15 +75,15 @@ pub(crate) struct FastPath<'a> {
     responses: ResponseBuffer<'a>,
 }
 
-/// What became of a request.
+/// The outcome of one request on the fast path.
 enum RequestOutcome {
-    /// Its answer is among those to be sent.
+    /// The response has been added to the output buffer.
     Buffered,
-    /// Nothing was done.
+    /// The request was not executed and must be passed to hyper.
     Unhandled,
-    /// Only hyper can send its answer.
+    /// The request was executed, but only hyper can send its response.
     NeedsHyper(Response),
-    /// Its client has gone.
+    /// The client disconnected.
     Abandoned,
 }
 
@@ -98,7 +102,8 @@ impl<'a> FastPath<'a> {
         }
     }
 
-    /// Answers plain requests until another one comes. `idle` ends after the time for which an idle connection is kept.
+    /// Serves simple requests until a different kind of request arrives or the connection closes.
+    /// `idle` enforces the idle timeout.
     pub(crate) async fn serve<S, R>(
         &mut self,
         stream: &mut GuardedIo<S, R>,
@@ -117,7 +122,8 @@ impl<'a> FastPath<'a> {
         Ok(FastPathExit::Closed)
     }
 
-    /// Answers the requests that have come. How the fast path ends, where it does.
+    /// Serves all buffered requests. Returns `Some` if the fast path must stop serving this
+    /// connection.
     async fn handle_buffered<S, R>(
         &mut self,
         stream: &mut GuardedIo<S, R>,
@@ -168,7 +174,7 @@ impl<'a> FastPath<'a> {
         Ok(None)
     }
 
-    /// Reads more of a request, if it comes at once.
+    /// Waits briefly for more of a partial request and returns whether any bytes arrived.
     async fn read_remainder<S: AsyncRead + Unpin>(
         &self,
         stream: &mut S,
@@ -183,7 +189,8 @@ impl<'a> FastPath<'a> {
         Ok(read.unwrap_or(Ok(0))? > 0)
     }
 
-    /// Reads what comes next; `false` where nothing does for too long, or the client has gone, or the server stops.
+    /// Waits for more input. Returns `false` if the idle timeout expires, the client disconnects,
+    /// or the server is shutting down.
     async fn wait_for_input<S: AsyncRead + Unpin>(
         &self,
         stream: &mut S,
@@ -211,7 +218,7 @@ impl<'a> FastPath<'a> {
     async fn flush_responses<S: AsyncWrite + Unpin>(&mut self, stream: &mut S) -> io::Result<()> {
         if !self.responses.bytes.is_empty() {
             stream.write_all(&self.responses.bytes).await?;
-            // TLS may have kept a part.
+            // The TLS layer may have buffered part of the data.
             stream.flush().await?;
             self.responses.clear();
         }
@@ -220,7 +227,7 @@ impl<'a> FastPath<'a> {
         Ok(())
     }
 
-    /// Answers a request.
+    /// Executes one request and buffers its response if possible.
     async fn response(&mut self, simple: &SimpleRequest<'_>) -> io::Result<RequestOutcome> {
         let response = match (simple.kind, self.app.fast_path_state()) {
             (SimpleRequestKind::Get, Some(api)) => self.get(api, simple).await,
@@ -241,7 +248,8 @@ impl<'a> FastPath<'a> {
         }
     }
 
-    /// Reads an entry. An error is an answer that was not written yet; none, that nothing was done.
+    /// Reads an entry and buffers the response. `Err(Some(_))` is a response that has not been
+    /// buffered yet, and `Err(None)` means that the request was not executed.
     async fn get(
         &mut self,
         api: &ApiState,
@@ -267,7 +275,7 @@ impl<'a> FastPath<'a> {
         }
     }
 
-    /// Stores a value, with the same results.
+    /// Stores a value and buffers the response. Errors have the same meaning as in `get`.
     async fn put(
         &mut self,
         api: &ApiState,
@@ -300,7 +308,7 @@ impl<'a> FastPath<'a> {
     }
 }
 
-/// What a connection's last request was checked for.
+/// Caches the host and caller that were validated for the connection's previous request.
 #[derive(Default)]
 struct ConnectionAuthCache {
     host: Vec<u8>,
@@ -308,7 +316,8 @@ struct ConnectionAuthCache {
 }
 
 impl ConnectionAuthCache {
-    /// Admits a request. Where it is refused nothing is taken or reported: it goes the views' way, which answers with the reason.
+    /// Validates and admits a request. Returns `None` without side effects if it is rejected,
+    /// because the regular handler then repeats the checks and reports the reason.
     fn admit<'a>(
         &'a mut self,
         api: &'a ApiState,
@@ -324,13 +333,13 @@ impl ConnectionAuthCache {
     }
 }
 
-/// The limit of an idle connection. Its timer is set anew once it has run out, and not for each request.
+/// The idle timeout of a connection. The timer is reset only when it fires, not on every request.
 pub(crate) struct IdleTimeout<'a> {
     pub(crate) timer: Pin<&'a mut Sleep>,
     pub(crate) limit: Duration,
 }
 
-/// Reads some bytes.
+/// Appends the next available bytes to `input`.
 async fn read<S: AsyncRead + Unpin>(stream: &mut S, input: &mut Vec<u8>) -> io::Result<usize> {
     input.reserve(READ_BYTES);
     poll_fn(|cx| poll_read_buf(Pin::new(&mut *stream), cx, input)).await

@@ -1,7 +1,8 @@
-//! Parser of plain requests: HTTP/1.1 about one key, short, and with a framing that can be read in one way only.
+//! Parses simple requests, which are short HTTP/1.1 requests for a single key with unambiguous
+//! framing.
 //!
-//! It only ever says less than hyper: what it does not take, hyper gets from its first byte. It looks at bytes alone, so that a test can hold
-//! it against hyper's answers.
+//! The parser accepts a strict subset of what hyper accepts, and everything else is passed to hyper
+//! unchanged. It depends only on the input bytes, so tests can compare its results with hyper's.
 
 use axum::body::Body;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
@@ -9,12 +10,12 @@ use httparse::{Header, Status};
 
 use crate::operation::KV;
 
-/// Bytes of a head, and of a body, at most.
+/// The maximum size of the request headers, and also of the body.
 const PART_BYTES_MAX: usize = 4 << 10;
-/// Header fields.
+/// The maximum number of headers.
 const HEADER_COUNT_MAX: usize = 24;
 
-/// Fields that most clients and proxies send, and that change nothing in the answer.
+/// Headers that clients and proxies commonly send and that do not affect the response.
 const IGNORED_HEADERS: [&str; 13] = [
     "user-agent",
     "accept-encoding",
@@ -30,53 +31,55 @@ const IGNORED_HEADERS: [&str; 13] = [
     "x-forwarded-proto",
     "x-real-ip",
 ];
-/// Fields by which hyper frames messages and closes connections, beside those that are read here.
+/// Headers that affect hyper's message framing or connection handling and that this parser does not
+/// interpret.
 const FRAMING_HEADERS: [&str; 7] =
     ["transfer-encoding", "expect", "upgrade", "te", "trailer", "keep-alive", "proxy-connection"];
 
-/// What bytes begin with.
+/// The result of parsing the start of the input.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ParsedRequest<'a> {
-    /// A whole request.
+    /// A complete simple request.
     Simple(SimpleRequest<'a>),
-    /// A part of what may be one. Whether the head is whole.
+    /// An incomplete request that may turn out to be simple. The flag is true if the headers are
+    /// complete.
     Partial(bool),
-    /// Something else.
+    /// Input that must be passed to hyper.
     Other,
 }
 
-/// A plain request.
+/// A request that the fast path can handle.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SimpleRequest<'a> {
-    /// How it can be answered.
     pub(super) kind: SimpleRequestKind,
-    /// What the path has behind the beginning that all keys share.
+    /// The part of the path after the `/kv-store/v1/kv/` prefix.
     pub(super) key: &'a str,
     pub(super) host: &'a [u8],
     pub(super) authorization: Option<&'a [u8]>,
     pub(super) body: &'a [u8],
-    /// All of its bytes.
+    /// The raw bytes of the entire request.
     pub(super) bytes: &'a [u8],
 }
 
-/// What a request asks for.
+/// Determines how the fast path executes a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SimpleRequestKind {
-    /// An entry as JSON, without conditions.
+    /// An unconditional read that returns the entry as JSON.
     Get,
-    /// To store what a JSON body says, without conditions.
+    /// An unconditional write with a JSON body.
     Put,
-    /// Anything that the views must look at.
+    /// Any other request, which must go through the regular handlers.
     General,
 }
 
-/// Whether a request's path is that of a key and has no query: most of what hyper is left with is told by that alone.
+/// Returns whether the request targets a single key and has no query string. This cheap check rules
+/// out most of the requests that need hyper.
 pub(super) fn targets_single_key(bytes: &[u8]) -> bool {
     let target = bytes.splitn(3, |byte| *byte == b' ').nth(1);
     target.is_some_and(|target| target.starts_with(KV.as_bytes()) && !target.contains(&b'?'))
 }
 
-/// Looks at the first request of some bytes.
+/// Parses the first request in `bytes`.
 pub(super) fn parse(bytes: &[u8]) -> ParsedRequest<'_> {
     let mut fields = [httparse::EMPTY_HEADER; HEADER_COUNT_MAX];
     let mut request = httparse::Request::new(&mut fields);
@@ -105,7 +108,7 @@ struct SimpleRequestHeaders<'a> {
     key: &'a str,
     host: &'a [u8],
     authorization: Option<&'a [u8]>,
-    /// Of the body.
+    /// The length of the body.
     length: usize,
 }
 
@@ -154,7 +157,7 @@ impl<'a> SimpleRequestHeaders<'a> {
     }
 }
 
-/// Whether a byte means the same to every reader of a path.
+/// Returns whether all URL parsers interpret this path byte in the same way.
 const fn is_unambiguous_path_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(
@@ -170,7 +173,7 @@ fn parse_content_length(digits: &[u8]) -> Option<usize> {
 }
 
 impl SimpleRequest<'_> {
-    /// The same as the views take it.
+    /// Converts this request to the type that the regular handlers accept.
     pub(super) fn to_http_request(&self) -> Option<Request<Body>> {
         let mut fields = [httparse::EMPTY_HEADER; HEADER_COUNT_MAX];
         let mut parsed = httparse::Request::new(&mut fields);
@@ -214,7 +217,8 @@ mod tests {
     #[test]
     fn requests_from_common_clients_use_the_fast_path() {
         let get = "GET /kv-store/v1/kv/user:1/ HTTP/1.1\nHost: localhost:8000";
-        let put = "PUT /kv-store/v1/kv/a%2Fb/ HTTP/1.1\nhost: x\ncontent-type: application/json\ncontent-length: 13";
+        let put = "PUT /kv-store/v1/kv/a%2Fb/ HTTP/1.1\nhost: x\ncontent-type: application/json\n\
+         content-length: 13";
         for (head, body, expected) in [
             (get.to_owned(), "", Some(SimpleRequestKind::Get)),
             (
@@ -224,7 +228,8 @@ mod tests {
             ),
             (
                 format!(
-                    "{get}\nAccept-Encoding: identity\nConnection: keep-alive\nAuthorization: Bearer a"
+                    "{get}\nAccept-Encoding: identity\nConnection: keep-alive\n\
+                     Authorization: Bearer a"
                 ),
                 "",
                 Some(SimpleRequestKind::Get),

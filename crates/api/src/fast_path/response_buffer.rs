@@ -1,4 +1,5 @@
-//! Answers of the fast path as bytes: short ones in one piece, with the fields in the order in which hyper sends them.
+//! Serializes short fast-path responses into a single buffer, with the headers in the same order as
+//! hyper would send them.
 
 use std::{
     cell::RefCell,
@@ -18,18 +19,18 @@ use crate::{
     serializers::{entry::write_entry, time::http_date_now},
 };
 
-/// A longer body is sent as it is made, which is hyper's business.
+/// Longer bodies are left to hyper, which streams them.
 const BODY_BYTES_MAX: u64 = 16 << 10;
-/// Capacity that each buffer keeps between answers, outside the memory budget.
+/// The capacity that each buffer retains between responses. It is not charged to the memory budget.
 const RETAINED_BYTES_MAX: usize = 8 << 10;
 
-/// Answers that are to be sent together.
+/// Serialized responses that will be sent in one write.
 pub(super) struct ResponseBuffer<'a> {
     closing: &'a ConnectionCloser,
     pub(super) bytes: Vec<u8>,
-    /// The last one says that the connection is closed after it.
+    /// Whether the last response contains `Connection: close`.
     pub(super) closes_connection: bool,
-    /// A body that is being made.
+    /// Scratch space for serializing a body.
     body: Vec<u8>,
 }
 
@@ -38,7 +39,8 @@ impl<'a> ResponseBuffer<'a> {
         Self { closing, bytes: Vec::new(), closes_connection: false, body: Vec::new() }
     }
 
-    /// Adds the answer that shows an entry. `stored` names the key where it was written, and says whether it was absent before.
+    /// Appends a response that contains `entry`. For a write, `stored` contains the key and whether
+    /// the write created it.
     pub(super) fn entry(&mut self, entry: &Entry, stored: Option<(&Key, bool)>) {
         let mut body = std::mem::take(&mut self.body);
         write_entry(&mut body, entry);
@@ -73,13 +75,14 @@ impl<'a> ResponseBuffer<'a> {
         self.body = body;
     }
 
-    /// Forgets the answers once they are sent.
+    /// Empties the buffer after its contents have been sent.
     pub(super) fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(RETAINED_BYTES_MAX);
     }
 
-    /// Adds an answer of the views. Gives back one that only hyper can send: it is long, or ends the connection.
+    /// Appends a response from a regular handler. If the response is too long or closes the
+    /// connection, it is returned instead so that hyper can send it.
     pub(super) async fn push_response(
         &mut self,
         response: Response,
@@ -91,7 +94,7 @@ impl<'a> ResponseBuffer<'a> {
         }
         let (head, body) = response.into_parts();
         let body = body.collect().await?.to_bytes();
-        // Writing to a Vec can't fail.
+        // Writing to a `Vec` cannot fail.
         let _ = write!(self.bytes, "HTTP/1.1 {}\r\n", head.status);
         for (name, value) in &head.headers {
             write_header(&mut self.bytes, name.as_str(), value.as_bytes());
@@ -102,7 +105,7 @@ impl<'a> ResponseBuffer<'a> {
         Ok(None)
     }
 
-    /// Adds the fields that each answer has, and the end of the head.
+    /// Appends the headers common to all responses and the blank line that ends the headers.
     fn finish_headers(&mut self, length: Option<usize>) {
         let out = &mut self.bytes;
         if self.closing.is_draining() {
@@ -128,12 +131,12 @@ fn write_header(out: &mut Vec<u8>, name: &str, value: &[u8]) {
 }
 
 fn write_number(out: &mut Vec<u8>, number: u64) {
-    // Writing to a Vec can't fail.
+    // Writing to a `Vec` cannot fail.
     let _ = write!(out, "{number}");
 }
 
 fn write_date(out: &mut Vec<u8>) {
-    /// For how long a text is used again.
+    /// How long a formatted date is reused.
     const CACHE_DURATION: Duration = Duration::from_millis(500);
     thread_local!(static CACHED_DATE: RefCell<(Option<Instant>, String)> = const { RefCell::new((None, String::new())) });
     CACHED_DATE.with_borrow_mut(|(formatted_at, text)| {
@@ -165,7 +168,7 @@ mod tests {
         let entry = Entry::new(Key::new("a").unwrap(), header, Value::from("\u{1}".repeat(4_096)));
         let mut responses = ResponseBuffer::new(&closing);
         responses.entry(&entry, None);
-        assert!(responses.bytes.len() > 3 * RETAINED_BYTES_MAX, "each byte is escaped");
+        assert!(responses.bytes.len() > 3 * RETAINED_BYTES_MAX, "every byte should be escaped");
         responses.clear();
         assert!(responses.bytes.capacity().max(responses.body.capacity()) <= RETAINED_BYTES_MAX);
     }

@@ -1,4 +1,4 @@
-//! The members of an entry in each schema that shows one, from the list of `WireEntry`.
+//! Adds the fields listed by `WireEntry` to every OpenAPI schema that contains an entry.
 
 use kvstore_types::{MemberForm, WireEntry, WireMember};
 use utoipa::{
@@ -9,7 +9,7 @@ use utoipa::{
     },
 };
 
-/// Adds the members that a schema does not describe in its own way.
+/// Adds each entry field that a schema does not already define.
 pub(super) struct AddEntryFields;
 
 impl Modify for AddEntryFields {

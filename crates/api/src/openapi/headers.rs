@@ -1,4 +1,4 @@
-//! Response headers in the OpenAPI document.
+//! Adds the response headers to the OpenAPI document.
 
 use http::Method;
 use utoipa::openapi::{
@@ -8,31 +8,38 @@ use utoipa::openapi::{
 
 use crate::operation::Route;
 
-/// The headers, with their meanings and an example.
+/// The name, description and example of each response header.
 #[rustfmt::skip]
 const HEADERS: [(&str, &str, &str); 19] = [
-    ("Accept-Encoding", "The codings that a body may have: none. Where it has one", "identity"),
-    ("Accept-Patch", "The media types that a patch may have", "application/merge-patch+json, application/json"),
-    ("Accept-Ranges", "`bytes` where the answer is the value itself, of which a part can be asked for", "bytes"),
-    ("Cache-Control", "`no-cache`, or `no-store` for what expires and for problems", "no-cache"),
-    ("Content-Disposition", "Of a backup: a name to save it under", "attachment; filename=\"kvstore-backup.tar\""),
-    ("Content-Range", "Which bytes these are, and how many the value has", "bytes 0-1023/146515"),
-    ("Content-Security-Policy", "Of a page: it loads from this server and from nowhere else", "default-src 'none'; script-src 'self'"),
-    ("ETag", "The revision, in quotes; of a file, a hash", "\"42\""),
-    ("Idempotency-Replayed", "`true` where this is the first answer under the idempotency key, given again", "true"),
-    ("KV-Applied-Revision", "With `consistency=stale`: what this node has applied", "42"),
-    ("KV-Key", "The key, percent-encoded. A client that sent another one knows that its path was rewritten on the way", "fruit%2Fapple"),
-    ("Location", "The key's path", "/kv-store/v1/kv/fruit%2Fapple/"),
-    ("Preference-Applied", "`return=minimal` where the short answer was asked for", "return=minimal"),
-    ("Referrer-Policy", "Of a page", "no-referrer"),
-    ("Retry-After", "Seconds after which to try again", "1"),
-    ("Vary", "The answer depends on these headers of the request", "Accept"),
-    ("WWW-Authenticate", "How to send the token", "Bearer realm=\"kvstore\""),
-    ("X-Content-Type-Options", "The content is what Content-Type says", "nosniff"),
-    ("X-Request-Id", "Names the request in the server's log: the id that was sent, or on a problem one of the server's own", "5f6c3ad20e9b7184-42"),
+    ("Accept-Encoding", "Sent if the request body was encoded. The server accepts only unencoded \
+        bodies.", "identity"),
+    ("Accept-Patch", "The media types that are accepted for a patch.", "application/merge-patch+json, application/json"),
+    ("Accept-Ranges", "`bytes` if the response body is the raw value, which supports range \
+        requests.", "bytes"),
+    ("Cache-Control", "`no-store` for errors and for entries that expire, otherwise `no-cache`.", "no-cache"),
+    ("Content-Disposition", "The suggested file name for the backup.", "attachment; filename=\"kvstore-backup.tar\""),
+    ("Content-Range", "The byte range in the response and the total size of the value.", "bytes 0-1023/146515"),
+    ("Content-Security-Policy", "Restricts the page to loading resources from this server.", "default-src 'none'; script-src 'self'"),
+    ("ETag", "The entry's revision in quotes. For a static file, a hash of its content.", "\"42\""),
+    ("Idempotency-Replayed", "`true` if this is a replay of the original response for the \
+        idempotency key.", "true"),
+    ("KV-Applied-Revision", "The latest revision that this node has applied. Sent with \
+        `consistency=stale`.", "42"),
+    ("KV-Key", "The percent-encoded key that the server received. If it differs from the key that \
+        you sent, the path was rewritten in transit.", "fruit%2Fapple"),
+    ("Location", "The path of the created resource.", "/kv-store/v1/kv/fruit%2Fapple/"),
+    ("Preference-Applied", "`return=minimal` if the client requested a minimal response.", "return=minimal"),
+    ("Referrer-Policy", "Prevents the page from sending a `Referer` header.", "no-referrer"),
+    ("Retry-After", "The number of seconds to wait before retrying.", "1"),
+    ("Vary", "The request headers that the response depends on.", "Accept"),
+    ("WWW-Authenticate", "The authentication scheme to use for the token.", "Bearer realm=\"kvstore\""),
+    ("X-Content-Type-Options", "Prevents browsers from guessing a type other than the one in \
+        `Content-Type`.", "nosniff"),
+    ("X-Request-Id", "Identifies the request in the server log. This is the ID that the client \
+        sent. If it sent none, the server generates one for error responses.", "5f6c3ad20e9b7184-42"),
 ];
 
-/// Adds the headers to the parts that the document shares.
+/// Adds the header definitions to the document's shared components.
 pub(super) fn add_components(components: &mut Components) {
     for (name, description, example) in HEADERS {
         let mut header = Header::new(ObjectBuilder::new().schema_type(Type::String));
@@ -42,7 +49,8 @@ pub(super) fn add_components(components: &mut Components) {
     }
 }
 
-/// Adds the headers of each answer: those that the operation's view names, and those that all of its kind have.
+/// Adds headers to each response of an operation. These are the headers declared by the handler and
+/// those implied by the route and status.
 pub(super) fn add_to_operation(operation: &mut OpenApiOperation, route: &Route) {
     let responses = &mut operation.responses.responses;
     let header_names = |response: &RefOr<Response>| match response {
@@ -66,7 +74,7 @@ fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
     let is_problem = status >= 400;
     let is_kv = route.operation.can_be_shed();
     let is_write = route.operation.is_write();
-    // With 200, DELETE tells of a range, which takes no idempotency key.
+    // A DELETE returns 200 only for a range delete, which does not support idempotency keys.
     let is_range_delete = route.method == Method::DELETE && status == 200;
     let is_single_key = route.has_key() && !is_range_delete;
     let groups: [(bool, &[&'static str]); 15] = [
@@ -77,7 +85,8 @@ fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
         (matches!(status, 429 | 503), &["Retry-After"]),
         (status == 415, &["Accept-Encoding"]),
         (route.method == Method::PATCH && status == 415, &["Accept-Patch"]),
-        // The key of a write is known before anything can go wrong but what every operation has in common.
+        // A write parses its key first, so `KV-Key` is present on every response except for errors
+        // from the middleware.
         (is_write && is_single_key, &["KV-Key"]),
         (
             is_write

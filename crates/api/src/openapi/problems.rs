@@ -1,5 +1,6 @@
-//! Errors in the OpenAPI document: which problems each operation can answer with, one example of every kind, and the table of all
-//! kinds. Types, titles and statuses are those of `problem.rs`.
+//! Adds errors to the OpenAPI document: the problems that each operation can return, an example of
+//! each problem type, and a table of all types. The types, titles and statuses come from
+//! `problem.rs`.
 
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -18,7 +19,7 @@ use crate::{
 
 pub(super) const PROBLEM_MEDIA_TYPE: &str = "application/problem+json";
 
-/// Problems of every operation: what comes before any view has a say.
+/// Problems that any operation can return because they do not depend on its handler.
 const COMMON_PROBLEMS: &[Kind] = &[
     Kind::BadRequest,
     Kind::HeaderTimeout,
@@ -37,7 +38,7 @@ const WRITE_PROBLEMS: &[Kind] = &[
     Kind::NoSpace,
 ];
 
-/// The kinds that an operation can answer with.
+/// Returns the problem kinds that an operation can return.
 fn kinds(documented: &OpenApiOperation, route: &Route) -> Vec<Kind> {
     let operation = route.operation;
     let groups: [(bool, &[Kind]); 8] = [
@@ -58,7 +59,7 @@ fn kinds(documented: &OpenApiOperation, route: &Route) -> Vec<Kind> {
         .collect()
 }
 
-/// Adds the problems of an operation to what its view says of its answers.
+/// Adds an operation's error responses to the responses that its handler declares.
 pub(super) fn add_to_operation(documented: &mut OpenApiOperation, route: &Route) {
     let mut by_status: BTreeMap<u16, Vec<Kind>> = BTreeMap::new();
     for kind in kinds(documented, route) {
@@ -86,55 +87,66 @@ pub(super) fn add_to_operation(documented: &mut OpenApiOperation, route: &Route)
     }
 }
 
-/// What a status means, whatever the operation.
+/// Returns the generic description of an error status.
 fn status_description(status: u16) -> &'static str {
     match status {
-        400 => {
-            "The request can't be understood, or it asks for what is not allowed; `detail` says what to change"
-        }
-        401 => "A valid token is needed",
+        400 => "The request is malformed or invalid. `detail` explains what to change.",
+        401 => "A valid token is required.",
         403 => {
-            "The token does not have the right, or not for these keys; or a page of another origin sent the request, and no token is set"
+            "The token lacks the required permission or does not cover these keys. A server \
+             without a token also returns this status for a request from a page of another \
+             origin."
         }
-        404 => "There is no such key, no such token, or no such file",
-        408 => "The request did not arrive in time",
+        404 => "The key, token or file does not exist.",
+        408 => "The request did not arrive in time.",
         409 => {
-            "The patch does not fit the value; the tokens can't be changed so; too many backups are under way; or the cluster's nodes can't be changed so"
+            "The request conflicts with the current state. The patch cannot be applied to the \
+             value, the token or cluster membership change is not possible, or too many backups \
+             are in progress."
         }
         412 => {
-            "A condition did not hold: nothing is changed. `ETag` names the current revision where one key is written"
+            "A precondition failed and nothing was changed. For a single-key write, `ETag` \
+             contains the current revision."
         }
-        413 => "Over a limit, which is named",
-        415 => "The body has a media type or a coding that is not taken",
-        416 => "The range lies behind the end of the value, whose length `Content-Range` tells",
-        421 => "The request is for another host",
-        422 => "The idempotency key was used for another request",
+        413 => "The request exceeds a limit. `detail` names the limit.",
+        415 => "The media type or content encoding of the body is not supported.",
+        416 => {
+            "The range starts after the end of the value. `Content-Range` contains the size of \
+             the value."
+        }
+        421 => "The host in the `Host` header is not allowed.",
+        422 => "The idempotency key was already used for a different request.",
         429 => {
-            "The token allows fewer requests a second: nothing was done. `Retry-After` says when to come back"
+            "The token's rate limit was exceeded and the request was not executed. Retry after \
+             the delay in `Retry-After`."
         }
-        431 => "The head is too large",
+        431 => "The request headers are too large.",
         500 => {
-            "Stored data could not be read, or the server failed; a write says in `outcome` what became of it"
+            "Stored data could not be read, or an internal error occurred. For a write, `outcome` \
+             indicates whether it may have been applied."
         }
-        501 => "This store can't do that",
+        501 => "This deployment or configuration does not support the operation.",
         503 => {
-            "Overloaded, or the store can't serve now: nothing was done. `Retry-After` says when to come back"
+            "The server is overloaded or temporarily unavailable, and the request was not \
+             executed. Retry after the delay in `Retry-After`."
         }
         504 => {
-            "The outcome of the write is unknown: read before repeating it, or repeat it under its idempotency key"
+            "The write may or may not have been applied. Read the key before retrying, or retry \
+             with the same idempotency key."
         }
-        507 => "Too little disk space: nothing was done",
-        _ => "A problem",
+        507 => "There is not enough disk space, so the request was not executed.",
+        _ => "The request failed.",
     }
 }
 
-/// A write that fails with a 5xx also says what became of it.
+/// Returns the name of a problem's example. Writes have separate 5xx examples because those include
+/// `outcome`.
 fn example_name(kind: Kind, is_write: bool) -> String {
     let suffix = if is_write && kind.row().0.is_server_error() { "-of-a-write" } else { "" };
     format!("{}{suffix}", kind.row().1)
 }
 
-/// Adds the examples to the parts that the document shares.
+/// Adds the examples to the document's shared components.
 pub(super) fn add_components(components: &mut Components) {
     for &kind in Kind::ALL {
         for is_write in [false, true] {
@@ -182,58 +194,81 @@ fn document(kind: Kind, is_write: bool) -> Value {
 #[rustfmt::skip]
 const fn example_detail(kind: Kind) -> &'static str {
     match kind {
-        Kind::BadRequest          => "The body broke off or is not framed as HTTP asks.",
+        Kind::BadRequest          => "The request body was interrupted or has invalid HTTP \
+            framing.",
         Kind::BadKey              => "The key has 300 characters; the limit is 255.",
-        Kind::BadQuery            => "consistency is linearizable or stale.",
-        Kind::BadJson             => "The body is not valid JSON: expected `,` or `}` at line 1 column 17.",
-        Kind::BadBody            => "The body has 2 faults; see errors.",
-        Kind::BadCondition        => "If-Match takes * or one ETag as this server gives it, like \"42\".",
+        Kind::BadQuery            => "consistency must be linearizable or stale.",
+        Kind::BadJson             => "The body is not valid JSON: expected `,` or `}` at line 1 \
+            column 17.",
+        Kind::BadBody            => "The body has 2 validation errors. See errors.",
+        Kind::BadCondition        => "If-Match must be * or a single ETag returned by this \
+            server, such as \"42\".",
         Kind::Unauthorized        => "Send a token as \"Authorization: Bearer <token>\".",
-        Kind::Forbidden           => "The right write is missing for \"user:1\"; the token may write only keys that begin with \"todo:\".",
-        Kind::CrossOrigin         => "A page of another origin sent this request; allow the origin with KVSTORE_CORS_ORIGINS, or set KVSTORE_TOKEN.",
-        Kind::UnknownPath         => "There is nothing at this path; keys are at /kv-store/v1/kv/<key>/.",
+        Kind::Forbidden           => "The token lacks the write permission for \"user:1\"; it may \
+            only write keys that start with \"todo:\".",
+        Kind::CrossOrigin         => "This request came from a page of another origin. Allow the \
+            origin with KVSTORE_CORS_ORIGINS, or set KVSTORE_TOKEN.",
+        Kind::UnknownPath         => "This path does not exist. Keys are at \
+            /kv-store/v1/kv/<key>/.",
         Kind::KeyNotFound         => "The key does not exist, or it has expired.",
-        Kind::MethodNotAllowed    => "This path takes GET, PUT, PATCH, HEAD, DELETE.",
-        Kind::BodyTimeout         => "No further part of the body arrived in time.",
-        Kind::HeaderTimeout         => "Send the whole head of the request at once.",
-        Kind::TooManyBackups      => "As many backups as can be are under way already; wait for the end of one, or end its client, and try again.",
-        Kind::TokenConflict         => "There is a token with this name; revoke it first, or choose another.",
+        Kind::MethodNotAllowed    => "This path allows only GET, PUT, PATCH, HEAD, DELETE.",
+        Kind::BodyTimeout         => "The request body did not arrive in time.",
+        Kind::HeaderTimeout         => "The request headers did not arrive in time. Send all \
+            headers without pausing.",
+        Kind::TooManyBackups      => "The maximum number of backups is already in progress. Wait \
+            for one to finish or stop its client, and then retry.",
+        Kind::TokenConflict         => "A token with this name already exists. Revoke it first, \
+            or choose a different name.",
         Kind::TokenNotFound       => "There is no token with this name.",
-        Kind::RateLimited         => "The token allows fewer requests a second; try again later.",
-        Kind::PatchConflict               => "The patch does not fit: the value is not a whole number of 64 bits.",
-        Kind::MembershipConflict        => "The nodes of the cluster can't be changed so: http://n4:8000 has data of a cluster; give it an empty data directory.",
-        Kind::ChangesPurged       => "The changes after this cursor are not kept any more, or it is another store's; leave the cursor out, list the keys, and read on from there.",
-        Kind::PreconditionFailed  => "The condition did not hold: the key has revision 42.",
-        Kind::TooLarge            => "The body has 67108865 bytes; the limit is 67108864 (max_body_bytes).",
-        Kind::MediaType           => "This operation takes JSON; send Content-Type: application/json.",
-        Kind::RangeNotSatisfiable          => "The value has 5 bytes; ask for a range that begins before its end.",
-        Kind::WrongHost           => "The Host header names a host that this server does not answer for; allow it with KVSTORE_ALLOWED_HOSTS.",
-        Kind::IdempotencyMismatch => "This idempotency key was used before with another payload; send a new key with a new request.",
+        Kind::RateLimited         => "The token's rate limit was exceeded; try again later.",
+        Kind::PatchConflict               => "The patch cannot be applied: the value is not a \
+            64-bit integer.",
+        Kind::MembershipConflict        => "The cluster membership cannot be changed: \
+            http://n4:8000 already contains cluster data; start it with an empty data directory.",
+        Kind::ChangesPurged       => "The changes after this cursor are no longer retained, or \
+            the cursor belongs to a different store. Request a new cursor by omitting it, list \
+            the keys, and then continue from the new cursor.",
+        Kind::PreconditionFailed  => "The precondition failed: the key has revision 42.",
+        Kind::TooLarge            => "The body has 67108865 bytes; the limit is 67108864 \
+            (max_body_bytes).",
+        Kind::MediaType           => "This operation requires JSON. Send Content-Type: \
+            application/json.",
+        Kind::RangeNotSatisfiable          => "The value has 5 bytes. Request a range that starts \
+            before its end.",
+        Kind::WrongHost           => "The host in the Host header is not allowed. To allow it, \
+            add it to KVSTORE_ALLOWED_HOSTS.",
+        Kind::IdempotencyMismatch => "This idempotency key was already used with a different \
+            payload. Use a new key for each new request.",
         Kind::HeadersTooLarge        => "The request has 70 header fields; the limit is 64.",
-        Kind::Internal            => "Reading stored data failed; see the server's log.",
-        Kind::NotSupported        => "This store keeps its data in memory alone, so there are no files to copy.",
-        Kind::Overloaded          => "Too many requests are under way; try again later.",
+        Kind::Internal            => "Stored data could not be read. See the server log.",
+        Kind::NotSupported        => "This operation is not supported: the data is stored in \
+            PostgreSQL; back it up with PostgreSQL's own tools (pg_dump, pg_basebackup).",
+        Kind::Overloaded          => "Too many requests are in flight; try again later.",
         Kind::Unavailable         => "The server is shutting down.",
-        Kind::OutcomeUnknown      => "A write to the disk has stalled. The write may have been applied or not; read the key before repeating it, or repeat it under its idempotency key.",
-        Kind::NoSpace             => "There is no room for the write: free disk space is below 268435456 bytes; delete keys or make room on the disk. Deletes are still taken.",
+        Kind::OutcomeUnknown      => "A disk write has stalled. The write may or may not have \
+            been applied; read the key before retrying, or retry with the same idempotency key.",
+        Kind::NoSpace             => "There is not enough disk space for the write: free disk \
+            space is below 268435456 bytes; delete keys or free up disk space. Deletes are still \
+            accepted.",
     }
 }
 
 fn example_errors(kind: Kind) -> Option<Value> {
     (kind == Kind::BadBody).then(|| {
         json!([
-            { "pointer": "/items/3/ttl", "detail": "it must be a whole number of seconds from 1 to 315360000" },
-            { "pointer": "/items/4/value", "detail": "the member is missing" },
+            { "pointer": "/items/3/ttl", "detail": "ttl must be an integer number of seconds from \
+                1 to 315360000" },
+            { "pointer": "/items/4/value", "detail": "the field is missing" },
         ])
     })
 }
 
-/// All kinds as a table, for the document's description.
+/// Returns a Markdown table of all problem types for the document's introduction.
 pub(super) fn table() -> String {
     let mut table = String::from("| Type | Status | Meaning |\n|---|---|---|\n");
     for &kind in Kind::ALL {
         let (status, slug, title) = kind.row();
-        // Writing to a String can't fail.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(table, "| `{TYPE_PREFIX}{slug}` | {} | {title} |", status.as_u16());
     }
     table

@@ -1,4 +1,5 @@
-//! Problems that many operations answer with alike are written down once: the document stays small enough to read.
+//! Moves identical error responses into the document's shared components, which keeps the document
+//! small enough to read.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use utoipa::openapi::{Components, Ref, RefOr, Response, path::Operation as OpenA
 
 use super::problems::PROBLEM_MEDIA_TYPE;
 
-/// Responses by what they say, each with its name.
+/// The distinct error responses, and a map from each serialized response to its component name.
 #[derive(Default)]
 pub(super) struct SharedResponses {
     names: BTreeMap<String, String>,
@@ -14,8 +15,9 @@ pub(super) struct SharedResponses {
 }
 
 impl SharedResponses {
-    /// Takes the problems of an operation and leaves references to them. Done operation by operation, since all the copies together
-    /// would take many times the memory of the document.
+    /// Replaces an operation's error responses with references. This is called for one operation at
+    /// a time because holding all duplicates at once would use many times the memory of the final
+    /// document.
     pub(super) fn extract_from(&mut self, operation: &mut OpenApiOperation) {
         for (status, response) in &mut operation.responses.responses {
             let RefOr::T(inline) = &*response else { continue };
@@ -27,12 +29,13 @@ impl SharedResponses {
         }
     }
 
-    /// Puts them into the parts that the document shares.
+    /// Adds the collected responses to the document's shared components.
     pub(super) fn add_components(self, components: &mut Components) {
         components.responses.extend(self.responses);
     }
 
-    /// The name of a response, a new one where none says the same. `None` where it can't be told.
+    /// Returns the component name for `response`, and registers it if no identical response exists.
+    /// Returns `None` if it cannot be serialized.
     fn name(&mut self, status: &str, response: &Response) -> Option<String> {
         let serialized = serde_json::to_string(response).ok()?;
         if let Some(name) = self.names.get(&serialized) {

@@ -1,29 +1,40 @@
-//! Generates `docs/reference/errors.md` from the problem types and the reason codes. The binary's crate generates the other pages.
+//! Generates `docs/reference/errors.md` from the problem types and the reason codes. The binary's
+//! crate generates the other pages.
 #![cfg(test)]
 
 use std::{fs, path::Path};
 
 use super::{Kind, Reason, TYPE_PREFIX, from_rejection};
 
-const HEADER: &str = "<!-- Generated from the source code. Do not edit this page. Run `make reference` to update it. -->";
+const HEADER: &str = "<!-- Generated from the source code. Do not edit this page. Run `make \
+    reference` to update it. -->";
 
-const REASON_CODES: &str = "Errors with status 429, 503, 504 or 507 include a `reason`. The same code labels `kvstore_refusals_total` \
-    and appears in the log, at most once every 10 seconds for each reason. Underlying disk and database errors are logged with the \
-    response's `request_id`. A follower passes on its leader's reason and names the leader in `detail`. The node that responds to the \
-    client counts the error.\n\n\
-    After 429, 503 or 507, the write was not applied. After 504, [its outcome is unknown](../concepts.md#write-outcomes).";
+const REASON_CODES: &str = "Errors with status 429, 503, 504 or 507 include a `reason`. The same \
+    code labels `kvstore_refusals_total` and appears in the log, at most once every 10 seconds \
+    for each reason. Underlying disk and database errors are logged with the response's \
+    `request_id`. A follower passes on its leader's reason and names the leader in `detail`. The \
+    node that responds to the client counts the error.\n\n\
+    After 429, 503 or 507, the write was not applied. After 504, [its outcome is \
+    unknown](../concepts.md#write-outcomes).";
 
 pub(super) fn page() -> String {
     let types: String = Kind::ALL.iter().map(|kind| type_row(*kind)).collect();
     let reasons: String = Reason::ALL.iter().map(|reason| reason_row(*reason)).collect();
     format!(
-        "{HEADER}\n\n# Errors\n\n\
+        "{HEADER}\n\n\
+         # Errors\n\n\
          The REST API reports errors as `application/problem+json` documents (RFC 9457).\n\n\
          ## Problem types\n\n\
-         The `type` field is `{TYPE_PREFIX}` followed by one of these names. The `detail` field explains the specific error.\n\n\
-         | Type | Status | Title |\n|---|---|---|\n{types}\n\
-         ## Reason codes\n\n{REASON_CODES}\n\n\
-         | Reason | Status | Meaning | What to do |\n|---|---|---|---|\n{reasons}"
+         The `type` field is `{TYPE_PREFIX}` followed by one of these names. The `detail` \
+         field explains the specific error.\n\n\
+         | Type | Status | Title |\n\
+         |---|---|---|\n\
+         {types}\n\
+         ## Reason codes\n\n\
+         {REASON_CODES}\n\n\
+         | Reason | Status | Meaning | What to do |\n\
+         |---|---|---|---|\n\
+         {reasons}"
     )
 }
 
@@ -40,7 +51,8 @@ fn reason_row(reason: Reason) -> String {
     let [meaning, advice] = <[&str; 2]>::from(paragraphs)
         .map(|text| text.split_whitespace().collect::<Vec<_>>().join(" "));
     let (status, _) = from_rejection(reason.into()).document("-", true);
-    // The code that reports a reason decides whether the outcome is unknown, so only the doc comment records that 504 is possible.
+    // The code that reports a reason decides whether the outcome is unknown, so only the doc
+    // comment records that 504 is possible.
     let other_status = if meaning.contains("504") { ", 504" } else { "" };
     format!("| `{}` | {}{other_status} | {meaning} | {advice} |\n", reason.code(), status.as_u16())
 }

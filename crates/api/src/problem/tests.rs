@@ -1,4 +1,5 @@
-//! The table of kinds, and the four places that name a refusal's reason.
+//! Tests that problem types are unique, and that responses, metrics, logs and the manual use the
+//! same reason codes.
 
 use std::{collections::BTreeSet, io::Read as _, sync::Mutex};
 
@@ -44,7 +45,7 @@ fn reason_codes_match_in_responses_metrics_logs_and_manual() {
         assert_eq!(
             log.matches(&format!("requests are refused reason=\"{code}\"")).count(),
             1,
-            "one line for both: {log}"
+            "both rejections should produce a single log line: {log}"
         );
     }
     assert!(recorder.handle().render().contains("kvstore_shed_total 2\n"));

@@ -1,24 +1,28 @@
-//! Content negotiation (`Accept`): JSON, or the value's bytes (RFC 9110, 12.5.1).
+//! Uses the `Accept` header to choose between JSON and the raw value (RFC 9110, 12.5.1).
 
 use http::{HeaderMap, header};
 use kvstore_types::MediaType;
 
 use super::headers::essence_of;
 
-/// The form of an answer.
+/// The format of a response body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResponseFormat {
     Json,
     Raw,
 }
 
-/// How a media range fits: by name, by its type, by `*/*`.
+/// The specificity and weight of a matching media range. Specificity is 3 for an exact match, 2 for
+/// `type/*`, and 1 for `*/*`.
 type RangeMatch = (u8, u16);
 
-/// The form that `Accept` prefers for a value of this type. JSON unless the bytes are asked for more: by a greater weight, or by name
-/// against a wildcard. What accepts neither gets JSON: an answer that can be read is worth more than a 406.
+/// Returns the format that `Accept` prefers for a value with the media type `stored`.
 ///
-/// The type counts where it is one of pictures, sound or films, which nobody wants as base64: an `<img>` asks for `image/*`.
+/// The result is JSON unless the raw value has a higher weight, or the same weight and a more
+/// specific match. A client that accepts neither format also gets JSON, which is more useful than a 406.
+///
+/// The stored type is considered only for images, audio and video, which clients do not want as
+/// base64. For example, an `<img>` element requests `image/*`.
 pub(crate) fn negotiate_format(headers: &HeaderMap, stored: Option<&MediaType>) -> ResponseFormat {
     if headers.get(header::ACCEPT).is_none_or(|accept| accept == "*/*") {
         return ResponseFormat::Json;
@@ -33,14 +37,15 @@ pub(crate) fn negotiate_format(headers: &HeaderMap, stored: Option<&MediaType>) 
     if is_raw { ResponseFormat::Raw } else { ResponseFormat::Json }
 }
 
-/// Whether the media type is preferred to `application/json`.
+/// Returns whether `Accept` prefers the given media type to `application/json`.
 pub(crate) fn prefers(headers: &HeaderMap, kind: &str, subtype: &str) -> bool {
     let (candidate, json) =
         (best_match(headers, kind, subtype), best_match(headers, "application", "json"));
     candidate.1 > json.1 || (candidate.1 == json.1 && candidate.1 > 0 && candidate.0 > json.0)
 }
 
-/// The weight of the range that fits best, in thousandths.
+/// Returns the specificity and weight of the most specific matching range. The weight is in
+/// thousandths.
 fn best_match(headers: &HeaderMap, kind: &str, subtype: &str) -> RangeMatch {
     let ranges = headers
         .get_all(header::ACCEPT)

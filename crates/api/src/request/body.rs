@@ -1,4 +1,5 @@
-//! Request bodies: received within their limits, the byte budget and a least rate.
+//! Receives request bodies and enforces the size limits, the memory budget, and a minimum upload
+//! rate.
 
 use std::{
     future::{Future, poll_fn},
@@ -22,17 +23,17 @@ use crate::{
     state::Api,
 };
 
-/// Memory that a body gets at first, unless more of it is there or it is shorter.
+/// The maximum initial capacity of a body buffer, unless more than this has already arrived.
 const INITIAL_CAPACITY_BYTES: usize = 64 << 10;
 
-/// A limit with the name of its setting.
+/// A body size limit and the name of the setting that controls it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BodyLimit {
     pub(crate) bytes: usize,
     pub(crate) name: &'static str,
 }
 
-/// A body that has arrived, with its share of the budget.
+/// A fully received body and its reservation in the memory budget.
 #[derive(Debug)]
 pub(crate) struct ReceivedBody<'a> {
     pub(crate) bytes: Vec<u8>,
@@ -40,16 +41,17 @@ pub(crate) struct ReceivedBody<'a> {
 }
 
 impl ReceivedBody<'_> {
-    /// The bytes, and the share that they and what is made of them take.
+    /// Returns the bytes and the reservation, which also covers the values parsed from them.
     pub(crate) fn into_parts(self) -> (Vec<u8>, Reservation) {
         (self.bytes, self.upload.finish())
     }
 
-    /// Gives the body up for a batch of so many items and bytes that was parsed from it, which takes more where items are short, and
-    /// less where values were base64. The share that is left is held until the answer is sent.
+    /// Drops the body and resizes its reservation for the parsed batch, which has `items` items and
+    /// `weight` bytes. The batch needs more memory than the body if its items are short, and less
+    /// if its values were base64. The reservation is held until the response is sent.
     ///
     /// # Errors
-    /// 503 without room. Nothing was written yet.
+    /// Returns 503 if the memory budget is exhausted. Nothing has been written at that point.
     pub(crate) async fn into_batch_reservation(
         self,
         api: &Api<'_>,
@@ -59,23 +61,25 @@ impl ReceivedBody<'_> {
         let Self { bytes, mut upload } = self;
         drop(bytes);
         let needed = peak_memory(weight) + (items * ITEM_OVERHEAD_BYTES) as u64;
-        // One whose body just fitted is not refused for what surrounds its items.
+        // Cap the reservation so that a body that just fit the budget is not rejected for its
+        // per-item overhead.
         upload.resize(needed.min(api.service.budget().limit())).await?;
         Ok(upload.finish())
     }
 }
 
-/// What a body or a batch of so many bytes takes, at most: while it is parsed, as it arrived and as values; then as values and as
-/// the engine's write.
+/// Returns the peak memory needed for a body or batch of `bytes` bytes. The raw body and the values
+/// coexist during parsing, and the values and the storage engine's write batch coexist afterward.
 const fn peak_memory(bytes: usize) -> u64 {
     bytes as u64 * BODY_COPIES
 }
 
-/// Receives a body. Room for each piece, and for the copies that will be made of it, is taken out of the budget as it comes: a length
-/// that was only promised takes nothing from others.
+/// Receives a body. Memory for each chunk and its later copies is reserved as the chunk arrives, so
+/// a client cannot exhaust the budget just by declaring a large length.
 ///
 /// # Errors
-/// 413 over the limit, 503 without room, 408 where it is too slow, 400 where it breaks off.
+/// Returns 413 if the body exceeds the limit, 503 if the memory budget is exhausted, 408 if the
+/// upload is too slow, and 400 if it is interrupted.
 pub(crate) async fn receive<'a>(
     api: &'a Api<'_>,
     headers: &HeaderMap,
@@ -106,7 +110,8 @@ pub(crate) async fn receive<'a>(
             .resize(peak_memory(length))
             .await
             .map_err(|error| Problem::from(error).close())?;
-        // A small body is there at once, mostly; a large one gets no more memory than twice what has come.
+        // A small body usually arrives in one chunk. For a large body, the buffer never grows
+        // beyond twice the bytes received.
         let additional = if received.bytes.is_empty() {
             declared.clamp(data.len(), data.len().max(INITIAL_CAPACITY_BYTES))
         } else {
@@ -119,7 +124,7 @@ pub(crate) async fn receive<'a>(
     Ok(received)
 }
 
-/// The length that the head declares; 0 where it declares none.
+/// Returns the value of `Content-Length`, or 0 if there is none.
 fn declared_length(headers: &HeaderMap) -> u64 {
     headers
         .get(header::CONTENT_LENGTH)
@@ -127,13 +132,14 @@ fn declared_length(headers: &HeaderMap) -> u64 {
         .unwrap_or(0)
 }
 
-/// The least rate of an upload: in each period a part of some size must come, or the rest. A body that trickles holds memory too.
+/// Enforces a minimum upload rate, because a slow upload also holds memory. In each period, either
+/// `BODY_PROGRESS_BYTES` or the rest of the body must arrive.
 struct UploadDeadlines {
     period: Duration,
-    /// When the part must be there, and how much of it has come.
+    /// The end of the current period. `bytes` counts the bytes received in it.
     period_end: Instant,
     bytes: usize,
-    /// When the whole body must be there.
+    /// The deadline for the entire body.
     deadline: Instant,
 }
 
@@ -158,10 +164,10 @@ impl UploadDeadlines {
 
     fn timed_out(&self) -> Problem {
         let detail = if self.deadline <= self.period_end {
-            "The body took too long to arrive.".to_owned()
+            "The request body did not arrive in time.".to_owned()
         } else {
             format!(
-                "The body arrives too slowly: send at least {BODY_PROGRESS_BYTES} bytes in {} s.",
+                "The upload is too slow. Send at least {BODY_PROGRESS_BYTES} bytes every {} s.",
                 self.period.as_secs_f32()
             )
         };
@@ -169,7 +175,7 @@ impl UploadDeadlines {
     }
 }
 
-/// The next piece of a body. A piece that is there already costs no timer.
+/// Returns the next chunk of a body. No timer is created if the chunk is already available.
 async fn next_data(
     api: &Api<'_>,
     body: &mut Body,
@@ -194,13 +200,13 @@ async fn next_data(
             None => return Ok(None),
             Some(Ok(frame)) => match frame.into_data() {
                 Ok(data) => return Ok(Some(data)),
-                // Trailers say nothing that this server takes.
+                // Trailers are ignored.
                 Err(_) => continue,
             },
             Some(Err(_)) => {
                 return Err(Problem::new(
                     Kind::BadRequest,
-                    "The body broke off or is not framed as HTTP asks.",
+                    "The request body was interrupted or has invalid HTTP framing.",
                 )
                 .close());
             }
@@ -212,7 +218,7 @@ fn too_large(limit: BodyLimit, declared: Option<u64>) -> Problem {
     let BodyLimit { bytes, name } = limit;
     let detail = match declared {
         Some(length) => format!("The body has {length} bytes; the limit is {bytes} ({name})."),
-        None => format!("The body is longer than {bytes} bytes, which is the limit ({name})."),
+        None => format!("The body exceeds the limit of {bytes} bytes ({name})."),
     };
     Problem::new(Kind::TooLarge, detail).close()
 }
@@ -224,12 +230,14 @@ fn memory_exhausted() -> Problem {
 fn over_budget(api: &Api<'_>) -> Problem {
     let limit = api.service.budget().limit() / BODY_COPIES;
     let detail = format!(
-        "The body is larger than the memory for requests in flight allows: {limit} bytes (an eighth of memory_mb)."
+        "The body exceeds the {limit} bytes that the memory budget for in-flight requests allows \
+         (one eighth of memory_mb)."
     );
     Problem::new(Kind::TooLarge, detail).close()
 }
 
-/// The body of an answer to HEAD whose length is not known without reading the value: empty, and saying nothing of a length.
+/// An empty body that does not report a length. It is used for HEAD responses whose length is
+/// unknown without reading the value.
 pub(crate) struct UnknownLengthBody;
 
 impl HttpBody for UnknownLengthBody {

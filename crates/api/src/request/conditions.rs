@@ -1,7 +1,8 @@
-//! Conditional requests (RFC 9110, 13): `If-Match`, `If-None-Match` and the dates, of reads, writes and the items of a batch.
+//! Parses and evaluates the preconditions of reads, writes and batch items: `If-Match`,
+//! `If-None-Match`, and the date conditions (RFC 9110, 13).
 //!
-//! A proxy that compresses changes ETags on their way: `"5"` becomes `W/"5"` or `"5-gzip"`. Both still name the state 5, which has no
-//! codings here, so they are taken as what they were.
+//! A compressing proxy may change the ETag `"5"` to `W/"5"` or `"5-gzip"`. This server never
+//! applies a content coding, so it treats both as revision 5.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use kvstore_types::{Condition, Revision, Timestamp};
@@ -11,21 +12,21 @@ use crate::{
     serializers::time::parse_http_date,
 };
 
-/// What Apache, lighttpd, Caddy and Jetty put behind an ETag, after one hyphen or two.
+/// The suffixes that Apache, lighttpd, Caddy and Jetty append to an ETag, after one or two hyphens.
 const CODINGS: [&str; 4] = ["gzip", "br", "zstd", "deflate"];
 
-/// What the conditions of a read come to.
+/// The result of evaluating a read's preconditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Precondition {
     Passed,
-    /// 304: the reader has this state.
+    /// The client already has the current version (304).
     NotModified,
-    /// 412.
+    /// A precondition failed (412).
     Failed,
 }
 
-/// Evaluates the conditions of a GET or HEAD in the order of RFC 9110, 13.2.2. One that can't be read names no state, and a date that is
-/// none is ignored.
+/// Evaluates the preconditions of a GET or HEAD in the order given by RFC 9110, 13.2.2. A malformed
+/// ETag never matches, and a malformed date is ignored.
 pub(crate) fn evaluate_read(
     headers: &HeaderMap,
     etag: impl Fn() -> HeaderValue,
@@ -48,7 +49,7 @@ pub(crate) fn evaluate_read(
     if is_cached.unwrap_or(false) { Precondition::NotModified } else { Precondition::Passed }
 }
 
-/// Whether a list of ETags has the current one.
+/// Returns whether the header `name` contains `*` or the current ETag.
 fn list_matches(
     headers: &HeaderMap,
     name: &HeaderName,
@@ -63,17 +64,18 @@ fn list_matches(
         .any(|tag| tag == "*" || normalize(opaque_tag(tag)) == current)
 }
 
-/// The date of a header, unless there is none, or more than one.
+/// Parses a date header. Returns `None` if it is missing, repeated, or malformed.
 fn parse_date_header(headers: &HeaderMap, name: &HeaderName) -> Option<Timestamp> {
     let mut values = headers.get_all(name).into_iter();
     let first = values.next()?;
     if values.next().is_some() { None } else { parse_http_date(first.to_str().ok()?.trim()) }
 }
 
-/// The condition of a PUT, PATCH or DELETE.
+/// Parses the condition of a PUT, PATCH or DELETE.
 ///
 /// # Errors
-/// Both conditions at once, one that this server can't hold, or an `If-` header that it does not know: a condition is never ignored.
+/// Fails if both ETag conditions are present, a condition is not supported, or an `If-` header is
+/// unknown, because a condition must never be silently ignored.
 pub(crate) fn parse_write_condition(headers: &HeaderMap) -> Result<Option<Condition>, Problem> {
     reject_unknown(headers, |name| {
         matches!(
@@ -85,30 +87,33 @@ pub(crate) fn parse_write_condition(headers: &HeaderMap) -> Result<Option<Condit
         single_value(headers, &header::IF_MATCH)?,
         single_value(headers, &header::IF_NONE_MATCH)?,
     ) {
-        // Beside an ETag a date has no say (RFC 9110, 13.1.4), and an absent key was not modified.
+        // The date applies only if there is no ETag condition. `If-Match` overrides it (RFC 9110,
+        // 13.1.4), and a missing key has not been modified.
         (None, None) => unmodified_since(headers),
         (Some(_), Some(_)) => Err(bad_condition(
-            "If-Match and If-None-Match can't be sent together; a write takes one condition.",
+            "If-Match and If-None-Match cannot be combined. Send only one condition with a write.",
         )),
         (Some(tag), None) => if_match(tag).map(Some).map_err(bad_condition),
         (None, Some(tag)) => if_none_match(tag).map(Some).map_err(bad_condition),
     }
 }
 
-/// `If-Unmodified-Since`, for clients that lock by date.
+/// Parses `If-Unmodified-Since`, for clients that use dates for optimistic locking.
 fn unmodified_since(headers: &HeaderMap) -> Result<Option<Condition>, Problem> {
     if !headers.contains_key(header::IF_UNMODIFIED_SINCE) {
         return Ok(None);
     }
     let date = parse_date_header(headers, &header::IF_UNMODIFIED_SINCE);
-    let detail = "If-Unmodified-Since takes one date, like Sun, 22 Nov 2026 21:00:00 GMT; If-Match takes an ETag, which is exact.";
+    let detail = "If-Unmodified-Since must be a single date, such as Sun, 22 Nov 2026 21:00:00 \
+        GMT. For an exact comparison, use If-Match with an ETag.";
     date.map(|date| Some(Condition::UnmodifiedSince(date))).ok_or_else(|| bad_condition(detail))
 }
 
-/// A batch carries its conditions in its items.
+/// Checks that a batch request has no conditional headers, because its conditions belong in its
+/// items.
 ///
 /// # Errors
-/// There is an `If-` header.
+/// Fails if the request has any `If-` header.
 pub(crate) fn reject_on_batch(headers: &HeaderMap) -> Result<(), Problem> {
     reject_unknown(headers, |_| false)
 }
@@ -123,13 +128,14 @@ fn reject_unknown(headers: &HeaderMap, known: impl Fn(&str) -> bool) -> Result<(
         Some(name) => Err(Problem::new(
             Kind::BadCondition,
             format!(
-                "The header {name} is not taken here: PUT and DELETE take If-Match and If-None-Match, items of a batch if_match and if_none_match."
+                "The header {name} is not supported here. Use If-Match or If-None-Match with PUT \
+                 and DELETE, and if_match or if_none_match in batch items."
             ),
         )),
     }
 }
 
-/// The one value of a header that must not be repeated.
+/// Returns the value of a header that may appear at most once.
 fn single_value<'a>(
     headers: &'a HeaderMap,
     name: &http::HeaderName,
@@ -137,42 +143,47 @@ fn single_value<'a>(
     let mut values = headers.get_all(name).into_iter();
     let first = values.next();
     if values.next().is_some() {
-        return Err(bad_condition("A condition is sent twice; a write takes one."));
+        return Err(bad_condition(
+            "A conditional header is repeated. Send only one condition with a write.",
+        ));
     }
     first
         .map(|value| {
-            value
-                .to_str()
-                .map(str::trim)
-                .map_err(|_| bad_condition("A condition holds characters that no ETag has."))
+            value.to_str().map(str::trim).map_err(|_| {
+                bad_condition(
+                    "A conditional header contains characters that are not valid in an ETag.",
+                )
+            })
         })
         .transpose()
 }
 
-/// `If-Match`, as a header or in a batch's item: `*`, or an ETag of this server in either form, with or without its quotes.
+/// Parses `If-Match` from a header or a batch item. It must be `*` or one of this server's JSON or
+/// raw ETags, with or without quotes.
 pub(crate) fn if_match(text: &str) -> Result<Condition, &'static str> {
     if text == "*" {
         return Ok(Condition::Present);
     }
     revision(opaque_tag(text))
         .map(Condition::Revision)
-        .ok_or("If-Match takes * or one ETag as this server gives it, like \"42\".")
+        .ok_or("If-Match must be * or a single ETag returned by this server, such as \"42\".")
 }
 
-/// `If-None-Match` of a write: only `*`.
+/// Parses `If-None-Match` for a write, which supports only `*`.
 pub(crate) fn if_none_match(text: &str) -> Result<Condition, &'static str> {
-    if text == "*" { Ok(Condition::Absent) } else { Err("If-None-Match of a write takes only *.") }
+    if text == "*" { Ok(Condition::Absent) } else { Err("If-None-Match must be * for a write.") }
 }
 
 fn revision(tag: &str) -> Option<Revision> {
     let digits = strip_raw_suffix(tag);
-    // `parse` alone would take a sign, and another spelling of the same number.
+    // `parse` would also accept a plus sign or leading zeros.
     let is_canonical = digits.bytes().all(|byte| byte.is_ascii_digit())
         && !(digits.len() > 1 && digits.starts_with('0'));
     is_canonical.then(|| digits.parse().ok().map(Revision)).flatten()
 }
 
-/// What is between the quotes of an ETag, without what a proxy added. A text without quotes is taken as it is.
+/// Returns the quoted part of an ETag without any changes made by a proxy. An unquoted ETag is
+/// returned unchanged.
 fn opaque_tag(tag: &str) -> &str {
     let Some(tag) = tag
         .strip_prefix("W/")
@@ -186,7 +197,7 @@ fn opaque_tag(tag: &str) -> &str {
     coded.map_or(tag, |tag| tag.strip_suffix('-').unwrap_or(tag))
 }
 
-/// The revision is the same in both forms of an entry.
+/// Removes the `-raw` suffix, because the JSON and raw formats of an entry have the same revision.
 fn strip_raw_suffix(tag: &str) -> &str {
     tag.strip_suffix("-raw").unwrap_or(tag)
 }
@@ -209,7 +220,7 @@ mod tests {
             assert_eq!(
                 if_match(rewritten),
                 Ok(Condition::Revision(Revision(42))),
-                "{rewritten}, as a proxy makes it of ours"
+                "{rewritten} is a proxy's version of our ETag and should match"
             );
         }
         for malformed in [
@@ -227,7 +238,7 @@ mod tests {
             "\"99999999999999999999\"",
             "\"-raw\"",
         ] {
-            assert!(if_match(malformed).is_err(), "{malformed} must be refused");
+            assert!(if_match(malformed).is_err(), "{malformed} should be rejected");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Request headers other than conditions: media types, idempotency keys, preferences.
+//! Parses the `Content-Type`, `Idempotency-Key` and `Prefer` request headers.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use kvstore_types::{IdempotencyKey, MediaType};
@@ -7,35 +7,36 @@ use crate::problem::{Kind, Problem, sentence};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// What the body says it is.
+/// The declared media type of a request body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum BodyType {
     /// `application/json`.
     Json,
-    /// None given, or `application/octet-stream`.
+    /// `application/octet-stream`, or no `Content-Type` header.
     Bytes,
-    /// `application/x-www-form-urlencoded`, which curl sends unasked.
+    /// `application/x-www-form-urlencoded`, which curl sends by default.
     Form,
-    /// Anything else, as it was sent.
+    /// Any other media type, exactly as it was sent.
     Other(MediaType),
 }
 
 impl BodyType {
-    /// Whether the type is this one or one that ends so, whatever its parameters.
+    /// Returns whether this is an `Other` type that ends with `essence`, ignoring its parameters.
     pub(crate) fn ends_with(&self, essence: &str) -> bool {
         matches!(self, Self::Other(media_type) if essence_of(media_type.as_str()).ends_with(essence))
     }
 }
 
-/// A media type without its parameters, in lower case.
+/// Returns the media type in lowercase and without its parameters.
 pub(crate) fn essence_of(media_type: &str) -> String {
     media_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
-/// The body's media type.
+/// Returns the media type of the request body.
 ///
 /// # Errors
-/// A content coding, a part of a representation, or a type that is sent twice or can't be kept.
+/// Fails if the body has a content encoding or a `Content-Range`, or if `Content-Type` is repeated
+/// or cannot be stored.
 pub(crate) fn body_type(headers: &HeaderMap) -> Result<BodyType, Problem> {
     if headers
         .get(header::CONTENT_ENCODING)
@@ -43,20 +44,20 @@ pub(crate) fn body_type(headers: &HeaderMap) -> Result<BodyType, Problem> {
     {
         let problem = Problem::new(
             Kind::MediaType,
-            "Content-Encoding is not supported; send the body as it is.",
+            "Content-Encoding is not supported. Send the body unencoded.",
         );
         return Err(problem.header(header::ACCEPT_ENCODING, HeaderValue::from_static("identity")));
     }
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(Problem::new(
             Kind::BadRequest,
-            "Content-Range is not supported; send the whole value.",
+            "Content-Range is not supported. Send the entire value.",
         ));
     }
     let mut types = headers.get_all(header::CONTENT_TYPE).into_iter();
     let Some(first) = types.next() else { return Ok(BodyType::Bytes) };
     if types.next().is_some() {
-        return Err(Problem::new(Kind::MediaType, "Content-Type is sent twice."));
+        return Err(Problem::new(Kind::MediaType, "The Content-Type header is repeated."));
     }
     let text = first.to_str().unwrap_or("?").trim();
     Ok(match &*essence_of(text) {
@@ -70,10 +71,10 @@ pub(crate) fn body_type(headers: &HeaderMap) -> Result<BodyType, Problem> {
     })
 }
 
-/// Refuses a body that says it is not JSON.
+/// Checks that the body may be parsed as JSON.
 ///
 /// # Errors
-/// It says so.
+/// Fails if `Content-Type` declares a different format.
 pub(crate) fn expect_json(headers: &HeaderMap) -> Result<(), Problem> {
     match body_type(headers)? {
         BodyType::Json | BodyType::Form => Ok(()),
@@ -81,26 +82,27 @@ pub(crate) fn expect_json(headers: &HeaderMap) -> Result<(), Problem> {
         other if other.ends_with("+json") => Ok(()),
         _ => Err(Problem::new(
             Kind::MediaType,
-            "This operation takes JSON; send Content-Type: application/json.",
+            "This operation requires JSON. Send Content-Type: application/json.",
         )),
     }
 }
 
-/// The idempotency key of a write.
+/// Returns the idempotency key of a write, if it has one.
 ///
 /// # Errors
-/// It is not one, or it is sent twice.
+/// Fails if the header is invalid or repeated.
 pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Problem> {
     let mut keys = headers.get_all(IDEMPOTENCY_KEY).into_iter();
     let Some(first) = keys.next() else { return Ok(None) };
     if keys.next().is_some() {
-        return Err(Problem::new(Kind::BadRequest, "Idempotency-Key is sent twice."));
+        return Err(Problem::new(Kind::BadRequest, "The Idempotency-Key header is repeated."));
     }
     let key = IdempotencyKey::new(first.to_str().unwrap_or_default());
     key.map(Some).map_err(|error| Problem::new(Kind::BadRequest, sentence(&error.to_string())))
 }
 
-/// Whether the client wants a short answer (`Prefer: return=minimal`). Of two preferences of one name the first counts (RFC 7240, 2).
+/// Returns whether the client sent `Prefer: return=minimal`. If a preference is repeated, the first
+/// occurrence applies (RFC 7240, 2).
 pub(crate) fn prefers_minimal(headers: &HeaderMap) -> bool {
     let values = headers.get_all("prefer").into_iter().filter_map(|value| value.to_str().ok());
     let mut preferences = values.flat_map(|value| value.split(',')).map(|preference| {

@@ -1,4 +1,7 @@
-//! The key of a request: the raw rest of the path, less one slash at its end, percent-decoded exactly once; or `?key=`.
+//! Extracts the key from a request's path or from its `key` query parameter.
+//!
+//! For a key in the path, one trailing slash is removed and the rest is percent-decoded exactly
+//! once.
 
 use http::{HeaderName, HeaderValue, Uri};
 use kvstore_types::{Key, KeyError};
@@ -10,17 +13,18 @@ use crate::{
     problem::{Kind, Problem, sentence},
 };
 
-/// The header that names the key of a write's answer, percent-encoded.
+/// The header that contains the percent-encoded key in the response to a write.
 pub(crate) const KV_KEY: HeaderName = HeaderName::from_static("kv-key");
 
-/// All but the unreserved characters of RFC 3986.
+/// The characters to percent-encode, which are all except the unreserved characters of RFC 3986.
 pub(crate) const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// The key that a request is about, and its query parameters (of which `key` is known only where the path names none).
+/// Returns the key and the query parameters of a request. The `key` parameter is allowed only if
+/// the path does not contain a key.
 ///
 /// # Errors
-/// The key or the query is not valid.
+/// Fails if the key or the query is invalid.
 pub(crate) fn key_and_query<'a>(uri: &'a Uri, known: &[&str]) -> Result<(Key, Query<'a>), Problem> {
     let rest = uri.path().strip_prefix(KV).unwrap_or_default();
     if rest.is_empty() {
@@ -32,27 +36,28 @@ pub(crate) fn key_and_query<'a>(uri: &'a Uri, known: &[&str]) -> Result<(Key, Qu
     Ok((from_path(rest)?, Query::parse(uri.query(), known)?))
 }
 
-/// The key that the rest of a path names.
+/// Parses a key from the part of the path that follows `/kv/`.
 ///
 /// # Errors
-/// It is not valid.
+/// Fails if the key is invalid.
 pub(crate) fn from_path(rest: &str) -> Result<Key, Problem> {
     let raw = rest.strip_suffix('/').unwrap_or(rest);
     let bytes = percent_decode(raw).map_err(|detail| Problem::new(Kind::BadKey, detail))?;
     Key::from_bytes(&bytes).map_err(bad_key)
 }
 
-/// A key that breaks a rule.
+/// Converts a key validation error into a problem.
 pub(crate) fn bad_key(error: KeyError) -> Problem {
     Problem::new(Kind::BadKey, sentence(&error.to_string()))
 }
 
-/// The key as the `KV-Key` header has it.
+/// Returns the value of the `KV-Key` header for `key`.
 pub(crate) fn header_value(key: &Key) -> Option<HeaderValue> {
     HeaderValue::from_str(&utf8_percent_encode(key.as_str(), ENCODED).to_string()).ok()
 }
 
-/// The path of a key. Keys whose path a client or a proxy may rewrite are named in the query.
+/// Returns the `LocationTarget` of a key. If a client or proxy might normalize the path, the key is
+/// put in the query string instead.
 pub(crate) fn location(key: &Key) -> Option<HeaderValue> {
     let encoded = utf8_percent_encode(key.as_str(), ENCODED).to_string();
     let may_be_normalized =
@@ -90,7 +95,7 @@ mod tests {
     fn invalid_percent_encoding_is_rejected() {
         for uri in ["%zz", "%", "a%2", "%ff", "%00", "/"] {
             let uri: Uri = format!("/kv-store/v1/kv/{uri}").parse().unwrap();
-            assert!(key_and_query(&uri, &[]).is_err(), "{uri} must be refused");
+            assert!(key_and_query(&uri, &[]).is_err(), "{uri} should be rejected");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Request parsing: key, query, conditions, headers and body, each parsed once into a domain type or refused with a problem.
+//! Parses the key, query, conditions, headers and body of a request. Each part is parsed once into
+//! a domain type or rejected with a problem.
 
 pub(crate) mod accept;
 pub(crate) mod body;

@@ -1,14 +1,15 @@
-//! Query parameters: strictly decoded, each at most once, and none that the operation does not know.
+//! Parses query strings strictly. Malformed, repeated and unknown parameters are rejected.
 
 use std::borrow::Cow;
 
 use crate::problem::{Kind, Problem};
 
-/// The parameters of a request.
+/// The decoded query parameters of a request.
 #[derive(Debug, Default)]
 pub(crate) struct Query<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
 
-/// Whether the query names a key, so that `/kv/` is about that one.
+/// Returns whether the query has a `key` parameter, which makes a request to `/kv/` a single-key
+/// request.
 pub(crate) fn has_key_parameter(query: Option<&str>) -> bool {
     query
         .is_some_and(|query| query.split('&').any(|pair| pair == "key" || pair.starts_with("key=")))
@@ -18,7 +19,8 @@ impl<'a> Query<'a> {
     /// Decodes a query string.
     ///
     /// # Errors
-    /// Bad percent-encoding, a parameter that is not in `known`, or one that occurs twice.
+    /// Fails if the percent-encoding is invalid, or if a parameter is repeated or is not in
+    /// `known`.
     pub(crate) fn parse(query: Option<&'a str>, known: &[&str]) -> Result<Self, Problem> {
         let mut parameters = Vec::new();
         for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
@@ -28,31 +30,31 @@ impl<'a> Query<'a> {
                 let truncated_name = truncate(&name);
                 let supported = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
                 return Err(bad_query(format!(
-                    "The parameter {truncated_name:?} is not known here; this operation takes: {supported}."
+                    "Unknown parameter {truncated_name:?}. Supported parameters: {supported}."
                 )));
             }
             if parameters.iter().any(|(earlier, _): &(Cow<'_, str>, _)| *earlier == name) {
-                return Err(bad_query(format!("The parameter {name:?} occurs twice.")));
+                return Err(bad_query(format!("The parameter {name:?} is repeated.")));
             }
             parameters.push((name, decode(value)?));
         }
         Ok(Self(parameters))
     }
 
-    /// The value of a parameter.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| &**value)
     }
 
-    /// The value of a parameter; an empty one counts as left out, as HTML forms send it.
+    /// Returns a parameter's value unless it is empty, because HTML forms send unset fields as
+    /// empty strings.
     pub(crate) fn non_empty(&self, name: &str) -> Option<&str> {
         self.get(name).filter(|value| !value.is_empty())
     }
 
-    /// A parameter that is `true` or `false`; absent is `false`.
+    /// Parses a Boolean parameter, which defaults to `false`.
     ///
     /// # Errors
-    /// It is anything else.
+    /// Fails if the value is neither `true` nor `false`.
     pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
         match self.get(name) {
             None | Some("false") => Ok(false),
@@ -65,17 +67,18 @@ impl<'a> Query<'a> {
     }
 }
 
-/// What a message repeats of a text that a client sent.
+/// Truncates client input so that it can be quoted in an error message.
 fn truncate(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
-/// A query problem.
+/// Creates the problem for an invalid query parameter.
 pub(crate) fn bad_query(detail: String) -> Problem {
     Problem::new(Kind::BadQuery, detail)
 }
 
-/// One percent-decoding. A plus is a space, as every form encoder writes it; a plus sign itself is `%2B`.
+/// Percent-decodes `text` once. As in HTML forms, `+` means a space, so a literal plus sign must be
+/// sent as `%2B`.
 fn decode(text: &str) -> Result<Cow<'_, str>, Problem> {
     let spaced =
         if text.contains('+') { Cow::Owned(text.replace('+', " ")) } else { Cow::Borrowed(text) };
@@ -88,10 +91,11 @@ fn decode(text: &str) -> Result<Cow<'_, str>, Problem> {
         Cow::Borrowed(bytes) => std::str::from_utf8(bytes).map(Cow::Borrowed).ok(),
         Cow::Owned(bytes) => String::from_utf8(bytes).map(Cow::Owned).ok(),
     }
-    .ok_or_else(|| bad_query("The query is not valid UTF-8 once percent-decoded.".to_owned()))
+    .ok_or_else(|| bad_query("The query is not valid UTF-8 after percent-decoding.".to_owned()))
 }
 
-/// Decodes `%xx` once; unlike the crate's own decoder it refuses a `%` that two hexadecimal digits do not follow.
+/// Decodes `%xx` sequences once. Unlike the `percent_encoding` crate, this rejects a `%` that is
+/// not followed by two hexadecimal digits.
 pub(crate) fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, &'static str> {
     let bytes = text.as_bytes();
     if !bytes.contains(&b'%') {
@@ -101,7 +105,9 @@ pub(crate) fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, &'static str> 
     parts.next();
     let all_valid = parts.all(|part| matches!(part, [high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit()));
     if !all_valid {
-        return Err("A % is not followed by two hexadecimal digits; send a percent sign as %25.");
+        return Err(
+            "A % must be followed by two hexadecimal digits. Send a literal percent sign as %25.",
+        );
     }
     Ok(percent_encoding::percent_decode(bytes).into())
 }

@@ -1,20 +1,20 @@
-//! Range requests (RFC 9110, 14): one part of a value's bytes.
+//! Parses range requests for a single byte range of a value (RFC 9110, 14).
 
 use std::ops::Range;
 
 use http::{HeaderMap, HeaderValue, header};
 
-/// What a client asks for of a value.
+/// The part of a value that a client requested.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RequestedRange {
     Whole,
     Bytes(Range<usize>),
-    /// 416: nothing of the value lies in the range.
+    /// The range does not overlap the value (416).
     Unsatisfiable,
 }
 
-/// The part that the headers ask for. Several ranges at once, other units and what is no range get the whole value, as the RFC allows; so does
-/// a client that has another state, by its `If-Range`.
+/// Returns the part of the value to send. As the RFC allows, multiple ranges, unknown units and
+/// malformed ranges select the whole value. So does an `If-Range` that does not match.
 pub(crate) fn requested_range(
     headers: &HeaderMap,
     length: usize,
@@ -52,7 +52,8 @@ fn parse(text: &str, length: usize) -> Option<RequestedRange> {
     Some(if part.is_empty() { RequestedRange::Unsatisfiable } else { RequestedRange::Bytes(part) })
 }
 
-/// A number of any length: one that is too large lies behind every value.
+/// Parses a decimal number. It saturates on overflow, because such an offset is beyond the end of
+/// any value.
 fn number(text: &str) -> Option<usize> {
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then(|| text.parse().unwrap_or(usize::MAX))
@@ -92,7 +93,7 @@ mod tests {
         assert_eq!(
             requested_range(&nothing, 0, &HeaderValue::from_static("\"1-raw\""), None),
             RequestedRange::Unsatisfiable,
-            "of an empty value"
+            "no range of an empty value is satisfiable"
         );
     }
 

@@ -1,9 +1,11 @@
-//! A backup as a tar archive on its way to the client. Files are read on a blocking thread, a few pieces ahead of the client and no
-//! faster than the rate; the form is that of `kvstore_types::backup`.
+//! Streams a backup to the client as a tar archive, in the format defined by
+//! `kvstore_types::backup`. A blocking thread reads the files a few chunks ahead of the client, and
+//! the transfer is rate limited.
 //!
-//! A client that goes away ends it, as does the end of the server: both drop the body, and the thread finds nobody who takes the next
-//! piece. One that stopped reading loses its turn when another client wants it. A file that can't be read breaks the answer off, so
-//! that it can't be taken for a whole one.
+//! If the client disconnects or the server shuts down, the body is dropped and the thread stops at
+//! its next send. A client that stops reading loses its backup permit when another client needs
+//! one. If a file cannot be read, the response is aborted so that the client cannot mistake it for
+//! a complete backup.
 
 use std::{
     io::{self, BufReader, Read, Write},
@@ -25,10 +27,10 @@ use tokio::{
     time::Instant,
 };
 
-/// How fast pieces go out.
+/// The rate limit of a backup transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TransferRate {
-    /// 0 for as fast as they come.
+    /// 0 means unlimited.
     pub(crate) bytes_per_second: u64,
 }
 
@@ -42,7 +44,7 @@ impl TransferRate {
 
 type Chunk = io::Result<Bytes>;
 
-/// The archive as a body.
+/// Returns a response body that streams `backup`.
 pub(crate) fn body(backup: PreparedBackup, rate: TransferRate) -> Body {
     let (out, chunks) = channel(BACKUP_PIECES_MAX);
     let state = BackupStream {
@@ -56,13 +58,13 @@ pub(crate) fn body(backup: PreparedBackup, rate: TransferRate) -> Body {
     Body::from_stream(stream::unfold(state, BackupStream::next))
 }
 
-/// The client's end of the archive.
+/// The state of the response body, which receives chunks from the reader thread.
 struct BackupStream {
     chunks: Receiver<Chunk>,
     next_send_at: Instant,
     rate: TransferRate,
     transfer: Arc<BackupTransfer>,
-    /// Held until the last piece has left.
+    /// Held until the last chunk has been sent.
     _memory: Arc<Reservation>,
 }
 
@@ -70,13 +72,13 @@ impl BackupStream {
     async fn next(mut self) -> Option<(Chunk, Self)> {
         self.transfer.record_chunk_read();
         let chunk = match self.chunks.recv().await {
-            // Without an error the archive would seem to end here.
+            // Return an error, because the archive would otherwise appear to be complete.
             None if self.transfer.revoked().is_cancelled() => Err(io::ErrorKind::TimedOut.into()),
             chunk => chunk?,
         };
         tokio::time::sleep_until(self.next_send_at).await;
         let length = chunk.as_ref().map_or(0, Bytes::len);
-        // A client that was slower than the rate does not get a burst for it.
+        // A client that read more slowly than the rate does not earn a burst.
         self.next_send_at = self.next_send_at.max(Instant::now()) + self.rate.duration_for(length);
         self.transfer.record_chunk_sent();
         Some((chunk, self))
@@ -89,25 +91,24 @@ fn send(backup: PreparedBackup, out: &Sender<Chunk>) {
         revision,
         bytes = backup.manifest().bytes(),
         files = backup.manifest().files.len(),
-        "a backup is being sent"
+        "sending backup"
     );
     match write(&backup, out) {
-        Ok(()) => {
-            tracing::info!(revision, seconds = started.elapsed().as_secs(), "the backup was sent")
-        }
+        Ok(()) => tracing::info!(revision, seconds = started.elapsed().as_secs(), "backup sent"),
         Err(_) if out.is_closed() => tracing::warn!(
             revision,
-            "the backup broke off: its client went away, or the server stops"
+            "backup interrupted because the client disconnected or the server is shutting down"
         ),
         Err(_) if backup.transfer().revoked().is_cancelled() => {
             tracing::warn!(
                 revision,
-                "the backup broke off: its client stopped reading, and another one took its turn"
+                "backup interrupted because the client stopped reading and another backup needed \
+                 its permit"
             );
         }
         Err(error) => {
-            tracing::error!(revision, %error, "the backup broke off");
-            // Nobody who takes it is no news.
+            tracing::error!(revision, %error, "backup failed");
+            // The send fails only if the client has disconnected, which is harmless.
             let _ = out.blocking_send(Err(error));
         }
     }
@@ -139,7 +140,7 @@ fn write(backup: &PreparedBackup, out: &Sender<Chunk>) -> io::Result<()> {
 struct TarWriter<'a> {
     tar: tar::Builder<ChunkWriter<'a>>,
     checksums: Sums,
-    /// The time that entries have.
+    /// The modification time of the tar entries, in Unix seconds.
     mtime: u64,
 }
 
@@ -170,7 +171,7 @@ impl TarWriter<'_> {
     }
 }
 
-/// Computes the checksum of what is read through it.
+/// A reader that computes the checksum of the bytes that pass through it.
 struct ChecksumReader<R> {
     inner: io::Take<R>,
     hasher: Summing,
@@ -184,7 +185,7 @@ impl<R: Read> Read for ChecksumReader<R> {
     }
 }
 
-/// Sends what is written to it in pieces of one size.
+/// A writer that sends its input to the channel in fixed-size chunks.
 struct ChunkWriter<'a> {
     out: &'a Sender<Chunk>,
     transfer: Arc<BackupTransfer>,

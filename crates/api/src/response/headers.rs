@@ -1,4 +1,4 @@
-//! Response headers: ETag, caching, revisions.
+//! Builds responses and sets their ETag, caching and revision headers.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use kvstore_types::{Header, Revision};
 use super::Response;
 use crate::request::accept::ResponseFormat;
 
-/// Which sites may embed an answer.
+/// Controls which sites may embed a response.
 pub(crate) const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName =
     HeaderName::from_static("cross-origin-resource-policy");
 
@@ -17,7 +17,8 @@ const KV_APPLIED_REVISION: HeaderName = HeaderName::from_static("kv-applied-revi
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
 pub(crate) const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
 
-/// An answer about keys: `no-cache`, since another write may follow at once.
+/// Creates a response for a key-value operation. It has `no-cache` because the data may change at
+/// any time.
 pub(crate) fn kv(status: StatusCode, body: Body) -> Response {
     let mut headers = HeaderMap::with_capacity(8);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
@@ -28,14 +29,14 @@ pub(crate) fn kv(status: StatusCode, body: Body) -> Response {
     response
 }
 
-/// The same with JSON in it.
+/// Creates a JSON response for a key-value operation.
 pub(crate) fn kv_json(status: StatusCode, body: Body) -> Response {
     let mut response = kv(status, body);
     response.headers_mut().insert(header::CONTENT_TYPE, JSON);
     response
 }
 
-/// An answer that is not about keys.
+/// Creates an uncacheable response for an operation that does not read or write keys.
 pub(crate) fn plain(status: StatusCode, media: &'static str, bytes: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Body::from(bytes.into()));
     *response.status_mut() = status;
@@ -46,7 +47,7 @@ pub(crate) fn plain(status: StatusCode, media: &'static str, bytes: impl Into<By
     response
 }
 
-/// An answer that has nothing to tell.
+/// Creates a `204 No Content` response.
 pub(crate) fn no_content() -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
@@ -57,7 +58,8 @@ pub(crate) fn no_content() -> Response {
     response
 }
 
-/// The ETag of an entry in one of its forms: two forms of one state must not share a strong ETag.
+/// Returns the ETag of an entry. It depends on the format, because two representations must not
+/// share a strong ETag.
 pub(crate) fn etag(header: &Header, format: ResponseFormat) -> HeaderValue {
     use std::io::Write;
 
@@ -70,7 +72,7 @@ pub(crate) fn etag(header: &Header, format: ResponseFormat) -> HeaderValue {
         .unwrap_or(HeaderValue::from_static("\"\""))
 }
 
-/// The headers that tell an entry's state.
+/// Sets the ETag and caching headers for an entry.
 pub(crate) fn set_entry_headers(headers: &mut HeaderMap, entry: &Header, format: ResponseFormat) {
     headers.insert(header::ETAG, etag(entry, format));
     if entry.expires_at.is_some() {
@@ -78,26 +80,26 @@ pub(crate) fn set_entry_headers(headers: &mut HeaderMap, entry: &Header, format:
     }
 }
 
-/// What expires must not be kept by a cache that knows nothing of it.
+/// Disables caching. Entries that expire need this because caches do not know their TTL.
 pub(crate) fn no_store(headers: &mut HeaderMap) {
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
 }
 
-/// Tells how far a stale answer reaches.
+/// Sets `KV-Applied-Revision`, which shows how current a stale read is.
 pub(crate) fn set_applied_revision(headers: &mut HeaderMap, revision: Option<Revision>) {
     if let Some(revision) = revision {
         headers.insert(KV_APPLIED_REVISION, HeaderValue::from(revision.0));
     }
 }
 
-/// Says that the short answer was given (RFC 7240).
+/// Sets `Preference-Applied` if the response is minimal (RFC 7240).
 pub(crate) fn minimal(headers: &mut HeaderMap, minimal: bool) {
     if minimal {
         headers.insert(PREFERENCE_APPLIED, HeaderValue::from_static("return=minimal"));
     }
 }
 
-/// Marks the first answer given again.
+/// Sets `Idempotency-Replayed` if the response is a replay.
 pub(crate) fn replayed(headers: &mut HeaderMap, replayed: bool) {
     if replayed {
         headers.insert(IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));

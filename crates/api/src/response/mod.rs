@@ -1,7 +1,7 @@
-//! Responses: their headers, and a backup as a tar archive.
+//! Builds response headers and streams backups as tar archives.
 
 pub(crate) mod backup_archive;
 pub(crate) mod headers;
 
-/// An answer.
+/// An HTTP response.
 pub(crate) type Response = http::Response<axum::body::Body>;

@@ -1,4 +1,4 @@
-//! Deserialization of the items of a batch, from JSON to domain types.
+//! Parses and validates the JSON body of a batch request.
 
 use std::{borrow::Cow, fmt};
 
@@ -56,7 +56,7 @@ struct BatchInput<'a> {
     items: Vec<DraftItem<'a>>,
 }
 
-/// `if_match` of an item: a revision as a number, or an ETag.
+/// An item's `if_match` field, which is either a revision number or an ETag.
 enum IfMatch {
     Revision(u64),
     Tag(String),
@@ -81,7 +81,8 @@ impl<'de> Deserialize<'de> for IfMatch {
     }
 }
 
-/// Items up to the limit and no further: a body of millions of empty objects must not become millions of structs.
+/// Deserializes the items and stops at the batch limit, so that a body with millions of empty
+/// objects cannot allocate millions of structs.
 fn deserialize_items<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<DraftItem<'de>>, D::Error> {
@@ -108,12 +109,12 @@ fn deserialize_items<'de, D: Deserializer<'de>>(
     deserializer.deserialize_seq(ItemsVisitor)
 }
 
-/// What is known of an item before its rules are checked.
+/// A batch item that has been parsed but not yet validated.
 #[derive(Default)]
 struct DraftItem<'a> {
     key: Option<Cow<'a, str>>,
     value: ValueInput<'a>,
-    /// Its time to live stands with the value.
+    /// A patch's TTL is stored in `value.ttl`.
     patch: PatchInput<'a>,
     delete: Option<bool>,
     check: Option<bool>,
@@ -121,10 +122,10 @@ struct DraftItem<'a> {
     if_none_match: Option<String>,
 }
 
-/// Parses the body of a batch. `value_bytes_max` holds for what patches make of a value.
+/// Parses the body of a batch request. `value_bytes_max` limits the size of patched values.
 ///
 /// # Errors
-/// 400 with each fault.
+/// Returns 400 with a list of the validation errors.
 pub(crate) fn parse_batch(
     body: &[u8],
     idempotency_key: Option<IdempotencyKey>,
@@ -151,7 +152,7 @@ pub(crate) fn parse_batch(
     if items.is_empty() && errors.count() > 0 {
         return Err(Problem::with_errors(Kind::BadBody, errors));
     }
-    // Keys are kept aside only where there is something to tell about them.
+    // Keep the keys so that duplicates can be named in error messages.
     let keys: Vec<Key> = items.iter().map(|item| item.key.clone()).collect();
     match WriteBatch::new(items, idempotency_key) {
         Ok(batch) if errors.count() == 0 => return Ok(batch),
@@ -161,7 +162,7 @@ pub(crate) fn parse_batch(
             for (at, first) in duplicates {
                 let key = keys.get(at).map(ToString::to_string).unwrap_or_default();
                 let detail = format!(
-                    "the key \"{key}\" occurs twice: here and at /items/{}",
+                    "the key \"{key}\" is a duplicate of the key at /items/{}",
                     position(first)
                 );
                 errors.push(format!("/items/{}/key", position(at)), detail);
@@ -172,7 +173,8 @@ pub(crate) fn parse_batch(
     Err(Problem::with_errors(Kind::BadBody, errors))
 }
 
-/// Goes through a batch that does not fit, and notes every fault of form.
+/// Parses a batch that failed to deserialize again, field by field, to report every structural
+/// error.
 fn parse_batch_by_field<'a>(text: &'a str, errors: &mut ValidationErrors) -> Vec<DraftItem<'a>> {
     let Some([items]) = json::fields(text, "", &["items"], errors) else { return Vec::new() };
     let too_long = |items| BatchError::TooLong { items }.to_string();
@@ -182,20 +184,20 @@ fn parse_batch_by_field<'a>(text: &'a str, errors: &mut ValidationErrors) -> Vec
         let at = format!("/items/{index}");
         let fields = json::fields(raw.get(), &at, &ITEM_FIELDS, errors)?;
         if fields[0].is_none() {
-            errors.push(json::pointer(&at, "key"), "the member is missing");
+            errors.push(json::pointer(&at, "key"), "the field is missing");
         }
         Some(draft(&at, errors, fields))
     });
     drafts.map(Option::unwrap_or_default).collect()
 }
 
-/// The members of an item.
+/// The fields that an item may have.
 #[rustfmt::skip]
 const ITEM_FIELDS: [&str; 12] = [
     "key", "value", "merge", "increment", "delete", "check", "encoding", "content_type", "ttl", "initial_ttl", "if_match", "if_none_match",
 ];
 
-/// Reads the members of an item one by one, noting each that has another type than it must.
+/// Reads an item's fields and records an error for each one that has the wrong type.
 fn draft<'a>(
     at: &str,
     errors: &mut ValidationErrors,
@@ -258,7 +260,7 @@ impl<'a> From<BatchItemInput<'a>> for DraftItem<'a> {
     }
 }
 
-/// An item, if it breaks no rule. A member that is missing here was noted already.
+/// Validates an item and returns it if it has no errors. Missing fields have already been reported.
 fn item(
     draft: DraftItem<'_>,
     index: usize,
@@ -268,7 +270,7 @@ fn item(
     let DraftItem { key, value, patch, delete, check, if_match, if_none_match } = draft;
     let is_patch = patch.merge.is_some() || patch.increment.is_some();
     if key.is_none() && value.value.is_none() && !is_patch && delete.is_none() && check.is_none() {
-        // It is no object, or one without anything that counts, and was noted.
+        // The item is not an object or has no usable fields, which has already been reported.
         return None;
     }
     let errors_before = errors.count();
@@ -279,7 +281,7 @@ fn item(
             .ok()
     });
     let condition = parse_condition(if_match, if_none_match, at, errors);
-    // Generated clients send what is not set as false.
+    // Generated clients send `false` for flags that are not set.
     let flags = (delete.filter(|is_set| *is_set), check.filter(|is_set| *is_set));
     let is_present = [
         value.encoding.is_some(),
@@ -297,7 +299,7 @@ fn item(
                 let required = if *field == "initial_ttl" { "an increment" } else { "a value" };
                 errors.push(
                     json::pointer(&at(), field),
-                    format!("it belongs to {required}, and the item has none"),
+                    format!("this field is only allowed in an item with {required}"),
                 );
             }
         }
@@ -325,13 +327,17 @@ fn item(
             if condition.is_none() {
                 errors.push(
                     json::pointer(&at(), "check"),
-                    "a check has a condition: if_match or if_none_match",
+                    "a check requires if_match or if_none_match",
                 );
             }
             Some(Mutation::Check)
         }
         _ => {
-            errors.push(at(), "an item has exactly one of value, merge, increment, \"delete\": true and \"check\": true");
+            errors.push(
+                at(),
+                "an item must have exactly one of value, merge, increment, \"delete\": true or \
+                 \"check\": true",
+            );
             None
         }
     };
@@ -348,7 +354,7 @@ fn parse_condition(
     let (field, condition) = match (if_match, if_none_match) {
         (None, None) => return None,
         (Some(_), Some(_)) => {
-            ("if_none_match", Err("if_match and if_none_match can't be used together"))
+            ("if_none_match", Err("if_match and if_none_match cannot be combined"))
         }
         (Some(IfMatch::Revision(revision)), None) => {
             ("if_match", Ok(Condition::Revision(kvstore_types::Revision(revision))))

@@ -1,4 +1,5 @@
-//! Serialization of entries as JSON: small answers in one piece, large ones in chunks, so that a page of many megabytes is not held twice.
+//! Serializes entries as JSON. Small responses use a single buffer. Large responses are streamed in
+//! chunks so that a page of many megabytes is not held in memory twice.
 
 use std::{
     convert::Infallible,
@@ -18,15 +19,17 @@ use serde_json::ser::Formatter;
 
 use super::time::write_time;
 
-/// Answers up to about this size are sent in one piece; larger ones in chunks of about this size.
+/// The approximate chunk size. A response up to this size is sent as a single buffer.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Bytes of a value that are written at one time. A multiple of three, so that pieces of base64 join without padding.
+/// The number of value bytes that are encoded at a time. It is a multiple of three so that base64
+/// segments can be joined without padding.
 const SEGMENT_BYTES: usize = 48 << 10;
 
-/// How an entry begins that tells of a change.
+/// The start of an entry in the change feed.
 const PUT_CHANGE_PREFIX: &[u8] = b"{\"type\":\"put\",";
 
-/// Leaves out the quotes around a string, so that a long one can be written in pieces.
+/// A formatter that omits the quotes around a string, so that a long string can be written in
+/// segments.
 struct NoQuotes;
 
 impl Formatter for NoQuotes {
@@ -39,14 +42,15 @@ impl Formatter for NoQuotes {
     }
 }
 
-/// Appends a text with JSON's escapes, without quotes.
+/// Appends a JSON-escaped string without the surrounding quotes.
 pub(crate) fn write_escaped(out: &mut Vec<u8>, text: &str) {
-    // Most texts need no escape: looking at all of their bytes at once and copying them takes a fraction of the time.
+    // Most strings need no escaping, and a branch-free scan followed by a copy is much faster than
+    // the serializer.
     if !text.bytes().fold(false, |found, byte| found | needs_escape(byte)) {
         out.extend_from_slice(text.as_bytes());
         return;
     }
-    // Writing to a Vec can't fail, nor can a string.
+    // Serializing a string into a `Vec` cannot fail.
     let _ = text.serialize(&mut serde_json::Serializer::with_formatter(out, NoQuotes));
 }
 
@@ -54,16 +58,16 @@ const fn needs_escape(byte: u8) -> bool {
     (byte < 0x20) | (byte == b'"') | (byte == b'\\')
 }
 
-/// How a value is shown.
+/// The representation of a value in JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Encoding {
     Text,
     Base64,
-    /// It is a JSON document, and stands as such.
+    /// The value is a JSON document and is embedded unchanged.
     Json,
 }
 
-/// How an entry's value is shown; `None` where only the header was read.
+/// Returns the encoding for an entry's value, or `None` if the value was not read.
 fn encoding(entry: &Entry) -> Option<Encoding> {
     let value = entry.value.as_deref()?;
     let is_json = entry.media_type.as_ref().is_some_and(MediaType::is_json);
@@ -74,7 +78,7 @@ fn encoding(entry: &Entry) -> Option<Encoding> {
     })
 }
 
-/// An entry up to its value, which follows unless only the header was read.
+/// Writes the part of an entry that precedes its value.
 fn write_before_value(out: &mut Vec<u8>, entry: &Entry, encoding: Option<Encoding>) {
     out.extend_from_slice(b"\"key\":\"");
     write_escaped(out, entry.key.as_str());
@@ -85,13 +89,14 @@ fn write_before_value(out: &mut Vec<u8>, entry: &Entry, encoding: Option<Encodin
     });
 }
 
-/// Appends a piece of a value from `from` on, and returns where the next begins.
+/// Appends the segment of `value` that starts at `from`, and returns the offset of the next
+/// segment.
 fn write_segment(out: &mut Vec<u8>, value: &[u8], encoding: Encoding, from: usize) -> usize {
     let rest = value.get(from..).unwrap_or_default();
     match encoding {
         Encoding::Text => {
             let mut length = rest.len().min(SEGMENT_BYTES);
-            // Never between the bytes of one character, which have the form 10xxxxxx.
+            // Do not split a character. UTF-8 continuation bytes match 10xxxxxx.
             while length < rest.len() && rest.get(length).is_some_and(|byte| byte & 0xc0 == 0x80) {
                 length -= 1;
             }
@@ -117,7 +122,7 @@ fn write_segment(out: &mut Vec<u8>, value: &[u8], encoding: Encoding, from: usiz
     }
 }
 
-/// What follows the value.
+/// Writes the part of an entry that follows its value.
 fn write_after_value(
     out: &mut Vec<u8>,
     Entry { header, media_type, .. }: &Entry,
@@ -155,11 +160,11 @@ fn write_after_value(
 }
 
 fn write_number(out: &mut Vec<u8>, number: u64) {
-    // Writing to a Vec can't fail.
+    // Writing to a `Vec` cannot fail.
     let _ = serde_json::to_writer(out, &number);
 }
 
-/// Appends a whole entry.
+/// Appends a complete entry.
 pub(crate) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
     out.push(b'{');
     write_fields(out, entry);
@@ -183,14 +188,14 @@ fn estimated_size(entry: &Entry) -> usize {
     entry.key.as_bytes().len() + entry.value.as_ref().map_or(0, Bytes::len) + media_type + 224
 }
 
-/// An element of a list.
+/// An element of a JSON array in a response.
 pub(crate) enum ArrayElement {
     Entry(Entry),
-    /// An entry as a change.
+    /// An entry in the change feed.
     Put(Entry),
-    /// An entry that is absent.
+    /// A key that was not found.
     Null,
-    /// Another document, which is short.
+    /// A short, already serialized JSON value.
     Json(Vec<u8>),
 }
 
@@ -216,7 +221,8 @@ impl ArrayElement {
     }
 }
 
-/// Bytes of an answer. All but small ones keep alive what accounts for them, until they are sent.
+/// Converts a buffer into response bytes. Unless the buffer is small, the bytes hold the memory
+/// reservation until they have been sent.
 fn into_bytes(out: Vec<u8>, reservation: impl Send + 'static) -> Bytes {
     if out.len() <= INLINE_VALUE_BYTES_MAX {
         Bytes::from(out)
@@ -225,7 +231,7 @@ fn into_bytes(out: Vec<u8>, reservation: impl Send + 'static) -> Bytes {
     }
 }
 
-/// The body that shows one entry. A large value holds its share of the budget itself.
+/// Returns a body that contains one entry. A large value carries its own memory reservation.
 pub(crate) fn entry_body(entry: Entry) -> Body {
     if estimated_size(&entry) <= CHUNK_BYTES {
         let mut out = Vec::with_capacity(estimated_size(&entry));
@@ -241,7 +247,8 @@ pub(crate) fn entry_body(entry: Entry) -> Body {
     ))
 }
 
-/// The body that shows lines between two texts, separated by commas. What accounts for their memory is kept until they are sent.
+/// Returns a body that contains `before`, the comma-separated elements, and `after`. The memory
+/// reservation is held until the body has been sent.
 pub(crate) fn array_body(
     before: Vec<u8>,
     elements: Vec<ArrayElement>,
@@ -264,11 +271,12 @@ pub(crate) fn array_body(
     Body::from(into_bytes(out, reservation))
 }
 
-/// Lines as a stream of chunks. An entry is dropped as soon as it is written; their share of the budget, with the last chunk.
+/// A body that serializes array elements in chunks. Each entry is dropped as soon as it has been
+/// written, and the memory reservation is released with the last chunk.
 struct ChunkedArrayBody<S> {
     before: Vec<u8>,
     elements: std::vec::IntoIter<ArrayElement>,
-    /// An entry whose value is not written to its end: its encoding and how far.
+    /// The entry whose value is partly written, with its encoding and the next offset.
     current: Option<(Entry, Encoding, usize)>,
     after: Option<Vec<u8>>,
     is_first: bool,
@@ -287,7 +295,7 @@ impl<S> ChunkedArrayBody<S> {
         }
     }
 
-    /// Writes the next part of what is left; `false` at the end.
+    /// Writes the next part of the body. Returns `false` if nothing is left.
     fn step(&mut self, out: &mut Vec<u8>) -> bool {
         if let Some((entry, encoding, offset)) = &mut self.current {
             let value = entry.value.as_deref().unwrap_or_default();

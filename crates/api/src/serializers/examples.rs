@@ -1,12 +1,12 @@
-//! What the examples of several operations have in common. Each stands with its view; the browser test and the tests of this crate hold
-//! them to what a server says.
+//! Helpers that build the OpenAPI examples. Each example is defined with its handler, and both the
+//! browser test and this crate's tests compare the examples with real responses.
 
 use kvstore_types::{Entry, Header, Key, Revision, Timestamp};
 use serde_json::Value;
 
 use super::entry::write_entry;
 
-/// An entry whose value is a text.
+/// Returns an entry with a string value.
 pub(crate) fn entry(key: &str, value: &str, version: u64, revision: u64) -> Value {
     // 2026-11-22T21:00:00Z
     let created_at = Timestamp::from_micros(1_795_381_200_000_000);
@@ -26,7 +26,7 @@ pub(crate) fn entry(key: &str, value: &str, version: u64, revision: u64) -> Valu
     serde_json::from_slice(&out).unwrap_or_default()
 }
 
-/// An entry whose value is JSON.
+/// Returns an entry with a JSON value.
 pub(crate) fn document(key: &str, value: impl Into<Value>, version: u64, revision: u64) -> Value {
     with(
         with(entry(key, "", version, revision), "content_type", "application/json"),
@@ -35,14 +35,14 @@ pub(crate) fn document(key: &str, value: impl Into<Value>, version: u64, revisio
     )
 }
 
-/// An entry of a page with `keys_only`.
+/// Returns an entry as it is listed with `keys_only`.
 pub(crate) fn listed(key: &str, revision: u64) -> Value {
     let mut entry = entry(key, "", 1, revision);
     entry.as_object_mut().and_then(|fields| fields.remove("value"));
     entry
 }
 
-/// An object with one more member.
+/// Adds a field to a JSON object.
 pub(crate) fn with(mut object: Value, name: &str, value: impl Into<Value>) -> Value {
     if let Some(fields) = object.as_object_mut() {
         fields.insert(name.to_owned(), value.into());
@@ -50,7 +50,7 @@ pub(crate) fn with(mut object: Value, name: &str, value: impl Into<Value>) -> Va
     object
 }
 
-/// The first lines of a page for browsers.
+/// Returns the first lines of an HTML page.
 pub(crate) fn page(title: &str) -> String {
     format!("<!doctype html>\n<html lang=\"en\">\n<head>\n<title>{title}</title>\n…")
 }

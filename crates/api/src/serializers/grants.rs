@@ -1,4 +1,4 @@
-//! Grants of tokens as JSON, in requests and answers.
+//! The JSON format of token grants in requests and responses.
 
 use kvstore_service::Permission;
 use serde::{Deserialize, Serialize};
@@ -6,13 +6,13 @@ use utoipa::ToSchema;
 
 use crate::problem::ValidationErrors;
 
-/// Rights over the keys with one of some prefixes.
+/// A set of permissions on the keys that start with any of the given prefixes.
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Grant {
-    /// Of `read`, `write`, `admin` and `metrics`, at least one.
+    /// The permissions: one or more of `read`, `write`, `admin` and `metrics`.
     pub(crate) rights: Vec<String>,
-    /// The key prefixes; empty or left out for all keys.
+    /// The key prefixes that the grant applies to. If empty or omitted, it applies to all keys.
     #[serde(default)]
     pub(crate) prefixes: Vec<Box<str>>,
 }
@@ -27,7 +27,7 @@ impl From<&kvstore_service::Grant> for Grant {
 }
 
 impl Grant {
-    /// Validates the grant at this JSON pointer of a request.
+    /// Validates the grant. `pointer` is its JSON pointer in the request body.
     pub(crate) fn validate(
         self,
         pointer: &str,
@@ -40,19 +40,20 @@ impl Grant {
         if rights.is_empty() || rights.len() < self.rights.len() {
             errors.push(
                 format!("{pointer}/rights"),
-                "it has one or more of read, write, admin and metrics",
+                "must contain one or more of read, write, admin and metrics",
             );
         }
         if self.prefixes.iter().any(|prefix| prefix.is_empty()) {
             errors.push(
                 format!("{pointer}/prefixes"),
-                "an empty prefix is all keys: leave the member out for that",
+                "a prefix must not be empty; omit prefixes to grant access to all keys",
             );
         }
         if !self.prefixes.is_empty() && rights.contains(&Permission::Admin) {
             errors.push(
                 format!("{pointer}/prefixes"),
-                "the right admin can give all rights over all keys: it goes with no prefix",
+                "the admin permission cannot be limited to prefixes because it can grant any \
+                 permission on any key",
             );
         }
         kvstore_service::Grant { rights, prefixes: self.prefixes }

@@ -1,6 +1,8 @@
-//! Strict JSON: what serde_json refuses is told with line and column; what has the wrong form, with a pointer to each fault.
+//! Helpers for strict JSON parsing. Syntax errors are reported with a line and column, and
+//! structural errors with a JSON pointer.
 //!
-//! Bodies are parsed once into typed structs. Only a body that does not fit is gone through again, member by member.
+//! A body is normally parsed once, into a typed struct. Only if that fails is it parsed again,
+//! field by field, to collect all errors.
 
 use std::fmt;
 
@@ -14,10 +16,10 @@ use serde_json::{error::Category, value::RawValue};
 
 use crate::problem::{Kind, Problem, ValidationErrors};
 
-/// The body as text.
+/// Returns the body as a string.
 ///
 /// # Errors
-/// It is not UTF-8.
+/// Fails if the body is not valid UTF-8.
 pub(crate) fn text(body: &[u8]) -> Result<&str, Problem> {
     std::str::from_utf8(body).map_err(|error| {
         let before = body.get(..error.valid_up_to()).unwrap_or_default();
@@ -25,20 +27,20 @@ pub(crate) fn text(body: &[u8]) -> Result<&str, Problem> {
         let column = before.iter().rev().take_while(|byte| **byte != b'\n').count() + 1;
         Problem::new(
             Kind::BadJson,
-            format!("The body is not UTF-8 at line {line} column {column}."),
+            format!("The body is not valid UTF-8 at line {line} column {column}."),
         )
     })
 }
 
-/// Refuses a text that is not one JSON value.
+/// Checks that `text` is a single JSON value.
 ///
 /// # Errors
-/// Says what is wrong, with line and column.
+/// Returns the syntax error with its line and column.
 pub(crate) fn check_syntax(text: &str) -> Result<(), Problem> {
     serde_json::from_str::<&RawValue>(text).map(|_| ()).map_err(|error| syntax_problem(&error))
 }
 
-/// An error of serde_json as a problem.
+/// Converts a `serde_json` syntax error into a problem.
 pub(crate) fn syntax_problem(error: &serde_json::Error) -> Problem {
     let (line, column) = (error.line(), error.column());
     Problem::new(
@@ -50,19 +52,20 @@ pub(crate) fn syntax_problem(error: &serde_json::Error) -> Problem {
     )
 }
 
-/// Whether the text itself is broken, rather than having another form than asked for.
+/// Returns whether the error is caused by malformed JSON rather than by an unexpected structure.
 pub(crate) fn is_syntax_error(error: &serde_json::Error) -> bool {
     matches!(error.classify(), Category::Syntax | Category::Eof)
 }
 
-/// Takes a member that may be left out, but not be null.
+/// Deserializes a field that may be omitted but must not be null.
 pub(crate) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)
 }
 
-/// The raw members of an object, in the order of `known`. Unknown and duplicate ones are faults, and so is anything but an object.
+/// Returns the raw fields of an object in the order of `known`. Records an error for each unknown
+/// or duplicate field, or if `raw` is not an object.
 pub(crate) fn fields<'a, const N: usize>(
     raw: &'a str,
     at: &str,
@@ -70,7 +73,7 @@ pub(crate) fn fields<'a, const N: usize>(
     errors: &mut ValidationErrors,
 ) -> Option<[Option<&'a RawValue>; N]> {
     if !raw.trim_start().starts_with('{') {
-        errors.push(at, "it must be a JSON object");
+        errors.push(at, "must be a JSON object");
         return None;
     }
     let mut deserializer = serde_json::Deserializer::from_str(raw);
@@ -111,14 +114,12 @@ impl<'de, const N: usize> Visitor<'de> for FieldsVisitor<'_, N> {
             let raw = map.next_value::<&RawValue>()?;
             match self.known.iter().zip(&mut found).find(|(known, _)| **known == name) {
                 Some((_, slot @ None)) => *slot = Some(raw),
-                Some((_, Some(_))) => {
-                    self.errors.push(pointer(self.at, &name), "the member occurs twice")
-                }
+                Some((_, Some(_))) => self.errors.push(pointer(self.at, &name), "duplicate field"),
                 None => {
                     let supported = self.known.join(", ");
                     self.errors.push(
                         pointer(self.at, &name),
-                        format!("the member is not known here; known are: {supported}"),
+                        format!("unknown field; the supported fields are {supported}"),
                     );
                 }
             }
@@ -127,13 +128,14 @@ impl<'de, const N: usize> Visitor<'de> for FieldsVisitor<'_, N> {
     }
 }
 
-/// A pointer to a member, escaped (RFC 6901) and not longer than a line.
+/// Returns the JSON pointer (RFC 6901) to a field. The field name is truncated to 80 characters.
 pub(crate) fn pointer(at: &str, field: &str) -> String {
     let field: String = field.chars().take(80).collect();
     format!("{at}/{}", field.replace('~', "~0").replace('/', "~1"))
 }
 
-/// The raw elements of the body's member `name`, an array that must be there. `too_long` says what is wrong with more than `max`.
+/// Returns the raw elements of the required top-level array `name`. `too_long` builds the error
+/// message if there are more than `max` elements.
 pub(crate) fn elements<'a>(
     raw: Option<&'a RawValue>,
     name: &str,
@@ -146,14 +148,14 @@ pub(crate) fn elements<'a>(
     }) {
         Some(Ok((elements, count))) if count <= max => return Some(elements),
         Some(Ok((_, count))) => too_long(count),
-        Some(Err(_)) => "it must be an array".into(),
-        None => "the member is missing".into(),
+        Some(Err(_)) => "must be an array".into(),
+        None => "the field is missing".into(),
     };
     errors.push(pointer("", name), detail);
     None
 }
 
-/// Keeps `max` elements at most, and counts all.
+/// A visitor that counts all elements of an array but stores at most `max`.
 struct ElementsVisitor {
     max: usize,
 }
@@ -175,7 +177,7 @@ impl<'de> Visitor<'de> for ElementsVisitor {
     }
 }
 
-/// A member of a type; where it is of another, a fault that says what it must be.
+/// Parses a field as `T`, or records an error that describes the expected type.
 pub(crate) fn field<'a, T: Deserialize<'a>>(
     raw: &'a RawValue,
     at: impl FnOnce() -> String,
@@ -188,7 +190,7 @@ pub(crate) fn field<'a, T: Deserialize<'a>>(
             let detail = if is_syntax_error(&error) {
                 json_fault(&error)
             } else {
-                format!("it must be {expected}")
+                format!("must be {expected}")
             };
             errors.push(at(), detail);
             None

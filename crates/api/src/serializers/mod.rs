@@ -1,4 +1,5 @@
-//! JSON in and out: entries, patches, the items of a batch and of a restore, and the schemas, parameters and examples of the OpenAPI document.
+//! Converts entries, patches, batch items and restore items to and from JSON. This module also
+//! defines the schemas, parameters and examples of the OpenAPI document.
 
 pub(crate) mod batch_items;
 pub(crate) mod entry;

@@ -1,17 +1,21 @@
-//! The parameters and headers that the OpenAPI document shows. They describe; `request/` parses what comes in.
+//! Describes query parameters and headers for the OpenAPI document. These types are not used for
+//! parsing, which happens in `request/`.
 
-#![expect(dead_code, reason = "read by the macros that build the document")]
+#![expect(
+    dead_code,
+    reason = "these types are only read by the macros that generate the OpenAPI document"
+)]
 
 use serde::Serialize;
 use utoipa::{IntoParams, ToSchema};
 
 use super::schemas::TtlOrKeep;
 
-/// The key in the path: percent-encoded UTF-8, 1 to 255 characters.
+/// The key in the path, which is 1 to 255 characters of percent-encoded UTF-8.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(crate) struct KeyInPath {
-    /// The key. A slash may be sent raw or as %2F.
+    /// The key. A slash may be sent literally or as `%2F`.
     #[param(min_length = 1, max_length = 255, pattern = r"^[^\x00]+$", example = "user:1")]
     key: String,
 }
@@ -19,7 +23,8 @@ pub(crate) struct KeyInPath {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ReadOptions {
-    /// `stale` may be served from what this node has applied.
+    /// Use `stale` to let this node serve the read from its local data, which may not include the
+    /// latest writes.
     #[param(inline, required = false, nullable = false)]
     consistency: Option<Consistency>,
 }
@@ -27,7 +32,8 @@ pub(crate) struct ReadOptions {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct PutOptions {
-    /// Where the body is the value: seconds to live, or `keep` for the expiry that is there.
+    /// The TTL in seconds, or `keep` to retain the current expiry. Use this parameter when the
+    /// request body is the raw value.
     #[param(inline, required = false, nullable = false)]
     ttl: Option<TtlOrKeep>,
 }
@@ -35,7 +41,8 @@ pub(crate) struct PutOptions {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ConsistencyOption {
-    /// `stale` may be served from what this node has applied.
+    /// Use `stale` to let this node serve the read from its local data, which may not include the
+    /// latest writes.
     #[param(inline, required = false, nullable = false)]
     consistency: Option<Consistency>,
 }
@@ -50,45 +57,50 @@ pub(crate) enum Consistency {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct RangeOptions {
-    /// The first key, inclusive.
+    /// The first key of the range, inclusive.
     #[param(max_length = 255, pattern = r"^[^\x00]*$", required = false, nullable = false)]
     start: Option<String>,
-    /// The last key, inclusive.
+    /// The last key of the range, inclusive.
     #[param(max_length = 255, pattern = r"^[^\x00]*$", required = false, nullable = false)]
     end: Option<String>,
-    /// Only keys that begin with this.
+    /// Return only keys that start with this prefix.
     #[param(required = false, nullable = false)]
     prefix: Option<String>,
-    /// Only keys that contain this, character by character. Each page searches a bounded part of the range, and may be empty: go on with
-    /// `next_cursor` while `has_more` is true.
+    /// Return only keys that contain this exact substring. Each request scans a limited part of the
+    /// range, so a page may be empty. Continue with `next_cursor` while `has_more` is true.
     #[param(required = false, nullable = false)]
     contains: Option<String>,
-    /// Keys that go on past the next delimiter after the prefix are one line of `prefixes`, as in a folder.
+    /// Group keys like directories. Keys that contain this delimiter after the prefix are collapsed
+    /// into one item of `prefixes`, which ends at the delimiter.
     #[param(required = false, nullable = false)]
     delimiter: Option<String>,
-    /// With `delimiter`: `prefixes` alone, without the entries beside them.
+    /// With `delimiter`, return only `prefixes` and omit the entries.
     #[param(required = false, nullable = false)]
     folders_only: Option<bool>,
-    /// Lines on the page: 10,000 unless another number is given, and at most.
+    /// The maximum number of entries and prefixes on the page. The default and the upper limit are
+    /// both 10,000.
     #[param(minimum = 1, example = 100, required = false, nullable = false)]
     limit: Option<usize>,
-    /// `next_cursor` of the page before.
+    /// The `next_cursor` from the previous page.
     #[param(max_length = 255, pattern = r"^[^\x00]*$", required = false, nullable = false)]
     cursor: Option<String>,
-    /// From the greatest key down.
+    /// Return keys in descending order.
     #[param(required = false, nullable = false)]
     reverse: Option<bool>,
-    /// Entries without their values.
+    /// Return entries without their values.
     #[param(required = false, nullable = false)]
     keys_only: Option<bool>,
-    /// In the place of each value its `size`, and up to this many of its first bytes as `preview`. Values of 64 KiB or more have no preview,
-    /// nor has one that is changed while the page is read.
+    /// Replace each value with its `size` and a `preview` of up to this many leading bytes. There
+    /// is no preview for values of 64 KiB or more, or for values that change while the page is
+    /// being read.
     #[param(minimum = 1, maximum = 1_024, required = false, nullable = false)]
     preview: Option<usize>,
-    /// Counts entries and leaves them out: up to 10,000 with each request, so go on with `next_cursor` while `has_more` is true.
+    /// Return the number of entries instead of the entries. Each request counts up to 10,000, so
+    /// continue with `next_cursor` while `has_more` is true.
     #[param(required = false, nullable = false)]
     count_only: Option<bool>,
-    /// `stale` may be served from what this node has applied.
+    /// Use `stale` to let this node serve the read from its local data, which may not include the
+    /// latest writes.
     #[param(inline, required = false, nullable = false)]
     consistency: Option<Consistency>,
 }
@@ -96,10 +108,10 @@ pub(crate) struct RangeOptions {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct DeleteRangeOptions {
-    /// Only keys that begin with this.
+    /// Delete only keys that start with this prefix.
     #[param(min_length = 1, required = false, nullable = false)]
     prefix: Option<String>,
-    /// The first key, inclusive.
+    /// The first key of the range, inclusive.
     #[param(
         min_length = 1,
         max_length = 255,
@@ -108,7 +120,7 @@ pub(crate) struct DeleteRangeOptions {
         nullable = false
     )]
     start: Option<String>,
-    /// The last key, inclusive.
+    /// The last key of the range, inclusive.
     #[param(
         min_length = 1,
         max_length = 255,
@@ -117,7 +129,7 @@ pub(crate) struct DeleteRangeOptions {
         nullable = false
     )]
     end: Option<String>,
-    /// `next_cursor` of the answer before.
+    /// The `next_cursor` from the previous response.
     #[param(
         min_length = 1,
         max_length = 255,
@@ -131,22 +143,24 @@ pub(crate) struct DeleteRangeOptions {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ChangesOptions {
-    /// `next_cursor` of the answer before. Without it the answer is the cursor of now, or the beginning.
+    /// The `next_cursor` from the previous response. If it is omitted, the feed starts at the
+    /// current position, or with the existing entries if `initial` is true.
     #[param(required = false, nullable = false)]
     cursor: Option<String>,
-    /// Begin with the entries that are there, as puts.
+    /// Start with all existing entries, reported as puts.
     #[param(required = false, nullable = false)]
     initial: Option<bool>,
-    /// Only keys that begin with this.
+    /// Return only changes to keys that start with this prefix.
     #[param(required = false, nullable = false)]
     prefix: Option<String>,
-    /// Changes in one answer, about: it ends with a whole batch.
+    /// The approximate maximum number of changes in one response. A batch is never split across
+    /// responses.
     #[param(minimum = 1, default = 1_000, required = false, nullable = false)]
     limit: Option<usize>,
-    /// Seconds to wait where there is no change yet.
+    /// The number of seconds to wait if there are no changes yet.
     #[param(minimum = 0, maximum = 50, default = 0, required = false, nullable = false)]
     wait: Option<u32>,
-    /// Entries without their values.
+    /// Return changes without their values.
     #[param(required = false, nullable = false)]
     keys_only: Option<bool>,
 }
@@ -154,7 +168,8 @@ pub(crate) struct ChangesOptions {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(crate) struct ChangesHeaders {
-    /// The id of the last event that came, with which a stream of events goes on. Browsers send it by themselves.
+    /// The ID of the last event received, after which the event stream resumes. Browsers send this
+    /// header automatically.
     #[param(rename = "Last-Event-ID", required = false, nullable = false)]
     last_event_id: Option<String>,
 }
@@ -162,7 +177,7 @@ pub(crate) struct ChangesHeaders {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct BackupOptions {
-    /// How fast it is sent, in MiB per second; 0 for as fast as it can be.
+    /// The transfer rate in MiB per second, or 0 for no limit.
     #[param(minimum = 0, maximum = 1_000_000, default = 64, required = false, nullable = false)]
     rate_mb: Option<u32>,
 }
@@ -170,16 +185,17 @@ pub(crate) struct BackupOptions {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(crate) struct ReadHeaders {
-    /// 304 where one of these ETags is the current one.
+    /// Return 304 if the current ETag is in this list.
     #[param(rename = "If-None-Match", required = false, nullable = false)]
     if_none_match: Option<String>,
-    /// 304 where the value was not written after this date. `If-None-Match` goes before it.
+    /// Return 304 if the value has not been modified since this date. `If-None-Match` takes
+    /// precedence.
     #[param(rename = "If-Modified-Since", required = false, nullable = false)]
     if_modified_since: Option<String>,
-    /// 412 unless one of these ETags is the current one.
+    /// Return 412 unless the current ETag is in this list.
     #[param(rename = "If-Match", required = false, nullable = false)]
     if_match: Option<String>,
-    /// 412 where the value was written after this date. `If-Match` goes before it.
+    /// Return 412 if the value has been modified since this date. `If-Match` takes precedence.
     #[param(rename = "If-Unmodified-Since", required = false, nullable = false)]
     if_unmodified_since: Option<String>,
 }
@@ -187,7 +203,7 @@ pub(crate) struct ReadHeaders {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(crate) struct WriteHeaders {
-    /// Write only where the key has this ETag, or with `*` where it exists.
+    /// Write only if the key has this ETag. With `*`, write only if the key exists.
     #[param(
         rename = "If-Match",
         pattern = r#"^(\*|(0|[1-9][0-9]{0,19})(-raw)?|(W/)?"(0|[1-9][0-9]{0,19})(-raw)?(--?(gzip|br|zstd|deflate))?")$"#,
@@ -195,13 +211,16 @@ pub(crate) struct WriteHeaders {
         nullable = false
     )]
     if_match: Option<String>,
-    /// Only `*`: write only where the key is absent.
+    /// Write only if the key does not exist. The value must be `*`.
     #[param(rename = "If-None-Match", pattern = r"^\*$", required = false, nullable = false)]
     if_none_match: Option<String>,
-    /// Write only where the key was not written after this date, like `Sun, 22 Nov 2026 21:00:00 GMT`. An ETag is exact, a second is not.
+    /// Write only if the key has not been modified since this date, for example
+    /// `Sun, 22 Nov 2026 21:00:00 GMT`. Dates have a resolution of one second, so use `If-Match`
+    /// for an exact check.
     #[param(rename = "If-Unmodified-Since", required = false, nullable = false)]
     if_unmodified_since: Option<String>,
-    /// A repeat under the same key gets the first answer again.
+    /// Makes the request safe to retry. A retry with the same idempotency key returns the original
+    /// response.
     #[param(
         rename = "Idempotency-Key",
         min_length = 1,
@@ -216,7 +235,7 @@ pub(crate) struct WriteHeaders {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(crate) struct PreferHeader {
-    /// `return=minimal` for an answer without the value.
+    /// Send `return=minimal` to omit the value from the response.
     #[param(rename = "Prefer", required = false, nullable = false)]
     prefer: Option<String>,
 }
@@ -224,7 +243,8 @@ pub(crate) struct PreferHeader {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(crate) struct BatchHeaders {
-    /// A repeat under the same key gets the first answer again.
+    /// Makes the request safe to retry. A retry with the same idempotency key returns the original
+    /// response.
     #[param(
         rename = "Idempotency-Key",
         min_length = 1,
@@ -234,7 +254,7 @@ pub(crate) struct BatchHeaders {
         nullable = false
     )]
     idempotency_key: Option<String>,
-    /// `return=minimal` for a short answer.
+    /// Send `return=minimal` to receive a summary instead of a result for each item.
     #[param(rename = "Prefer", required = false, nullable = false)]
     prefer: Option<String>,
 }

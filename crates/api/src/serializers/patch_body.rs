@@ -1,4 +1,4 @@
-//! Deserialization of patches: the body of a PATCH, and what an item of a batch changes, from JSON to domain types.
+//! Parses and validates patches, both in the body of a PATCH request and in batch items.
 
 use kvstore_types::{Edit, Expiry, Ttl, Value};
 use serde_json::value::RawValue;
@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 use super::{json, ttl_input::TtlInput};
 use crate::problem::{Kind, Problem, ValidationErrors};
 
-/// The members of a patch, before their rules are checked.
+/// The fields of a patch before validation.
 #[derive(Default)]
 pub(crate) struct PatchInput<'a> {
     pub(crate) merge: Option<&'a RawValue>,
@@ -15,41 +15,39 @@ pub(crate) struct PatchInput<'a> {
     pub(crate) initial_ttl: Option<u64>,
 }
 
-/// Parses a merge patch (RFC 7396) that is a body of its own.
+/// Parses a request body that consists of a JSON merge patch (RFC 7396).
 ///
 /// # Errors
-/// 400: it is no JSON object that can be kept.
+/// Returns 400 if the body is not a JSON object that can be stored.
 pub(crate) fn parse_merge(text: &str) -> Result<Edit, Problem> {
-    // A patch becomes part of the value.
+    // The patch becomes part of the value, so it must satisfy the same rules as a value.
     Value::json(text).map_err(|reason| {
         Problem::new(
             Kind::BadJson,
-            format!("The body is no JSON document that can be kept: {reason}."),
+            format!("The body is not a JSON document that can be stored: {reason}."),
         )
     })?;
     if !text.trim_ascii_start().starts_with('{') {
-        // By the RFC it would take the value's place. A JSON Patch with the wrong media type would, too.
+        // Under the RFC, anything but an object replaces the whole value. Rejecting it prevents a
+        // JSON Patch that was sent with the wrong media type from overwriting the value.
         let mut errors = ValidationErrors::default();
-        errors.push(
-            "",
-            "a merge patch must be an object; PUT puts something else in the value's place",
-        );
+        errors.push("", "a merge patch must be an object; use PUT to replace the whole value");
         return Err(Problem::with_errors(Kind::BadBody, errors));
     }
     Ok(Edit::Merge(text.to_owned()))
 }
 
-/// Parses the body of a patch.
+/// Parses the JSON body of a PATCH request.
 ///
 /// # Errors
-/// 400 with each fault.
+/// Returns 400 with a list of the validation errors.
 pub(crate) fn parse_patch(text: &str) -> Result<(Edit, Expiry), Problem> {
     json::check_syntax(text)?;
     let mut errors = ValidationErrors::default();
     let patch = json::fields(text, "", &["merge", "increment", "ttl", "initial_ttl"], &mut errors)
         .and_then(|fields| {
             if fields.iter().all(Option::is_none) && errors.count() == 0 {
-                errors.push("", "it must have one of the members merge, increment and ttl");
+                errors.push("", "must contain merge, increment or ttl");
             }
             let input = PatchInput::read("", fields, &mut errors);
             if errors.count() == 0 { input.validate("", &mut errors) } else { None }
@@ -58,7 +56,7 @@ pub(crate) fn parse_patch(text: &str) -> Result<(Edit, Expiry), Problem> {
 }
 
 impl<'a> PatchInput<'a> {
-    /// Reads the members one by one, noting each that has another type than it must.
+    /// Reads the fields and records an error for each one that has the wrong type.
     pub(crate) fn read(
         at: &str,
         fields: [Option<&'a RawValue>; 4],
@@ -68,26 +66,21 @@ impl<'a> PatchInput<'a> {
         Self {
             merge,
             increment: increment.and_then(|raw| {
-                json::field(
-                    raw,
-                    || json::pointer(at, "increment"),
-                    "a whole number of 64 bits",
-                    errors,
-                )
+                json::field(raw, || json::pointer(at, "increment"), "a 64-bit integer", errors)
             }),
             ttl: ttl.and_then(|raw| TtlInput::read(raw, at, errors)),
             initial_ttl: initial_ttl.and_then(|raw| {
                 json::field(
                     raw,
                     || json::pointer(at, "initial_ttl"),
-                    "a whole number of seconds",
+                    "an integer number of seconds",
                     errors,
                 )
             }),
         }
     }
 
-    /// The patch, if it breaks no rule.
+    /// Validates the patch and returns it if it has no errors.
     pub(crate) fn validate(
         self,
         at: &str,
@@ -104,19 +97,20 @@ impl<'a> PatchInput<'a> {
         edit.ok().filter(|_| errors.count() == errors_before).map(|edit| (edit, expiry))
     }
 
-    /// What happens to the value, or the member that is wrong and why.
+    /// Returns the edit to apply, or the name of the invalid field and an error message.
     fn edit(&self) -> Result<Edit, (&'static str, String)> {
         match (self.merge, self.increment, self.initial_ttl) {
-            (Some(_), Some(_), _) => {
-                Err(("", "it must have merge or increment, and not both".into()))
-            }
+            (Some(_), Some(_), _) => Err(("", "merge and increment cannot be combined".into())),
             (_, None, Some(_)) => Err((
                 "initial_ttl",
-                "it belongs to an increment, which makes an entry where there is none".into(),
+                "initial_ttl requires increment, because it applies only when an increment \
+                 creates the entry"
+                    .into(),
             )),
-            (None, Some(_), Some(_)) if self.ttl.is_some() => {
-                Err(("initial_ttl", "ttl sets the expiry in any case; send one of them".into()))
-            }
+            (None, Some(_), Some(_)) if self.ttl.is_some() => Err((
+                "initial_ttl",
+                "initial_ttl and ttl cannot be combined, because ttl always sets the expiry".into(),
+            )),
             (Some(merge), None, None) => merge_edit(merge).map_err(|reason| ("merge", reason)),
             (None, Some(by), None) => Ok(Edit::Increment(by)),
             (None, Some(by), Some(seconds)) => {
@@ -132,7 +126,7 @@ impl<'a> PatchInput<'a> {
 fn merge_edit(raw: &RawValue) -> Result<Edit, String> {
     let text = raw.get();
     if !text.starts_with('{') {
-        return Err("it must be an object".to_owned());
+        return Err("must be an object".to_owned());
     }
     Value::json(text).map(|_| Edit::Merge(text.to_owned()))
 }

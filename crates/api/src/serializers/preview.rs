@@ -1,16 +1,16 @@
-//! Serialization of an entry with `size` and `preview` in the place of its value.
+//! Serializes an entry with `size` and `preview` fields instead of its value.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use kvstore_types::Entry;
 
 use super::entry::{ArrayElement, write_entry, write_escaped};
 
-/// The line of an entry whose value is only the beginning of the stored one, or absent.
+/// Serializes an entry whose value is either a prefix of the stored value or missing.
 pub(crate) fn preview_element(mut entry: Entry) -> ArrayElement {
     let prefix = entry.value.take();
     let mut out = Vec::new();
     write_entry(&mut out, &entry);
-    // The object goes on.
+    // Remove the closing brace so that more fields can be appended.
     out.pop();
     out.extend_from_slice(format!(",\"size\":{}", entry.header.value_len).as_bytes());
     if let Some(prefix) = prefix {
@@ -27,7 +27,8 @@ pub(crate) fn preview_element(mut entry: Entry) -> ArrayElement {
     ArrayElement::Json(out)
 }
 
-/// The beginning of a value of `size` bytes as text, without a character that the cut divided; `None` where it is binary.
+/// Returns the prefix of a `size`-byte value as text, dropping a final character that was
+/// truncated. Returns `None` if the value is binary.
 fn text(prefix: &[u8], size: u64) -> Option<&str> {
     let text = match std::str::from_utf8(prefix) {
         Ok(text) => text,

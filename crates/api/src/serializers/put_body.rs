@@ -1,4 +1,4 @@
-//! Deserialization of values: the body of a put, from JSON to domain types.
+//! Parses and validates the JSON body of a PUT request.
 
 use std::borrow::Cow;
 
@@ -14,11 +14,11 @@ use super::{
 };
 use crate::problem::{Kind, Problem, ValidationErrors};
 
-/// What whoever sends a document wants to know.
+/// The hint for a client that sent a JSON document without the `value` wrapper.
 const MISSING_WRAPPER_HINT: &str =
-    "to store a document as it is, put it into {\"value\": ...} or add ?raw=true to the URL";
+    "to store a JSON document, wrap it in {\"value\": ...} or add ?raw=true to the URL";
 
-/// A put's value, and when it expires.
+/// The value and expiry of a put.
 #[derive(Debug)]
 pub(crate) struct PutBody {
     pub(crate) value: Value,
@@ -38,15 +38,15 @@ struct PutInput<'a> {
     ttl: Option<TtlInput>,
 }
 
-/// A value as the body has it.
+/// The `value` field as it appears in the request body.
 pub(crate) enum ValueLiteral<'a> {
     Text(Cow<'a, str>),
-    /// Anything but a string, with every digit.
+    /// The source text of any JSON value other than a string, so numbers keep their full precision.
     Json(&'a str),
 }
 
 impl<'a> ValueLiteral<'a> {
-    /// Reads a member, of whatever type.
+    /// Reads a `value` field of any JSON type.
     pub(crate) fn parse(
         raw: &'a RawValue,
         at: impl FnOnce() -> String,
@@ -59,7 +59,7 @@ impl<'a> ValueLiteral<'a> {
     }
 }
 
-/// The members that tell of a value, before their rules are checked.
+/// The fields that describe a value, before validation.
 #[derive(Default)]
 pub(crate) struct ValueInput<'a> {
     pub(crate) value: Option<ValueLiteral<'a>>,
@@ -69,7 +69,7 @@ pub(crate) struct ValueInput<'a> {
 }
 
 impl<'a> ValueInput<'a> {
-    /// Reads the members one by one, noting each that has another type than it must.
+    /// Reads the fields and records an error for each one that has the wrong type.
     pub(crate) fn read(
         at: &str,
         fields: [Option<&'a RawValue>; 4],
@@ -90,10 +90,10 @@ impl<'a> ValueInput<'a> {
     }
 }
 
-/// Parses the body of a put.
+/// Parses the JSON body of a PUT request.
 ///
 /// # Errors
-/// 400 with each fault.
+/// Returns 400 with a list of the validation errors.
 pub(crate) fn parse_put(body: &[u8]) -> Result<PutBody, Problem> {
     let text = json::text(body)?;
     let mut errors = ValidationErrors::default();
@@ -111,7 +111,7 @@ pub(crate) fn parse_put(body: &[u8]) -> Result<PutBody, Problem> {
                 return Err(Problem::with_errors(Kind::BadBody, errors));
             };
             if fields[0].is_none() {
-                errors.push("/value", format!("the member is missing; {MISSING_WRAPPER_HINT}"));
+                errors.push("/value", format!("the field is missing; {MISSING_WRAPPER_HINT}"));
             }
             ValueInput::read("", fields, &mut errors)
         }
@@ -130,7 +130,8 @@ pub(crate) fn parse_put(body: &[u8]) -> Result<PutBody, Problem> {
     }
 }
 
-/// A value with its type, if it breaks no rule. One that is missing was noted already.
+/// Validates a value and its media type, and returns the value if there are no errors. A missing
+/// value has already been reported.
 pub(crate) fn validate_value(
     value: Option<ValueLiteral<'_>>,
     encoding: Option<&str>,
@@ -150,13 +151,17 @@ pub(crate) fn validate_value(
     let checked = |errors: &mut ValidationErrors, value: Result<Value, String>| {
         value
             .map_err(|reason| {
-                add_error(errors, "value", format!("it is JSON that can't be kept: {reason}"))
+                add_error(errors, "value", format!("this JSON cannot be stored: {reason}"))
             })
             .ok()
     };
     let bytes = match (value, encoding) {
         (ValueLiteral::Json(_), Some(_)) => {
-            add_error(errors, "encoding", "only a string has an encoding".to_owned());
+            add_error(
+                errors,
+                "encoding",
+                "encoding is only allowed if the value is a string".to_owned(),
+            );
             return None;
         }
         (ValueLiteral::Json(text), None) if is_json || media_type.is_none() => {
@@ -166,31 +171,33 @@ pub(crate) fn validate_value(
             add_error(
                 errors,
                 "value",
-                "it must be a string, or the content_type application/json".to_owned(),
+                "must be a string unless content_type is application/json".to_owned(),
             );
             return None;
         }
-        // A string among JSON values.
+        // With a JSON media type, a string is stored as a JSON string, including its quotes.
         (ValueLiteral::Text(text), None) if is_json => {
             return checked(errors, Value::json(&serde_json::to_string(&text).unwrap_or_default()));
         }
-        // Copied, since a slice of the body would keep all of it in memory as long as the value is kept.
+        // Copy the bytes, because a slice would keep the entire request body in memory for as long
+        // as the value exists.
         (ValueLiteral::Text(Cow::Borrowed(text)), None) => Bytes::copy_from_slice(text.as_bytes()),
         (ValueLiteral::Text(Cow::Owned(text)), None) => Bytes::from(text.into_bytes()),
         (ValueLiteral::Text(text), Some("base64")) => match STANDARD.decode(text.as_bytes()) {
             Ok(decoded) => Bytes::from(decoded),
             Err(error) => {
-                // The library's messages end with a full stop, ours as parts of a sentence do not.
+                // Remove the library's final period because this message is inserted into a
+                // sentence.
                 add_error(
                     errors,
                     "value",
-                    format!("it is not base64: {}", error.to_string().trim_end_matches('.')),
+                    format!("invalid base64: {}", error.to_string().trim_end_matches('.')),
                 );
                 return None;
             }
         },
         (ValueLiteral::Text(_), Some(_)) => {
-            add_error(errors, "encoding", "it must be \"base64\", or left out".to_owned());
+            add_error(errors, "encoding", "must be \"base64\" or omitted".to_owned());
             return None;
         }
     };

@@ -1,4 +1,4 @@
-//! Deserialization of the body of a restore, from JSON to domain types.
+//! Parses and validates the JSON body of a restore request.
 
 use kvstore_types::{
     BatchError, Header, Key, RESTORED_NUMBER_MAX, RestoreBatch, RestoreItem, Revision, Timestamp,
@@ -14,10 +14,10 @@ use super::{
 };
 use crate::problem::{Kind, Problem, ValidationErrors};
 
-/// Parses the body of a restore.
+/// Parses the body of a restore request.
 ///
 /// # Errors
-/// 400 with each fault.
+/// Returns 400 with a list of the validation errors.
 pub(crate) fn parse_restore(body: &[u8]) -> Result<RestoreBatch, Problem> {
     let text = json::text(body)?;
     json::check_syntax(text)?;
@@ -33,7 +33,7 @@ fn batch(text: &str, errors: &mut ValidationErrors) -> Option<RestoreBatch> {
     if expected.is_some_and(|revision| revision > RESTORED_NUMBER_MAX) {
         errors.push(
             "/if_applied_revision",
-            format!("a revision is a whole number up to {RESTORED_NUMBER_MAX}"),
+            format!("must be an integer from 0 to {RESTORED_NUMBER_MAX}"),
         );
         return None;
     }
@@ -59,7 +59,7 @@ fn batch(text: &str, errors: &mut ValidationErrors) -> Option<RestoreBatch> {
             for (at, first) in duplicates {
                 errors.push(
                     format!("/items/{at}/key"),
-                    format!("the key occurs twice: here and at /items/{first}"),
+                    format!("the key is a duplicate of the key at /items/{first}"),
                 );
             }
             None
@@ -101,8 +101,9 @@ fn parse_item(raw: &RawValue, at: &str, errors: &mut ValidationErrors) -> Option
         || at.to_owned(),
         errors,
     );
-    let version = required_field(version, at, "version", "a whole number", errors);
-    let revision = required_field(revision, at, "revision", "a whole number", errors).map(Revision);
+    let version = required_field(version, at, "version", "a non-negative integer", errors);
+    let revision =
+        required_field(revision, at, "revision", "a non-negative integer", errors).map(Revision);
     let (created_at, updated_at) = (
         timestamp_field(created_at, at, "created_at", errors),
         timestamp_field(updated_at, at, "updated_at", errors),
@@ -131,7 +132,10 @@ fn timestamp_field(
     let Text(text) = required_field(raw, at, name, "a string", errors)?;
     let parsed = parse_time(&text);
     if parsed.is_none() {
-        errors.push(json::pointer(at, name), "it must be a time like 2026-11-22T21:00:00.000000Z");
+        errors.push(
+            json::pointer(at, name),
+            "must be a timestamp such as 2026-11-22T21:00:00.000000Z",
+        );
     }
     parsed
 }
@@ -146,7 +150,7 @@ fn required_field<'a, T: Deserialize<'a>>(
     match raw {
         Some(raw) => json::field(raw, || json::pointer(at, name), expected_type, errors),
         None => {
-            errors.push(json::pointer(at, name), "the member is missing");
+            errors.push(json::pointer(at, name), "the field is missing");
             None
         }
     }

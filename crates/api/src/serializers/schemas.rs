@@ -1,8 +1,13 @@
-//! The shapes that the OpenAPI document shows. They describe; what comes in is parsed by
-//! `put_body.rs`, `patch_body.rs` and `batch_items.rs`, what goes out is written by `entry.rs`.
-//! `openapi/entry_fields.rs` adds the metadata to each shape that shows an entry.
+//! The schemas in the OpenAPI document.
+//!
+//! These types exist only for documentation. Requests are parsed in `put_body.rs`, `patch_body.rs`
+//! and `batch_items.rs`, and responses are written in `entry.rs`. `openapi/entry_fields.rs` adds
+//! the metadata fields to each schema that contains an entry.
 
-#![expect(dead_code, reason = "read by the macros that build the document")]
+#![expect(
+    dead_code,
+    reason = "these types are only read by the macros that generate the OpenAPI document"
+)]
 
 mod requests;
 
@@ -11,67 +16,70 @@ use utoipa::ToSchema;
 
 pub(crate) use requests::*;
 
-/// An entry.
+/// A key with its value and metadata.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Entry {
     #[schema(example = "user:1")]
     key: String,
-    /// Text as a string; other JSON as it was stored, with `content_type` beside it; other bytes as base64, with `encoding` beside them.
+    /// The value. Text is returned as a string. A JSON value is embedded as it was stored, and
+    /// `content_type` is set. Binary data is returned as a base64 string, and `encoding` is set.
     #[schema(example = "Ada")]
     value: serde_json::Value,
-    /// There where the value is base64.
+    /// Present if the value is base64-encoded.
     #[schema(required = false, nullable = false)]
     encoding: Option<Encoding>,
-    /// The media type that the value was stored with, if it has one.
+    /// The media type that the value was stored with, if any.
     #[schema(example = "application/json", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
 }
 
-/// An entry whose value may be left out: in a page with `keys_only`, in an answer to `Prefer: return=minimal`, and in the repeated answer to a patch.
+/// An entry whose value may be omitted. The value is omitted with `keys_only`, with
+/// `Prefer: return=minimal`, and when the response to a patch is replayed.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct ListedEntry {
     #[schema(example = "user:1")]
     key: String,
-    /// As in `Entry`.
+    /// The value, in the same format as in `Entry`.
     #[schema(example = "Ada", required = false)]
     value: Option<serde_json::Value>,
-    /// In a page with `preview`: the bytes of the whole value.
+    /// The size of the entire value in bytes. Present if `preview` was requested.
     #[schema(required = false, nullable = false)]
     size: Option<u64>,
-    /// In a page with `preview`: the beginning of the value, as text up to the last whole character, or as base64.
+    /// The start of the value, either as text that ends at a character boundary or as base64.
+    /// Present if `preview` was requested.
     #[schema(required = false, nullable = false)]
     preview: Option<String>,
-    /// There where the value or its preview is base64.
+    /// Present if the value or its preview is base64-encoded.
     #[schema(required = false, nullable = false)]
     encoding: Option<Encoding>,
-    /// The media type that the value was stored with, if it has one.
+    /// The media type that the value was stored with, if any.
     #[schema(example = "application/json", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
 }
 
-/// How a value that is not text is written.
+/// The encoding of a binary value.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Encoding {
     Base64,
 }
 
-/// A value, byte for byte.
+/// The raw bytes of a value.
 #[derive(Serialize, ToSchema)]
 #[schema(value_type = String, format = Binary)]
 pub(crate) struct Bytes(Vec<u8>);
 
-/// How many keys were deleted.
+/// The result of a range delete.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct DeletedKeys {
     deleted: u64,
     has_more: bool,
-    /// The last key examined; there exactly when `has_more` is true.
+    /// The last key that was examined. Present only if `has_more` is true.
     #[schema(required = false, nullable = false)]
     next_cursor: Option<String>,
 }
 
-/// What became of each item, in their order; or, with `Prefer: return=minimal`, their count.
+/// The result of each item in request order, or a summary with `Prefer: return=minimal`.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 pub(crate) enum BatchAnswer {
@@ -79,7 +87,7 @@ pub(crate) enum BatchAnswer {
     Minimal(MinimalAnswer),
 }
 
-/// What became of an item.
+/// The result of one batch item.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 pub(crate) enum DoneItem {
@@ -88,83 +96,89 @@ pub(crate) enum DoneItem {
     Checked(CheckedItem),
 }
 
-/// The key is absent now.
+/// The result of a delete item.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct DeletedItem {
     key: String,
-    /// Whether it was there before.
+    /// Whether the key existed before the delete.
     deleted: bool,
 }
 
-/// The key's condition held.
+/// The result of a check item whose condition was met.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct CheckedItem {
     key: String,
     checked: bool,
 }
 
-/// What a batch did, in short.
+/// A summary of a batch's result.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct MinimalAnswer {
     count: u64,
-    /// Left out where nothing changed.
+    /// The revision of the batch. Omitted if the batch changed nothing.
     #[schema(required = false, nullable = false)]
     revision: Option<u64>,
 }
 
-/// What a restore did.
+/// The result of a restore.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct RestoreAnswer {
     count: u64,
-    /// The store's last applied revision now.
+    /// The store's last applied revision after the restore.
     applied_revision: u64,
 }
 
-/// An entry or null for each key, in their order.
+/// The entry for each requested key in request order, or null if the key does not exist.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct ManyAnswer {
     results: Vec<Option<Entry>>,
 }
 
-/// A page.
+/// One page of a key listing.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Page {
     count: u64,
     results: Vec<ListedEntry>,
-    /// With `delimiter`: what longer keys begin with, up to the delimiter and with it.
+    /// With `delimiter`, the common prefixes of the grouped keys. Each prefix ends with the
+    /// delimiter.
     #[schema(required = false, nullable = false)]
     prefixes: Option<Vec<String>>,
     has_more: bool,
-    /// The last key examined; there exactly when `has_more` is true.
+    /// The last key that was examined. Present only if `has_more` is true.
     #[schema(required = false, nullable = false)]
     next_cursor: Option<String>,
 }
 
-/// Changes in the order of their commits.
+/// One page of the change feed, in commit order.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Changes {
     changes: Vec<Change>,
-    /// With `initial=true`: the reader knows all that there was when it asked.
+    /// With `initial=true`, indicates that the client has now received all entries that existed
+    /// when it started.
     #[schema(required = false, nullable = false)]
     current: Option<bool>,
-    /// With `initial=true`: the entries come anew, and what the reader knew before does not count.
+    /// With `initial=true`, indicates that all entries are being sent again. The client must
+    /// discard the entries that it received earlier.
     #[schema(required = false, nullable = false)]
     reset: Option<bool>,
-    /// The place after them. It is always there, and moves on also while nothing matches.
+    /// The cursor for the next request. It is always present, and it advances even if no changes
+    /// match.
     #[schema(example = "9ae16a3b2f90404f-5ca1ab1e-2a-0-1-1f40")]
     next_cursor: String,
 }
 
-/// What became of a key.
+/// A change to one key.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Change {
     r#type: ChangeType,
     #[schema(example = "user:1")]
     key: String,
-    /// The batch that did it; of an entry that expired, its own.
+    /// The revision of the write that made the change. For an `expire`, the revision of the expired
+    /// entry.
     #[schema(minimum = 1)]
     revision: u64,
-    /// Of a put, as are all members after it: as in `Entry`.
+    /// The new value, in the same format as in `Entry`. The value and the entry's metadata are
+    /// present only for a `put`.
     #[schema(example = "Ada", required = false)]
     value: Option<serde_json::Value>,
     #[schema(required = false, nullable = false)]
@@ -178,42 +192,44 @@ pub(crate) struct Change {
 pub(crate) enum ChangeType {
     Put,
     Delete,
-    /// Its time to live was over, and it was removed.
+    /// The entry was removed because its TTL expired.
     Expire,
 }
 
-/// An error (RFC 9457).
+/// An error response in the RFC 9457 problem details format.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Problem {
     #[schema(example = "urn:kvstore:problem:bad-key")]
     r#type: String,
     title: String,
     status: u16,
-    /// One sentence that a person can act on.
+    /// A human-readable explanation of what went wrong and what to do.
     detail: String,
-    /// One for each fault of the body; at most 100.
+    /// The validation errors in the request body, up to a maximum of 100.
     #[schema(required = false, nullable = false)]
     errors: Option<Vec<Fault>>,
-    /// On 429, 503, 504 and 507: why, as a word that keeps its meaning. Later versions add words; `docs/reference/errors.md` explains each.
+    /// A stable reason code, present with statuses 429, 503, 504 and 507. Later versions may add
+    /// codes. `docs/reference/errors.md` explains each one.
     #[schema(required = false, nullable = false, example = "too_many_requests")]
     reason: Option<String>,
-    /// On every 5xx to a write.
+    /// Whether the write may have been applied. Present in every 5xx response to a write.
     #[schema(required = false, nullable = false)]
     outcome: Option<Outcome>,
-    /// Names the request in the server's log.
+    /// Identifies the request in the server log.
     request_id: String,
 }
 
-/// One fault of a body.
+/// A validation error in the request body.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Fault {
-    /// A JSON pointer into the body.
+    /// A JSON pointer to the invalid part of the body.
     #[schema(example = "/items/3/ttl")]
     pointer: String,
     detail: String,
 }
 
-/// What is known of a failed write.
+/// The outcome of a failed write. `not_applied` means that nothing changed, and `unknown` means
+/// that the write may have been applied.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Outcome {

@@ -1,16 +1,18 @@
-//! Times on the wire: RFC 3339 with six decimals in JSON, HTTP dates in headers. The calendar is jiff's.
+//! Formats and parses timestamps with jiff. JSON uses RFC 3339 with six decimal places, and headers
+//! use HTTP dates.
 
 use http::HeaderValue;
 use jiff::{fmt::rfc2822::DateTimePrinter, tz::Offset};
 use kvstore_types::Timestamp;
 
-/// A time that jiff can hold; store time reaches its ends only by a broken clock, which must not break answers.
+/// Converts a timestamp and clamps it to jiff's range. Only a broken system clock can produce a
+/// value outside that range, and it must not cause responses to fail.
 fn instant(time: Timestamp) -> jiff::Timestamp {
     let bound = if time < Timestamp::ZERO { jiff::Timestamp::MIN } else { jiff::Timestamp::MAX };
     jiff::Timestamp::from_microsecond(time.as_micros()).unwrap_or(bound)
 }
 
-/// Appends `2026-11-22T21:00:00.000000Z`.
+/// Appends a timestamp in the format `2026-11-22T21:00:00.000000Z`.
 pub(crate) fn write_time(out: &mut Vec<u8>, time: Timestamp) {
     let at = Offset::UTC.to_datetime(instant(time));
     write_digits(out, at.year().unsigned_abs().into(), 4);
@@ -38,25 +40,26 @@ fn write_digits(out: &mut Vec<u8>, mut number: u32, width: usize) {
     }
 }
 
-/// Reads a time as [`write_time`] writes it. One that is not a whole number of microseconds could not be given back as it was.
+/// Parses a timestamp in the format of [`write_time`]. Precision finer than a microsecond is
+/// rejected because it cannot be stored.
 pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
     let instant: jiff::Timestamp = text.parse().ok()?;
     (instant.subsec_nanosecond() % 1_000 == 0)
         .then(|| Timestamp::from_micros(instant.as_microsecond()))
 }
 
-/// The time as an HTTP date (RFC 9110, 5.6.7), without its fraction of a second.
+/// Formats a timestamp as an HTTP date (RFC 9110, 5.6.7), dropping fractional seconds.
 pub(crate) fn http_date(time: Timestamp) -> Option<HeaderValue> {
     let text = DateTimePrinter::new().timestamp_to_rfc9110_string(&instant(time)).ok()?;
     HeaderValue::from_maybe_shared(bytes::Bytes::from(text)).ok()
 }
 
-/// The machine's time as an HTTP date.
+/// Returns the current system time as an HTTP date.
 pub(crate) fn http_date_now() -> String {
     DateTimePrinter::new().timestamp_to_rfc9110_string(&jiff::Timestamp::now()).unwrap_or_default()
 }
 
-/// Reads an HTTP date in each of its three forms (RFC 9110, 5.6.7).
+/// Parses an HTTP date in any of its three formats (RFC 9110, 5.6.7).
 pub(crate) fn parse_http_date(text: &str) -> Option<Timestamp> {
     let formats =
         ["%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"];
@@ -117,7 +120,7 @@ mod tests {
         for micros in [i64::MIN, i64::MAX] {
             let mut out = Vec::new();
             write_time(&mut out, Timestamp::from_micros(micros));
-            assert_eq!(out.len(), 27, "a time of fixed width for {micros}");
+            assert_eq!(out.len(), 27, "timestamp {micros} should have the fixed width");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Deserialization of `ttl`: when an entry expires, as values and patches say it.
+//! Parses the `ttl` field of puts and patches.
 
 use std::fmt;
 
@@ -12,10 +12,11 @@ use serde_json::value::RawValue;
 use super::json;
 use crate::problem::ValidationErrors;
 
-/// The time to live that leaves the present expiry as it is.
+/// The `ttl` value that leaves the current expiry unchanged.
 pub(crate) const KEEP: &str = "keep";
 
-/// The member `ttl`: seconds, `"keep"` for the expiry that is there, or null for none.
+/// The `ttl` field: a number of seconds, `"keep"` to retain the current expiry, or null to remove
+/// it.
 #[derive(Clone, Copy)]
 pub(crate) enum TtlInput {
     Seconds(u64),
@@ -50,13 +51,13 @@ impl<'de> Deserialize<'de> for TtlInput {
 }
 
 impl TtlInput {
-    /// Reads the member; where it is something else, a fault says what it must be.
+    /// Parses the field, or records a validation error if it has the wrong type.
     pub(crate) fn read(raw: &RawValue, at: &str, errors: &mut ValidationErrors) -> Option<Self> {
-        let expected = format!("a whole number of seconds from 1 to {TTL_SECONDS_MAX}");
+        let expected = format!("an integer number of seconds from 1 to {TTL_SECONDS_MAX}");
         json::field(raw, || json::pointer(at, "ttl"), &expected, errors)
     }
 
-    /// The expiry of a value. Without a time to live it has none.
+    /// Returns the expiry for a put. If `ttl` is omitted, the value does not expire.
     pub(crate) fn expiry_for_put(
         ttl: Option<Self>,
         at: impl Fn() -> String,
@@ -69,14 +70,15 @@ impl TtlInput {
             Some(Self::Never) => {
                 errors.push(
                     json::pointer(&at(), "ttl"),
-                    "it must be a whole number of seconds or \"keep\"; without it the value does not expire",
+                    "must be an integer number of seconds or \"keep\"; omit it if the value \
+                     should not expire",
                 );
                 Expiry::default()
             }
         }
     }
 
-    /// The expiry after a patch. Without a time to live it stays.
+    /// Returns the expiry for a patch. If `ttl` is omitted, the expiry is unchanged.
     pub(crate) fn expiry_for_patch(
         ttl: Option<Self>,
         at: impl Fn() -> String,
@@ -89,7 +91,8 @@ impl TtlInput {
             Some(Self::Keep) => {
                 errors.push(
                     json::pointer(&at(), "ttl"),
-                    "it must be a whole number of seconds, or null; without it the expiry stays",
+                    "must be an integer number of seconds or null; omit it to keep the current \
+                     expiry",
                 );
                 Expiry::Keep
             }

@@ -1,4 +1,5 @@
-//! `/access/`: the caller's own rights, so that a console or an application offers only what will be allowed.
+//! `GET /access/` returns the caller's permissions, so that a user interface can offer only the
+//! actions that are allowed.
 
 use std::num::NonZeroU32;
 
@@ -13,31 +14,31 @@ use crate::{
     state::Api,
 };
 
-/// The rights of a caller.
+/// The caller's permissions.
 #[derive(Serialize, ToSchema)]
 struct Access {
-    /// The token's name; `-` for the server's own, or where none is needed.
+    /// The token's name. It is `-` for the root token, or if the server does not require a token.
     name: String,
-    /// Whether the server asks for a token.
+    /// Whether the server requires a token.
     token_required: bool,
-    /// The caller may do what any of them allows.
+    /// The caller's grants. A request is allowed if any grant allows it.
     grants: Vec<Grant>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<String>,
-    /// The rate that each node allows.
+    /// The token's rate limit, which each node enforces separately.
     #[serde(skip_serializing_if = "Option::is_none")]
     requests_per_second: Option<u32>,
 }
 
-/// The caller's own rights
+/// Get the caller's permissions
 ///
-/// Every valid token may ask.
+/// Any valid token may call this operation.
 #[utoipa::path(
     get,
     path = "/kv-store/v1/access/",
     tag = "access",
-    responses((status = 200, description = "The rights of the token that was sent", body = Access, examples(
-        ("of_a_user" = (summary = "Reads the team's keys, writes its own", value = json!({
+    responses((status = 200, description = "The permissions of the token in the request", body = Access, examples(
+        ("of_a_user" = (summary = "A user who can read the team's keys and write their own", value = json!({
             "name": "ada", "token_required": true,
             "grants": [{ "rights": ["read"], "prefixes": ["team/"] }, { "rights": ["write"], "prefixes": ["team/ada/"] }],
         }))),

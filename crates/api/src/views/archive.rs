@@ -12,8 +12,9 @@ use crate::{
 
 /// Take an archive snapshot
 ///
-/// Starts a snapshot in the background. The snapshot is complete when `archive.snapshot_requested` in the health response is false again
-/// and `archive.last_snapshot_at` has changed. This operation requires the `admin` permission. In a cluster, send it to the leader.
+/// Starts a snapshot in the background. The snapshot is complete when `archive.snapshot_requested`
+/// in the health response is false again and `archive.last_snapshot_at` has changed. This operation
+/// requires the `admin` permission. In a cluster, send it to the leader.
 #[utoipa::path(
     post,
     path = "/kv-store/v1/archive/snapshot/",

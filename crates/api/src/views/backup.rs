@@ -1,4 +1,4 @@
-//! `GET /backup/`: a consistent copy of the whole store, while it serves.
+//! `GET /backup/` streams a consistent backup of the whole store while the server keeps running.
 
 use axum::{body::Body, extract::Request};
 use http::{HeaderValue, Method, StatusCode, header};
@@ -21,9 +21,13 @@ use crate::{
 
 /// Back up the store
 ///
-/// A tar archive of a consistent copy: every write acknowledged before the request is in it, and of each batch all or nothing. The
-/// first entry, `kvstore-backup.json`, lists the files; the last, `kvstore-backup.b3`, holds their BLAKE3 checksums. An archive
-/// without its last entry broke off. Unpacked into a directory, it is what `kvstore restore` takes.
+/// Returns a consistent backup as a tar archive. It contains every write that was acknowledged
+/// before the request, and it never contains part of a batch.
+///
+/// The first file, `kvstore-backup.json`, lists the other files. The last file,
+/// `kvstore-backup.b3`, contains their BLAKE3 checksums. If that file is missing, the download was
+/// interrupted. To restore the backup, unpack it into a directory and pass that directory to
+/// `kvstore restore`.
 #[utoipa::path(
     get,
     path = "/kv-store/v1/backup/",
@@ -31,9 +35,9 @@ use crate::{
     params(parameters::BackupOptions),
     responses(
         (
-            status = 200, description = "The archive", body = schemas::Bytes, content_type = "application/x-tar",
+            status = 200, description = "The backup as a tar archive", body = schemas::Bytes, content_type = "application/x-tar",
             headers(("Content-Disposition"), ("Vary")),
-            examples(("archive" = (summary = "How it begins", value = json!("kvstore-backup.json")))),
+            examples(("archive" = (summary = "The first bytes of the archive", value = json!("kvstore-backup.json")))),
         ),
     ),
 )]
@@ -41,7 +45,8 @@ pub(crate) async fn backup(api: &Api<'_>, request: Request) -> Result<Response, 
     let query = Query::parse(request.uri().query(), &["rate_mb"])?;
     let rate = query.get("rate_mb").map_or(Ok(BACKUP_RATE_MB_DEFAULT), parse_rate_mb)?;
     let body = if request.method() == Method::HEAD {
-        // A probe must not cost a copy of the store. So whether one can be made is said by GET alone.
+        // HEAD does not create a checkpoint because probes must be cheap. Only GET therefore
+        // reports whether a backup is possible.
         Body::new(UnknownLengthBody)
     } else {
         backup_archive::body(
@@ -63,5 +68,10 @@ pub(crate) async fn backup(api: &Api<'_>, request: Request) -> Result<Response, 
 
 fn parse_rate_mb(text: &str) -> Result<u64, Problem> {
     let rate = text.parse().ok().filter(|rate| *rate <= BACKUP_RATE_MB_MAX);
-    rate.ok_or_else(|| bad_query(format!("rate_mb is a whole number of MiB per second, up to {BACKUP_RATE_MB_MAX}; 0 stands for no limit.")))
+    rate.ok_or_else(|| {
+        bad_query(format!(
+            "rate_mb must be an integer number of MiB per second up to {BACKUP_RATE_MB_MAX}, or 0 \
+             for no limit."
+        ))
+    })
 }

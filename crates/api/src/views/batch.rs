@@ -1,4 +1,4 @@
-//! `POST /kv/batch/`: many writes, all or nothing.
+//! `POST /kv/batch/` applies multiple writes atomically.
 
 use axum::{body::Body, extract::Request};
 use http::StatusCode;
@@ -22,35 +22,40 @@ use crate::{
     state::Api,
 };
 
-/// Store, patch, delete and check many keys, all or nothing
+/// Store, patch, delete and check multiple keys atomically
 ///
-/// An item has exactly one of `value`, `merge`, `increment`, `"delete": true` and `"check": true`; `merge` and `increment` are those of a patch. The answer tells of each in the order of the items; with
-/// `Prefer: return=minimal` it is their count and the batch's revision, which is left out where nothing changed.
+/// Each item must have exactly one of `value`, `merge`, `increment`, `"delete": true` or
+/// `"check": true`. `merge` and `increment` work as they do in a PATCH request.
+///
+/// The response contains one result per item, in request order. With `Prefer: return=minimal`, it
+/// contains only the number of items and the batch's revision. The revision is omitted if the batch
+/// changed nothing.
 #[utoipa::path(
     post,
     path = "/kv-store/v1/kv/batch/",
     tag = "values",
     params(parameters::BatchHeaders),
     request_body(content = schemas::BatchBody, description = "1 to 10,000 items with distinct keys", examples(
-        ("a_batch" = (summary = "Two values, one of them for an hour", value = json!({ "items": [
+        ("a_batch" = (summary = "Store two values, one with a TTL of one hour", value = json!({ "items": [
             { "key": "fruit/apple", "value": "red" }, { "key": "fruit/lemon", "value": "yellow", "ttl": 3600 },
         ] }))),
-        ("patches" = (summary = "A stock that goes down with an order, and is known to be there", value = json!({ "items": [
+        ("patches" = (summary = "Decrement an existing stock count and update an order", value = json!({ "items": [
             { "key": "stock/apple", "increment": -1, "if_match": "*" }, { "key": "order/17", "merge": { "state": "paid" }, "ttl": null },
             { "key": "orders/today", "increment": 1, "initial_ttl": 86400 },
         ] }))),
-        ("conditions" = (summary = "A value and a delete, only if a third key has this revision", value = json!({ "items": [
+        ("conditions" = (summary = "Store one key and delete another if a third key has a \
+            specific revision", value = json!({ "items": [
             { "key": "fruit/plum", "value": "blue", "if_none_match": "*" }, { "key": "fruit/lemon", "delete": true },
             { "key": "fruit/apple", "check": true, "if_match": 42 },
         ] }))),
     )),
     responses(
-        (status = 200, description = "All items took effect", body = schemas::BatchAnswer, headers(("Preference-Applied")), examples(
-            ("entries" = (summary = "Two values, in the order of the items", value = json!([
+        (status = 200, description = "All items were applied", body = schemas::BatchAnswer, headers(("Preference-Applied")), examples(
+            ("entries" = (summary = "Two stored values, in request order", value = json!([
                 examples::entry("fruit/apple", "red", 1, 42),
                 examples::with(examples::entry("fruit/lemon", "yellow", 1, 42), "expires_at", "2026-11-22T22:00:00.000000Z"),
             ]))),
-            ("mixed" = (summary = "A value, a delete and a check", value = json!([
+            ("mixed" = (summary = "The results of a put, a delete and a check", value = json!([
                 examples::entry("fruit/plum", "blue", 1, 43), { "key": "fruit/lemon", "deleted": true }, { "key": "fruit/apple", "checked": true },
             ]))),
             ("minimal" = (summary = "With `Prefer: return=minimal`", value = json!({ "count": 2, "revision": 42 }))),
@@ -122,9 +127,9 @@ fn conditions_failed(failed: &[FailedCondition]) -> Problem {
     for FailedCondition { index, current } in failed {
         let detail = match current {
             Some(header) => {
-                format!("the condition did not hold: the key has revision {}", header.revision)
+                format!("the precondition failed: the key has revision {}", header.revision)
             }
-            None => "the condition did not hold: the key does not exist".to_owned(),
+            None => "the precondition failed: the key does not exist".to_owned(),
         };
         errors.push(format!("/items/{index}"), detail);
     }
@@ -134,7 +139,7 @@ fn conditions_failed(failed: &[FailedCondition]) -> Problem {
 fn patch_conflicts(conflicts: &[UnfitItem]) -> Problem {
     let mut errors = ValidationErrors::default();
     for UnfitItem { index, reason } in conflicts {
-        errors.push(format!("/items/{index}"), format!("the patch does not fit: {reason}"));
+        errors.push(format!("/items/{index}"), format!("the patch cannot be applied: {reason}"));
     }
     Problem::with_errors(Kind::PatchConflict, errors)
 }

@@ -1,4 +1,5 @@
-//! `GET /changes/`: what is written, in the order of commits: a page at a time with long polling, or as server-sent events.
+//! `GET /changes/` serves the change feed in commit order, either in pages with long polling or as
+//! server-sent events.
 
 use std::time::Duration;
 
@@ -26,18 +27,25 @@ use crate::{
     state::Api,
 };
 
-/// Follow what is written
+/// Watch for changes
 ///
-/// Changes come in the order of their commits, as soon as reads show them. Without `cursor` the answer is the place of now: take it, list
-/// the keys that you want to follow, and read on from it. Each change comes at least once; a repeat has the same type, key and revision.
-/// An `expire` comes when the entry is removed, with the revision that the entry had, so revisions do not always grow.
-/// An answer without changes may come before the last one was looked at, and moves the cursor on: read on from it.
+/// Returns changes in commit order as soon as they are visible to reads. To start, send a request
+/// without `cursor`, which returns a cursor for the current position. Then list the keys that you
+/// want to watch, and continue from that cursor.
 ///
-/// With `initial=true` the entries that are there come first, as puts. Once the answer says `"current": true`, the reader knows all that there
-/// was when it asked. Where it was away for so long that changes are not kept any more, the entries come anew in place of 410: `"reset": true`
-/// says that those known before do not count.
+/// Each change is delivered at least once. A duplicate has the same type, key and revision. An
+/// `expire` change is sent when the entry is removed and has the entry's own revision, so revisions
+/// do not always increase. A response may be empty even though more changes follow, so always
+/// continue from `next_cursor`.
 ///
-/// With `Accept: text/event-stream` the answer goes on: each event's data is such a page, and its id the cursor.
+/// With `initial=true`, the feed starts with all existing entries, reported as puts. When a
+/// response contains `"current": true`, you have received every entry that existed when you
+/// started. If you fall so far behind that the changes are no longer retained, the server sends all
+/// entries again instead of returning 410. That response contains `"reset": true`, and you must
+/// discard the entries that you received earlier.
+///
+/// With `Accept: text/event-stream`, the response is a stream of server-sent events. The data of
+/// each event is one page of changes, and its ID is the cursor.
 #[utoipa::path(
     get,
     path = "/kv-store/v1/changes/",
@@ -46,7 +54,8 @@ use crate::{
     responses(
         (
             status = 200, description = "The changes after the cursor, and the next cursor", body = schemas::Changes, headers(("Vary")),
-            examples(("initial" = (summary = "With `initial=true`: all entries, and no change since", value = json!({
+            examples(("initial" = (summary = "With `initial=true`: all existing entries and no \
+                later changes", value = json!({
                 "changes": [examples::with(examples::entry("user:1", "Ada", 1, 42), "type", "put")],
                 "current": true,
                 "next_cursor": "9ae16a3b2f90404f-5ca1ab1e-2a-0-1-1f40",
@@ -69,7 +78,7 @@ pub(crate) async fn changes(api: &Api<'_>, request: Request) -> Result<Response,
     let resumed = if is_stream { last_event_id(request.headers()) } else { None };
     let after = resumed.or(query.non_empty("cursor")).map(parse_cursor).transpose()?;
     let wait = query.get("wait").map_or(Ok(Duration::ZERO), wait)?;
-    // HEAD is for probes, which get no change.
+    // HEAD is used by probes and returns no changes, so it does not wait.
     let wait = if request.method() == Method::HEAD { Duration::ZERO } else { wait };
     let from_beginning = query.flag("initial")?;
     let has_start = after.is_some() || from_beginning;
@@ -82,21 +91,23 @@ pub(crate) async fn changes(api: &Api<'_>, request: Request) -> Result<Response,
     };
     let mut watcher = api.service.watch(query, is_stream || !wait.is_zero())?;
     if is_stream {
-        // Whether the cursor can be served is said by the status.
+        // Read the first page before responding, so that an unusable cursor results in an error
+        // status.
         let first = match watcher.next(Duration::ZERO).await {
             Err(error) if error.is_retryable() => None,
             first => first?,
         };
         let mut response = headers::kv(StatusCode::OK, Body::from_stream(events(watcher, first)));
         response.extensions_mut().insert(EndlessStream);
-        // A proxy that compresses would hold events back until its buffer is full.
+        // `no-transform` prevents a compressing proxy from delaying events until its buffer is
+        // full.
         response
             .headers_mut()
             .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
         response
             .headers_mut()
             .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-        // Or nginx would collect events before it passes them on.
+        // This header stops nginx from buffering the events.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
         return Ok(response);
     }
@@ -116,7 +127,11 @@ pub(crate) async fn changes(api: &Api<'_>, request: Request) -> Result<Response,
 
 fn parse_cursor(text: &str) -> Result<ChangesCursor, Problem> {
     text.parse().map_err(|_| {
-        bad_query("cursor is not one of a change feed; send `next_cursor` as it came, or leave it out to begin with now.".to_owned())
+        bad_query(
+            "The change feed cursor is invalid. Send `next_cursor` unchanged, or omit `cursor` to \
+             receive only new changes."
+                .to_owned(),
+        )
     })
 }
 
@@ -127,7 +142,9 @@ fn last_event_id(headers: &HeaderMap) -> Option<&str> {
 fn wait(text: &str) -> Result<Duration, Problem> {
     let seconds = text.parse().ok().filter(|seconds| *seconds <= CHANGES_WAIT_SECONDS_MAX);
     seconds.map(Duration::from_secs).ok_or_else(|| {
-        bad_query(format!("wait is a whole number of seconds, up to {CHANGES_WAIT_SECONDS_MAX}."))
+        bad_query(format!(
+            "wait must be an integer number of seconds up to {CHANGES_WAIT_SECONDS_MAX}."
+        ))
     })
 }
 
@@ -151,15 +168,16 @@ fn removal_json(kind: &str, key: &Key, revision: Revision) -> Vec<u8> {
     out
 }
 
-/// What follows the changes.
+/// Returns the JSON that follows the array of changes.
 fn end(page: &ChangesPage) -> Vec<u8> {
     let current = if page.is_current { ",\"current\":true" } else { "" };
     let reset = if page.is_reset { ",\"reset\":true" } else { "" };
     format!("]{current}{reset},\"next_cursor\":\"{}\"}}", page.next).into_bytes()
 }
 
-/// Server-sent events, until the server stops or the changes can't be read. Where nothing matches for a while, an event without data moves
-/// the client's cursor on, and keeps the connection.
+/// Streams server-sent events until the server shuts down or the changes cannot be read. If no
+/// changes match for a while, an event without data advances the client's cursor and keeps the
+/// connection alive.
 fn events(
     watcher: Watcher,
     first: Option<ChangesPage>,
@@ -174,17 +192,18 @@ fn events(
     pages.flatten()
 }
 
-/// Without memory for a page there is none yet: browsers don't come back after a 503.
+/// Waits for the next page. A retryable error, such as an exhausted memory budget, produces an
+/// empty page because browsers do not reconnect after a 503.
 async fn next_page(watcher: &mut Watcher) -> Option<ChangesPage> {
     match watcher.next(Duration::from_secs(EVENTS_IDLE_SECONDS_MAX)).await {
         Err(error) if error.is_retryable() => Some(ChangesPage::empty(watcher.cursor().clone())),
-        page => {
-            page.inspect_err(|error| tracing::warn!(%error, "a stream of changes ended")).ok()?
-        }
+        page => page
+            .inspect_err(|error| tracing::warn!(%error, "change stream closed after an error"))
+            .ok()?,
     }
 }
 
-/// Stands for the line ends of an event until it is sent. JSON has no such byte.
+/// A placeholder for the event's own line breaks until it is sent. This byte cannot occur in JSON.
 const LINE_END: char = '\0';
 
 fn event(page: ChangesPage) -> impl Stream<Item = Result<Bytes, axum::Error>> {
@@ -204,7 +223,9 @@ fn event(page: ChangesPage) -> impl Stream<Item = Result<Bytes, axum::Error>> {
         .map(|chunk| chunk.map(|chunk| chunk.iter().map(translate_line_break).collect()))
 }
 
-/// A line end in a JSON document stands between tokens, and would end the event's data.
+/// Replaces line breaks in the JSON with spaces, because they would end the event's data. This is
+/// safe because they can only occur between tokens. Also converts `LINE_END` into a real line
+/// break.
 const fn translate_line_break(byte: &u8) -> u8 {
     match *byte {
         b'\n' | b'\r' => b' ',

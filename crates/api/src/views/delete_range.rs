@@ -1,4 +1,4 @@
-//! `DELETE /kv/?prefix=`: deletes the keys of a range, a batch at a time.
+//! `DELETE /kv/?prefix=` deletes a range of keys, one batch per request.
 
 use axum::{body::Body, extract::Request};
 use http::{HeaderMap, StatusCode};
@@ -12,33 +12,35 @@ use crate::{
     state::Api,
 };
 
-/// Delete the keys of a range
+/// Delete a range of keys
 ///
-/// Deletes the next 10,000 keys, all or none of them, and says how many there were. Where `has_more` is true, go on with `next_cursor`. At
-/// least one of `prefix`, `start` and `end` must be there. A key that is created meanwhile may stay.
+/// Atomically deletes up to 10,000 keys and returns how many were deleted. If `has_more` is true,
+/// send the request again with `next_cursor` as the cursor. At least one of `prefix`, `start` and
+/// `end` is required. Keys that are created concurrently may not be deleted.
 #[utoipa::path(
     delete,
     path = "/kv-store/v1/kv/",
     tag = "values",
     params(parameters::DeleteRangeOptions),
     responses(
-        (status = 200, description = "How many keys were deleted", body = schemas::DeletedKeys, examples(
-            ("deleted" = (summary = "All of them", value = json!({ "deleted": 3, "has_more": false }))),
+        (status = 200, description = "The number of deleted keys", body = schemas::DeletedKeys, examples(
+            ("deleted" = (summary = "All keys in the range were deleted", value = json!({ "deleted": 3, "has_more": false }))),
         )),
     ),
 )]
 pub(crate) async fn delete_range(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     reject_conditions(request.headers())?;
     let query = Query::parse(request.uri().query(), &["prefix", "start", "end", "cursor"])?;
-    // A variable that is not set must not delete everything.
+    // Reject empty parameters, so that an unset variable in a script cannot delete every key.
     if let Some(name) =
         ["prefix", "start", "end", "cursor"].into_iter().find(|name| query.get(name) == Some(""))
     {
-        return Err(bad_query(format!("{name} is empty; leave it out, or say what it is to be.")));
+        return Err(bad_query(format!("{name} is empty. Specify a value or omit the parameter.")));
     }
     if ["prefix", "start", "end"].into_iter().all(|name| query.get(name).is_none()) {
         return Err(bad_query(
-            "Say which keys to delete, with prefix, start or end; or one with key.".to_owned(),
+            "Specify the keys to delete with prefix, start or end, or a single key with key."
+                .to_owned(),
         ));
     }
     let result =
@@ -58,7 +60,7 @@ fn reject_conditions(headers: &HeaderMap) -> Result<(), Problem> {
         Some(name) => Err(Problem::new(
             Kind::BadCondition,
             format!(
-                "The header {name} is not taken here: the keys of a range are deleted whatever they hold."
+                "The header {name} is not supported here because range deletes are unconditional."
             ),
         )),
     }

@@ -1,4 +1,4 @@
-//! `DELETE /kv/<key>/`.
+//! `DELETE /kv/<key>/` deletes one key.
 
 use axum::{body::Body, extract::Request};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -24,7 +24,7 @@ use crate::{
     tag = "values",
     params(parameters::KeyInPath, parameters::WriteHeaders),
     responses(
-        (status = 204, description = "The key is deleted"),
+        (status = 204, description = "The key was deleted"),
     ),
 )]
 pub(crate) async fn delete_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {

@@ -1,4 +1,5 @@
-//! `GET /health/`: the state of this node and of the cluster, asked through the whole data tier.
+//! `GET /health/` reports the state of this node and its cluster. The check includes a read from
+//! the store.
 
 use std::time::Duration;
 
@@ -17,29 +18,31 @@ use crate::{
     state::Api,
 };
 
-/// The state of a node.
+/// The health of a node.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Health {
-    /// `healthy`, `degraded` where it reads but refuses some writes, or `unhealthy`.
+    /// `healthy`, `degraded` or `unhealthy`. A degraded node serves reads but rejects some writes.
     #[schema(example = "healthy")]
     status: &'static str,
     cluster: Cluster,
     storage: Storage,
-    /// Left out where there is no cache.
+    /// Omitted if no cache is configured.
     #[serde(skip_serializing_if = "Option::is_none")]
     cache: Option<Cache>,
-    /// Left out where the server makes no backups by itself.
+    /// Omitted if scheduled backups are disabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     backup: Option<Backup>,
-    /// Left out where the server writes no archive. In a cluster the leader does.
+    /// Omitted if this server does not write an archive. In a cluster, only the leader writes the
+    /// archive.
     #[serde(skip_serializing_if = "Option::is_none")]
     archive: Option<Archive>,
 }
 
-/// The nodes that hold the data together, or that serve from one database.
+/// The nodes that replicate the data, or that share a PostgreSQL database.
 #[derive(Serialize, ToSchema)]
 struct Cluster {
-    /// Whether kvstore replicates the data. Over PostgreSQL it does not: that is the database's work.
+    /// Whether kvstore replicates the data. This is false with PostgreSQL because the database
+    /// handles replication.
     replication_enabled: bool,
     total_nodes: u32,
     healthy_nodes: u32,
@@ -47,23 +50,27 @@ struct Cluster {
     required_for_quorum: u32,
     has_quorum: bool,
     can_accept_writes: bool,
-    /// Whether the other nodes go on when one of them ends.
+    /// Whether the other nodes continue to serve requests if one node fails.
     automatic_failover_enabled: bool,
-    /// The URL of the node that orders writes; null where several do, each for itself, over one database, and where a cluster has none now.
+    /// The URL of the node that orders writes. Null if a cluster currently has no leader, or if
+    /// several nodes write independently to one PostgreSQL database.
     leader: Option<String>,
-    /// What this node does: `leader`, `follower`, `learner` (it is given the data, and has no voice yet), or `alone`. Left out over one database.
+    /// This node's role: `leader`, `follower`, `learner` (receiving data but not yet a voter), or
+    /// `alone` (a single node). Omitted if several nodes share a PostgreSQL database.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(example = "alone")]
     role: Option<&'static str>,
-    /// The number of this node, and the term of the leader, which grows with each election. Left out where kvstore does not replicate.
+    /// This node's ID. Both `id` and `term`, the Raft term that increases with each election, are
+    /// present only in a Raft cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     term: Option<u64>,
-    /// How many more nodes may fail before writes stop. Left out where kvstore does not replicate.
+    /// The number of additional nodes that can fail before writes become unavailable. Present only
+    /// in a Raft cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     nodes_to_spare: Option<u32>,
-    /// This node comes first.
+    /// All nodes, starting with the one that sent this response.
     nodes: Vec<Node>,
 }
 
@@ -100,7 +107,7 @@ impl Cluster {
         }
     }
 
-    /// Nodes that replicate the data.
+    /// Builds the status of a Raft cluster.
     fn replicated(status: &ClusterStatus, health: &kvstore_service::Health) -> Self {
         let nodes = status.nodes.iter().enumerate().map(|(index, node)| {
             let is_this_node = index == 0;
@@ -148,26 +155,29 @@ impl Cluster {
     }
 }
 
-/// One node.
+/// The health of one node.
 #[derive(Serialize, ToSchema)]
 struct Node {
     url: String,
     healthy: bool,
-    /// As `storage.state`; of another node also `not_asked`, `silent`, or `foreign` where something else answers. It is asked every
-    /// two seconds.
+    /// One of the values of `storage.state`. For another node, it can also be `not_asked` (not
+    /// probed yet), `silent` (not responding), or `foreign` (a different service or store
+    /// responded). Other nodes are probed every two seconds.
     #[schema(example = "ready")]
     state: &'static str,
-    /// Of a node that replicates: as `cluster.role`; entries of the log that it has still to apply; and how long ago it answered.
+    /// The node's role, with the same values as `cluster.role`. This field, `lag` (log entries that
+    /// the node has not applied yet) and `last_contact_ms` (time since its last response) are
+    /// present only in a Raft cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     role: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     lag: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_contact_ms: Option<u64>,
-    /// Of a node that replicates: whether it answers this one.
+    /// Whether this node can reach the listed node. Present only in a Raft cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     reachable: Option<bool>,
-    /// What is wrong with it, and what to do. Left out where nothing is.
+    /// A description of the node's problem and how to fix it. Omitted if there is no problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
 }
@@ -187,50 +197,52 @@ impl Node {
     }
 }
 
-/// The data tier.
+/// The state of the storage backend.
 #[derive(Serialize, ToSchema)]
 struct Storage {
-    /// The backend's name.
+    /// The name of the storage backend.
     #[schema(example = "embedded")]
     backend: &'static str,
-    /// `ready`, `disk_full`, `stalled`, `damaged`, `read_only`, `unreachable`, `stopping` or `failed`.
+    /// `ready`, `disk_full`, `stalled`, `damaged`, `read_only`, `unreachable`, `stopping` or
+    /// `failed`.
     #[schema(example = "ready")]
     state: &'static str,
-    /// Why it refuses writes though it reads, and what to do. Left out where it takes them.
+    /// Explains why the store serves reads but rejects writes, and how to fix it. Omitted if the
+    /// store accepts writes.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
-    /// How long a small read took; null where it failed.
+    /// The latency of a small test read in milliseconds, or null if the read failed.
     latency_ms: Option<f64>,
     applied_revision: u64,
     disk_free_bytes: Option<u64>,
     disk_used_bytes: Option<u64>,
 }
 
-/// The cache before the data tier.
+/// The cache in front of the storage backend.
 #[derive(Serialize, ToSchema)]
 struct Cache {
-    /// What keeps the entries.
+    /// The name of the cache backend.
     #[schema(example = "redis")]
     backend: &'static str,
-    /// How it stays right; there is one way.
+    /// The cache's consistency protocol, which is always `fenced`.
     #[schema(example = "fenced")]
     mode: &'static str,
-    /// `on`, `closed` (it works, but entries do not count now) or `off`.
+    /// `on`, `closed` (the cache is reachable, but its entries are currently not used), or `off`.
     #[schema(example = "on")]
     state: &'static str,
-    /// How long it took to answer when it was last asked; null where it is off.
+    /// The latency of the last request to the cache in milliseconds, or null if the cache is off.
     latency_ms: Option<f64>,
 }
 
-/// The backups that the server makes by itself.
+/// The state of scheduled backups.
 #[derive(Serialize, ToSchema)]
 struct Backup {
-    /// When the last sound one was begun; null where there is none.
+    /// The start time of the last successful backup, or null if there is none.
     #[schema(example = "2026-11-22T21:00:00.000000Z")]
     last: Option<String>,
-    /// How long ago that was.
+    /// The age of the last successful backup in seconds.
     age_seconds: Option<u64>,
-    /// Whether the last try failed; the server's log says why.
+    /// Whether the last backup attempt failed. The server log contains the reason.
     failed: bool,
 }
 
@@ -244,12 +256,14 @@ impl Backup {
     }
 }
 
-/// The continuous archive.
+/// The state of the continuous archive.
 #[derive(Serialize, ToSchema)]
 struct Archive {
-    /// For how long a restore has lacked writes, rounded up; 0 where it would have all.
+    /// How far the archive lags behind the store, in seconds and rounded up. It is 0 if all writes
+    /// are archived.
     behind_seconds: u64,
-    /// From this time on every moment can be restored; null until a snapshot is whole.
+    /// The store can be restored to any point since this time. Null until the first snapshot is
+    /// complete.
     #[schema(example = "2026-11-22T21:00:00.000000Z")]
     restorable_since: Option<String>,
     /// When the newest usable snapshot was taken, or null if there is none.
@@ -257,10 +271,10 @@ struct Archive {
     last_snapshot_at: Option<String>,
     /// Whether a snapshot that an operator requested is still in progress.
     snapshot_requested: bool,
-    /// What is wrong, and what to do; null where nothing is.
+    /// A description of the archive's problems and how to fix them, or null if there are none.
     problem: Option<String>,
-    /// A stable name for each current problem: `upload`, `slow`, `snapshot`, `no_snapshot`, `retention`, `verification`, `objects_lost` or
-    /// `missing_writes`.
+    /// A stable name for each current problem: `upload`, `slow`, `snapshot`, `no_snapshot`,
+    /// `retention`, `verification`, `objects_lost` or `missing_writes`.
     problem_kinds: Vec<&'static str>,
 }
 
@@ -295,17 +309,17 @@ fn time_text(time: Timestamp) -> String {
     String::from_utf8_lossy(&text).into_owned()
 }
 
-/// The node's health
+/// Get the node's health
 #[utoipa::path(
     get,
     path = "/kv-store/v1/health/",
     tag = "operation",
     security(()),
     responses(
-        (status = 200, description = "The node can serve", body = Health, examples(
-            ("healthy" = (summary = "A node alone", value = json!(example(true)))),
+        (status = 200, description = "The node can serve requests", body = Health, examples(
+            ("healthy" = (summary = "A healthy single node", value = json!(example(true)))),
         )),
-        (status = 503, description = "The node can't serve", content(
+        (status = 503, description = "The node cannot serve requests", content(
             (Health = "application/json", examples(("unhealthy" = (summary = "A node whose store has failed", value = json!(example(false)))))),
             (schemas::Problem = "application/problem+json"),
         )),
@@ -345,12 +359,12 @@ pub(crate) async fn health(api: &Api<'_>, request: Request) -> Result<Response, 
     Ok(headers::plain(status_code, "application/json", bytes))
 }
 
-/// Milliseconds, to the microsecond.
+/// Converts a duration to milliseconds with microsecond precision.
 fn millis(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 1e6).round() / 1e3
 }
 
-/// What the document shows.
+/// Returns an example response for the OpenAPI document.
 fn example(healthy: bool) -> Health {
     let url = "http://127.0.0.1:8000/kv-store/v1";
     let state = if healthy { "ready" } else { "failed" };

@@ -1,6 +1,7 @@
-//! `/`: the landing page. A page for browsers, JSON for everything else.
+//! `GET /` serves the landing page to browsers and a JSON index to other clients.
 //!
-//! It is open where a token is set, for the reasons in `pages.rs`: what it tells is in the health too, which is open for supervisors.
+//! Like the pages in `pages.rs`, it requires no token. It reveals no more than the health endpoint,
+//! which is also public.
 
 use axum::extract::Request;
 use http::{HeaderValue, StatusCode, header};
@@ -16,9 +17,9 @@ use crate::{
     static_files,
 };
 
-/// The page, with places for what differs from server to server.
+/// The page template, with placeholders for server-specific values.
 const PAGE: &str = include_str!("../../web/index.html");
-/// The places that are filled only where the server asks for a token, each with its HTML.
+/// The placeholders that are filled only if the server requires a token, each with its HTML.
 const TOKEN_PLACEHOLDERS: [(&str, &str); 7] = [
     ("{{token}}", " -H &quot;Authorization: Bearer $KVSTORE_TOKEN&quot;"),
     ("{{token_line}}", "\n  -H &quot;Authorization: Bearer $KVSTORE_TOKEN&quot; \\"),
@@ -27,32 +28,32 @@ const TOKEN_PLACEHOLDERS: [(&str, &str); 7] = [
     ("{{python_token}}", ", token=os.environ[&quot;KVSTORE_TOKEN&quot;]"),
     (
         "{{token_note}}",
-        "<p class=\"quiet\">This server asks for its token: put it into <code>KVSTORE_TOKEN</code> in your shell first. \
-        In Swagger UI it goes under Authorize.</p>",
+        "<p class=\"quiet\">This server requires a token. Set <code>KVSTORE_TOKEN</code> in your \
+         shell first. In Swagger UI, enter the token under Authorize.</p>",
     ),
-    ("{{metrics_note}}", "; it asks for the token"),
+    ("{{metrics_note}}", " (requires a token)"),
 ];
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Where everything is.
+/// The locations of the API and its related pages.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Index {
     name: &'static str,
     version: &'static str,
-    /// The base of all operations.
+    /// The base URL of the API.
     api: String,
-    /// The node's health.
+    /// The path of the health endpoint.
     health: &'static str,
-    /// The data browser.
+    /// The path of the data browser.
     admin: &'static str,
-    /// The OpenAPI document.
+    /// The path of the OpenAPI document.
     schema: &'static str,
-    /// The document in Swagger UI.
+    /// The path of the API documentation in Swagger UI.
     docs: &'static str,
-    /// The document in ReDoc.
+    /// The path of the API documentation in ReDoc.
     redoc: &'static str,
-    /// Prometheus metrics.
+    /// The path of the Prometheus metrics.
     metrics: &'static str,
 }
 
@@ -72,9 +73,9 @@ impl Index {
     }
 }
 
-/// Where everything is
+/// Get the index of endpoints
 ///
-/// A page for browsers (`Accept: text/html`), JSON for everything else.
+/// Returns an HTML page for browsers (`Accept: text/html`) and JSON for all other clients.
 #[utoipa::path(
     get,
     path = "/",
@@ -84,9 +85,9 @@ impl Index {
         (
             status = 200, description = "Paths", headers(("Content-Security-Policy"), ("Referrer-Policy"), ("Vary")), content(
                 (Index = "application/json", examples(
-                    ("paths" = (summary = "For programs", value = json!(Index::new("http://127.0.0.1:8000/kv-store/v1".to_owned())))),
+                    ("paths" = (summary = "The JSON index", value = json!(Index::new("http://127.0.0.1:8000/kv-store/v1".to_owned())))),
                 )),
-                (String = "text/html", examples(("page" = (summary = "For browsers", value = json!(examples::page("kvstore")))))),
+                (String = "text/html", examples(("page" = (summary = "The HTML page", value = json!(examples::page("kvstore")))))),
             ),
         ),
     ),
@@ -108,7 +109,8 @@ pub(crate) async fn index(api: &Api<'_>, request: Request) -> Result<Response, P
     Ok(response)
 }
 
-/// The page's first command is for the host by which the reader came here, which the layer has checked.
+/// Renders the landing page. Its sample commands use the request's `Host` header, which the
+/// middleware has already validated.
 fn page(api: &Api<'_>, request: &Request) -> String {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let node = api.options.node_url.strip_suffix("/kv-store/v1").unwrap_or(&api.options.node_url);
@@ -121,7 +123,7 @@ fn page(api: &Api<'_>, request: &Request) -> String {
     page.replace("{{origin}}", &escape_html(&origin))
 }
 
-/// A text as HTML shows it.
+/// Escapes a string for use in HTML.
 fn escape_html(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {

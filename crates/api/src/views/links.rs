@@ -1,4 +1,5 @@
-//! `/links/`: signed links, for what can't send a header: an `EventSource`, an `<img>`, a download in a mail.
+//! `POST /links/` creates signed URLs for clients that cannot send an `Authorization` header, such
+//! as an `EventSource`, an `<img>` element, or a download link in an email.
 
 use axum::extract::Request;
 use http::{StatusCode, Uri};
@@ -14,48 +15,49 @@ use crate::{
     state::Api,
 };
 
-/// For how long a link is good unless it is said.
+/// The default lifetime of a signed URL.
 const TTL_SECONDS_DEFAULT: u32 = 3_600;
-/// The longest time.
+/// The maximum lifetime of a signed URL.
 const TTL_SECONDS_MAX: u32 = 31 * 86_400;
-/// Bytes of a file name, as most file systems limit them.
+/// The maximum length of a file name, which is the limit of most file systems.
 const FILENAME_BYTES_MAX: usize = 255;
 
-/// A link to make.
+/// A request for a signed URL.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LinkBody {
-    /// What it is to read, with its query, as it will be sent.
+    /// The path and query string to sign, exactly as they will be requested.
     #[schema(example = "/kv-store/v1/changes/?prefix=todo:")]
     path: String,
-    /// Seconds for which it is good, up to 31 days.
+    /// The lifetime of the URL in seconds. The default is one hour and the maximum is 31 days.
     ttl: Option<u32>,
-    /// The name that a download is saved under; without it, the last part of the key.
+    /// The file name for the download. The default is the last segment of the key.
     #[schema(example = "report-2026.zip")]
     filename: Option<String>,
 }
 
-/// A link.
+/// A signed URL.
 #[derive(Serialize, ToSchema)]
 struct Link {
-    /// The path with its signature; good at every node.
+    /// The path and query string, including the signature. It is valid on every node.
     url: String,
 }
 
-/// Make a signed link
+/// Create a signed URL
 ///
-/// It serves GET and HEAD of that path and query alone, with the rights of the token that made it, and ends with that token. Its
-/// answers name the download in `Content-Disposition`, and pages of any site may embed them.
+/// The URL allows only GET and HEAD requests for the given path and query. It has the permissions
+/// of the token that created it, and it stops working when that token expires or is revoked. Its
+/// responses include a file name in `Content-Disposition`, and any site may embed them.
 #[utoipa::path(
     post,
     path = "/kv-store/v1/links/",
     tag = "access",
     request_body(content = LinkBody, examples(
-        ("a_stream" = (summary = "A live list in a page", value = json!({ "path": "/kv-store/v1/changes/?prefix=todo:", "ttl": 3600 }))),
-        ("download" = (summary = "A file under a name", value = json!({ "path": "/kv-store/v1/kv/logo/?raw=true", "filename": "logo.png" }))),
+        ("a_stream" = (summary = "A change feed for a web page", value = json!({ "path": "/kv-store/v1/changes/?prefix=todo:", "ttl": 3600 }))),
+        ("download" = (summary = "A download with a file name", value = json!({ "path": "/kv-store/v1/kv/logo/?raw=true", "filename": "logo.png" }))),
     )),
-    responses((status = 201, description = "The link", body = Link, examples(
-        ("link" = (summary = "It needs no header", value = json!({ "url": "/kv-store/v1/changes/?prefix=todo:&link=todo-app.1795384800.5f6c" }))),
+    responses((status = 201, description = "The signed URL", body = Link, examples(
+        ("link" = (summary = "A URL that works without an Authorization header", value = json!({ "url": "/kv-store/v1/changes/?prefix=todo:&link=todo-app.1795384800.5f6c" }))),
     ))),
 )]
 pub(crate) async fn create_link(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
@@ -67,20 +69,39 @@ pub(crate) async fn create_link(api: &Api<'_>, request: Request) -> Result<Respo
         && !path.contains('#');
     let mut parameters = path.split_once('?').unwrap_or_default().1.split('&');
     if !is_path {
-        errors.push("/path", format!("it is a path below {BASE}/, percent-encoded, with its query and without a host or a fragment"));
+        errors.push(
+            "/path",
+            format!(
+                "must be a percent-encoded path under {BASE}/, with an optional query and no host \
+                 or fragment"
+            ),
+        );
     } else if parameters
         .any(|parameter| parameter.starts_with(SIGNATURE) || parameter.starts_with(FILENAME))
     {
-        errors.push("/path", "the server adds the parameters link and filename; send a file name as the member filename");
+        errors.push(
+            "/path",
+            "must not contain the link or filename parameters, which the server adds; use the \
+             filename field to set a file name",
+        );
     }
     if !(1..=TTL_SECONDS_MAX).contains(&ttl) {
-        errors.push("/ttl", format!("it is a whole number of seconds from 1 to {TTL_SECONDS_MAX}"));
+        errors.push(
+            "/ttl",
+            format!("must be an integer number of seconds from 1 to {TTL_SECONDS_MAX}"),
+        );
     }
     if filename.as_ref().is_some_and(|name| {
         !(1..=FILENAME_BYTES_MAX).contains(&name.len())
             || name.contains(signed_url::is_forbidden_in_filename)
     }) {
-        errors.push("/filename", format!("it has 1 to {FILENAME_BYTES_MAX} bytes, without slashes, backslashes and control characters"));
+        errors.push(
+            "/filename",
+            format!(
+                "must be 1 to {FILENAME_BYTES_MAX} bytes long and contain no slashes, backslashes \
+                 or control characters"
+            ),
+        );
     }
     if errors.count() > 0 {
         return Err(Problem::with_errors(Kind::BadBody, errors));
@@ -88,7 +109,7 @@ pub(crate) async fn create_link(api: &Api<'_>, request: Request) -> Result<Respo
     let target = signed_url::target(&path, filename.as_deref());
     let url = match api.service.sign(&target, ttl)? {
         Some(signature) => signed_url::append(&target, SIGNATURE, &signature),
-        // No token is needed, but only a link can have a file name.
+        // This server needs no signature, but `filename` is recognized only together with `link`.
         None if filename.is_some() => signed_url::append(&target, SIGNATURE, "unsigned"),
         None => path,
     };

@@ -1,4 +1,4 @@
-//! `/cluster/members/` and `/cluster/leader/`: which nodes hold the data together, and which of them leads.
+//! `/cluster/members/` and `/cluster/leader/` manage cluster membership and leadership.
 
 use axum::extract::Request;
 use http::StatusCode;
@@ -15,54 +15,56 @@ use crate::{
     state::Api,
 };
 
-/// The nodes of a cluster.
+/// The members of a cluster.
 #[derive(Serialize, ToSchema)]
 struct Members {
     members: Vec<ClusterMember>,
-    /// Whether the answering node reaches a leader and a majority.
+    /// Whether the responding node is in contact with a leader and a majority of the nodes.
     has_leader: bool,
-    /// How many more nodes may fail before writes stop.
+    /// The number of additional nodes that can fail before writes become unavailable.
     nodes_to_spare: usize,
-    /// What is wrong with the cluster as a whole. Left out where nothing is.
+    /// A description of a problem that affects the whole cluster. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<&'static str>,
 }
 
-/// A node of a cluster.
+/// A cluster member.
 #[derive(Serialize, ToSchema)]
 struct ClusterMember {
-    /// What tells it from all others, also from one that comes in its place.
+    /// The node's unique ID. A replacement node has a different ID.
     #[schema(example = "5ed9ed7b57ffa1c8")]
     id: String,
     #[schema(example = "http://n1:8000")]
     url: String,
-    /// `leader`, `follower`, or `learner` while it is given the data.
+    /// `leader`, `follower`, or `learner`. A learner is still receiving data and cannot vote.
     #[schema(example = "leader")]
     role: &'static str,
-    /// Entries of the log that it has still to apply; null where that is not known.
+    /// The number of log entries that the node has not applied yet, or null if unknown.
     lag: Option<u64>,
-    /// How long ago it answered; null of one that never did.
+    /// The time since the node last responded in milliseconds, or null if it has never responded.
     last_contact_ms: Option<u64>,
-    /// Whether it answers the node that was asked.
+    /// Whether the responding node can reach this member.
     reachable: bool,
-    /// What is wrong with it, and what to do. Left out where nothing is.
+    /// A description of the node's problem and how to fix it. Omitted if there is no problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
 }
 
-/// A node to take in.
+/// A node to add to the cluster.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewMember {
-    /// Where the other nodes reach it. It must be empty, and started with the same `KVSTORE_CLUSTER_SECRET`; of a member it is the new address.
+    /// The URL at which the other nodes can reach the node. A new node must have no data and must
+    /// use the same `KVSTORE_CLUSTER_SECRET`. If the node is already a member, its address is
+    /// updated.
     #[schema(example = "http://n4:8000")]
     url: String,
-    /// The id of a node that is lost, in whose place it comes.
+    /// The ID of a permanently failed node that the new node replaces.
     #[schema(example = "5ed9ed7b57ffa1c8")]
     replaces: Option<String>,
 }
 
-/// The node that is to lead.
+/// The node that should become the leader.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewLeader {
@@ -70,13 +72,13 @@ pub(crate) struct NewLeader {
     id: String,
 }
 
-/// The nodes of the cluster
+/// List the cluster members
 #[utoipa::path(
     get,
     path = "/kv-store/v1/cluster/members/",
     tag = "operation",
-    responses((status = 200, description = "All nodes; the one that answers comes first", body = Members, examples(
-        ("members" = (summary = "A node of a cluster", value = json!({ "members": [
+    responses((status = 200, description = "All members, starting with the responding node", body = Members, examples(
+        ("members" = (summary = "A cluster with one member", value = json!({ "members": [
             { "id": "5ed9ed7b57ffa1c8", "url": "http://n1:8000", "role": "leader", "lag": 0, "last_contact_ms": 0, "reachable": true },
         ], "has_leader": true, "nodes_to_spare": 0 }))),
     ))),
@@ -87,7 +89,7 @@ pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Resp
     let status = api.service.health().await.status;
     let cluster = status
         .cluster
-        .ok_or(StoreError::NotSupported("this node is not one of a cluster"))
+        .ok_or(StoreError::NotSupported("this node is not part of a cluster"))
         .map_err(kvstore_service::ServiceError::from)?;
     let (has_leader, nodes_to_spare, problem) =
         (cluster.leader().is_some(), cluster.failure_tolerance(), cluster.problem());
@@ -110,18 +112,18 @@ pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Resp
     ))
 }
 
-/// Take a node into the cluster
+/// Add a node to the cluster
 ///
-/// Answers once the node has caught up and has a voice, which takes as long as copying the data does. A change that would need a majority which
-/// does not answer is refused.
+/// Responds when the node has caught up and become a voter, which takes as long as copying the
+/// data. The change is rejected if it would require a majority that is not reachable.
 #[utoipa::path(
     post,
     path = "/kv-store/v1/cluster/members/",
     tag = "operation",
     request_body(content = NewMember, examples(
-        ("added" = (summary = "One more node", value = json!({ "url": "http://127.0.0.1:8004" }))),
+        ("added" = (summary = "Add a node", value = json!({ "url": "http://127.0.0.1:8004" }))),
     )),
-    responses((status = 204, description = "It is a part of the cluster")),
+    responses((status = 204, description = "The node is now a cluster member")),
 )]
 pub(crate) async fn add_member(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let NewMember { url, replaces } = json_body(api, request).await?;
@@ -139,35 +141,41 @@ pub(crate) async fn add_member(api: &Api<'_>, request: Request) -> Result<Respon
     Ok(headers::no_content())
 }
 
-/// Let a node of the cluster go
+/// Remove a node from the cluster
 ///
-/// One that leads hands over first. The node itself goes on running, and serves nothing any more.
+/// If the node is the leader, it transfers leadership first. The removed node keeps running but no
+/// longer serves requests.
 #[utoipa::path(
     delete,
     path = "/kv-store/v1/cluster/members/{id}/",
     tag = "operation",
-    params(("id" = String, Path, description = "The node's id", example = "5ed9ed7b57ffa1c8")),
-    responses((status = 204, description = "It is not a part of the cluster any more")),
+    params(("id" = String, Path, description = "The ID of the node to remove", example = "5ed9ed7b57ffa1c8")),
+    responses((status = 204, description = "The node is no longer a cluster member")),
 )]
 pub(crate) async fn remove_member(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     let id = request.uri().path().strip_prefix(MEMBERS).unwrap_or_default().trim_end_matches('/');
     let id = parse_id(id).ok_or_else(|| {
-        Problem::new(Kind::MembershipConflict, format!("The path names no node: {INVALID_ID}."))
+        Problem::new(
+            Kind::MembershipConflict,
+            format!("The node ID in the path is invalid: {INVALID_ID}."),
+        )
     })?;
     api.service.change_members(MembershipChange::Remove { id }).await?;
     Ok(headers::no_content())
 }
 
-/// Hand the lead to a node
+/// Transfer leadership to a node
 ///
-/// Answers once that node is elected. It must have a voice, answer, have caught up, and be as able to write as the present leader.
+/// Responds when the node has been elected. The node must be a voter, must be reachable and up to
+/// date, and must be at least as healthy as the current leader.
 #[utoipa::path(
     post,
     path = "/kv-store/v1/cluster/leader/",
     tag = "operation",
-    request_body(content = NewLeader, examples(("chosen" = (summary = "A follower", value = json!({ "id": "5ed9ed7b57ffa1c8" }))))),
-    responses((status = 204, description = "It leads")),
+    request_body(content = NewLeader, examples(("chosen" = (summary = "Transfer leadership to a \
+        follower", value = json!({ "id": "5ed9ed7b57ffa1c8" }))))),
+    responses((status = 204, description = "The node is now the leader")),
 )]
 pub(crate) async fn move_lead(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     let NewLeader { id } = json_body(api, request).await?;
@@ -182,15 +190,16 @@ fn validation_problem(pointer: &str, detail: String) -> Problem {
     Problem::with_errors(Kind::BadBody, errors)
 }
 
-const INVALID_ID: &str =
-    "an id has 16 hexadecimal digits, as GET /kv-store/v1/cluster/members/ tells it";
+const INVALID_ID: &str = "a node ID must be 16 hexadecimal digits, as listed by GET \
+    /kv-store/v1/cluster/members/";
 
 fn parse_id(text: &str) -> Option<u64> {
     let is_id = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_id.then(|| u64::from_str_radix(text, 16).ok())?
 }
 
-/// The form in which nodes know each other. Without a scheme a node is spoken to as this one is.
+/// Converts a URL to the format that nodes use to address each other. A URL without a scheme gets
+/// this node's scheme.
 fn normalize_url(url: &str, scheme: &str) -> String {
     let url = url.trim().trim_end_matches('/').trim_end_matches("/kv-store/v1");
     if url.contains("://") { url.to_owned() } else { format!("{scheme}://{url}") }

@@ -1,4 +1,4 @@
-//! `/metrics`: Prometheus text.
+//! `GET /metrics` serves the metrics in the Prometheus text format.
 
 use axum::extract::Request;
 use http::StatusCode;
@@ -10,16 +10,17 @@ use crate::{
     state::Api,
 };
 
-/// Metrics
+/// Get Prometheus metrics
 #[utoipa::path(
     get,
     path = "/metrics",
     tag = "operation",
     responses(
-        (status = 200, description = "Prometheus text", body = String, content_type = "text/plain", examples(
+        (status = 200, description = "The metrics in the Prometheus text format", body = String, content_type = "text/plain", examples(
             ("metrics" = (
-                summary = "One line of many",
-                value = json!("kvstore_requests_total{operation=\"read_value\",status=\"200\"} 17\n")
+                summary = "An excerpt",
+                value = json!("kvstore_requests_total{operation=\"read_value\",status=\"200\"} \
+                    17\n")
             )),
         )),
     ),

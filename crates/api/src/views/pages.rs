@@ -1,8 +1,10 @@
-//! `/kv-store/admin/`, `/kv-store/docs/`, `/kv-store/redoc/` and the files that they load.
+//! Serves the pages `/kv-store/admin/`, `/kv-store/docs/` and `/kv-store/redoc/`, and their static
+//! files.
 //!
-//! They are open where a token is set. A browser that follows a link has no way to send one, and there is nothing to protect: every
-//! copy of this binary serves the same bytes, and none of the store's data. What a page then calls asks for the token as always;
-//! in Swagger UI it is typed in under "Authorize" and sent with each call, and the data browser asks for it.
+//! They require no token, because a browser cannot send one when it follows a link. This is safe
+//! because every server with this binary serves the same bytes, which contain no stored data. API
+//! calls from these pages still need a token. Swagger UI accepts it under "Authorize", and the data
+//! browser prompts for it.
 
 use axum::{body::Body, extract::Request};
 use http::{HeaderValue, StatusCode, header};
@@ -17,18 +19,25 @@ use crate::{
     static_files::{self, ADMIN, ASSETS_PATH, Asset, DOCS, REDOC},
 };
 
-/// Swagger UI: its script writes `style` attributes, and its drawings are `data:` URLs. It calls this server and no other.
-const DOCS_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; \
-    connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
-/// ReDoc: its script makes `style` elements, and its search runs in a worker that it makes from a text.
-const REDOC_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; \
-    connect-src 'self'; worker-src blob:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+/// The content security policy for Swagger UI, which sets `style` attributes and uses `data:` URLs
+/// for images. It may only connect to this server.
+const DOCS_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' \
+    'unsafe-inline'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action \
+    'none'; frame-ancestors 'none'";
+/// The content security policy for ReDoc, which creates `style` elements and runs its search in a
+/// worker created from a blob.
+const REDOC_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' \
+    'unsafe-inline'; img-src 'self' data:; connect-src 'self'; worker-src blob:; base-uri 'none'; \
+    form-action 'none'; frame-ancestors 'none'";
 
-/// The data browser makes no markup of what is stored: its policy allows no script but its own, and pictures from bytes that it has read.
-const ADMIN_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; connect-src 'self'; \
-    require-trusted-types-for 'script'; trusted-types 'none'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+/// The content security policy for the data browser, which never renders stored data as markup. It
+/// allows only the page's own scripts, and images created from bytes that the page has fetched.
+const ADMIN_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src \
+    'self' blob:; connect-src 'self'; require-trusted-types-for 'script'; trusted-types 'none'; \
+    base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// A page at the path that ends with `name`. A proxy may serve it under another path, so its links are relative, and need the slash.
+/// Serves a page, or redirects to `name` if the path has no trailing slash. The slash is required
+/// because the page uses relative links, so that a proxy can serve it under a different path.
 fn page(
     page: &'static Asset,
     policy: &'static str,
@@ -50,7 +59,7 @@ fn page(
 
 /// Data browser
 ///
-/// A page to look at keys and values, and to change them.
+/// A web page for viewing and editing keys and values.
 #[utoipa::path(
     get,
     path = "/kv-store/admin/",
@@ -58,11 +67,11 @@ fn page(
     security(()),
     responses(
         (
-            status = 200, description = "The page", body = String, content_type = "text/html",
+            status = 200, description = "The data browser page", body = String, content_type = "text/html",
             headers(("Content-Security-Policy"), ("ETag"), ("Referrer-Policy")),
-            examples(("page" = (summary = "How it begins", value = json!(examples::page("kvstore: data"))))),
+            examples(("page" = (summary = "The start of the page", value = json!(examples::page("kvstore: data"))))),
         ),
-        (status = 304, description = "`If-None-Match` names the current ETag"),
+        (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
 )]
 pub(crate) async fn admin(_: &Api<'_>, request: Request) -> Result<Response, Problem> {
@@ -71,7 +80,7 @@ pub(crate) async fn admin(_: &Api<'_>, request: Request) -> Result<Response, Pro
 
 /// Swagger UI
 ///
-/// This document as a page on which each operation can be tried.
+/// Interactive API documentation in which you can try each operation.
 #[utoipa::path(
     get,
     path = "/kv-store/docs/",
@@ -79,11 +88,11 @@ pub(crate) async fn admin(_: &Api<'_>, request: Request) -> Result<Response, Pro
     security(()),
     responses(
         (
-            status = 200, description = "The page", body = String, content_type = "text/html",
+            status = 200, description = "The Swagger UI page", body = String, content_type = "text/html",
             headers(("Content-Security-Policy"), ("ETag"), ("Referrer-Policy")),
-            examples(("page" = (summary = "How it begins", value = json!(examples::page("kvstore: Swagger UI"))))),
+            examples(("page" = (summary = "The start of the page", value = json!(examples::page("kvstore: Swagger UI"))))),
         ),
-        (status = 304, description = "`If-None-Match` names the current ETag"),
+        (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
 )]
 pub(crate) async fn docs(_: &Api<'_>, request: Request) -> Result<Response, Problem> {
@@ -92,7 +101,7 @@ pub(crate) async fn docs(_: &Api<'_>, request: Request) -> Result<Response, Prob
 
 /// ReDoc
 ///
-/// This document as a page for reading.
+/// Read-only API documentation.
 #[utoipa::path(
     get,
     path = "/kv-store/redoc/",
@@ -100,30 +109,37 @@ pub(crate) async fn docs(_: &Api<'_>, request: Request) -> Result<Response, Prob
     security(()),
     responses(
         (
-            status = 200, description = "The page", body = String, content_type = "text/html",
+            status = 200, description = "The ReDoc page", body = String, content_type = "text/html",
             headers(("Content-Security-Policy"), ("ETag"), ("Referrer-Policy")),
-            examples(("page" = (summary = "How it begins", value = json!(examples::page("kvstore: ReDoc"))))),
+            examples(("page" = (summary = "The start of the page", value = json!(examples::page("kvstore: ReDoc"))))),
         ),
-        (status = 304, description = "`If-None-Match` names the current ETag"),
+        (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
 )]
 pub(crate) async fn redoc(_: &Api<'_>, request: Request) -> Result<Response, Problem> {
     page(&REDOC, REDOC_POLICY, "redoc/", &request)
 }
 
-/// The name of a file of the pages.
+/// The path parameter of a static file.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
-#[expect(dead_code, reason = "read by the macros that build the document")]
+#[expect(
+    dead_code,
+    reason = "this type is only read by the macros that generate the OpenAPI document"
+)]
 pub(crate) struct FileInPath {
-    /// One of the files that the pages load.
+    /// The name of a static file that the web pages load.
     #[param(inline, example = "icon.svg")]
     file: File,
 }
 
-/// The files, as the document lists them. Those of the data browser are in `admin/`, and change with each version.
+/// The static files of the web pages. The data browser's files in `admin/` are not listed because
+/// they change between versions.
 #[derive(serde::Serialize, ToSchema)]
-#[expect(dead_code, reason = "read by the macros that build the document")]
+#[expect(
+    dead_code,
+    reason = "this type is only read by the macros that generate the OpenAPI document"
+)]
 enum File {
     #[serde(rename = "docs.js")]
     DocsJs,
@@ -147,7 +163,7 @@ enum File {
     SwaggerUiCss,
 }
 
-/// A file of the pages
+/// Get a static file
 #[utoipa::path(
     get,
     path = "/kv-store/assets/{file}",
@@ -155,21 +171,21 @@ enum File {
     security(()),
     params(FileInPath),
     responses(
-        (status = 200, description = "The file", headers(("ETag")), content(
-            (String = "text/javascript", examples(("script" = (summary = "How a script begins", value = json!("\"use strict\";\n"))))),
-            (String = "text/css", examples(("style" = (summary = "How a style begins", value = json!("body { margin: 0; }\n"))))),
+        (status = 200, description = "The file's content", headers(("ETag")), content(
+            (String = "text/javascript", examples(("script" = (summary = "The start of a script", value = json!("\"use strict\";\n"))))),
+            (String = "text/css", examples(("style" = (summary = "The start of a style sheet", value = json!("body { margin: 0; }\n"))))),
             (String = "image/svg+xml", examples(
-                ("drawing" = (summary = "How a drawing begins", value = json!("<svg xmlns=\"http://www.w3.org/2000/svg\">"))),
+                ("drawing" = (summary = "The start of an SVG image", value = json!("<svg xmlns=\"http://www.w3.org/2000/svg\">"))),
             )),
         )),
-        (status = 304, description = "`If-None-Match` names the current ETag"),
+        (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
 )]
 pub(crate) async fn asset(_: &Api<'_>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     let name = request.uri().path().strip_prefix(ASSETS_PATH).unwrap_or_default();
     let asset = static_files::find(name)
-        .ok_or_else(|| Problem::new(Kind::UnknownPath, "The pages have no file of this name."))?;
+        .ok_or_else(|| Problem::new(Kind::UnknownPath, "This static file does not exist."))?;
     static_files::asset_response(asset, request.headers())
 }
 

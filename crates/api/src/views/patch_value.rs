@@ -1,4 +1,4 @@
-//! `PATCH /kv/<key>/`: changes a part of a value.
+//! `PATCH /kv/<key>/` changes part of a value or its TTL.
 
 use axum::extract::Request;
 use http::{HeaderName, HeaderValue, header};
@@ -29,13 +29,21 @@ use crate::{
 const ACCEPT_PATCH: HeaderName = HeaderName::from_static("accept-patch");
 const PATCH_MEDIA_TYPES: &str = "application/merge-patch+json, application/json";
 
-/// Change a part of a value
+/// Patch a value
 ///
-/// `{"merge": {...}}` changes members of a JSON value, where null removes one; those that are not named keep every digit. The same without
-/// a `merge` around it is `application/merge-patch+json` (RFC 7396). `{"increment": n}` is for whole numbers, also as a text, which they stay;
-/// an absent key counts as 0. `ttl`, alone or beside one of them, sets when the entry expires, null for never; without it, the expiry stays.
-/// `initial_ttl` beside `increment` counts only where the patch makes the entry. Each patch is a new version. Patches of one key never get in
-/// each other's way. With `Prefer: return=minimal` the answer has no value.
+/// `{"merge": {...}}` changes fields of a JSON value, and a null value removes a field. Numbers in
+/// other fields keep their full precision. You can also send the merge object itself as
+/// `application/merge-patch+json` (RFC 7396).
+///
+/// `{"increment": n}` adds to an integer. An integer that is stored as text remains text, and a
+/// missing key counts as 0. With `increment`, `initial_ttl` sets a TTL only if the patch creates
+/// the entry.
+///
+/// `ttl` sets a new TTL, or removes the expiry if it is null. It can be the only field, or it can
+/// accompany `merge` or `increment`. If you omit it, the expiry is unchanged.
+///
+/// Each patch creates a new version. Patches are atomic, so concurrent patches to the same key do
+/// not conflict. With `Prefer: return=minimal`, the response omits the value.
 #[utoipa::path(
     patch,
     path = "/kv-store/v1/kv/{key}/",
@@ -44,31 +52,32 @@ const PATCH_MEDIA_TYPES: &str = "application/merge-patch+json, application/json"
     request_body(content(
         (schemas::PatchBody = "application/json", examples(
             ("a_merge" = (
-                summary = "Change one member and remove another",
+                summary = "Change one field and remove another",
                 value = json!({ "merge": { "born": 1815, "nickname": null } })
             )),
-            ("increment" = (summary = "Count one more", value = json!({ "increment": 1 }))),
-            ("limiter" = (summary = "Count the hits of a minute", value = json!({ "increment": 1, "initial_ttl": 60 }))),
+            ("increment" = (summary = "Increment a counter", value = json!({ "increment": 1 }))),
+            ("limiter" = (summary = "Count requests in a one-minute window", value = json!({ "increment": 1, "initial_ttl": 60 }))),
             ("session" = (
-                summary = "Change a member, and let it live for half an hour from now",
+                summary = "Change a field and reset the TTL to 30 minutes",
                 value = json!({ "merge": { "page": 7 }, "ttl": 1800 })
             )),
-            ("ttl" = (summary = "Let it expire in an hour", value = json!({ "ttl": 3600 }))),
+            ("ttl" = (summary = "Set the TTL to one hour", value = json!({ "ttl": 3600 }))),
         )),
         (schemas::MergePatch = "application/merge-patch+json", examples(
-            ("merge" = (summary = "The same as a merge patch", value = json!({ "born": 1815, "nickname": null }))),
+            ("merge" = (summary = "Change one field and remove another", value = json!({ "born": 1815, "nickname": null }))),
         )),
-    ), description = "What to change"),
+    ), description = "The changes to apply"),
     responses(
-        (status = 201, description = "The key was absent and counts from 0; the entry as it is now", body = schemas::ListedEntry, examples(
-            ("counted" = (summary = "The key was absent", value = json!(examples::document("visits", 1, 1, 42)))),
+        (status = 201, description = "The new entry, created by incrementing a missing key from 0", body = schemas::ListedEntry, examples(
+            ("counted" = (summary = "The key did not exist", value = json!(examples::document("visits", 1, 1, 42)))),
         )),
         (
             status = 200,
-            description = "The entry as it is now; at a repeat without the value, unless it was an increment",
+            description = "The updated entry. A replayed response omits the value unless the \
+                patch was an increment.",
             body = schemas::ListedEntry,
             headers(("Preference-Applied")),
-            examples(("counted" = (summary = "It was 16", value = json!(examples::document("visits", 17, 17, 58))))),
+            examples(("counted" = (summary = "The previous value was 16", value = json!(examples::document("visits", 17, 17, 58))))),
         ),
     ),
 )]
@@ -87,7 +96,7 @@ async fn patch(api: &Api<'_>, key: &Key, request: Request) -> Result<Response, P
     if !is_merge && media != BodyType::Json {
         let problem = Problem::new(
             Kind::MediaType,
-            format!("A patch has one of these media types: {PATCH_MEDIA_TYPES}."),
+            format!("A patch must have one of these media types: {PATCH_MEDIA_TYPES}."),
         );
         return Err(problem.header(ACCEPT_PATCH, HeaderValue::from_static(PATCH_MEDIA_TYPES)));
     }
@@ -119,9 +128,10 @@ async fn patch(api: &Api<'_>, key: &Key, request: Request) -> Result<Response, P
             Ok(stored_response(entry, created, replayed, headers))
         }
         PatchOutcome::NotFound => Err(not_found()),
-        PatchOutcome::PatchConflict(reason) => {
-            Err(Problem::new(Kind::PatchConflict, format!("The patch does not fit: {reason}.")))
-        }
+        PatchOutcome::PatchConflict(reason) => Err(Problem::new(
+            Kind::PatchConflict,
+            format!("The patch cannot be applied: {reason}."),
+        )),
         PatchOutcome::ConditionFailed(current) => Err(condition_failed(current.as_ref())),
     }
 }

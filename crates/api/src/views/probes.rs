@@ -1,4 +1,5 @@
-//! `/livez` and `/readyz`: liveness for a supervisor, readiness for a load balancer; and the leader of a cluster, for one that sends writes there.
+//! Probes for supervisors and load balancers: `/livez` for liveness, `/readyz` for readiness, and
+//! `/health/leader/` for routing writes to the leader.
 
 use axum::extract::Request;
 use http::StatusCode;
@@ -10,15 +11,15 @@ use crate::{
     state::Api,
 };
 
-/// Whether the process runs
+/// Check whether the process is running
 #[utoipa::path(
     get,
     path = "/livez",
     tag = "operation",
     security(()),
     responses(
-        (status = 200, description = "It runs", body = String, content_type = "text/plain", examples(
-            ("alive" = (summary = "It runs", value = json!("ok\n"))),
+        (status = 200, description = "The process is running", body = String, content_type = "text/plain", examples(
+            ("alive" = (summary = "The process is running", value = json!("ok\n"))),
         )),
     ),
 )]
@@ -26,18 +27,19 @@ pub(crate) async fn livez(_: &Api<'_>, _: Request) -> Result<Response, Problem> 
     Ok(headers::plain(StatusCode::OK, "text/plain; charset=utf-8", "ok\n"))
 }
 
-/// Whether the node can serve
+/// Check whether the node is ready
 #[utoipa::path(
     get,
     path = "/readyz",
     tag = "operation",
     security(()),
     responses(
-        (status = 200, description = "It can serve", body = String, content_type = "text/plain", examples(
-            ("ready" = (summary = "It can serve", value = json!("ready\n"))),
+        (status = 200, description = "The node can serve requests", body = String, content_type = "text/plain", examples(
+            ("ready" = (summary = "The node is ready", value = json!("ready\n"))),
         )),
-        (status = 503, description = "It can't; the text is the state of its store", body = String, content_type = "text/plain", examples(
-            ("stopping" = (summary = "It shuts down", value = json!("stopping\n"))),
+        (status = 503, description = "The node cannot serve requests. The body contains the state \
+            of its store.", body = String, content_type = "text/plain", examples(
+            ("stopping" = (summary = "The node is shutting down", value = json!("stopping\n"))),
         )),
     ),
 )]
@@ -66,26 +68,28 @@ pub(crate) async fn readyz(api: &Api<'_>, _: Request) -> Result<Response, Proble
     ))
 }
 
-/// Whether this node orders writes
+/// Check whether this node is the leader
 ///
-/// For a load balancer that sends writes to the leader of a cluster alone. A node that is alone, or that serves from a database, orders its own.
+/// A load balancer can use this probe to send writes only to the cluster's leader. A single node or
+/// a node that uses PostgreSQL always reports itself as the leader.
 #[utoipa::path(
     get,
     path = "/kv-store/v1/health/leader/",
     tag = "operation",
     security(()),
     responses(
-        (status = 200, description = "It does", body = String, content_type = "text/plain", examples(
-            ("leader" = (summary = "It does", value = json!("leader\n"))),
+        (status = 200, description = "This node is the leader", body = String, content_type = "text/plain", examples(
+            ("leader" = (summary = "This node is the leader", value = json!("leader\n"))),
         )),
-        (status = 503, description = "Another node does, or none has a majority now; the text is this one's role", body = String, content_type = "text/plain", examples(
-            ("follower" = (summary = "Another node does", value = json!("follower\n"))),
+        (status = 503, description = "Another node is the leader, or the cluster has no quorum. \
+            The body contains this node's role.", body = String, content_type = "text/plain", examples(
+            ("follower" = (summary = "This node is a follower", value = json!("follower\n"))),
         )),
     ),
 )]
 pub(crate) async fn leads(api: &Api<'_>, _: Request) -> Result<Response, Problem> {
     let status = api.service.health().await.status;
-    // A node that is to be in a cluster, and is not yet, orders nothing.
+    // A node that is still waiting to join a cluster is not a leader.
     let cluster = status.cluster.as_ref();
     let role = cluster.map_or(MemberRole::Leader, |cluster| {
         cluster.nodes.first().map_or(MemberRole::Learner, |this_node| this_node.role)

@@ -1,4 +1,4 @@
-//! `PUT /kv/<key>/`: stores one value, from JSON or byte for byte.
+//! `PUT /kv/<key>/` stores one value, which is sent either wrapped in JSON or as raw bytes.
 
 use axum::extract::Request;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -28,9 +28,14 @@ use crate::{
 
 /// Store a value
 ///
-/// With `Content-Type: application/json` the body is `{"value": ...}`: a string is text, any other JSON is kept digit by digit. With any
-/// other media type the body is the value, byte for byte, and the type is kept; so is a JSON document with `?raw=true`. A put without a time
-/// to live clears an earlier expiry; `"ttl": "keep"` leaves it as it is. With `Prefer: return=minimal` the answer has no value.
+/// With `Content-Type: application/json`, the body is `{"value": ...}`. A string is stored as text.
+/// Any other JSON value is stored as JSON, and its numbers keep their full precision.
+///
+/// With any other media type, the body is stored unchanged together with that media type. To store
+/// a JSON document this way, add `?raw=true`.
+///
+/// A PUT without a TTL removes any existing expiry, and `"ttl": "keep"` retains it. With
+/// `Prefer: return=minimal`, the response omits the value.
 #[utoipa::path(
     put,
     path = "/kv-store/v1/kv/{key}/",
@@ -43,21 +48,21 @@ use crate::{
     ),
     request_body(content(
         (schemas::PutBody = "application/json", examples(
-            ("a_text" = (summary = "A text", value = json!({ "value": "Ada" }))),
+            ("a_text" = (summary = "A string", value = json!({ "value": "Ada" }))),
             ("a_document" = (summary = "JSON", value = json!({ "value": { "name": "Ada", "born": 1815 } }))),
-            ("expiring" = (summary = "For an hour", value = json!({ "value": "Ada", "ttl": 3600 }))),
-            ("keeping" = (summary = "Another value, which expires when the one before would have", value = json!({ "value": "Ada", "ttl": "keep" }))),
-            ("base64" = (summary = "Bytes that are not text", value = json!({ "value": "iVBORw0KGgo=", "encoding": "base64" }))),
+            ("expiring" = (summary = "A value with a TTL of one hour", value = json!({ "value": "Ada", "ttl": 3600 }))),
+            ("keeping" = (summary = "A new value that keeps the current expiry", value = json!({ "value": "Ada", "ttl": "keep" }))),
+            ("base64" = (summary = "Binary data", value = json!({ "value": "iVBORw0KGgo=", "encoding": "base64" }))),
         )),
-        (schemas::Bytes = "application/octet-stream", examples(("bytes" = (summary = "The value, byte for byte", value = json!("Ada"))))),
-    ), description = "The value"),
+        (schemas::Bytes = "application/octet-stream", examples(("bytes" = (summary = "The raw value", value = json!("Ada"))))),
+    ), description = "The value to store"),
     responses(
-        (status = 201, description = "The key was absent; the entry as it is now", body = schemas::ListedEntry, headers(("Preference-Applied")), examples(
-            ("created" = (summary = "The key was absent", value = json!(examples::entry("user:1", "Ada", 1, 42)))),
+        (status = 201, description = "The key was created. The body contains the new entry.", body = schemas::ListedEntry, headers(("Preference-Applied")), examples(
+            ("created" = (summary = "The key did not exist", value = json!(examples::entry("user:1", "Ada", 1, 42)))),
         )),
-        (status = 200, description = "The key had a value; the entry as it is now", body = schemas::ListedEntry, headers(("Preference-Applied")), examples(
+        (status = 200, description = "The key was updated. The body contains the new entry.", body = schemas::ListedEntry, headers(("Preference-Applied")), examples(
             ("minimal" = (summary = "With `Prefer: return=minimal`", value = json!(examples::listed("user:1", 43)))),
-            ("updated" = (summary = "The key had a value", value = json!(examples::entry("user:1", "Ada Lovelace", 2, 43)))),
+            ("updated" = (summary = "The key already existed", value = json!(examples::entry("user:1", "Ada Lovelace", 2, 43)))),
         )),
     ),
 )]
@@ -81,7 +86,8 @@ async fn put(
     if media.ends_with("multipart/form-data") {
         return Err(Problem::new(
             Kind::MediaType,
-            "Forms with files are not taken; send the file itself: curl -X PUT --data-binary @file -H 'Content-Type: image/png' <url>.",
+            "Multipart form uploads are not supported. Send the file as the request body: curl -X \
+             PUT --data-binary @file -H 'Content-Type: image/png' <url>.",
         ));
     }
     let is_raw = query.flag("raw")?;
@@ -94,7 +100,8 @@ async fn put(
     let query_expiry = expiry(query)?;
     if is_json && query_expiry.is_some() {
         return Err(query::bad_query(
-            "The ttl of a JSON body is its member \"ttl\"; leave the parameter out.".to_owned(),
+            "With a JSON body, set the TTL in the \"ttl\" field instead of the query parameter."
+                .to_owned(),
         ));
     }
     let (bytes, reservation) = body::receive(api, headers, body, limit).await?.into_parts();
@@ -105,7 +112,8 @@ async fn put(
     } else {
         PutBody { value: raw_value(media, bytes)?, expiry: query_expiry.unwrap_or_default() }
     };
-    // A large value holds its share wherever it goes: in the queue of writes and in the answer.
+    // Attach the reservation to a large value, so that it is held while the value is in the write
+    // queue or in the response.
     let (value, _held) = match reservation {
         reserved if value.len() > INLINE_VALUE_BYTES_MAX => (value.keeping(reserved), None),
         reserved => (value, Some(reserved)),
@@ -114,7 +122,7 @@ async fn put(
     put_response(api.service.put_value(put).await?, headers)
 }
 
-/// The answer to a put. The request's headers say how much it tells.
+/// Builds the response to a put. The request headers determine whether it includes the value.
 pub(crate) fn put_response(result: PutOutcome, headers: &HeaderMap) -> Result<Response, Problem> {
     match result {
         PutOutcome::Stored { entry, created, replayed } => {
@@ -124,7 +132,8 @@ pub(crate) fn put_response(result: PutOutcome, headers: &HeaderMap) -> Result<Re
     }
 }
 
-/// The answer to a write of one entry: the entry as it is now, without its value where the client prefers that.
+/// Builds the response to a successful single-key write. It contains the new entry, without the
+/// value if the client prefers a minimal response.
 pub(super) fn stored_response(
     mut entry: Entry,
     created: bool,
@@ -150,12 +159,12 @@ pub(super) fn stored_response(
     response
 }
 
-/// The body as a value.
+/// Converts a raw request body into a value.
 fn raw_value(media: BodyType, body: Vec<u8>) -> Result<Value, Problem> {
     let invalid_json = |reason| {
         Problem::new(
             Kind::BadJson,
-            format!("The body is no JSON document that can be kept: {reason}."),
+            format!("The body is not a JSON document that can be stored: {reason}."),
         )
     };
     let media_type = match media {
@@ -163,7 +172,8 @@ fn raw_value(media: BodyType, body: Vec<u8>) -> Result<Value, Problem> {
         BodyType::Form if parse_put(&body).is_ok() => {
             return Err(Problem::new(
                 Kind::BadRequest,
-                "The body is JSON, and no header says so; send Content-Type: application/json, or application/octet-stream to store it as it is.",
+                "The body is JSON but was sent as a form. Send Content-Type: application/json, or \
+                 application/octet-stream to store the body unchanged.",
             ));
         }
         BodyType::Form | BodyType::Bytes => None,
@@ -185,23 +195,24 @@ fn expiry(query: &Query<'_>) -> Result<Option<Expiry>, Problem> {
         .map_err(|error| query::bad_query(sentence(&format!("{error}, or {KEEP}"))))
 }
 
-/// The answer to a write whose condition did not hold: it names what is there.
+/// Returns the problem for a write whose precondition failed, including the key's current revision.
 pub(super) fn condition_failed(current: Option<&kvstore_types::Header>) -> Problem {
     match current {
         Some(header) => {
             let detail =
-                format!("The condition did not hold: the key has revision {}.", header.revision);
+                format!("The precondition failed: the key has revision {}.", header.revision);
             Problem::new(Kind::PreconditionFailed, detail)
                 .header(header::ETAG, headers::etag(header, ResponseFormat::Json))
         }
         None => Problem::new(
             Kind::PreconditionFailed,
-            "The condition did not hold: the key does not exist.",
+            "The precondition failed: the key does not exist.",
         ),
     }
 }
 
-/// Names the key in a write's answer, so that a client notices a path that was rewritten on its way.
+/// Adds the `KV-Key` header to a write's response, so that the client can detect a path that was
+/// rewritten in transit.
 pub(crate) fn with_key_header(
     result: Result<Response, Problem>,
     key: &Key,

@@ -1,4 +1,4 @@
-//! `POST /read/`: many keys from one snapshot.
+//! `POST /read/` reads multiple keys from one consistent snapshot.
 
 use axum::extract::Request;
 use http::StatusCode;
@@ -21,9 +21,10 @@ use crate::{
     state::Api,
 };
 
-/// Read many keys at once
+/// Read multiple keys
 ///
-/// The answer holds an entry or null for each key, in their order, from one snapshot.
+/// Reads all keys from one consistent snapshot. The response contains an entry or null for each
+/// key, in request order.
 #[utoipa::path(
     post,
     path = "/kv-store/v1/read/",
@@ -35,7 +36,7 @@ use crate::{
     responses(
         (status = 200, description = "An entry or null for each key", body = schemas::ManyAnswer, examples(
             ("found" = (
-                summary = "The second key is absent",
+                summary = "The second key does not exist",
                 value = json!({ "results": [examples::entry("user:1", "Ada", 1, 42), null] })
             )),
         )),
@@ -76,7 +77,7 @@ fn parse_keys(body: &[u8]) -> Result<Vec<Key>, Problem> {
 
 fn keys(text: &str, errors: &mut ValidationErrors) -> Vec<Key> {
     let Some([keys]) = json::fields(text, "", &["keys"], errors) else { return Vec::new() };
-    let too_long = |count| format!("it has {count} keys; the limit is {READ_KEYS_MAX}");
+    let too_long = |count| format!("contains {count} keys, but the limit is {READ_KEYS_MAX}");
     let keys = json::elements(keys, "keys", READ_KEYS_MAX, too_long, errors).unwrap_or_default();
     let parsed = keys.into_iter().enumerate().filter_map(|(index, raw)| {
         let at = || format!("/keys/{index}");

@@ -1,4 +1,4 @@
-//! `GET /kv/`: a page of keys in order.
+//! `GET /kv/` lists keys in order, one page at a time.
 
 use axum::{body::Body, extract::Request};
 use http::{StatusCode, header};
@@ -25,18 +25,22 @@ use crate::{
     state::Api,
 };
 
-/// Read a page of keys
+/// List keys
 ///
-/// Keys come in the order of their bytes. The next page starts strictly after `next_cursor`, which is there exactly when `has_more`
-/// is true, also after a page that a search left empty. With `?key=` this reads that one key as `/kv/{key}/` does, for keys whose path a client or a proxy would rewrite.
+/// Returns one page of entries, sorted by the bytes of their keys. If `has_more` is true, the
+/// response contains `next_cursor`, and the next page starts after that key. This also applies to a
+/// page on which a search found nothing.
+///
+/// With `?key=`, this operation reads a single key like `/kv/{key}/`. Use it for keys whose path a
+/// client or proxy would rewrite.
 #[utoipa::path(
     get,
     path = "/kv-store/v1/kv/",
     tag = "values",
     params(parameters::RangeOptions),
     responses(
-        (status = 200, description = "A page", body = schemas::Page, examples(
-            ("a_page" = (summary = "A page with more after it", value = json!({
+        (status = 200, description = "One page of entries", body = schemas::Page, examples(
+            ("a_page" = (summary = "A page that is followed by more pages", value = json!({
                 "count": 1, "results": [examples::entry("user:1", "Ada", 1, 42)], "has_more": true, "next_cursor": "user:1",
             }))),
             ("last_page" = (summary = "The last page", value = json!({
@@ -55,7 +59,8 @@ use crate::{
             ("folders_only" = (summary = "With `delimiter=/&folders_only=true`", value = json!({
                 "count": 0, "results": [], "prefixes": ["fruit/", "user/"], "has_more": false,
             }))),
-            ("search" = (summary = "With `keys_only=true&contains=er:`, where a part of the range was searched", value = json!({
+            ("search" = (summary = "With `keys_only=true&contains=er:`, after searching part of \
+                the range", value = json!({
                 "count": 1, "results": [examples::listed("user:1", 42)], "has_more": true, "next_cursor": "visits:2026-11-22",
             }))),
             ("count" = (summary = "With `count_only=true`", value = json!({ "count": 2, "results": [], "has_more": false }))),
@@ -70,7 +75,9 @@ pub(crate) async fn read_range(api: &Api<'_>, request: Request) -> Result<Respon
         return folders(api, scan, &query, delimiter).await;
     }
     if query.flag("folders_only")? {
-        return Err(bad_query("folders_only needs a delimiter, such as delimiter=/.".to_owned()));
+        return Err(bad_query(
+            "folders_only requires a delimiter, such as delimiter=/.".to_owned(),
+        ));
     }
     if query.flag("count_only")? {
         scan.projection = Projection::Header;
@@ -119,13 +126,13 @@ async fn folders(
 ) -> Result<Response, Problem> {
     if query.flag("count_only")? || query.get("consistency") == Some("stale") {
         return Err(bad_query(
-            "delimiter can't be used together with count_only, nor with consistency=stale."
-                .to_owned(),
+            "delimiter cannot be combined with count_only or consistency=stale.".to_owned(),
         ));
     }
     if scan.filter.is_some() {
         return Err(bad_query(
-            "delimiter can't be used together with contains: a search shows whole keys.".to_owned(),
+            "delimiter cannot be combined with contains, because a search returns complete keys."
+                .to_owned(),
         ));
     }
     let prefix = query.non_empty("prefix").unwrap_or_default();
@@ -137,16 +144,16 @@ async fn folders(
         .await
 }
 
-/// What a page shows.
+/// The contents of one page.
 struct Listing {
     entries: Vec<Entry>,
-    /// The folders, where a delimiter was given.
+    /// The common prefixes, if the request has a delimiter.
     prefixes: Option<Vec<String>>,
     next: Option<Key>,
     reservations: Vec<Reservation>,
 }
 
-/// The page with previews, which may end it earlier.
+/// Adds value previews to a page. The page may be shortened as a result.
 async fn with_previews(
     api: &Api<'_>,
     mut page: Listing,
@@ -202,7 +209,7 @@ fn write_prefixes_field(out: &mut Vec<u8>, prefixes: &[String]) {
     out.push(b']');
 }
 
-/// The end of an answer that may have more after it.
+/// Writes `has_more`, `next_cursor` and the closing brace of a paginated response.
 pub(super) fn write_cursor_fields(out: &mut Vec<u8>, next: Option<&Key>) {
     match next {
         None => out.extend_from_slice(b",\"has_more\":false}"),
@@ -214,14 +221,14 @@ pub(super) fn write_cursor_fields(out: &mut Vec<u8>, next: Option<&Key>) {
     }
 }
 
-/// Read a page's headers
+/// List keys (headers only)
 #[utoipa::path(
     head,
     path = "/kv-store/v1/kv/",
     tag = "values",
     params(parameters::RangeOptions),
     responses(
-        (status = 200, description = "The headers of GET"),
+        (status = 200, description = "The same headers as for GET, without a body"),
     ),
 )]
 pub(crate) async fn head_range(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
@@ -231,16 +238,16 @@ pub(crate) async fn head_range(api: &Api<'_>, request: Request) -> Result<Respon
     Ok(response)
 }
 
-/// The key that a parameter names.
+/// Parses the query parameter `name` as a key.
 pub(super) fn key_parameter(query: &Query<'_>, name: &str) -> Result<Option<Key>, Problem> {
     query
         .non_empty(name)
         .map(Key::new)
         .transpose()
-        .map_err(|error| bad_query(format!("{name} is not a key: {error}.")))
+        .map_err(|error| bad_query(format!("{name} is not a valid key: {error}.")))
 }
 
-/// The range between `start` and `end`, of keys that begin with `prefix`.
+/// Returns the key range selected by `start`, `end` and `prefix`.
 pub(super) fn key_range(query: &Query<'_>) -> Result<KeyRange, Problem> {
     let range = KeyRange::new(
         key_parameter(query, "start")?,
@@ -265,19 +272,20 @@ fn range_query(query: &Query<'_>) -> Result<RangeQuery, Problem> {
     })
 }
 
-/// The bytes of each preview, where previews are asked for.
+/// Returns the preview length in bytes, if previews were requested.
 fn preview(query: &Query<'_>) -> Result<Option<usize>, Problem> {
     let Some(text) = query.get("preview") else { return Ok(None) };
     if query.flag("count_only")? {
-        return Err(bad_query("preview can't be used together with count_only.".to_owned()));
+        return Err(bad_query("preview cannot be combined with count_only.".to_owned()));
     }
     let bytes = text.parse().ok().filter(|bytes| (1..=PREVIEW_BYTES_MAX).contains(bytes));
     bytes.map(Some).ok_or_else(|| {
-        bad_query(format!("preview is a number of bytes from 1 to {PREVIEW_BYTES_MAX}."))
+        bad_query(format!("preview must be a number of bytes from 1 to {PREVIEW_BYTES_MAX}."))
     })
 }
 
-/// Any integer above the greatest page counts as that page, however many digits it has.
+/// Parses `limit`. An integer above the maximum page size is reduced to that maximum, even if it
+/// overflows `usize`.
 pub(super) fn limit(text: &str) -> Result<usize, Problem> {
     let digits = text.strip_prefix('+').unwrap_or(text);
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
@@ -286,7 +294,8 @@ pub(super) fn limit(text: &str) -> Result<usize, Problem> {
         Ok(limit)
     } else {
         Err(bad_query(format!(
-            "limit is a whole number from 1 up; more than {PAGE_ENTRIES_MAX} counts as that."
+            "limit must be a positive integer. Values above {PAGE_ENTRIES_MAX} are reduced to \
+             that maximum."
         )))
     }
 }

@@ -1,4 +1,4 @@
-//! `GET` and `HEAD` of `/kv/<key>/`: an entry as JSON, or its value's bytes.
+//! `GET` and `HEAD` on `/kv/<key>/` return an entry as JSON or as its raw value.
 
 use axum::{body::Body, extract::Request};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
@@ -23,14 +23,17 @@ use crate::{
 };
 
 const KV_VERSION: HeaderName = HeaderName::from_static("kv-version");
-/// A proxy that compresses changes or removes the ETag, and leaves this.
+/// Contains the revision even if a compressing proxy changes or removes the ETag.
 const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
 
 /// Read a value
 ///
-/// With `?raw=true`, or `Accept: application/octet-stream`, the answer is the value itself, with its media type. So it is where `Accept`
-/// prefers the type of a stored picture, sound or film to JSON. `Range` asks for a part of it (206), which is in no row
-/// below: a second kind of success would change the types of generated clients.
+/// Returns the entry as JSON by default. With `?raw=true` or `Accept: application/octet-stream`,
+/// the response is the raw value with its stored media type. The raw value is also returned if it
+/// is an image, audio or video whose type `Accept` prefers to JSON.
+///
+/// Raw values support `Range` requests, which return status 206. That status is not listed below
+/// because a second success status would change the return types of generated clients.
 #[utoipa::path(
     get,
     path = "/kv-store/v1/kv/{key}/",
@@ -38,14 +41,15 @@ const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
     params(parameters::KeyInPath, parameters::ReadOptions, parameters::ReadHeaders),
     responses(
         (status = 200, description = "The entry", body = schemas::Entry, examples(
-            ("a_text" = (summary = "A text", value = json!(examples::entry("user:1", "Ada", 1, 42)))),
+            ("a_text" = (summary = "A string", value = json!(examples::entry("user:1", "Ada", 1, 42)))),
             ("a_document" = (summary = "JSON", value = json!(examples::document("user:2", json!({ "name": "Ada", "born": 1815 }), 1, 43)))),
             ("base64" = (
-                summary = "Bytes that are not text",
+                summary = "Binary data",
                 value = json!(examples::with(examples::entry("logo", "iVBORw0KGgo=", 1, 44), "encoding", "base64"))
             )),
         )),
-        (status = 304, description = "`If-None-Match` names the current ETag, or the value is not newer than `If-Modified-Since`"),
+        (status = 304, description = "The ETag in `If-None-Match` is still current, or the value \
+            has not changed since `If-Modified-Since`"),
     ),
 )]
 pub(crate) async fn read_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
@@ -91,7 +95,7 @@ pub(crate) async fn read_value(api: &Api<'_>, request: Request) -> Result<Respon
             let problem = Problem::new(
                 Kind::RangeNotSatisfiable,
                 format!(
-                    "The value has {length} bytes; ask for a range that begins before its end."
+                    "The value has {length} bytes. Request a range that starts before its end."
                 ),
             );
             let content_range = HeaderValue::try_from(format!("bytes */{length}"))
@@ -101,7 +105,7 @@ pub(crate) async fn read_value(api: &Api<'_>, request: Request) -> Result<Respon
     }
 }
 
-/// The answer to a read without conditions that takes JSON.
+/// Builds the JSON response to an unconditional read.
 pub(crate) fn unconditional_read_response(
     read: Result<ReadValueResult, ServiceError>,
 ) -> Result<Response, Problem> {
@@ -111,15 +115,16 @@ pub(crate) fn unconditional_read_response(
     Ok(json(entry_body(entry), &header, applied))
 }
 
-/// Read a value's headers
+/// Read a value (headers only)
 #[utoipa::path(
     head,
     path = "/kv-store/v1/kv/{key}/",
     tag = "values",
     params(parameters::KeyInPath, parameters::ReadOptions, parameters::ReadHeaders),
     responses(
-        (status = 200, description = "The headers of GET"),
-        (status = 304, description = "`If-None-Match` names the current ETag, or the value is not newer than `If-Modified-Since`"),
+        (status = 200, description = "The same headers as for GET, without a body"),
+        (status = 304, description = "The ETag in `If-None-Match` is still current, or the value \
+            has not changed since `If-Modified-Since`"),
     ),
 )]
 pub(crate) async fn head_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
@@ -140,10 +145,10 @@ pub(crate) async fn head_value(api: &Api<'_>, request: Request) -> Result<Respon
     Ok(response)
 }
 
-/// What a reader asks for.
+/// The parsed parameters of a read request.
 struct ReadParameters {
     key: Key,
-    /// Where the query names it, which goes before `Accept`.
+    /// The format selected by the `raw` parameter, which takes precedence over `Accept`.
     format: Option<ResponseFormat>,
     consistency: Consistency,
 }
@@ -159,25 +164,25 @@ impl ReadParameters {
         Ok(Self { key, format, consistency: consistency(&query)? })
     }
 
-    /// The form of the answer for a value of this type.
+    /// Returns the response format for a value with the media type `stored`.
     fn format(&self, request: &Request, stored: Option<&MediaType>) -> ResponseFormat {
         self.format.unwrap_or_else(|| accept::negotiate_format(request.headers(), stored))
     }
 }
 
-/// How fresh the answer must be.
+/// Parses the `consistency` parameter.
 pub(super) fn consistency(query: &Query<'_>) -> Result<Consistency, Problem> {
     match query.get("consistency") {
         None | Some("linearizable") => Ok(Consistency::Linearizable),
         Some("stale") => Ok(Consistency::Stale),
-        Some(_) => Err(bad_query("consistency is linearizable or stale.".to_owned())),
+        Some(_) => Err(bad_query("consistency must be linearizable or stale.".to_owned())),
     }
 }
 
-/// 304 where the reader has this state already.
+/// Returns a 304 response if the client already has the current version.
 ///
 /// # Errors
-/// 412 where it wants another one.
+/// Returns 412 if a precondition fails.
 fn not_modified(
     headers: &HeaderMap,
     entry: &Header,
@@ -206,7 +211,8 @@ fn json(body: Body, entry: &Header, applied: Option<Revision>) -> Response {
     response
 }
 
-/// The value itself. Whatever it is, no page that opens it runs it: a sandbox has an origin of its own.
+/// Builds the response for a raw value. The `sandbox` policy gives the content a unique origin and
+/// prevents a browser from running scripts in it.
 fn raw_response(
     body: Body,
     entry: &Header,
@@ -230,12 +236,13 @@ fn raw_response(
     response
 }
 
-/// The media type of an answer. Scripts and styles go out as text: a page of this server would load them in spite of the sandbox.
+/// Returns the `Content-Type` for a raw value. Scripts and style sheets are sent as plain text,
+/// because the sandbox would not stop a page on this server from loading them.
 fn safe_content_type(media_type: Option<&MediaType>) -> HeaderValue {
     let Some(media_type) = media_type else {
         return HeaderValue::from_static("application/octet-stream");
     };
-    // In all of the text: behind a comma, a browser takes another type for the answer's.
+    // Search the whole string, because browsers use a second media type if one follows a comma.
     let text = media_type.as_str().to_ascii_lowercase();
     if ["javascript", "ecmascript", "jscript", "livescript", "text/css"]
         .iter()
@@ -247,7 +254,7 @@ fn safe_content_type(media_type: Option<&MediaType>) -> HeaderValue {
         .unwrap_or(HeaderValue::from_static("application/octet-stream"))
 }
 
-/// The key is absent.
+/// Returns the problem for a key that does not exist.
 pub(super) fn not_found() -> Problem {
     Problem::new(Kind::KeyNotFound, "The key does not exist, or it has expired.")
 }

@@ -1,4 +1,4 @@
-//! `POST /restore/`: entries come back with all their metadata.
+//! `POST /restore/` writes exported entries back with all their metadata.
 
 use axum::{body::Body, extract::Request};
 use http::StatusCode;
@@ -17,24 +17,26 @@ use crate::{
     state::Api,
 };
 
-/// Restore entries as they were
+/// Restore exported entries
 ///
-/// Versions, revisions and times are kept. The batch is applied, all or nothing, only if the store's last applied revision is
-/// `if_applied_revision`: so nothing but the restore has written since the store was empty. An entry that is there already is passed
-/// over, so that a batch can be sent again.
+/// Writes entries with their original versions, revisions and timestamps. The batch is applied
+/// atomically, and only if the store's last applied revision equals `if_applied_revision`. This
+/// guarantees that nothing other than the restore has written to the store since it was empty.
+/// Entries that have already been restored are skipped, so you can safely retry a batch.
 #[utoipa::path(
     post,
     path = "/kv-store/v1/restore/",
     tag = "operation",
-    request_body(content = schemas::RestoreBody, description = "1 to 10,000 entries with distinct keys", examples(
-        ("an_export" = (summary = "Two entries into an empty store", value = json!({
+    request_body(content = schemas::RestoreBody, description = "1 to 10,000 entries with distinct \
+        keys", examples(
+        ("an_export" = (summary = "Restore two entries into an empty store", value = json!({
             "if_applied_revision": 0,
             "items": [examples::entry("restored:1", "Ada", 3, 42), examples::entry("restored:2", "Grace", 1, 40)],
         }))),
     )),
     responses(
-        (status = 200, description = "All entries are there", body = schemas::RestoreAnswer, examples(
-            ("restored" = (summary = "Both are there", value = json!({ "count": 2, "applied_revision": 42 }))),
+        (status = 200, description = "All entries were restored", body = schemas::RestoreAnswer, examples(
+            ("restored" = (summary = "Both entries were restored", value = json!({ "count": 2, "applied_revision": 42 }))),
         )),
     ),
 )]
@@ -57,18 +59,20 @@ pub(crate) async fn restore(api: &Api<'_>, request: Request) -> Result<Response,
         RestoreOutcome::Moved { applied } => Err(Problem::new(
             Kind::PreconditionFailed,
             format!(
-                "The store's last applied revision is {applied}, not {expected}: something else was written to it. Restore into an empty store, and let nothing else write until that is done."
+                "The store's last applied revision is {applied} instead of {expected}, so \
+                 something else has written to it. Restore into an empty store, and stop all \
+                 other writers until the restore is complete."
             ),
         )),
         RestoreOutcome::Occupied(failed) => {
             let mut errors = ValidationErrors::default();
             for failed in failed {
                 let revision_note = failed.current.map_or_else(String::new, |header| {
-                    format!(": the key holds revision {}", header.revision)
+                    format!(" with revision {}", header.revision)
                 });
                 errors.push(
                     format!("/items/{}/key", failed.index),
-                    format!("another entry is there{revision_note}"),
+                    format!("the key already has a different entry{revision_note}"),
                 );
             }
             Err(Problem::with_errors(Kind::PreconditionFailed, errors))
@@ -78,7 +82,8 @@ pub(crate) async fn restore(api: &Api<'_>, request: Request) -> Result<Response,
             for index in positions {
                 errors.push(
                     format!("/items/{index}/updated_at"),
-                    "it is more than an hour ahead of this server's clock; set the clock right",
+                    "the timestamp is more than one hour ahead of this server's clock; check that \
+                     the clock is correct",
                 );
             }
             Err(Problem::with_errors(Kind::BadBody, errors))

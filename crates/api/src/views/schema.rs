@@ -1,4 +1,4 @@
-//! `/kv-store/schema/`: the OpenAPI document, as JSON or YAML.
+//! `GET /kv-store/schema/` serves the OpenAPI document as JSON or YAML.
 
 use axum::extract::Request;
 use http::{HeaderValue, StatusCode, header};
@@ -11,19 +11,19 @@ use crate::{
     state::Api,
 };
 
-/// This document
+/// Get the OpenAPI document
 #[utoipa::path(
     get,
     path = "/kv-store/schema/",
     tag = "documents",
     security(()),
     responses(
-        (status = 200, description = "OpenAPI 3.1", headers(("Vary")), content(
+        (status = 200, description = "This API description in the OpenAPI 3.1 format", headers(("Vary")), content(
             (schemas::AnyObject = "application/json", examples(
-                ("json" = (summary = "How it begins", value = json!({ "openapi": "3.1.0", "info": { "title": "kvstore" } }))),
+                ("json" = (summary = "The start of the document", value = json!({ "openapi": "3.1.0", "info": { "title": "kvstore" } }))),
             )),
             (String = "application/yaml", examples(
-                ("yaml" = (summary = "How it begins", value = json!("openapi: 3.1.0\ninfo:\n  title: kvstore\n"))),
+                ("yaml" = (summary = "The start of the document", value = json!("openapi: 3.1.0\ninfo:\n  title: kvstore\n"))),
             )),
         )),
     ),

@@ -1,4 +1,4 @@
-//! `/tokens/`: tokens with rights of their own, beside the server's.
+//! `/tokens/` manages tokens with limited permissions, which exist in addition to the root token.
 
 use std::num::NonZeroU32;
 
@@ -22,37 +22,37 @@ use crate::{
     state::Api,
 };
 
-/// Beyond it a rate would limit nothing.
+/// The highest allowed rate limit. A higher limit would have no effect.
 const RATE_MAX: u32 = 1_000_000;
-/// Characters of a token's name.
+/// The maximum length of a token name.
 const NAME_CHARS_MAX: usize = 64;
-/// Grants of one token.
+/// The maximum number of grants per token.
 const GRANTS_MAX: usize = 16;
 
-/// All tokens.
+/// The list of tokens.
 #[derive(Serialize, ToSchema)]
 struct Tokens {
     tokens: Vec<Token>,
 }
 
-/// A token, without what its bearer sends.
+/// The properties of a token.
 #[derive(Serialize, ToSchema)]
 struct Token {
     #[schema(example = "metrics")]
     name: String,
-    /// The rights of the first grant.
+    /// The permissions of the first grant.
     rights: Vec<String>,
-    /// The prefixes of the first grant; empty for all keys.
+    /// The key prefixes of the first grant. An empty list means all keys.
     prefixes: Vec<Box<str>>,
-    /// All grants. The token may do what any of them allows.
+    /// All grants of the token. A request is allowed if any grant allows it.
     grants: Vec<Grant>,
-    /// The rate that each node allows.
+    /// The token's rate limit, which each node enforces separately.
     #[serde(skip_serializing_if = "Option::is_none")]
     requests_per_second: Option<u32>,
     created_at: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_at: Option<String>,
-    /// What its bearer sends: shown once, by the answer that made it.
+    /// The secret bearer token. It is returned only once, when the token is created.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
 }
@@ -74,23 +74,25 @@ impl Token {
     }
 }
 
-/// A token to make.
+/// A request to create a token.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TokenBody {
-    /// 1 to 64 letters, digits, hyphens and underscores.
+    /// The token's name, which consists of 1 to 64 letters, digits, hyphens and underscores.
     #[schema(example = "metrics")]
     name: String,
-    /// Of `read`, `write`, `admin` and `metrics`, at least one. Needed unless there are `grants`.
+    /// The permissions: one or more of `read`, `write`, `admin` and `metrics`. Required unless
+    /// `grants` is present.
     rights: Option<Vec<String>>,
-    /// What the keys begin with that it is good for; left out for all keys.
+    /// The key prefixes that the token may access. If omitted, it may access all keys.
     #[serde(default)]
     prefixes: Vec<Box<str>>,
-    /// In place of `rights` and `prefixes`, for rights that differ by prefix: 1 to 16 grants.
+    /// A list of 1 to 16 grants. Use it instead of `rights` and `prefixes` to give different
+    /// permissions for different prefixes.
     grants: Option<Vec<Grant>>,
-    /// Seconds after which it ends.
+    /// The token's lifetime in seconds. If omitted, the token does not expire.
     ttl: Option<u64>,
-    /// The rate that each node allows.
+    /// The token's rate limit, which each node enforces separately.
     #[schema(minimum = 1, maximum = 1_000_000)]
     requests_per_second: Option<u32>,
 }
@@ -103,7 +105,8 @@ impl TokenBody {
             || !self.name.bytes().all(is_name_byte)
             || self.name == "-"
         {
-            errors.push("/name", "a name has 1 to 64 letters, digits, hyphens and underscores");
+            errors
+                .push("/name", "must consist of 1 to 64 letters, digits, hyphens and underscores");
         }
         let grants = match (self.grants, self.rights) {
             (None, rights) => vec![
@@ -123,7 +126,8 @@ impl TokenBody {
                 errors.push(
                     "/grants",
                     format!(
-                        "it has 1 to {GRANTS_MAX} grants, and comes in place of rights and prefixes"
+                        "must contain 1 to {GRANTS_MAX} grants and cannot be combined with the \
+                         `rights` or `prefixes` fields"
                     ),
                 );
                 Vec::new()
@@ -132,12 +136,11 @@ impl TokenBody {
         if self.ttl.is_some_and(|seconds| !(1..=TTL_SECONDS_MAX).contains(&seconds)) {
             errors.push(
                 "/ttl",
-                format!("it is a whole number of seconds from 1 to {TTL_SECONDS_MAX}"),
+                format!("must be an integer number of seconds from 1 to {TTL_SECONDS_MAX}"),
             );
         }
         if self.requests_per_second.is_some_and(|rate| !(1..=RATE_MAX).contains(&rate)) {
-            errors
-                .push("/requests_per_second", format!("it is a whole number from 1 to {RATE_MAX}"));
+            errors.push("/requests_per_second", format!("must be an integer from 1 to {RATE_MAX}"));
         }
         if errors.count() > 0 {
             return Err(Problem::with_errors(Kind::BadBody, errors));
@@ -151,13 +154,13 @@ impl TokenBody {
     }
 }
 
-/// The tokens of the store
+/// List tokens
 #[utoipa::path(
     get,
     path = "/kv-store/v1/tokens/",
     tag = "access",
-    responses((status = 200, description = "All tokens, but what their bearers send", body = Tokens, examples(
-        ("tokens" = (summary = "One that reads the metrics", value = json!({ "tokens": [
+    responses((status = 200, description = "All tokens, without their secrets", body = Tokens, examples(
+        ("tokens" = (summary = "A token that can read the metrics", value = json!({ "tokens": [
             {
                 "name": "metrics", "rights": ["metrics"], "prefixes": [], "grants": [{ "rights": ["metrics"], "prefixes": [] }],
                 "created_at": "2026-11-22T21:00:00.000000Z",
@@ -177,23 +180,24 @@ pub(crate) async fn read_tokens(api: &Api<'_>, request: Request) -> Result<Respo
     Ok(json_response(StatusCode::OK, &Tokens { tokens }))
 }
 
-/// Make a token
+/// Create a token
 ///
-/// The server needs one of its own for that (`KVSTORE_TOKEN`), which has all rights.
+/// The server must have a root token (`KVSTORE_TOKEN`), which has all permissions.
 #[utoipa::path(
     post,
     path = "/kv-store/v1/tokens/",
     tag = "access",
     request_body(content = TokenBody, examples(
-        ("of_an_app" = (summary = "For the to-dos alone, for a day", value = json!({
+        ("of_an_app" = (summary = "A token for the `todo:` keys that expires after one day", value = json!({
             "name": "todo-app", "rights": ["read", "write"], "prefixes": ["todo:"], "ttl": 86400, "requests_per_second": 100,
         }))),
-        ("with_grants" = (summary = "Reads the team's keys, writes its own", value = json!({
+        ("with_grants" = (summary = "A user who can read the team's keys and write their own", value = json!({
             "name": "ada", "grants": [{ "rights": ["read"], "prefixes": ["team/"] }, { "rights": ["write"], "prefixes": ["team/ada/"] }],
         }))),
     )),
-    responses((status = 201, description = "The token, shown this once", body = Token, examples(
-        ("made" = (summary = "It is sent as a bearer token", value = json!({
+    responses((status = 201, description = "The new token. Its secret is returned only in this \
+        response.", body = Token, examples(
+        ("made" = (summary = "A new token, whose `token` field is the bearer token", value = json!({
             "name": "todo-app", "rights": ["read", "write"], "prefixes": ["todo:"], "requests_per_second": 100,
             "grants": [{ "rights": ["read", "write"], "prefixes": ["todo:"] }],
             "created_at": "2026-11-22T21:00:00.000000Z", "expires_at": "2026-11-23T21:00:00.000000Z",
@@ -209,13 +213,14 @@ pub(crate) async fn create_token(api: &Api<'_>, request: Request) -> Result<Resp
 
 /// Revoke a token
 ///
-/// Every node refuses it within five seconds, and ends the streams that were opened with it.
+/// Within five seconds, every node rejects the token and closes the streams that were opened with
+/// it.
 #[utoipa::path(
     delete,
     path = "/kv-store/v1/tokens/{name}/",
     tag = "access",
-    params(("name" = String, Path, description = "The token's name", example = "todo-app")),
-    responses((status = 204, description = "It is good for nothing any more")),
+    params(("name" = String, Path, description = "The name of the token to revoke", example = "todo-app")),
+    responses((status = 204, description = "The token was revoked")),
 )]
 pub(crate) async fn revoke_token(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
@@ -226,14 +231,14 @@ pub(crate) async fn revoke_token(api: &Api<'_>, request: Request) -> Result<Resp
     Ok(headers::no_content())
 }
 
-/// A time as answers show it.
+/// Formats a timestamp for a response.
 pub(super) fn format_timestamp(format_timestamp: Timestamp) -> String {
     let mut text = Vec::new();
     write_time(&mut text, format_timestamp);
     String::from_utf8(text).unwrap_or_default()
 }
 
-/// A body that is one small document.
+/// Receives and deserializes a small JSON request body.
 pub(super) async fn json_body<T: for<'de> Deserialize<'de>>(
     api: &Api<'_>,
     request: Request,
@@ -252,7 +257,7 @@ pub(super) async fn json_body<T: for<'de> Deserialize<'de>>(
     })
 }
 
-/// An answer that no cache may keep.
+/// Builds a JSON response that must not be cached.
 pub(super) fn json_response(status: StatusCode, document: &impl Serialize) -> Response {
     headers::plain(status, "application/json", serde_json::to_vec(document).unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! Access control: tokens, their rights and prefixes, and signed links.
+//! Tests for access control: tokens, permissions, key prefixes, and signed URLs.
 
 use serde_json::{Value, json};
 
@@ -32,19 +32,19 @@ pub(crate) async fn token(server: &Server, body: Value) -> String {
     created.json()["token"].as_str().unwrap().to_owned()
 }
 
-/// What an operation needs.
+/// The permissions that an operation requires.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum RequiredPermission {
     Nothing,
     Read,
     Write,
-    /// Both.
     ReadAndWrite,
     Admin,
     Metrics,
 }
 
-/// All operations, each with a request about keys below `a/`, and one that goes beyond them, where there is one.
+/// The access test cases. Each row has an operation, a path for keys under `a/`, a path for other
+/// keys, a body, and the required permissions. An empty path is skipped.
 const ACCESS_CASES: &[(&str, &str, &str, &str, RequiredPermission)] = &[
     ("GET /kv-store/v1/kv/{key}/", "/kv/a/1/", "/kv/b/", "", RequiredPermission::Read),
     ("GET /kv-store/v1/kv/{key}/", "/kv/?key=a/1", "/kv/?key=b", "", RequiredPermission::Read),
@@ -304,7 +304,7 @@ async fn each_permission_allows_only_its_operations() {
             }
         }
     }
-    assert!(checked > 400, "{checked} cells");
+    assert!(checked > 400, "only {checked} combinations were checked");
 }
 
 #[tokio::test]
@@ -321,7 +321,7 @@ async fn access_cases_cover_every_authenticated_operation() {
             let operation = format!("{} {path}", method.to_uppercase());
             assert!(
                 ACCESS_CASES.iter().any(|(known, ..)| *known == operation),
-                "{operation} is in no row: {described}"
+                "{operation} is missing from the access test cases: {described}"
             );
         }
     }
@@ -392,7 +392,8 @@ async fn invalid_or_revoked_token_is_rejected() {
     }
     let mut connection = server.connect().await;
     let request = format!(
-        "GET /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {secret}\r\n\r\n"
+        "GET /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {secret}\r\n\
+         \r\n"
     );
     connection.send(request.as_bytes()).await;
     assert_eq!(connection.response("GET").await.status, 404);
@@ -401,7 +402,7 @@ async fn invalid_or_revoked_token_is_rejected() {
     assert_eq!(
         connection.response("GET").await.status,
         401,
-        "what a connection knows of its token ends too"
+        "revocation should also invalidate the token cached by the connection"
     );
     call(&server, ROOT_TOKEN, "DELETE", "/kv-store/v1/tokens/a/", "")
         .await
@@ -434,7 +435,7 @@ async fn requests_over_the_rate_limit_are_rejected() {
             limited += 1;
         }
     }
-    assert!(limited > 0, "four at once, two allowed");
+    assert!(limited > 0, "four requests should exceed a limit of two per second");
 }
 
 #[tokio::test]
@@ -494,7 +495,8 @@ async fn signed_url_allows_only_its_target_and_expires() {
     assert_eq!(pointers, ["/path", "/ttl"]);
 }
 
-/// A connection with a request whose body is waited for.
+/// Opens a connection and sends only the request headers, so that the server is waiting for the
+/// body.
 async fn send_headers_only(
     server: &Server,
     token: &str,
@@ -503,8 +505,8 @@ async fn send_headers_only(
 ) -> Connection {
     let mut connection = server.connect().await;
     let headers = format!(
-        "{request} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\nExpect: 100-continue\r\n\
-         Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n"
+        "{request} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\nExpect: \
+         100-continue\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n\r\n"
     );
     connection.send(headers.as_bytes()).await;
     assert_eq!(connection.line().await, "HTTP/1.1 100 Continue");

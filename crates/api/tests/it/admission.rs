@@ -1,4 +1,5 @@
-//! Admission control: what a session takes and gives back, runs of commands, and requests whose clients have gone.
+//! Tests for admission control: the resources that a session holds, command groups, and requests
+//! whose clients have disconnected.
 
 use std::{num::NonZeroU32, sync::Arc, time::Duration};
 
@@ -16,7 +17,8 @@ use crate::support::{Connection, START, Server, Setup, StoreMode, request, withi
 const A: &str = "/kv-store/v1/kv/a/";
 const NO_MEMORY: Demand = Demand::Entries { bytes: 0 };
 
-/// A service for one request and 1 MiB, its own caller, and a token with this rate.
+/// Returns a service that admits one request and has a 1 MiB budget, its root caller, and a token
+/// with the given rate limit.
 async fn service(rate: u32) -> (Service, Arc<Caller>, String) {
     let budget = Budget::new(1 << 20);
     let store = open_memory_with_budget(budget.clone(), Arc::new(ManualClock::at(START))).unwrap();
@@ -55,9 +57,17 @@ async fn session_holds_permit_and_memory_but_rejection_holds_nothing() {
     let more = session.reserve(24).unwrap();
     assert_eq!(service.budget().used(), 1_024);
     assert_eq!(reason(service.enter(&limited, NO_MEMORY)), Some(Reason::TooManyRequests));
-    assert_eq!(reason(service.enter(&root, Demand::Control)), None, "it is never shed");
+    assert_eq!(
+        reason(service.enter(&root, Demand::Control)),
+        None,
+        "control requests should never be shed"
+    );
     let pause = session.pause();
-    assert_eq!(reason(service.enter(&limited, NO_MEMORY)), None, "its one turn is still there");
+    assert_eq!(
+        reason(service.enter(&limited, NO_MEMORY)),
+        None,
+        "earlier rejections should not have used up the rate limit"
+    );
     drop(pause);
     assert_eq!(reason(service.enter(&root, NO_MEMORY)), Some(Reason::TooManyRequests));
     drop((session, more));
@@ -73,7 +83,7 @@ async fn command_group_is_admitted_up_to_the_rate_limit() {
     };
     assert_eq!(admitted(&root, 1_000).unwrap(), 1_000);
     assert_eq!(admitted(&limited, 3).unwrap(), 3);
-    // The rate fills up meanwhile.
+    // The rate limiter refills while the test runs.
     assert!((2..10).contains(&admitted(&limited, 1_000).unwrap()));
     assert!((0..100).any(|_| reason(admitted(&limited, 1_000)) == Some(Reason::RateLimited)));
 }
@@ -88,7 +98,8 @@ async fn revoked_token_cannot_start_a_session() {
     assert!(cache.caller(&service, Some(secret.as_bytes())).is_err());
 }
 
-/// A server that admits one request, and a connection that has sent this one, which waits for the store until the token is cancelled.
+/// Starts a server that admits one request, and sends `sent` to it. That request blocks in the
+/// store until the returned token is canceled.
 async fn start_blocked_request(sent: &[u8]) -> (Server, Connection, CancellationToken) {
     let server = Server::with(Setup {
         limits: Limits { requests_max: 1, ..Limits::default() },
@@ -99,7 +110,7 @@ async fn start_blocked_request(sent: &[u8]) -> (Server, Connection, Cancellation
     server.store.set(StoreMode::Waits(release.clone()));
     let mut connection = server.connect().await;
     connection.send(sent).await;
-    // A bad query is refused after admission, without a wait for the store.
+    // A bad query is rejected after admission but without waiting for the store.
     until_status(&server, "/kv-store/v1/kv/?x=1", 503).await;
     (server, connection, release)
 }
@@ -136,9 +147,10 @@ async fn client_disconnect_releases_its_admission() {
 async fn requests_pipelined_after_a_slow_one_are_not_lost() {
     let (server, mut connection, release) =
         start_blocked_request(&request("GET", A, &[], b"")).await;
-    // More than is read ahead.
+    // Send more than the server reads ahead.
     connection.send(&request("GET", A, &[], b"").repeat(300)).await;
-    // Once a later request was dropped for being slow and abandoned, this one is slow too.
+    // Wait until a later blocked request on another server has been detected as abandoned. By then,
+    // this request has also been blocked long enough to be checked.
     let (other, abandoned, _never) = start_blocked_request(&request("GET", A, &[], b"")).await;
     other.store.set(StoreMode::Works);
     drop(abandoned);

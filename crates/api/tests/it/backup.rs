@@ -1,4 +1,5 @@
-//! The door to backups: who may, and what a store says that can't. The archive itself is tested with the binary, which has a disk.
+//! Tests for the backup endpoint's authentication and error responses. The archive itself is tested
+//! against the server binary, which has a data directory.
 
 use kvstore_service::Limits;
 
@@ -11,8 +12,8 @@ async fn in_memory_store_reports_that_backup_is_unsupported() {
     let server = Server::start().await;
     let problem = server.get(BACKUP).await.problem(501, "not-supported");
     assert!(problem["detail"].as_str().unwrap().contains("no files"), "{problem}");
-    assert_eq!(server.budget.used(), 0, "what was taken for it was given back");
-    // The turn was given back too: this is not "another is under way".
+    assert_eq!(server.budget.used(), 0, "the backup's memory reservation should be released");
+    // The backup permit was released too. Otherwise, this request would fail with 409.
     server.get("/kv-store/v1/backup?rate_mb=0").await.problem(501, "not-supported");
 }
 

@@ -1,4 +1,4 @@
-//! What is refused, with the right problem, and without a change.
+//! Tests that invalid requests are rejected with the correct problem and change nothing.
 
 use kvstore_service::Limits;
 use serde_json::json;
@@ -105,7 +105,7 @@ async fn invalid_json_is_rejected_with_line_and_column() {
         } else {
             assert!(!response.pointers().is_empty(), "{excerpt}: {problem}");
         }
-        assert!(detail.len() < 400, "{excerpt}: the detail does not echo the body");
+        assert!(detail.len() < 400, "{excerpt}: the detail should not echo the body");
     }
     let response = server
         .call("PUT", A, &[("Content-Type", "application/json")], b"{\"value\":\n \"\xff\"}")
@@ -164,7 +164,7 @@ async fn invalid_single_key_parameters_are_rejected() {
     assert_eq!(
         encoded.header("accept-encoding"),
         Some("identity"),
-        "what to send in place of it (RFC 9110, 15.5.16)"
+        "the response should list the accepted encoding (RFC 9110, 15.5.16)"
     );
     assert_eq!(server.list_all().await, before);
 }
@@ -208,7 +208,8 @@ async fn oversized_body_error_names_the_limit() {
     let server = Server::with(Setup { limits, ..Setup::default() }).await;
     let chunked = |path: &str, media: &str, size: usize| {
         let headers = format!(
-            "PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: {media}\r\nTransfer-Encoding: chunked\r\n\r\n{size:x}\r\n"
+            "PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: {media}\r\n\
+             Transfer-Encoding: chunked\r\n\r\n{size:x}\r\n"
         );
         [headers.as_bytes(), &vec![b'x'; size], b"\r\n0\r\n\r\n"].concat()
     };
@@ -239,7 +240,11 @@ async fn oversized_body_error_names_the_limit() {
     assert_eq!(response.pointers(), ["/items/1/value"]);
     let huge = server.raw(b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000000000\r\n\r\n").await;
     huge.problem(413, "too-large");
-    assert_eq!(huge.header("connection"), Some("close"), "the rest is not read");
+    assert_eq!(
+        huge.header("connection"),
+        Some("close"),
+        "the connection should be closed without reading the body"
+    );
     assert_eq!(server.list_all().await["count"], 0);
     assert_eq!(server.call("PUT", A, &[], &oversized[..1_000]).await.status, 201);
     assert_eq!(server.raw(&chunked(A, "text/plain", 1_000)).await.status, 200);

@@ -1,4 +1,4 @@
-//! Batches of puts.
+//! Tests for batch requests.
 
 use serde_json::{Value, json};
 
@@ -41,7 +41,7 @@ async fn batch_stores_all_items_and_returns_them_in_order() {
         assert_eq!(
             minimal.json()["count"],
             3,
-            "a body of no media type is taken as JSON: {}",
+            "a body without a media type should be parsed as JSON: {}",
             minimal.text()
         );
         assert!(minimal.json()["revision"].is_u64());
@@ -163,7 +163,7 @@ async fn invalid_batch_reports_every_error_and_writes_nothing() {
     let detail = duplicate["detail"].as_str().unwrap();
     assert!(
         detail.contains("\"ok\"") && detail.contains("/items/0"),
-        "the key and both positions are named: {detail}"
+        "the error should name the key and both positions: {detail}"
     );
     assert_eq!(server.list_all().await, before);
 }
@@ -189,9 +189,9 @@ async fn batch_size_is_limited() {
     let all_bad = batch_of(10_000).replace("\"v\"", r#"{"a": 1, "a": 2}"#);
     let response = server.post_json(BATCH, &all_bad).await;
     let problem = response.problem(400, "bad-body");
-    assert_eq!(response.pointers().len(), 100, "errors are bounded");
+    assert_eq!(response.pointers().len(), 100, "the number of listed errors should be limited");
     assert!(problem["detail"].as_str().unwrap().contains("10000 faults"), "{problem}");
-    assert_eq!(server.list_all().await["count"], 0, "nothing was written");
+    assert_eq!(server.list_all().await["count"], 0, "nothing should have been written");
     let response = server.post_json(BATCH, &batch_of(10_000)).await;
     assert_eq!((response.status, response.json().as_array().map(Vec::len)), (200, Some(10_000)));
     assert_eq!(server.list_all().await["count"], 10_000);
@@ -260,7 +260,11 @@ async fn batch_supports_puts_deletes_and_checks() {
         json!({ "key": "lock", "checked": true }),
     ];
     assert_eq!(results.as_array().unwrap()[1..], others);
-    assert_eq!(server.get("/kv-store/v1/kv/lock/").await.json(), lock, "a check changes nothing");
+    assert_eq!(
+        server.get("/kv-store/v1/kv/lock/").await.json(),
+        lock,
+        "a check should not change the entry"
+    );
     let rejected = server.post_json("/kv-store/v1/kv/batch/", &batch(&json!(1)).to_string()).await;
     rejected.problem(412, "precondition-failed");
     assert_eq!(rejected.pointers(), ["/items/3"]);
@@ -293,10 +297,10 @@ async fn item_must_have_exactly_one_operation() {
         rejected.problem(400, "bad-body");
         assert_eq!(rejected.pointers(), [pointer], "{item}");
     }
-    // Generated clients send what is not set.
+    // Generated clients send `false` for flags that are not set.
     let unset = r#"{"items": [{"key": "b", "value": "1", "delete": false, "check": false}]}"#;
     assert_eq!(server.post_json("/kv-store/v1/kv/batch/", unset).await.status, 200);
-    // JSON's null is a value, never a delete.
+    // A JSON null is stored as a value and does not delete the key.
     assert_eq!(
         server
             .post_json("/kv-store/v1/kv/batch/", r#"{"items": [{"key": "a", "value": null}]}"#)
@@ -329,8 +333,12 @@ async fn batch_applies_increments_and_merges_atomically() {
     server.put_json("/kv-store/v1/kv/stock/", r#"{"value": "10"}"#).await;
     let rejected = server.post_json(BATCH, items).await;
     rejected.problem(409, "patch-does-not-fit");
-    assert_eq!(rejected.pointers(), ["/items/1"], "the absent order is named");
-    assert_eq!(server.list_all().await["count"], 1, "nothing was written");
+    assert_eq!(
+        rejected.pointers(),
+        ["/items/1"],
+        "the error should point to the merge of the missing key"
+    );
+    assert_eq!(server.list_all().await["count"], 1, "nothing should have been written");
 
     server.put_json("/kv-store/v1/kv/order/", r#"{"value": {"sum": 1.10, "due": 1}}"#).await;
     let once = [("Idempotency-Key", "once"), ("Content-Type", "application/json")];
@@ -351,12 +359,12 @@ async fn batch_applies_increments_and_merges_atomically() {
     assert_eq!(
         (&again[0], again[1].get("value"), &again[2]),
         (&results[0], None, &results[2]),
-        "a repeat has the numbers"
+        "the replayed response should include the incremented values"
     );
     assert_eq!(
         server.get("/kv-store/v1/kv/stock/").await.json()["value"],
         "8",
-        "it was counted once"
+        "the increment should be applied only once"
     );
 }
 

@@ -1,4 +1,4 @@
-//! Conditional writes and reads.
+//! Tests for conditional writes and reads.
 
 use crate::support::Server;
 
@@ -16,13 +16,17 @@ async fn if_match_replaces_only_the_given_revision() {
     assert_eq!(second.status, 200);
     let late = server.call("PUT", A, &[("If-Match", &tag)], b"3").await;
     late.problem(412, "precondition-failed");
-    assert_eq!(late.header("etag"), second.header("etag"), "the answer names the current revision");
+    assert_eq!(
+        late.header("etag"),
+        second.header("etag"),
+        "the response should contain the current revision"
+    );
     let raw = server.get("/kv-store/v1/kv/a/?raw=true").await.header("etag").unwrap().to_owned();
     assert!(raw.ends_with("-raw\""));
     assert_eq!(
         server.call("PUT", A, &[("If-Match", &raw)], b"4").await.status,
         200,
-        "the raw form's ETag counts too"
+        "the ETag of the raw value should also match"
     );
     assert_eq!(server.call("PUT", A, &[("If-Match", "*")], b"5").await.status, 200);
     server.call("DELETE", A, &[("If-Match", &tag)], b"").await.problem(412, "precondition-failed");
@@ -70,7 +74,7 @@ async fn unsupported_conditions_are_rejected_without_changes() {
     assert_eq!(
         server.call("PUT", A, &ignored, b"x").await.status,
         200,
-        "these are conditions of reads"
+        "read-only preconditions should be ignored by writes"
     );
 }
 
@@ -102,10 +106,10 @@ async fn read_with_current_etag_returns_304() {
     }
     let raw =
         server.call("GET", "/kv-store/v1/kv/a/?raw=true", &[("If-None-Match", &tag)], b"").await;
-    assert_eq!(raw.status, 200, "the bytes have an ETag of their own");
+    assert_eq!(raw.status, 200, "the raw value should have a different ETag");
 }
 
-/// It was passed over, and the write of somebody else was lost.
+/// If the header were ignored, a client could overwrite another client's write.
 #[tokio::test]
 async fn writes_honor_if_unmodified_since() {
     let server = Server::start().await;
@@ -114,7 +118,7 @@ async fn writes_honor_if_unmodified_since() {
     assert_eq!(
         server.call("PUT", A, &before, b"1").await.status,
         201,
-        "an absent key was not modified"
+        "a missing key should count as unmodified"
     );
     assert_eq!(server.get(&format!("{A}?raw=true")).await.header("last-modified"), Some(then[0].1));
     let merge = [before[0], ("Content-Type", "application/merge-patch+json")];
@@ -125,13 +129,14 @@ async fn writes_honor_if_unmodified_since() {
     assert_eq!(
         server.call("PUT", A, &with_etag, b"2").await.status,
         200,
-        "an ETag goes before a date"
+        "If-Match should take precedence over the date"
     );
     assert_eq!(server.call("PUT", A, &then, b"3").await.status, 200);
     assert_eq!(server.call("DELETE", A, &then, b"").await.status, 204);
 }
 
-/// nginx, Apache and others change ETags where they compress an answer, and every conditional write behind them failed.
+/// nginx, Apache and other proxies change the ETag when they compress a response. Conditional
+/// requests must still work through them.
 #[tokio::test]
 async fn etags_rewritten_by_a_proxy_still_match() {
     let server = Server::start().await;
@@ -139,7 +144,11 @@ async fn etags_rewritten_by_a_proxy_still_match() {
         for (path, suffix) in [(A.to_owned(), ""), (format!("{A}?raw=true"), "-raw")] {
             let revision = server.put(A, "x").await.json()["revision"].to_string();
             let raw = server.get(&format!("{A}?raw=true")).await;
-            assert_eq!(raw.header("kv-revision"), Some(&*revision), "it has no quotes to change");
+            assert_eq!(
+                raw.header("kv-revision"),
+                Some(&*revision),
+                "KV-Revision should be a plain number that proxies do not change"
+            );
             let sent = rewritten.replace('N', &format!("{revision}{suffix}"));
             assert_eq!(
                 server.call("GET", &path, &[("If-None-Match", &sent)], b"").await.status,

@@ -1,4 +1,4 @@
-//! Health, metrics, the index, CORS, and the OpenAPI document.
+//! Tests for the health endpoint, metrics, the index, CORS, and the OpenAPI document.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ async fn health_response_matches_the_documented_format() {
 async fn metrics_count_operations_by_status() {
     let recorder = PrometheusBuilder::new().build_recorder();
     let handle = recorder.handle();
-    // The only test of this binary that installs a recorder.
+    // This is the only test in this binary that installs a global recorder.
     metrics::set_global_recorder(recorder).expect("no other recorder");
     let api =
         ApiOptions { render_metrics: Arc::new(move || handle.render()), ..ApiOptions::default() };
@@ -60,7 +60,7 @@ async fn metrics_count_operations_by_status() {
     ] {
         assert!(text.lines().any(|found| found.starts_with(line)), "{line} in\n{text}");
     }
-    assert!(!text.contains("m-none"), "no key is in the metrics");
+    assert!(!text.contains("m-none"), "metrics should not contain keys");
 }
 
 #[tokio::test]
@@ -104,7 +104,7 @@ async fn cors_is_disabled_by_default() {
     assert_eq!(other.header("access-control-allow-origin"), None);
 }
 
-/// A page could not resume its stream of changes: the browser sent no `Last-Event-ID`.
+/// For example, a page can resume a change stream only if the browser may send `Last-Event-ID`.
 #[tokio::test]
 async fn cors_allows_every_header_that_the_api_reads() {
     let api =
@@ -130,7 +130,7 @@ async fn cors_allows_every_header_that_the_api_reads() {
             let header = parameter["name"].as_str().unwrap().to_lowercase();
             assert!(
                 allowed.contains(&&*header),
-                "{name} reads {header}, and these may be sent: {allowed:?}"
+                "{name} reads {header}, but CORS allows only {allowed:?}"
             );
             seen += usize::from(header == "last-event-id");
         }
@@ -153,15 +153,15 @@ async fn head_is_get_without_a_body() {
     assert_eq!((archive.status, archive.header("content-type")), (200, Some("application/x-tar")));
 }
 
-/// A part of the document, or the shared one that it refers to.
+/// Returns the target of `part` if it is a `$ref`, and otherwise `part` itself.
 fn resolved<'a>(document: &'a Value, part: &'a Value) -> &'a Value {
     let Some(reference) = part["$ref"].as_str() else { return part };
     document
         .pointer(reference.trim_start_matches('#'))
-        .unwrap_or_else(|| panic!("{reference} is not there"))
+        .unwrap_or_else(|| panic!("{reference} does not exist"))
 }
 
-/// All operations of the document, each with its method and path.
+/// Returns every operation in the document with its method and path.
 fn operations(document: &Value) -> Vec<(String, &Value)> {
     let paths = document["paths"].as_object().unwrap().iter();
     let operations = paths.flat_map(|(path, item)| {
@@ -211,7 +211,7 @@ async fn every_body_in_the_document_has_an_example() {
             .map(|(_, response)| response);
         assert!(
             ok.is_some_and(|response| response["headers"]["X-Request-Id"].is_object()),
-            "{name}: no headers of its answer"
+            "{name}: the success response has no headers"
         );
         assert!(
             operation["summary"].as_str().is_some_and(|summary| !summary.is_empty()),
@@ -234,7 +234,7 @@ async fn problems_are_described_once() {
                 "{name}, {status}: {problem}"
             );
             let is_public = operation["security"] == serde_json::json!([{}]);
-            assert!(status != "401" || !is_public, "{name} needs no token");
+            assert!(status != "401" || !is_public, "{name} is public but documents a 401");
         }
     }
     let introduction = document["info"]["description"].as_str().unwrap();
@@ -244,11 +244,12 @@ async fn problems_are_described_once() {
     }
     assert!(
         !document["paths"].as_object().unwrap().keys().any(|path| path.contains('*')),
-        "a wildcard is no path of OpenAPI"
+        "OpenAPI paths must not contain wildcards"
     );
 }
 
-/// What a batch, a page and a value look like in the document is what the server says, but for times.
+/// The documented examples of values, pages and batches must match real responses, except for
+/// timestamps and numbers.
 #[tokio::test]
 async fn examples_match_real_responses() {
     fn normalize(value: &Value) -> Value {
@@ -334,7 +335,7 @@ async fn every_tag_is_declared() {
     }
 }
 
-/// Swagger UI offers the first example of each operation, and both have the same key.
+/// Swagger UI preselects the first example of each operation, and both operations use the same key.
 #[tokio::test]
 async fn first_patch_example_applies_to_the_first_put_example() {
     let server = Server::start().await;

@@ -1,4 +1,5 @@
-//! The table from failures of the store to answers: every 5xx to a write says what became of it, and none tells what is inside.
+//! Tests how store failures map to responses. Every 5xx response to a write must report the
+//! outcome, and no response may reveal internal details.
 
 use kvstore_service::{DiskShortage, Reason, StoreError};
 
@@ -47,7 +48,10 @@ async fn each_failure_has_its_status_and_outcome() {
                 status == 503,
                 "{method} with {error:?}"
             );
-            assert!(!response.text().contains("secret"), "the cause is not sent: {problem}");
+            assert!(
+                !response.text().contains("secret"),
+                "the internal cause should not be sent: {problem}"
+            );
             assert_eq!(response.header("x-request-id"), problem["request_id"].as_str());
         }
         for (method, path, body) in [
@@ -56,7 +60,10 @@ async fn each_failure_has_its_status_and_outcome() {
             ("POST", "/kv-store/v1/read/", br#"{"keys": ["a"]}"#),
         ] {
             let problem = server.call(method, path, &[], body).await.problem(status, slug);
-            assert!(problem.get("outcome").is_none(), "a read has no outcome: {problem}");
+            assert!(
+                problem.get("outcome").is_none(),
+                "a read should not report an outcome: {problem}"
+            );
         }
     }
     let health = server.get("/kv-store/v1/health/").await;

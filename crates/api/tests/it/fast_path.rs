@@ -1,7 +1,7 @@
-//! The fast path against hyper: whatever is sent, a server answers the same on both ways, byte for byte.
+//! Tests that the fast path and hyper produce byte-for-byte identical responses to any input.
 //!
-//! Each case goes to two servers with equal clocks. At one of them every request has a field that the fast path leaves to hyper, and that
-//! says nothing to a server.
+//! Each case is sent to two servers with identical clocks. For one server, every request includes a
+//! header that forces the fallback to hyper but has no other effect.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -13,10 +13,10 @@ use tokio::runtime::Runtime;
 
 use crate::support::{Server, Setup, StoreMode, within};
 
-/// Without effect at a server: it asks for no trailers.
+/// An empty `TE` header, which forces the fallback to hyper but does not change the response.
 const FORCE_HYPER_HEADER: &str = "TE: \r\n";
 
-/// A request, as far as it is one.
+/// A generated request, which may be malformed.
 #[derive(Debug, Clone)]
 struct RawRequest {
     line: String,
@@ -53,7 +53,7 @@ fn host() -> impl Strategy<Value = String> {
     prop_oneof![15 => Just("Host: localhost\r\n".to_owned()), 1 => unusual.prop_map(str::to_owned)]
 }
 
-/// Fields that most clients send, or that change the answer.
+/// Generates headers that clients commonly send or that affect the response.
 fn common_header() -> impl Strategy<Value = String> {
     let known = vec![
         "Accept: */*",
@@ -78,7 +78,7 @@ fn common_header() -> impl Strategy<Value = String> {
     select(known).prop_map(|field| format!("{field}\r\n"))
 }
 
-/// Fields with which clients and servers have disagreed on where a message ends.
+/// Generates headers that are known to cause disagreement about where a message ends.
 fn framing_header() -> impl Strategy<Value = String> {
     let known = vec![
         "Content-Length: 0",
@@ -154,7 +154,8 @@ fn mode() -> impl Strategy<Value = Option<StoreError>> {
     prop_oneof![8 => Just(None), 1 => select(errors).prop_map(Some)]
 }
 
-/// All that a server says to some requests, less what differs from one moment to the next, and what it holds then.
+/// Sends `requests` to a new server. Returns its normalized responses and the final contents of its
+/// store.
 async fn run_requests(
     requests: &[RawRequest],
     extra_header: &str,
@@ -187,7 +188,7 @@ async fn run_requests(
     (received.split("HTTP/1.").map(normalize).collect(), contents)
 }
 
-/// An answer without its date, and without an id that the server has made.
+/// Removes the date and any server-generated request ID from a response.
 fn normalize(response: &str) -> String {
     let id = response
         .split("\r\n")
@@ -219,7 +220,8 @@ proptest! {
         let (fast, hyper) = RUNTIME.block_on(async {
             tokio::join!(run_requests(&requests, "", &chunk_sizes, mode.as_ref()), run_requests(&requests, FORCE_HYPER_HEADER, &chunk_sizes, mode.as_ref()))
         });
-        // hyper closes the connection where it refuses a request whose body has not come whole yet, which is a matter of packets.
+        // If hyper rejects a request before its whole body has arrived, it closes the connection.
+        // Whether that happens depends on packet timing.
         let is_in_pieces = chunk_sizes[0] < usize::MAX || requests.iter().any(|sent| sent.body.len() > 1_000);
         let (shorter, longer) = if fast.0.len() < hyper.0.len() { (&fast.0, &hyper.0) } else { (&hyper.0, &fast.0) };
         if is_in_pieces && shorter.len() < longer.len() {

@@ -1,4 +1,4 @@
-//! Folders, counts, and deletes of a range.
+//! Tests for listing with a delimiter, counting keys, and deleting ranges.
 
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ async fn populated_server() -> Server {
     server
 }
 
-/// The lines of all pages: folders in brackets.
+/// Returns the keys and common prefixes from all pages. Prefixes are enclosed in brackets.
 async fn list_all(server: &Server, query: &str) -> Vec<String> {
     let (mut list_all, mut cursor) = (Vec::new(), String::new());
     loop {
@@ -54,7 +54,7 @@ async fn delimiter_groups_keys_into_common_prefixes() {
         ] {
             let mut found = list_all(&server, &format!("{query}&limit={limit}")).await;
             found.sort();
-            assert_eq!(found, expected, "{query} by {limit}");
+            assert_eq!(found, expected, "{query} with limit {limit}");
         }
     }
     server.get("/kv-store/v1/kv/?delimiter=/&count_only=true").await.problem(400, "bad-query");
@@ -73,7 +73,7 @@ async fn folders_only_returns_prefixes_without_entries() {
             assert_eq!(
                 list_all(&server, &format!("{query}&folders_only=true&limit={limit}")).await,
                 expected,
-                "{query} by {limit}"
+                "{query} with limit {limit}"
             );
         }
     }
@@ -104,7 +104,7 @@ async fn range_delete_removes_only_keys_in_the_range() {
     let delete = async |query: &str| {
         server.call("DELETE", &format!("/kv-store/v1/kv/{query}"), &[], b"").await
     };
-    // A variable that is not set must not delete everything.
+    // An unset variable in a script must not cause every key to be deleted.
     for query in ["", "?prefix=", "?start=a&end=", "?cursor=a", "?prefix=a&limit=1"] {
         delete(query).await.problem(400, "bad-query");
     }

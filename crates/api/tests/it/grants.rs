@@ -1,4 +1,4 @@
-//! Tokens whose rights differ by prefix, and what callers learn of their own.
+//! Tests for tokens with different permissions per prefix, and for `GET /access/`.
 
 use serde_json::{Value, json};
 
@@ -38,7 +38,11 @@ async fn permission_applies_only_to_the_prefixes_of_its_grant() {
         assert_eq!(response.status, status, "{method} {path}: {}", response.text());
     }
     let written = call(&server, &ada, "PUT", "/kv-store/v1/kv/inbox/1/", value).await;
-    assert_eq!((written.status, written.json().get("value")), (201, None), "it may not read there");
+    assert_eq!(
+        (written.status, written.json().get("value")),
+        (201, None),
+        "the token cannot read this prefix, so the value should be omitted"
+    );
     let listed = &call(&server, ROOT_TOKEN, "GET", TOKENS, "").await.json()["tokens"][0];
     assert_eq!(
         [&listed["rights"], &listed["prefixes"], &listed["grants"]],

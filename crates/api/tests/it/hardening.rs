@@ -1,4 +1,5 @@
-//! Hostile clients: ambiguous framing, foreign hosts, slow senders and readers, too many of them, and no token.
+//! Tests for misbehaving clients: ambiguous framing, unknown hosts, slow senders and readers,
+//! overload, and missing tokens.
 
 use std::time::Duration;
 
@@ -11,10 +12,12 @@ use crate::support::{Server, Setup, StoreMode, request, within};
 
 const A: &str = "/kv-store/v1/kv/a/";
 
-/// A body, and behind it a request that must never be answered.
-const SMUGGLED: &str = "3\r\nabc\r\n0\r\n\r\nPUT /kv-store/v1/kv/smuggled/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx";
+/// A chunked body followed by a smuggled request, which must never be executed.
+const SMUGGLED: &str = "3\r\nabc\r\n0\r\n\r\nPUT /kv-store/v1/kv/smuggled/ HTTP/1.1\r\nHost: \
+    localhost\r\nContent-Length: 1\r\n\r\nx";
 
-/// Sends a request with these framing headers; returns the status, once the connection is closed without another answer.
+/// Sends a request with the given framing headers and returns its status. Asserts that the
+/// connection then closes without another response.
 async fn send_with_framing(server: &Server, before: &str, headers: &str) -> u16 {
     let mut connection = server.connect().await;
     connection
@@ -30,7 +33,7 @@ async fn send_with_framing(server: &Server, before: &str, headers: &str) -> u16 
     let rest = connection.closed().await;
     assert!(
         rest.is_empty(),
-        "{headers}: nothing else is answered, but got {}",
+        "{headers}: expected no further response, but got {}",
         String::from_utf8_lossy(&rest)
     );
     status
@@ -54,10 +57,12 @@ async fn ambiguous_framing_is_rejected_and_closes_the_connection() {
     ] {
         assert_eq!(send_with_framing(&server, "", headers).await, 400, "{headers}");
     }
-    assert_eq!(server.list_all().await["count"], 0, "nothing was stored");
+    assert_eq!(server.list_all().await["count"], 0, "nothing should have been stored");
 }
 
-/// RFC 9112, 6.1: `Transfer-Encoding` alone counts, and the connection is closed after the answer. hyper does both; smuggling rests on it.
+/// RFC 9112, 6.1 requires that `Transfer-Encoding` overrides `Content-Length` and that the
+/// connection is closed after the response. The protection against request smuggling depends on
+/// hyper doing both.
 #[tokio::test]
 async fn conflicting_length_headers_cannot_smuggle_a_request() {
     let server = Server::start().await;
@@ -152,7 +157,7 @@ async fn unknown_hosts_are_rejected() {
     assert_eq!(
         server.raw(b"GET /livez HTTP/1.0\r\n\r\n").await.status,
         200,
-        "HTTP/1.0 has no Host"
+        "HTTP/1.0 does not require a Host header"
     );
     assert_eq!(server.list_all().await["count"], 0);
 }
@@ -169,8 +174,8 @@ async fn only_health_and_docs_are_served_without_a_token() {
     ];
     for path in ["/livez", "/readyz", "/kv-store/v1/health/"].into_iter().chain(documents) {
         let response = server.get(path).await;
-        assert_eq!(response.status, 200, "{path} is open");
-        assert!(!response.text().contains("s3cret"), "{path} tells the token");
+        assert_eq!(response.status, 200, "{path} should not require a token");
+        assert!(!response.text().contains("s3cret"), "{path} reveals the token");
     }
     for sent in [
         None,
@@ -209,7 +214,10 @@ async fn slow_headers_and_idle_connections_time_out() {
         ServeOptions { header_timeout: Duration::from_millis(200), ..ServeOptions::default() };
     let server = Server::with(Setup { serve, ..Setup::default() }).await;
     let mut idle = server.connect().await;
-    assert!(idle.closed().await.is_empty(), "an idle connection is closed without a word");
+    assert!(
+        idle.closed().await.is_empty(),
+        "an idle connection should be closed without a response"
+    );
     let mut slow = server.connect().await;
     slow.send(b"GET /livez HTTP/1.1\r\nHost: loc").await;
     slow.response("GET").await.problem(408, "head-timeout");
@@ -244,7 +252,7 @@ async fn slow_body_returns_408_and_releases_its_memory() {
     });
     let mut response = vec![0; 12];
     within(tokio::io::AsyncReadExt::read_exact(&mut reading, &mut response)).await.unwrap();
-    assert_eq!(response, b"HTTP/1.1 408", "a body that drips for ever is too slow as a whole");
+    assert_eq!(response, b"HTTP/1.1 408", "a body that trickles in indefinitely should time out");
     drip.abort();
     assert_eq!(server.list_all().await["count"], 0);
     assert_eq!(server.budget.used(), 0);
@@ -287,7 +295,10 @@ async fn client_that_stops_reading_is_disconnected() {
     })
     .await;
     let received = connection.closed().await.len();
-    assert!(received < 15 << 20, "the answer was cut after {received} bytes");
+    assert!(
+        received < 15 << 20,
+        "the response should have been cut off, but {received} bytes arrived"
+    );
 }
 
 #[tokio::test]
@@ -302,7 +313,7 @@ async fn too_many_requests_are_shed_but_health_and_metrics_are_not() {
         connection.send(&request("GET", A, &[], b"")).await;
         waiting.push(connection);
     }
-    // The first to be refused shows that both have come.
+    // The first rejection shows that both blocked requests have been admitted.
     let shed = within(async {
         loop {
             let mut connection = server.connect().await;
@@ -321,7 +332,7 @@ async fn too_many_requests_are_shed_but_health_and_metrics_are_not() {
         (Some("1"), Some("not_applied"))
     );
     for path in ["/livez", "/metrics", "/kv-store/schema/"] {
-        assert_eq!(server.get(path).await.status, 200, "{path} is never shed");
+        assert_eq!(server.get(path).await.status, 200, "{path} should never be shed");
     }
     server.store.set(StoreMode::Works);
     release.cancel();

@@ -1,4 +1,4 @@
-//! Values that are JSON, and media types.
+//! Tests for JSON values and media types.
 
 use serde_json::json;
 
@@ -28,7 +28,10 @@ async fn json_value_round_trips_with_full_precision() {
             read.text()
         );
         assert_eq!(read.json(), put.json());
-        assert!(server.get("/kv-store/v1/kv/").await.text().contains(document), "in pages too");
+        assert!(
+            server.get("/kv-store/v1/kv/").await.text().contains(document),
+            "listings should also preserve the document"
+        );
         let raw = server.get(RAW).await;
         assert_eq!(
             (raw.text().as_str(), raw.header("content-type")),
@@ -38,7 +41,11 @@ async fn json_value_round_trips_with_full_precision() {
     let listed = server.get("/kv-store/v1/kv/?keys_only=true").await.json()["results"][0].clone();
     assert_eq!((listed.get("value"), &listed["content_type"]), (None, &json!("application/json")));
     server.put_json(A, r#"{"value": "text"}"#).await;
-    assert_eq!(server.get(A).await.json().get("content_type"), None, "text has no type");
+    assert_eq!(
+        server.get(A).await.json().get("content_type"),
+        None,
+        "a string value should have no media type"
+    );
 }
 
 #[tokio::test]
@@ -64,7 +71,11 @@ async fn raw_put_stores_a_json_document_unchanged() {
         .call("PUT", RAW, &[("Content-Type", "application/json")], b"{\"a\": 1, \"a\": 2}")
         .await
         .problem(400, "bad-json");
-    assert_eq!(server.get(RAW).await.text(), document, "what can't be kept changes nothing");
+    assert_eq!(
+        server.get(RAW).await.text(),
+        document,
+        "an invalid document should not change the value"
+    );
 }
 
 #[tokio::test]
@@ -73,14 +84,14 @@ async fn json_that_would_break_client_parsers_is_rejected() {
     let deep = format!("{}{}", "[".repeat(65), "]".repeat(65));
     for value in [r#"{"a": 1, "a": 2}"#, r#"["\ud800"]"#, "1e999", &deep, &"9".repeat(101)] {
         let rejected = server.put_json(A, &format!(r#"{{"value": {value}}}"#)).await;
-        assert_eq!(rejected.status, 400, "{value:.40} was taken");
+        assert_eq!(rejected.status, 400, "{value:.40} was accepted");
         let batch = format!(
             r#"{{"items": [{{"key": "b", "value": 1}}, {{"key": "a", "value": {value}}}]}}"#
         );
         assert_eq!(
             server.post_json("/kv-store/v1/kv/batch/", &batch).await.status,
             400,
-            "{value:.40} was taken in a batch"
+            "{value:.40} was accepted in a batch"
         );
     }
     assert_eq!(server.list_all().await["count"], 0);
@@ -99,11 +110,11 @@ async fn media_type_is_stored_and_returned() {
         (Some("application/geo+json"), json!("application/geo+json"), "application/geo+json"),
         (Some("application/octet-stream"), json!(null), "application/octet-stream"),
         (None, json!(null), "application/octet-stream"),
-        // A page of this server would load these in spite of the sandbox.
+        // The sandbox would not stop a page on this server from loading these types.
         (Some("text/javascript"), json!("text/javascript"), "text/plain"),
         (Some("Application/X-JavaScript"), json!("Application/X-JavaScript"), "text/plain"),
         (Some("text/css"), json!("text/css"), "text/plain"),
-        // A browser takes what stands behind a comma for the type of the answer.
+        // Browsers use a second media type if one follows a comma.
         (
             Some("text/plain;a=\"b\", text/javascript"),
             json!("text/plain;a=\"b\", text/javascript"),
@@ -132,7 +143,7 @@ async fn media_type_is_stored_and_returned() {
     assert_eq!(
         (&string["value"], server.get(RAW).await.text().as_str()),
         (&json!("Ada"), "\"Ada\""),
-        "a string among JSON values"
+        "a string with a JSON media type should be stored with its quotes"
     );
     let normalized = server
         .put_json(A, r#"{"value": "Ada", "content_type": "Application/JSON; charset=utf-8"}"#)

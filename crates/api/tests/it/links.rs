@@ -1,4 +1,5 @@
-//! Signed links in browsers: names of downloads, embedding, and URLs that are rewritten on the way.
+//! Tests for signed URLs in browsers: download file names, embedding, and URLs that browsers
+//! re-encode.
 
 use serde_json::{Value, json};
 
@@ -16,7 +17,7 @@ async fn create_signed_url(server: &Server, body: Value) -> String {
     response.json()["url"].as_str().unwrap().to_owned()
 }
 
-/// Stores a value, and returns the path of its bytes.
+/// Stores a value and returns the path for reading it raw.
 async fn store_value(server: &Server, key: &str) -> String {
     let path = format!("/kv-store/v1/kv/{key}/");
     assert_eq!(

@@ -1,10 +1,11 @@
-//! The API over HTTP: a real server on a loopback port, the store in memory, and a client that writes raw HTTP.
+//! Integration tests for the HTTP API. They use a real server on a loopback port, an in-memory
+//! store, and a client that writes raw HTTP.
 
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
     clippy::panic,
-    reason = "a test may fail loudly, in its helpers too"
+    reason = "tests and their helpers may panic on failure"
 )]
 
 mod access;

@@ -1,4 +1,5 @@
-//! The memory budget: what has come and what is not sent yet is in it, and nothing else; small requests go on meanwhile.
+//! Tests for the memory budget. It must account for exactly the received request data and the
+//! unsent response data, and small requests must still succeed when it is nearly exhausted.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ async fn with_budget(budget: usize) -> Server {
     Server::with(Setup { budget: budget as u64, ..Setup::default() }).await
 }
 
-/// Waits until the budget is used like this.
+/// Waits until the budget's usage satisfies `holds`.
 async fn wait_for_usage(server: &Server, condition: impl Fn(u64) -> bool) {
     within(async {
         while !condition(server.budget.used()) {
@@ -27,7 +28,7 @@ async fn wait_for_usage(server: &Server, condition: impl Fn(u64) -> bool) {
     .await;
 }
 
-/// Sends the head of a PUT that promises a body of some length, and a part of that.
+/// Starts a PUT that declares a body of `length` bytes but sends only `sent` bytes.
 async fn start_upload(server: &Server, path: &str, length: usize, sent: usize) -> Connection {
     let mut connection = server.connect().await;
     connection
@@ -69,7 +70,7 @@ async fn unread_responses_count_against_the_budget_until_sent() {
         [format!("{LARGE}?raw=true"), LARGE.to_owned(), "/kv-store/v1/kv/?prefix=large".to_owned()]
     {
         let mut unread = Vec::new();
-        // 8 MiB are more than the system takes for a socket, so each holds its share.
+        // 8 MiB exceeds the kernel's socket buffer, so each response keeps its reservation.
         for count in 1..=2 {
             let mut connection = server.connect().await;
             connection.send(&request("GET", &path, &[], b"")).await;
@@ -126,7 +127,7 @@ async fn declared_content_length_reserves_no_memory() {
 #[tokio::test]
 async fn older_upload_succeeds_and_newer_is_rejected_if_memory_is_full() {
     let server = with_budget(2 * MIB).await;
-    // Each takes twice what has come.
+    // Each upload reserves twice the bytes received.
     let mut first = start_upload(&server, LARGE, MIB, MIB / 2).await;
     wait_for_usage(&server, |used| used == MIB as u64).await;
     let mut last = start_upload(&server, A, MIB, MIB / 2 - 1_000).await;
@@ -134,7 +135,7 @@ async fn older_upload_succeeds_and_newer_is_rejected_if_memory_is_full() {
     assert_eq!(
         server.put("/kv-store/v1/kv/small/", "x").await.status,
         201,
-        "room is kept for small requests"
+        "memory should remain available for small requests"
     );
     first.send(&vec![b'x'; MIB / 2]).await;
     let rejected = last.response("PUT").await;
@@ -145,7 +146,8 @@ async fn older_upload_succeeds_and_newer_is_rejected_if_memory_is_full() {
     );
     assert_eq!(problem["outcome"], "not_applied");
     assert_eq!(first.response("PUT").await.status, 201);
-    // It would fit once, but not twice: as it arrived, and as the value that is stored.
+    // The body would fit once, but it is counted twice: as the request body and as the stored
+    // value.
     start_upload(&server, A, MIB + 1, 0).await.response("PUT").await.problem(413, "too-large");
 }
 
@@ -170,7 +172,8 @@ async fn trickling_upload_times_out() {
 async fn incomplete_headers_use_a_separate_memory_budget() {
     let server = with_budget(MIB).await;
     let mut endless = Vec::new();
-    // An eighth of the budget is for buffers, and an eighth on top of that. Each of these takes 16 KiB, so one is too many.
+    // Connection buffers get one eighth of the budget, plus one eighth of that as headroom. Each of
+    // these connections uses 16 KiB, so the tenth does not fit.
     for _ in 0..10 {
         let mut connection = server.connect().await;
         connection
@@ -186,7 +189,7 @@ async fn incomplete_headers_use_a_separate_memory_budget() {
     ))
     .await;
     rejected.problem(503, "overloaded");
-    assert_eq!(server.budget.used(), 0, "requests have all of their memory");
+    assert_eq!(server.budget.used(), 0, "connection buffers should not use the request budget");
     assert_small_requests_succeed(&server).await;
 }
 
@@ -196,7 +199,8 @@ async fn server_stops_reading_if_the_client_reads_no_responses() {
     let server = Server::with(Setup { serve, ..Setup::default() }).await;
     let requests = request("HEAD", "/livez", &[], b"").repeat(10_000);
     let mut connection = server.connect().await;
-    // What the system holds for both directions is bounded; the server must not add to it without end.
+    // The kernel's socket buffers are bounded, so writes must eventually block unless the server
+    // buffers without limit.
     let mut sent = 0;
     while sent < 200 * MIB {
         match tokio::time::timeout(Duration::from_secs(1), connection.stream.write(&requests)).await
@@ -205,5 +209,5 @@ async fn server_stops_reading_if_the_client_reads_no_responses() {
             Err(_) => return,
         }
     }
-    panic!("the server took {sent} bytes of requests whose answers nobody reads");
+    panic!("the server accepted {sent} bytes of requests although no response was read");
 }

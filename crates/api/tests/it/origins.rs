@@ -1,4 +1,4 @@
-//! Requests that a browser sends for pages of other origins.
+//! Tests for requests that a browser sends on behalf of pages from other origins.
 
 use kvstore_api::ApiOptions;
 
@@ -9,7 +9,8 @@ const BATCH: &str = "/kv-store/v1/kv/batch/";
 const ITEMS: &[u8] = b"{\"items\":[{\"key\":\"a\",\"value\":\"x\"}]}";
 const PAGE: &str = "https://app.example";
 
-/// Whoever visited a page had it write to the server on the same machine, since a POST without a JSON type asks no leave (CORS).
+/// A POST without a JSON media type needs no CORS preflight. Without the origin check, any website
+/// could write to a server on the visitor's machine.
 #[tokio::test]
 async fn cross_origin_page_cannot_write() {
     let server = Server::start().await;
@@ -36,11 +37,11 @@ async fn cross_origin_page_cannot_write() {
             assert_eq!(
                 response.header("connection"),
                 Some("close"),
-                "{method} {path}: its body is not read"
+                "{method} {path}: the connection should be closed without reading the body"
             );
         }
         server.call("GET", A, headers, b"").await.problem(404, "key-not-found");
-        // Its page can't read it, but the work is done.
+        // The page could not read the backup, but the server would still do the work.
         server.call("GET", "/kv-store/v1/backup/", headers, b"").await.problem(403, "cross-origin");
     }
     assert_eq!(server.list_all().await["count"], 0);
@@ -71,11 +72,11 @@ async fn same_origin_non_browser_and_allowed_origins_can_write() {
     assert_eq!(
         server.call("POST", BATCH, &[("Origin", "https://any.example")], ITEMS).await.status,
         200,
-        "all are allowed"
+        "the wildcard should allow every origin"
     );
 }
 
-/// No browser adds the token by itself.
+/// Browsers never add the token automatically, so the origin check is unnecessary.
 #[tokio::test]
 async fn origin_is_not_checked_if_a_token_is_required() {
     let server = Server::with(Setup { token: Some("secret"), ..Setup::default() }).await;

@@ -1,4 +1,4 @@
-//! `PATCH`: merge patches, increments, times to live.
+//! Tests for `PATCH`: merge patches, increments, and TTLs.
 
 use serde_json::json;
 
@@ -29,7 +29,7 @@ async fn merge_changes_fields_and_preserves_number_precision() {
     assert_eq!(
         (&after["version"], &after["expires_at"]),
         (&json!(2), &before["expires_at"]),
-        "the expiry stays to the microsecond"
+        "the expiry should be exactly the same"
     );
     assert_eq!(server.get(A).await.json(), after);
     let wrapped = patch(&server, &[JSON], r#"{"merge": {"new": null, "name": "Ada"}}"#).await;
@@ -51,10 +51,14 @@ async fn increment_starts_at_zero_and_requires_an_integer() {
     patch(&server, &[JSON], r#"{"increment": 1}"#).await.problem(409, "patch-does-not-fit");
     server.put_json(A, r#"{"value": "five"}"#).await;
     patch(&server, &[JSON], r#"{"increment": 1}"#).await.problem(409, "patch-does-not-fit");
-    assert_eq!(server.get(A).await.json()["version"], 4, "what does not fit changes nothing");
+    assert_eq!(
+        server.get(A).await.json()["version"],
+        4,
+        "a rejected patch should not change the entry"
+    );
 }
 
-/// As a program left it that counts with Redis.
+/// Redis clients store their counters as strings.
 #[tokio::test]
 async fn incremented_string_remains_a_string() {
     let server = Server::start().await;
@@ -62,7 +66,11 @@ async fn incremented_string_remains_a_string() {
     let once = [JSON, ("Idempotency-Key", "once")];
     let counted = patch(&server, &once, r#"{"increment": 1}"#).await.json();
     assert_eq!((&counted["value"], counted.get("content_type")), (&json!("6"), None), "{counted}");
-    assert_eq!(patch(&server, &once, r#"{"increment": 1}"#).await.json(), counted, "the repeat");
+    assert_eq!(
+        patch(&server, &once, r#"{"increment": 1}"#).await.json(),
+        counted,
+        "the replay should match the first response"
+    );
     server.call("PUT", A, &[("Content-Type", "text/plain")], b"41").await;
     let counted = patch(&server, &[JSON], r#"{"increment": 1}"#).await.json();
     assert_eq!(
@@ -81,7 +89,7 @@ async fn initial_ttl_applies_once_and_ttl_always_applies() {
     assert_eq!(
         (&second["value"], &second["expires_at"]),
         (&json!(2), &first["expires_at"]),
-        "the first hit decides"
+        "only the first increment should set the TTL"
     );
     let renewed = patch(&server, &[JSON], r#"{"increment": 1, "ttl": 3600}"#).await.json();
     assert!(renewed["expires_at"].as_str() > second["expires_at"].as_str(), "{renewed}");
@@ -101,7 +109,11 @@ async fn initial_ttl_applies_once_and_ttl_always_applies() {
 async fn put_with_ttl_keep_retains_the_expiry() {
     let server = Server::start().await;
     server.put_json(A, r#"{"value": "new", "ttl": "keep"}"#).await;
-    assert_eq!(server.get(A).await.json().get("expires_at"), None, "there was none to keep");
+    assert_eq!(
+        server.get(A).await.json().get("expires_at"),
+        None,
+        "a new key has no expiry to keep"
+    );
     server.put_json(A, r#"{"value": 1, "ttl": 600}"#).await;
     let expires_at = server.get(A).await.json()["expires_at"].clone();
     let kept = server.call("PUT", A, &[JSON], br#"{"value": 2, "ttl": "keep"}"#).await.json();
@@ -123,7 +135,7 @@ async fn put_with_ttl_keep_retains_the_expiry() {
     server.call("PUT", &format!("{A}?ttl=forever"), &[], b"1").await.problem(400, "bad-query");
 }
 
-/// None is refused, and none is lost.
+/// No increment may be rejected or lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn concurrent_increments_are_all_applied() {
     let server = Server::start().await;
@@ -162,9 +174,17 @@ async fn idempotent_retry_replays_the_original_response() {
     let first = patch(&server, &once("count"), r#"{"increment": 2}"#).await;
     patch(&server, &[JSON], r#"{"increment": 40}"#).await;
     let again = patch(&server, &once("count"), r#"{"increment": 2}"#).await;
-    assert_eq!((again.status, again.json()), (first.status, first.json()), "with its number");
+    assert_eq!(
+        (again.status, again.json()),
+        (first.status, first.json()),
+        "the replay should contain the original result"
+    );
     assert_eq!(again.header("idempotency-replayed"), Some("true"));
-    assert_eq!(server.get(A).await.json()["value"], 42, "it was added once");
+    assert_eq!(
+        server.get(A).await.json()["value"],
+        42,
+        "the increment should be applied only once"
+    );
     patch(&server, &once("count"), r#"{"increment": 3}"#)
         .await
         .problem(422, "idempotency-mismatch");
@@ -177,9 +197,13 @@ async fn idempotent_retry_replays_the_original_response() {
     assert_eq!(
         (again.status, again.header("etag")),
         (200, first.header("etag")),
-        "its condition is not evaluated again"
+        "a replay should not evaluate the condition again"
     );
-    assert_eq!(again.json().get("value"), None, "the value may have changed since");
+    assert_eq!(
+        again.json().get("value"),
+        None,
+        "a replay should omit the value because it may have changed"
+    );
 }
 
 #[tokio::test]
@@ -213,7 +237,7 @@ async fn invalid_patches_are_rejected() {
         patch(&server, &[JSON], body).await.problem(400, "bad-body");
     }
     patch(&server, &[MERGE], r#"{"a": 1, "a": 2}"#).await.problem(400, "bad-json");
-    // Operations of a JSON Patch with the wrong media type would take the place of the value.
+    // A JSON Patch that is sent with the wrong media type must not replace the value.
     for body in [r#" [{"op": "remove", "path": "/a"}]"#, "null", "2"] {
         patch(&server, &[MERGE], body).await.problem(400, "bad-body");
     }

@@ -1,4 +1,4 @@
-//! Pages with the first bytes of each value.
+//! Tests for listing keys with value previews.
 
 use serde_json::{Value, json};
 

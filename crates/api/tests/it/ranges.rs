@@ -1,4 +1,4 @@
-//! Pages of a key range.
+//! Tests for listing key ranges in pages.
 
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ fn keys(response: &TestResponse) -> Vec<String> {
     assert_eq!(
         page["has_more"].as_bool().unwrap(),
         page.get("next_cursor").is_some(),
-        "next_cursor is there exactly with has_more"
+        "next_cursor should be present if and only if has_more is true"
     );
     results.iter().map(|entry| entry["key"].as_str().unwrap().to_owned()).collect()
 }
@@ -133,7 +133,8 @@ async fn invalid_parameters_are_rejected() {
     }
     let long = "k".repeat(256);
     server.get(&format!("/kv-store/v1/kv/?start={long}")).await.problem(400, "bad-query");
-    // Reading backwards was advised, and is refused alike.
+    // Swapped bounds are also rejected with `reverse=true`, so the error must not suggest that
+    // option.
     for reverse in ["", "&reverse=true"] {
         let swapped = server
             .get(&format!("/kv-store/v1/kv/?start=b&end=a{reverse}"))

@@ -1,4 +1,4 @@
-//! Reading many keys at once.
+//! Tests for reading multiple keys in one request.
 
 use serde_json::json;
 
@@ -45,7 +45,11 @@ async fn invalid_multi_key_reads_are_rejected() {
     let keys: Vec<String> = (0..1_001).map(|at| at.to_string()).collect();
     let response = server.post_json(READ, &json!({"keys": keys}).to_string()).await;
     response.problem(400, "bad-body");
-    assert!(response.text().contains("1000"), "the limit is named: {}", response.text());
+    assert!(
+        response.text().contains("1000"),
+        "the error should state the limit: {}",
+        response.text()
+    );
     assert_eq!(server.post_json(READ, &json!({"keys": keys[1..]}).to_string()).await.status, 200);
     server.post_json(READ, "{\"keys\": [").await.problem(400, "bad-json");
     server

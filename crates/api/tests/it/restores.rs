@@ -1,4 +1,4 @@
-//! `POST /restore/`: entries come back as they were, or it is said why not.
+//! Tests that `POST /restore/` preserves entries exactly or explains why it cannot.
 
 use serde_json::{Value, json};
 
@@ -31,7 +31,7 @@ async fn restore_preserves_values_and_metadata() {
         response.text()
     );
     assert_eq!(server.list_all().await["results"], json!(items));
-    // The same again, by a client that did not see the answer.
+    // A client that did not receive the response retries the request.
     let again = server.post_json("/kv-store/v1/restore", &body(0, &items)).await;
     assert_eq!(again.json(), json!({"count": 2, "applied_revision": 9}), "{}", again.text());
     let more = server.post_json(RESTORE, &body(9, &[entry("c", 8)])).await;
@@ -93,7 +93,12 @@ async fn invalid_entry_error_points_to_the_field() {
     for (entry, pointer) in cases {
         let response = server.post_json(RESTORE, &body(0, std::slice::from_ref(&entry))).await;
         response.problem(400, "bad-body");
-        assert_eq!(response.pointers(), [pointer], "{entry} was answered {}", response.text());
+        assert_eq!(
+            response.pointers(),
+            [pointer],
+            "unexpected response for {entry}: {}",
+            response.text()
+        );
     }
     for (body, pointers) in [
         ("{}".to_owned(), vec!["/if_applied_revision", "/items"]),
@@ -106,7 +111,12 @@ async fn invalid_entry_error_points_to_the_field() {
     ] {
         let response = server.post_json(RESTORE, &body).await;
         response.problem(400, "bad-body");
-        assert_eq!(response.pointers(), pointers, "{body} was answered {}", response.text());
+        assert_eq!(
+            response.pointers(),
+            pointers,
+            "unexpected response for {body}: {}",
+            response.text()
+        );
     }
     assert_eq!(server.list_all().await["count"], 0);
 }

@@ -1,4 +1,4 @@
-//! Connections: the cap, and the end of the server.
+//! Tests for the connection limit and for shutdown.
 
 use std::time::Duration;
 
@@ -18,13 +18,14 @@ async fn with_connections(max_connections: usize) -> Server {
     Server::with(Setup { serve, ..Setup::default() }).await
 }
 
-/// Asks for a key that is not there.
+/// Reads a missing key to show that the connection works.
 async fn assert_usable(connection: &mut Connection) {
     connection.send(&request("GET", A, &[], b"")).await;
     connection.response("GET").await.problem(404, "key-not-found");
 }
 
-/// Whoever held all connections kept everybody else out, supervisors included.
+/// Otherwise, one client could lock out all others, including supervisors, by holding every
+/// connection open.
 #[tokio::test]
 async fn new_connection_evicts_the_longest_idle_one() {
     let server = with_connections(3).await;
@@ -36,12 +37,18 @@ async fn new_connection_evicts_the_longest_idle_one() {
     slow.send(b"GET /livez HTTP/1.1\r\nHost: loc").await;
     let mut third = server.connect().await;
     assert_usable(&mut third).await;
-    assert!(second.closed().await.is_empty(), "it was idle longest");
+    assert!(
+        second.closed().await.is_empty(),
+        "the connection that was idle longest should be evicted"
+    );
     assert_usable(&mut first).await;
     assert_usable(&mut third).await;
     let mut fourth = server.connect().await;
     assert_usable(&mut fourth).await;
-    assert!(slow.closed().await.is_empty(), "a head that does not end is no work");
+    assert!(
+        slow.closed().await.is_empty(),
+        "a connection with incomplete headers should count as idle"
+    );
     for connection in [&mut first, &mut third, &mut fourth] {
         assert_usable(connection).await;
     }
@@ -60,7 +67,7 @@ async fn slow_reader_is_not_evicted_for_a_new_connection() {
         assert_eq!(server.get("/kv-store/v1/kv/?limit=1&keys_only=true").await.status, 200);
     }
     assert!(idle.closed().await.is_empty());
-    assert!(slow.response("GET").await.body == value, "the whole value comes");
+    assert!(slow.response("GET").await.body == value, "the entire value should arrive");
 }
 
 #[tokio::test]
@@ -87,7 +94,7 @@ async fn probes_are_served_while_all_connections_are_busy() {
         (rejected.header("retry-after"), rejected.header("connection")),
         (Some("1"), Some("close"))
     );
-    // More than there are places for probes; they only connect.
+    // Open more idle connections than there are slots reserved for probes.
     let mut idle = Vec::new();
     for _ in 0..100 {
         idle.push(server.connect().await);
@@ -102,7 +109,10 @@ async fn probes_are_served_while_all_connections_are_busy() {
             "{path}: {}",
             response.text()
         );
-        assert!(probe.closed().await.is_empty(), "{path}: one request");
+        assert!(
+            probe.closed().await.is_empty(),
+            "{path}: the connection should close after one request"
+        );
     }
     server.store.set(StoreMode::Works);
     release.cancel();
@@ -112,7 +122,8 @@ async fn probes_are_served_while_all_connections_are_busy() {
     within(async { while server.get(A).await.status != 200 {} }).await;
 }
 
-/// A few bytes a second on each connection kept everybody else out.
+/// Otherwise, a client could lock out all others by sending a few bytes per second on every
+/// connection.
 #[tokio::test]
 async fn stalled_uploads_are_evicted_at_the_connection_limit() {
     let api = ApiOptions { body_idle_timeout: 10 * DEADLINE, ..ApiOptions::default() };
@@ -153,11 +164,11 @@ async fn shutdown_completes_in_flight_requests() {
     })
     .await;
     server.stop();
-    assert!(idle.closed().await.is_empty(), "an idle connection is closed at once");
+    assert!(idle.closed().await.is_empty(), "an idle connection should be closed immediately");
     release.cancel();
     let response = busy.response("PUT").await;
     assert_eq!((response.status, response.header("connection")), (201, Some("close")));
-    assert_eq!(server.wait_for_exit().await, 0, "no connection was cut");
+    assert_eq!(server.wait_for_exit().await, 0, "no connection should be closed forcibly");
 }
 
 #[tokio::test]
@@ -174,11 +185,12 @@ async fn shutdown_closes_connections_after_the_drain_timeout() {
     })
     .await;
     server.stop();
-    assert_eq!(server.wait_for_exit().await, 1, "the connection that hangs was cut");
+    assert_eq!(server.wait_for_exit().await, 1, "the blocked connection should be closed forcibly");
     assert!(busy.closed().await.is_empty());
 }
 
-/// A proxy that keeps idle connections for longer sends a write into one that is being closed, and its client gets 502.
+/// If a proxy keeps idle connections longer than the server does, it may send a write on a
+/// connection that is being closed, and its client receives a 502.
 #[test]
 fn idle_connections_outlive_those_of_proxies() {
     let example = std::fs::read_to_string(concat!(
@@ -189,8 +201,9 @@ fn idle_connections_outlive_those_of_proxies() {
     let proxy_timeout = example.lines().find_map(|line| {
         line.trim().strip_prefix("keepalive_timeout ")?.strip_suffix("s;")?.parse().ok()
     });
-    let proxy_timeout = Duration::from_secs(proxy_timeout.expect("the example sets it"));
-    // nginx's default, and that of AWS's balancers.
+    let proxy_timeout =
+        Duration::from_secs(proxy_timeout.expect("the nginx example should set keepalive_timeout"));
+    // 60 s is the default of nginx and of AWS load balancers.
     let longest = proxy_timeout.max(Duration::from_secs(60));
     let idle = ServeOptions::default().header_timeout;
     assert!(

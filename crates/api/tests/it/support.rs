@@ -1,4 +1,5 @@
-//! A server per test, and a client that sends exactly the bytes it is given.
+//! The test harness: a server for each test, and a client that sends exactly the bytes that it is
+//! given.
 
 use std::{
     net::SocketAddr,
@@ -23,14 +24,14 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// No step of a test may take longer.
+/// The timeout for each step of a test.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 /// 2026-11-22T21:00:00Z.
 pub(crate) const START: Timestamp = Timestamp::from_micros(1_795_381_200_000_000);
 
-/// What a test sets.
+/// The configuration of a test server.
 pub(crate) struct Setup {
-    /// The server's own token.
+    /// The root token.
     pub(crate) token: Option<&'static str>,
     pub(crate) api: ApiOptions,
     pub(crate) serve: ServeOptions,
@@ -50,7 +51,7 @@ impl Default for Setup {
     }
 }
 
-/// A running server.
+/// A running test server.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     pub(crate) clock: Arc<ManualClock>,
@@ -58,7 +59,7 @@ pub(crate) struct Server {
     pub(crate) budget: Budget,
     shutdown: CancellationToken,
     task: Option<JoinHandle<std::io::Result<usize>>>,
-    /// Reads the tokens again and again.
+    /// The task that periodically reloads the tokens.
     token_refresher: JoinHandle<()>,
 }
 
@@ -88,12 +89,12 @@ impl Server {
         Self { address, clock, store, budget, shutdown, task: Some(task), token_refresher }
     }
 
-    /// Asks the server to stop, without waiting.
+    /// Starts the shutdown without waiting for it.
     pub(crate) fn stop(&self) {
         self.shutdown.cancel();
     }
 
-    /// Waits for the server's end: how many connections it cut.
+    /// Waits for the server to exit and returns the number of connections that it closed forcibly.
     pub(crate) async fn wait_for_exit(mut self) -> usize {
         within(self.task.take().unwrap()).await.unwrap().unwrap()
     }
@@ -105,7 +106,7 @@ impl Server {
         }
     }
 
-    /// Sends one request on a connection of its own.
+    /// Sends one request on a new connection.
     pub(crate) async fn call(
         &self,
         method: &str,
@@ -134,14 +135,14 @@ impl Server {
         self.call("POST", path, &[("Content-Type", "application/json")], body.as_bytes()).await
     }
 
-    /// Sends bytes as they are and reads one answer.
+    /// Sends raw bytes on a new connection and reads one response.
     pub(crate) async fn raw(&self, bytes: &[u8]) -> TestResponse {
         let mut connection = self.connect().await;
         connection.send(bytes).await;
         connection.response("GET").await
     }
 
-    /// All that is stored, to show that nothing changed.
+    /// Lists all entries, so that a test can check that nothing changed.
     pub(crate) async fn list_all(&self) -> Value {
         let response = self.get("/kv-store/v1/kv/").await;
         assert_eq!(response.status, 200, "{}", response.text());
@@ -159,12 +160,14 @@ impl Drop for Server {
     }
 }
 
-/// Waits for something that must come.
+/// Awaits `future` and panics if it exceeds `DEADLINE`.
 pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, future).await.expect("it came within the deadline")
+    tokio::time::timeout(DEADLINE, future)
+        .await
+        .expect("the step should finish before the deadline")
 }
 
-/// A request as bytes.
+/// Serializes an HTTP request.
 pub(crate) fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Vec<u8> {
     let mut header_text = format!("{method} {path} HTTP/1.1\r\n");
     if !headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("host")) {
@@ -180,19 +183,20 @@ pub(crate) fn request(method: &str, path: &str, headers: &[(&str, &str)], body: 
     [header_text.as_bytes(), body].concat()
 }
 
-/// One connection.
+/// A raw HTTP client connection.
 pub(crate) struct Connection {
     pub(crate) stream: TcpStream,
     buffer: Vec<u8>,
 }
 
 impl Connection {
-    /// Sends what the server takes: it may answer and close before it has taken everything.
+    /// Sends `bytes` and ignores errors, because the server may respond and close the connection
+    /// before it has read everything.
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
         let _ = within(self.stream.write_all(bytes)).await;
     }
 
-    /// Reads more; `false` at the end.
+    /// Reads more data into the buffer. Returns `false` if the connection is closed.
     async fn fill(&mut self) -> bool {
         let mut chunk = vec![0; 64 << 10];
         match within(self.stream.read(&mut chunk)).await {
@@ -212,7 +216,7 @@ impl Connection {
             }
             assert!(
                 self.fill().await,
-                "the answer ended early: {:?}",
+                "the response ended early: {:?}",
                 String::from_utf8_lossy(&self.buffer)
             );
         }
@@ -229,7 +233,7 @@ impl Connection {
         self.buffer.drain(..count).collect()
     }
 
-    /// Reads one answer to a request with this method.
+    /// Reads the response to a request that used `method`.
     pub(crate) async fn response(&mut self, method: &str) -> TestResponse {
         let mut line = self.line().await;
         while line.starts_with("HTTP/1.1 100") {
@@ -258,20 +262,23 @@ impl Connection {
                 }
             }
         }
-        let length =
-            response.header("content-length").expect("an answer tells its length").parse().unwrap();
+        let length = response
+            .header("content-length")
+            .expect("the response should have a Content-Length")
+            .parse()
+            .unwrap();
         response.body = self.bytes(length).await;
         response
     }
 
-    /// Waits until the server closes the connection; returns what came before.
+    /// Waits until the server closes the connection and returns any remaining data.
     pub(crate) async fn closed(&mut self) -> Vec<u8> {
         while self.fill().await {}
         std::mem::take(&mut self.buffer)
     }
 }
 
-/// An answer.
+/// A parsed HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TestResponse {
     pub(crate) status: u16,
@@ -293,7 +300,8 @@ impl TestResponse {
             .unwrap_or_else(|error| panic!("{error} in {}", self.text()))
     }
 
-    /// Asserts that this is a problem of this kind, complete; returns it.
+    /// Asserts that the response is a complete problem document with the given status and type, and
+    /// returns the document.
     #[track_caller]
     pub(crate) fn problem(&self, status: u16, slug: &str) -> Value {
         assert_eq!(self.status, status, "status of {}", self.text());
@@ -310,7 +318,7 @@ impl TestResponse {
         problem
     }
 
-    /// The pointers of a problem's faults.
+    /// Returns the JSON pointers of a problem's validation errors.
     pub(crate) fn pointers(&self) -> Vec<String> {
         let problem = self.json();
         let errors = problem["errors"].as_array().cloned().unwrap_or_default();
@@ -318,19 +326,19 @@ impl TestResponse {
     }
 }
 
-/// How the store behaves.
+/// The behavior of a `FaultyStore`.
 #[derive(Clone)]
 pub(crate) enum StoreMode {
     Works,
-    /// Every call fails like this.
+    /// Every call fails with this error.
     Fails(StoreError),
     /// Every call panics.
     Panics,
-    /// Reads wait until the token is cancelled.
+    /// Every call blocks until the token is canceled.
     Waits(CancellationToken),
 }
 
-/// A store that fails on request.
+/// A store wrapper that injects failures and delays.
 pub(crate) struct FaultyStore {
     inner: Arc<dyn Store>,
     mode: Mutex<StoreMode>,
@@ -342,7 +350,7 @@ impl FaultyStore {
     }
 
     async fn gate(&self) -> Result<(), StoreError> {
-        // Copied out: a panic under the lock would poison it for what comes after.
+        // Clone the mode and release the lock, because a panic would otherwise poison it.
         let mode = self.mode.lock().unwrap().clone();
         let wait = match mode {
             StoreMode::Works => None,

@@ -1,4 +1,5 @@
-//! A node's copy of the tokens under trouble: a used-up memory budget, a corrected clock, a store that can't be read.
+//! Tests for a node's token cache when the memory budget is exhausted, the system clock is
+//! corrected, or the store cannot be read.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +16,7 @@ use crate::{
     support::{START, StoreMode, within},
 };
 
-/// A clock whose monotonic count does not follow the system clock.
+/// A clock whose monotonic time is frozen while its wall-clock time can be changed.
 struct SteppedClock(ManualClock);
 
 impl Clock for SteppedClock {
@@ -28,7 +29,7 @@ impl Clock for SteppedClock {
     }
 }
 
-/// Two nodes over one store.
+/// Creates two nodes that share one store.
 fn nodes(budget: &Budget, clock: &Arc<SteppedClock>) -> [Service; 2] {
     let store = open_memory_with_budget(budget.clone(), Arc::new(ManualClock::at(START))).unwrap();
     [(); 2].map(|()| {
@@ -39,7 +40,7 @@ fn nodes(budget: &Budget, clock: &Arc<SteppedClock>) -> [Service; 2] {
     })
 }
 
-/// Makes a token for five minutes.
+/// Creates a token that expires after five minutes.
 async fn new_token(service: &Service, name: String) -> String {
     let grant = Grant { rights: vec![Permission::Read], prefixes: vec!["a".repeat(200).into()] };
     let token =
@@ -108,8 +109,12 @@ async fn metrics_are_served_while_tokens_are_unreadable() {
     assert_eq!(
         server.get(link["url"].as_str().unwrap()).await.status,
         503,
-        "a link is not called expired"
+        "a signed URL should get 503 instead of being reported as expired"
     );
     server.clock.advance(Duration::from_secs(61));
-    assert_eq!(call(&server, &scraper, "GET", "/metrics", "").await.status, 503, "it has expired");
+    assert_eq!(
+        call(&server, &scraper, "GET", "/metrics", "").await.status,
+        503,
+        "an expired token should no longer be able to read metrics"
+    );
 }

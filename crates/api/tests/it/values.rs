@@ -1,4 +1,4 @@
-//! One value: put, read, head, delete, in JSON and in bytes.
+//! Tests for PUT, GET, HEAD and DELETE on a single key, with JSON and raw bodies.
 
 use std::time::Duration;
 
@@ -18,7 +18,11 @@ async fn value_is_created_updated_read_and_deleted() {
     assert_eq!(entry["value"], "Ada");
     assert_eq!(entry["version"], 1);
     assert_eq!(entry["created_at"], "2026-11-22T21:00:00.000000Z");
-    assert_eq!(entry.as_object().unwrap().len(), 6, "no other member: {entry}");
+    assert_eq!(
+        entry.as_object().unwrap().len(),
+        6,
+        "the entry should have no other fields: {entry}"
+    );
     assert_eq!(created.header("location"), Some("/kv-store/v1/kv/user%3A1/"));
     assert_eq!(created.header("kv-key"), Some("user%3A1"));
     assert_eq!(created.header("etag"), Some(&*format!("\"{}\"", entry["revision"])));
@@ -88,14 +92,18 @@ async fn binary_value_is_base64_encoded_in_json() {
     let text = server
         .call("GET", A, &[("Accept", "application/octet-stream;q=0.5, application/json")], b"")
         .await;
-    assert_eq!(text.header("content-type"), Some("application/json"), "the greater weight wins");
+    assert_eq!(
+        text.header("content-type"),
+        Some("application/json"),
+        "the type with the higher weight should be chosen"
+    );
     let text = server
         .call("GET", "/kv-store/v1/kv/a/?raw=false", &[("Accept", "application/octet-stream")], b"")
         .await;
     assert_eq!(
         text.header("content-type"),
         Some("application/json"),
-        "the parameter wins over Accept"
+        "the raw parameter should take precedence over Accept"
     );
 }
 
@@ -132,7 +140,7 @@ async fn head_has_the_headers_of_get_and_no_body() {
         assert_eq!(
             connection.response("GET").await.text(),
             "ok\n",
-            "nothing follows the head at {path}"
+            "the HEAD response for {path} should have no body"
         );
     }
     assert_eq!(server.call("HEAD", "/kv-store/v1/kv/none/", &[], b"").await.status, 404);
@@ -218,7 +226,7 @@ async fn idempotency_key_replays_the_original_response() {
         (first.header("idempotency-replayed"), retry.header("idempotency-replayed")),
         (None, Some("true"))
     );
-    assert_eq!(server.get(A).await.json()["value"], "two", "the repeat changed nothing");
+    assert_eq!(server.get(A).await.json()["value"], "two", "the retry should not change the value");
     server.call("PUT", A, &headers, b"other").await.problem(422, "idempotency-mismatch");
 
     let headers = [("Idempotency-Key", "k-2")];
@@ -265,7 +273,7 @@ async fn large_value_round_trips_in_every_format() {
     assert_eq!(server.get("/kv-store/v1/kv/a/?raw=true").await.body, value);
     let page = server.get("/kv-store/v1/kv/").await.json();
     assert_eq!(page["results"][0]["value"], *text);
-    assert_eq!(server.budget.used(), 0, "every share of the budget was given back");
+    assert_eq!(server.budget.used(), 0, "all memory reservations should be released");
 }
 
 #[tokio::test]
@@ -299,21 +307,22 @@ async fn chunked_and_expect_continue_bodies_are_accepted() {
     }
     let body = "content-length: 3\r\n\r\nPUT / HTTP/1.1\r\n";
     let chunked = format!(
-        "PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n",
+        "PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n\
+         {:x}\r\n{body}\r\n0\r\n\r\n",
         body.len()
     );
     connection.send(chunked.as_bytes()).await;
     assert_eq!(
         connection.response("PUT").await.json()["value"],
         body,
-        "a value may look like a head"
+        "a value that looks like HTTP headers should be stored unchanged"
     );
     connection.send(b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n").await;
     connection.send(b"ok").await;
     assert_eq!(connection.response("PUT").await.json()["value"], "ok");
 }
 
-/// An `<img>` got JSON.
+/// An `<img>` element must receive the image and not JSON.
 #[tokio::test]
 async fn image_is_returned_raw_if_accept_prefers_images() {
     let server = Server::start().await;
@@ -364,14 +373,18 @@ async fn range_request_returns_part_of_an_unchanged_value() {
             (Some(&*etag), Some("audio/ogg"))
         );
     }
-    // A player asks for its type, and for a range.
+    // A media player sends both `Accept` and `Range`.
     let played = server.call("GET", A, &[("Accept", "audio/*"), ("Range", "bytes=0-")], b"").await;
     assert_eq!((played.status, played.header("content-range")), (206, Some("bytes 0-9/10")));
     let past_end = server.call("GET", &raw, &[("Range", "bytes=10-")], b"").await;
     past_end.problem(416, "range-does-not-fit");
     assert_eq!(past_end.header("content-range"), Some("bytes */10"));
     let json = server.call("GET", A, &[("Range", "bytes=0-1")], b"").await;
-    assert_eq!((json.status, json.header("accept-ranges")), (200, None), "JSON comes whole");
+    assert_eq!(
+        (json.status, json.header("accept-ranges")),
+        (200, None),
+        "Range should be ignored for JSON responses"
+    );
     let head = server.call("HEAD", &raw, &[("Range", "bytes=0-1")], b"").await;
     assert_eq!((head.status, head.header("content-length")), (200, Some("10")));
     let cached =

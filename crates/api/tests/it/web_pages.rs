@@ -1,4 +1,5 @@
-//! The landing page, Swagger UI, ReDoc and their files: types, policies, caching, and nothing from another host.
+//! Tests for the landing page, Swagger UI, ReDoc and their static files: media types, security
+//! policies, caching, and the absence of external resources.
 
 use kvstore_api::ApiOptions;
 
@@ -15,14 +16,14 @@ async fn page(server: &Server, path: &str) -> TestResponse {
     response
 }
 
-/// The values of all attributes of this name.
+/// Returns the values of all HTML attributes called `name`.
 fn attributes(html: &str, name: &str) -> Vec<String> {
     let opening = format!(" {name}=\"");
     let values = html.split(&opening).skip(1).filter_map(|rest| rest.split('"').next());
     values.map(ToOwned::to_owned).collect()
 }
 
-/// Where a relative link of a page leads.
+/// Resolves a relative link against the path of its page.
 fn resolve_link(page: &str, link: &str) -> String {
     let (mut segments, mut rest): (Vec<_>, _) =
         (page.trim_end_matches('/').split('/').collect(), link);
@@ -40,19 +41,22 @@ async fn page_links_are_relative_and_resolve() {
         let html = page(&server, path).await.text();
         let links: Vec<_> =
             ["src", "href"].iter().flat_map(|name| attributes(&html, name)).collect();
-        assert!(links.len() >= 4, "{path} names {links:?}");
+        assert!(links.len() >= 4, "{path} has too few links: {links:?}");
         for link in links {
-            assert!(!link.starts_with('/') && !link.contains(':'), "{path} names {link}");
+            assert!(
+                !link.starts_with('/') && !link.contains(':'),
+                "{path} has the non-relative link {link}"
+            );
             assert_eq!(
                 server.get(&resolve_link(path, &link)).await.status,
                 200,
-                "{link} of {path}"
+                "{link} on {path} should exist"
             );
         }
         let outside = html.replace("http://localhost", "");
         assert!(
             !outside.contains("http:") && !outside.contains("https:"),
-            "{path} names another host"
+            "{path} refers to another host"
         );
     }
 }
@@ -76,7 +80,7 @@ async fn security_policy_allows_only_this_server() {
             !policy.contains("http") && !policy.contains('*') && !policy.contains("unsafe-eval"),
             "{path}: {policy}"
         );
-        // The landing page has no style of its own inside; what other people's scripts need is theirs alone.
+        // Only the third-party pages need inline styles, so the landing page must not allow them.
         assert_eq!(policy.contains("'unsafe-inline'"), path != "/", "{path}: {policy}");
         assert_eq!(response.header("x-content-type-options"), Some("nosniff"), "{path}");
         assert_eq!(response.header("referrer-policy"), Some("no-referrer"), "{path}");
@@ -126,7 +130,7 @@ async fn static_files_have_media_types_and_are_cacheable() {
     }
 }
 
-/// Without its slash the links of the page would lead elsewhere.
+/// Without the trailing slash, the page's relative links would resolve incorrectly.
 #[tokio::test]
 async fn page_without_trailing_slash_gets_a_relative_redirect() {
     let server = Server::start().await;
@@ -141,7 +145,7 @@ async fn page_without_trailing_slash_gets_a_relative_redirect() {
         assert_eq!(page.status, 200, "{name}");
         assert!(
             !String::from_utf8_lossy(&page.body).contains("=\"/"),
-            "{name} has a link from the root"
+            "{name} has an absolute link"
         );
     }
 }
@@ -194,13 +198,16 @@ async fn sample_command_uses_the_requested_host() {
             html.contains(&format!("curl -X PUT http://{host}/kv-store/v1/kv/hello/ ")),
             "{host}: {html}"
         );
-        assert!(!html.contains("{{"), "{host}: a place was left open in {html}");
-        assert!(!html.contains("KVSTORE_TOKEN"), "no token is needed");
+        assert!(!html.contains("{{"), "{host}: a placeholder was not replaced in {html}");
+        assert!(
+            !html.contains("KVSTORE_TOKEN"),
+            "the page should not mention a token if none is required"
+        );
     }
     for host in ["<script>", "evil.example", "localhost:<b>"] {
         let response = server.call("GET", "/", &[BROWSER, ("Host", host)], b"").await;
         response.problem(421, "wrong-host");
-        assert!(!response.text().contains(host), "{host} is not echoed");
+        assert!(!response.text().contains(host), "{host} should not be echoed");
     }
     let http_10_page = server
         .raw(format!("GET / HTTP/1.0\r\n{}: {}\r\n\r\n", BROWSER.0, BROWSER.1).as_bytes())
@@ -208,7 +215,7 @@ async fn sample_command_uses_the_requested_host() {
         .text();
     assert!(
         http_10_page.contains("curl -X PUT http://127.0.0.1:8000/kv-store/v1/kv/hello/ "),
-        "HTTP/1.0 has no Host: {http_10_page}"
+        "without a Host header, the page should use the node URL: {http_10_page}"
     );
 }
 
@@ -217,5 +224,5 @@ async fn sample_command_has_an_auth_header_if_a_token_is_required() {
     let server = Server::with(Setup { token: Some("s3cret"), ..Setup::default() }).await;
     let html = page(&server, "/").await.text();
     assert!(html.contains("hello/ -H &quot;Authorization: Bearer $KVSTORE_TOKEN&quot;"), "{html}");
-    assert!(!html.contains("s3cret"), "the token itself is not told");
+    assert!(!html.contains("s3cret"), "the page must not reveal the token");
 }

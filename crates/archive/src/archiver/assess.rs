@@ -1,4 +1,4 @@
-//! Scans the whole archive to update health, and optionally deletes what has expired.
+//! Scans the entire archive to update the health status, and optionally deletes expired objects.
 
 use std::{collections::HashSet, ptr, sync::Arc};
 
@@ -27,14 +27,15 @@ pub(super) enum Retention {
     Skip,
 }
 
-/// Scans the archive and updates health. A failed deletion is reported in health and is not an error of the scan.
+/// Scans the archive and updates the health status. A failed deletion is reported in the health
+/// status but does not fail the scan.
 pub(super) async fn rescan(
     context: &ArchiverContext,
     store: &Arc<str>,
     retention: Retention,
 ) -> Result<(), ArchiveError> {
     let mut expected = context.expected.lock().await;
-    // These are read before the listing, so that the listing contains this record.
+    // Read the status before listing, so that the listing is guaranteed to contain this record.
     let (archived, gaps) = {
         let status = context.status.lock();
         (status.archived, status.gaps)
@@ -50,10 +51,10 @@ pub(super) async fn rescan(
             Ok(())
         };
         if let Err(error) = &deleted {
-            tracing::error!(%error, "expired objects could not be deleted from the archive");
+            tracing::error!(%error, "failed to delete expired objects from the archive");
         }
         context.status.lock().retention_problem =
-            deleted.err().map(|error| format!("expired objects cannot be deleted: {error}"));
+            deleted.err().map(|error| format!("cannot delete expired objects: {error}"));
     }
     let mut status = context.status.lock();
     if status.gaps == gaps && !status.has_open_gap {
@@ -71,7 +72,7 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    /// `record` is this store's last archived record.
+    /// Compares the other histories with this store. `record` is this store's last archived record.
     pub(super) async fn compare(
         context: &ArchiverContext,
         scan: &ArchiveScan,
@@ -150,9 +151,13 @@ impl Findings {
         status.loss = own.and_then(|own| scan.loss(own)).map(|loss| {
             tracing::error!(
                 loss,
-                "objects of the archive are lost; no rule of the bucket may delete by age. `kvstore check` says what is left"
+                "archive objects are missing; remove any bucket lifecycle rule that deletes \
+                 objects by age, and run `kvstore check` to see what can still be restored"
             );
-            format!("some earlier moments can't be restored: {loss}; no rule of the bucket may delete by age")
+            format!(
+                "some earlier points in time cannot be restored: {loss}; remove any bucket \
+                 lifecycle rule that deletes objects by age"
+            )
         });
         let descriptions: Vec<_> =
             self.missing.iter().map(|(writes, _)| describe(context, writes)).collect();
@@ -178,14 +183,16 @@ impl Findings {
 fn describe(context: &ArchiverContext, writes: &MissingWrites) -> String {
     let (location, history) = (shell_quote(context.archive.location()), writes.history);
     format!(
-        "the archive contains writes that this server does not have: {writes}. This data directory is stale, or a second server has used \
-         the same location. If another server writes history {history}, stop it first. To recover the writes, run \
-         `kvstore restore {location} --history {history} --data-dir NEW_DIR`. Until you run \
-         `kvstore archive discard {location} --history {history}`, nothing is deleted from the archive"
+        "the archive contains writes that this server does not have: {writes}. This data \
+         directory is stale, or a second server has used the same location. If another server \
+         writes history {history}, stop it first. To recover the writes, run `kvstore restore \
+         {location} --history {history} --data-dir NEW_DIR`. Until you run `kvstore archive \
+         discard {location} --history {history}`, nothing is deleted from the archive"
     )
 }
 
-/// Deletes the expired objects and removes them from the scan. They are removed even after an error, because any of them may be gone.
+/// Deletes the expired objects and removes them from the scan. They are removed even after an
+/// error, because any of them may be gone.
 async fn delete_expired(
     context: &ArchiverContext,
     store: &str,
@@ -226,13 +233,16 @@ async fn delete_expired(
         .cloned()
         .collect();
     if let objects @ 1.. = deleted? {
-        tracing::info!(objects, "expired objects were deleted from the archive");
+        tracing::info!(objects, "deleted expired objects from the archive");
     }
     Ok(())
 }
 
-/// The time from which retention counts back. Soon after startup the clock may be wrong, so this is the time of an upload that is at least
-/// that much older than the newest one. A process that never runs for long therefore still deletes what had expired during its last run.
+/// Returns the time from which the retention period is measured.
+///
+/// The clock may be wrong shortly after startup. Until `CLOCK_TRUST_DELAY` has passed, this uses
+/// the time of an upload that is at least that much older than the newest upload. A process that
+/// always restarts before then still deletes the objects that had expired during its previous run.
 fn trusted_now(context: &ArchiverContext, own: &History<'_>) -> Option<Timestamp> {
     let clock = &context.options.clock;
     let now = clock.now().min(clock.wall());

@@ -1,22 +1,23 @@
-//! `Backoff`: exponential waits between the attempts of a step that fails.
+//! Exponential backoff between the attempts of a failing step.
 
 use std::time::{Duration, Instant};
 
 use super::context::ArchiverContext;
 use crate::limits::{RETRY_WAIT_MAX, RETRY_WAIT_MIN, STOP_RETRY_WAIT};
 
-/// The longest wait, as a multiple of how far the archive may be behind.
+/// The maximum delay, as a multiple of the upload interval.
 const WAIT_MAX_FACTOR: u32 = 6;
 
 #[derive(Default)]
 pub(super) struct Backoff {
     failures: u32,
-    /// The last failure, and the wait after it.
+    /// The time of the last failure and the delay that follows it.
     wait: Option<(Instant, Duration)>,
 }
 
 impl Backoff {
-    /// Notes a failure. Gives the wait in seconds, which is at least `least`; `None` during a stop, which reports its last failure itself.
+    /// Records a failure and returns the delay in seconds for logging. The delay is at least
+    /// `minimum`. Returns `None` during shutdown, because the shutdown code logs the last failure.
     pub(super) fn fail(&mut self, context: &ArchiverContext, minimum: Duration) -> Option<u64> {
         let interval = context.options.every;
         let doubled = RETRY_WAIT_MIN.min(interval).saturating_mul(1 << self.failures.min(16));

@@ -1,4 +1,4 @@
-//! `ArchiverContext`: what the parts of the archiver share.
+//! The options and state that the archiver's tasks share.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -15,15 +15,16 @@ use crate::{
     limits::{STOP_TICK, TICK_MAX},
 };
 
-/// How a store is archived.
+/// The configuration of the archiver.
 #[derive(Clone)]
 pub struct ArchiverOptions {
-    /// How far the archive may be behind.
+    /// The upload interval, which bounds how far the archive lags behind the store.
     pub every: Duration,
-    /// The retention period. If it is `None`, the period that is recorded in the archive applies, or else the default.
+    /// The retention period. If it is `None`, the period that is recorded in the archive applies,
+    /// or else the default.
     pub keep: Option<Duration>,
     pub check_database: CheckDatabase,
-    /// Log that is on its way is taken out of this.
+    /// The memory budget from which log uploads reserve their buffers.
     pub budget: Budget,
     pub clock: Arc<dyn Clock>,
 }
@@ -33,13 +34,14 @@ pub(super) struct ArchiverContext {
     pub(super) source: Arc<dyn ArchiveSource>,
     pub(super) options: ArchiverOptions,
     pub(super) status: Mutex<ArchiverStatus>,
-    /// This lock is held during each scan and verification and while a snapshot is published, so that none of them sees half of another.
+    /// This lock is held during each scan and verification, and while a snapshot is published, so
+    /// that none of these operations observes another one in progress.
     pub(super) expected: tokio::sync::Mutex<ExpectedObjects>,
-    /// When the archiver was started, by the clock that does not jump.
+    /// The start time of the archiver, according to the monotonic store clock.
     pub(super) started: Timestamp,
-    /// The server stops: the rest is uploaded.
+    /// Canceled when the server shuts down, to upload the remaining log.
     pub(super) finish: CancellationToken,
-    /// All work ends.
+    /// Canceled to stop all work immediately.
     pub(super) abort: CancellationToken,
 }
 
@@ -49,7 +51,8 @@ impl ArchiverContext {
         source: Arc<dyn ArchiveSource>,
         options: ArchiverOptions,
     ) -> Self {
-        // Health must not show a leader without its archive, before its thread has begun.
+        // Start with an active status on a leader, so that health reports the archive even before
+        // the archiver thread runs.
         let status = if source.role() == kvstore_storage::ArchiveRole::Leader {
             ArchiverStatus::for_new_session()
         } else {
@@ -75,7 +78,7 @@ impl ArchiverContext {
             .unwrap_or(Duration::from_secs(ARCHIVE_KEEP_SECONDS_DEFAULT))
     }
 
-    /// Whether this store's data includes a record.
+    /// Returns whether this store's data includes a record.
     pub(super) fn is_local(&self, record: RecordId) -> bool {
         let is_archived = self.status.lock().archived.is_some_and(|last| {
             last.incarnation == record.incarnation && record.number <= last.number
@@ -89,7 +92,7 @@ impl ArchiverContext {
         (self.options.every / 10).min(TICK_MAX)
     }
 
-    /// Waits until it is time to look again: a moment only, once the server stops.
+    /// Sleeps until the next poll. The interval is much shorter during shutdown.
     pub(super) async fn tick(&self) {
         if self.finish.run_until_cancelled(tokio::time::sleep(self.tick_interval())).await.is_none()
         {
@@ -109,5 +112,6 @@ impl ArchiverContext {
 }
 
 pub(super) fn report_progress_file_error(error: &io::Error) {
-    tracing::warn!(%error, "the file ARCHIVE can't be written: the next start holds more log than needed, or asks the storage first");
+    tracing::warn!(%error, "cannot write the ARCHIVE file in the data directory; the next startup \
+        will retain more log than necessary or wait for the object store");
 }

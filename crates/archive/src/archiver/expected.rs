@@ -1,4 +1,4 @@
-//! Describes what the last scan found, in a form that a few cheap requests can verify.
+//! Summarizes the result of the last scan so that a few cheap requests can verify it.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -11,21 +11,25 @@ use crate::{history::History, object::ArchiveObject, scan::ArchiveScan};
 
 #[derive(Default)]
 pub(super) struct ExpectedObjects {
-    /// The newest usable manifest, its oldest file, and the first log object after it. A rule that deletes by age removes these first.
+    /// The newest usable manifest, its oldest file, and the first log object after it. A lifecycle
+    /// rule that deletes by age would remove these first.
     pub(super) required: Vec<String>,
-    /// The last object of each history with writes that this store lacks. It disappears when an operator discards that history.
+    /// The last object of each history with writes that this store lacks. It disappears when an
+    /// operator discards that history.
     pub(super) diverged: Vec<String>,
     pub(super) stores: HashSet<Arc<str>>,
     /// The first record of the newest log object of this store that has been verified.
     pub(super) log_from: u64,
-    /// The other store that was written last, which is usually the origin of a restored store, and its next record.
+    /// The most recently written other store, which is usually the origin of a restored store, and
+    /// the number of its next record.
     pub(super) other_log: Option<(Arc<str>, u64)>,
-    /// The last record of each run.
+    /// The last record number of each writer incarnation.
     run_ends: HashMap<u64, u64>,
 }
 
 impl ExpectedObjects {
-    /// `own` is the history that contains `record`, with the newest usable snapshot before that record.
+    /// Builds the summary from a scan. `own` is the history that contains `record`, with the newest
+    /// usable snapshot before that record.
     pub(super) fn from_scan(
         scan: &ArchiveScan,
         store: &Arc<str>,
@@ -82,7 +86,7 @@ impl ExpectedObjects {
         }
     }
 
-    /// Whether an object contains records that were not in the archive at the last scan.
+    /// Returns whether an object contains records that were not in the archive at the last scan.
     pub(super) fn is_new(&self, object: &ArchiveObject) -> bool {
         self.run_ends.get(&object.last.incarnation).is_none_or(|end| object.last.number > *end)
     }

@@ -1,4 +1,5 @@
-//! Uploads of the log: one object at a time, in order, each repeated until it is stored. Where the log has been purged, a gap is marked.
+//! Uploads the log in order, one object at a time, and retries each upload until it succeeds. If
+//! the required log has been purged, writes a gap marker instead.
 
 use std::{
     sync::Arc,
@@ -20,28 +21,31 @@ use crate::{
     object::{ArchiveObject, ObjectKind},
 };
 
-/// So much of the time that the archive may be behind is left for the upload itself.
+/// The part of the upload interval that is reserved for the upload itself.
 const UPLOAD_TIME_MAX: Duration = Duration::from_millis(1_500);
 
 struct LogUploader<'a> {
     context: &'a ArchiverContext,
     store: &'a Arc<str>,
     cursor: ArchiveCursor,
-    /// Whether the last note could not be written.
+    /// Whether the last attempt to save the archive position locally failed.
     save_failed: bool,
-    /// The memory for one upload. It is kept while there is a backlog, because under overload requests would take it in between
-    /// and force small uploads just when the log grows fastest.
+    /// The memory reservation for one upload. It is kept while there is a backlog. Otherwise,
+    /// requests could take the memory under overload and force small uploads just when the log
+    /// grows fastest.
     memory: Option<Reservation>,
 }
 
-/// Uploads the log. Returns once the server stops and a restore has all.
+/// Uploads the log continuously. Returns once the server is shutting down and all writes can be
+/// restored.
 pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, cursor: ArchiveCursor) {
     let period = context.options.every - (context.options.every / 4).min(UPLOAD_TIME_MAX);
     let mut uploader = LogUploader { context, store, cursor, save_failed: false, memory: None };
     let (started, mut last_upload, mut backoff) =
         (Instant::now(), None::<Instant>, Backoff::default());
     loop {
-        // In this order: what is seen to be archived was written before.
+        // Read the time and byte count before the end of the log, so that archiving up to that end
+        // covers everything written before them.
         let (is_finishing, checked_at, written_bytes) =
             (context.finish.is_cancelled(), Instant::now(), context.source.written_bytes());
         let (end, archived) = (context.source.last_applied().0.number, uploader.cursor.0.number);
@@ -53,7 +57,9 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
                     return;
                 }
             }
-            // Log without a snapshot restores nothing, and would keep a place from being empty: a small store's snapshot goes first.
+            // Without a snapshot, log objects cannot be restored but still make the location
+            // non-empty. Delay the first log upload so that a small store can upload its snapshot
+            // first.
             let last = last_upload.or(status.base.is_none().then_some(started));
             let has_full_object =
                 written_bytes.saturating_sub(status.archived_bytes) >= LOG_OBJECT_BYTES;
@@ -77,7 +83,8 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
                         backoff = Backoff::default();
                     }
                     if let Some(next_try_in_seconds) = backoff.fail(context, Duration::ZERO) {
-                        tracing::error!(%error, next_try_in_seconds, "the log can't be archived; it is held meanwhile");
+                        tracing::error!(%error, next_try_in_seconds, "failed to archive the log; \
+                            retaining it until the upload succeeds");
                     }
                     context.status.lock().log_problem = Some(error.to_string());
                 }
@@ -92,7 +99,8 @@ impl LogUploader<'_> {
     async fn upload_until(&mut self, end: u64) -> Result<(), ArchiveError> {
         while self.cursor.0.number < end {
             self.upload_next().await?;
-            // Health, snapshots and the stop have their turn, also where the storage never makes this wait.
+            // Yield so that health updates, snapshots and shutdown can proceed even if the object
+            // store never blocks.
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -100,7 +108,8 @@ impl LogUploader<'_> {
 
     async fn upload_next(&mut self) -> Result<(), ArchiveError> {
         let ArchiverContext { archive, source, options, .. } = self.context;
-        // Records and their compressed form are in memory together.
+        // Reserve twice the size, because the records and the compressed object are in memory at
+        // the same time.
         let bytes_max = LOG_OBJECT_BYTES.min(options.budget.limit() / 8);
         self.memory = self.memory.take().or_else(|| options.budget.reserve(2 * bytes_max));
         let records = match source.read_after(
@@ -121,7 +130,8 @@ impl LogUploader<'_> {
         };
         contents.shrink_to_fit();
         if let Some(memory) = self.memory.as_mut().filter(|_| bytes < bytes_max) {
-            // There is no backlog, so only the compressed object needs memory until it has been sent.
+            // There is no backlog, so only the compressed object needs memory until it has been
+            // sent.
             let _ = memory.resize(memory.bytes().min(contents.len() as u64));
         }
         archive.put(object.to_string(), contents.into()).await?;
@@ -133,7 +143,7 @@ impl LogUploader<'_> {
         Ok(())
     }
 
-    /// Goes on at the end of the log, once the archive says so.
+    /// Writes a gap marker and then continues from the end of the log.
     async fn mark_gap(&mut self, cause: &EngineError) -> Result<(), ArchiveError> {
         let (source, (before, position)) = (&self.context.source, self.cursor);
         let (written_bytes, (end, end_position)) = (source.written_bytes(), source.last_applied());
@@ -148,7 +158,8 @@ impl LogUploader<'_> {
             tracing::error!(
                 after_revision = position.revision.0,
                 corruption,
-                "the archive has a gap: the log does not reach back to its end. A snapshot follows; moments in between can't be restored"
+                "the archive has a gap because the required log is no longer available; a new \
+                 snapshot will be taken, and points in time within the gap cannot be restored"
             );
         }
         let marker = ArchiveObject::new(self.store, ObjectKind::Gap { before }, end, end_position);
@@ -174,7 +185,7 @@ impl LogUploader<'_> {
         let mut status = status.lock();
         status.archived = Some(stored.last);
         if status.log_problem.take().is_some() {
-            tracing::info!("the log is archived again");
+            tracing::info!("log archiving has resumed");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! `Archiver`: writes the archive of a running store, on a thread of its own, for as long as this
-//! node is the one that does.
+//! Writes the archive of a running store on a dedicated thread. In a cluster, a node only archives
+//! while it is the leader.
 //!
-//! A session begins with a scan of the archive (`resume.rs`). Three tasks then run concurrently:
+//! A session starts with a scan of the archive (`resume.rs`). Three tasks then run concurrently:
 //! one uploads the log (`log_upload.rs`), one takes snapshots and runs retention (`schedule.rs`),
 //! and one verifies that the archive is still intact (`verify.rs`).
 
@@ -43,12 +43,12 @@ use crate::{
     object::ArchiveObject,
 };
 
-/// The object by which the first start finds out whether it may write, read and delete.
+/// The object that the first startup uses to test its write, read and delete permissions.
 const PROBE: &str = "kvstore-first-start";
-/// How long cancelled work may take to let go of the store.
+/// How long to wait for canceled work to release the store.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The handle of the archive's thread, which ends with it.
+/// The handle of the archiver thread. Dropping it stops the thread.
 pub struct Archiver {
     context: Arc<ArchiverContext>,
     exited: oneshot::Receiver<()>,
@@ -56,10 +56,11 @@ pub struct Archiver {
 }
 
 impl Archiver {
-    /// Begins to archive. Only the first start with a place waits for the storage.
+    /// Starts archiving. Only the first startup with a given location waits for the object store.
     ///
     /// # Errors
-    /// At the first start: the storage refuses or does not answer, or the place holds another store.
+    /// On the first startup, returns an error if the object store is unreachable or rejects a
+    /// request, or if the location contains the archive of a different store.
     pub async fn start(
         archive: Archive,
         source: Arc<dyn ArchiveSource>,
@@ -75,7 +76,8 @@ impl Archiver {
             oneshot::channel(),
         );
         let thread_context = Arc::clone(&context);
-        // Reading, compressing and signing would hold up the requests of an async worker.
+        // Use a dedicated thread, because reading, compressing and signing would block the requests
+        // on an async worker.
         let work = move || {
             runtime.block_on(run(thread_context));
             let _ = exit_sender.send(());
@@ -93,7 +95,8 @@ impl Archiver {
         Arc::new(Control(Arc::downgrade(&self.context)))
     }
 
-    /// Uploads the rest within a time, logs what is missing, and ends. Returns whether a restore has all.
+    /// Uploads the remaining log within the given time and stops the archiver. Returns whether all
+    /// writes are archived, and logs an error if they are not.
     pub async fn stop(mut self, time_limit: Duration) -> bool {
         self.context.finish.cancel();
         let is_in_time = timeout(time_limit, &mut self.exited).await.is_ok();
@@ -108,7 +111,8 @@ impl Archiver {
             behind_seconds = behind.as_secs(),
             last_revision = self.context.source.last_applied().1.revision.0,
             problem,
-            "the archive lacks the last writes; the next start with it uploads them"
+            "the last writes were not archived; they will be uploaded at the next startup with \
+             this archive"
         );
         false
     }
@@ -127,10 +131,12 @@ impl ArchiveControl for Control {
     }
 }
 
-/// Refuses a place as the first start of a store would. `names`: the store's, and those of the stores that it was made from. Writes nothing.
+/// Runs the checks of a first startup with this location, without writing anything. `names`
+/// contains the name of the store and of the stores that it was restored from.
 ///
 /// # Errors
-/// The storage refuses or does not answer, or the place holds another store.
+/// Returns an error if the object store is unreachable or rejects a request, or if the location
+/// contains the archive of a different store.
 pub async fn validate_location(archive: &Archive, names: &[String]) -> Result<(), ArchiveError> {
     let objects = archive.list_merged().await?;
     reject_other_application(archive, &objects).await?;
@@ -143,7 +149,8 @@ async fn reject_other_application(
 ) -> Result<(), ArchiveError> {
     if objects.is_empty() && archive.has_files().await? && !archive.exists(MARKER).await? {
         return Err(ArchiveError::Rejected(format!(
-            "{} is not a kvstore archive, but it already contains objects under files/; set --archive to an unused path",
+            "{} is not a kvstore archive, but it already contains objects under files/; set \
+             --archive to an unused path",
             archive.location()
         )));
     }
@@ -156,12 +163,14 @@ async fn initialize_location(
 ) -> Result<(), ArchiveError> {
     let objects = archive.list_merged().await?;
     reject_other_application(archive, &objects).await?;
-    // A node that has yet to join its cluster can't tell. Its session will.
+    // A node that has not joined its cluster yet has no store name. Its first session performs this
+    // check instead.
     if let Some(store) = source.name() {
         resume::reject_other_store(archive, &objects, &resume::names(&store, source))?;
     }
     archive.put(PROBE.into(), Bytes::new()).await?;
-    // Another node that starts at the same time may delete the probe first. A "not found" response still proves the permission to read.
+    // Another node that starts at the same time may delete the probe first. A "not found" response
+    // still proves the permission to read.
     let read = archive.exists(PROBE).await;
     archive.delete(vec![PROBE.into()]).await?;
     read?;
@@ -170,7 +179,9 @@ async fn initialize_location(
     Ok(())
 }
 
-/// Until a node is part of a cluster each of its starts is a first one: it must not form a new cluster over the archive of a lost one.
+/// Records that this store uses the location. This is deferred until the node has joined a cluster,
+/// so that every earlier startup checks the archive and cannot bootstrap a new cluster over the
+/// archive of a lost one.
 fn record_location(archive: &Archive, source: &dyn ArchiveSource) {
     if archive.is_new_to(source)
         && source.name().is_some()
@@ -201,7 +212,7 @@ async fn run(context: Arc<ArchiverContext>) {
 
 #[derive(PartialEq, Eq)]
 enum SessionEnd {
-    /// The server stops, and the archive has all.
+    /// The server is shutting down, and all writes are archived.
     Finished,
     Interrupted,
 }
@@ -221,7 +232,8 @@ async fn session(context: &Arc<ArchiverContext>, store: Arc<str>) -> SessionEnd 
             cancel.cancel();
             finished
         };
-        // A snapshot is waited for: it holds a checkpoint, and the store.
+        // Wait for a snapshot in progress instead of dropping it, because it holds a checkpoint and
+        // a reference to the store.
         tokio::join!(
             log,
             run_snapshot_schedule(context, &store, &cancel),

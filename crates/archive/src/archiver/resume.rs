@@ -1,5 +1,6 @@
-//! The beginning of a session: from which record the log goes on. The archive is believed, not the store's note: objects may have been deleted,
-//! another node may have written them, and the data directory may be an older copy.
+//! Determines the record from which a new session resumes uploading. The content of the archive
+//! takes precedence over the position saved in the data directory, because objects may have been
+//! deleted, another node may have uploaded some, or the data directory may have been rolled back.
 
 use std::{
     cmp::Reverse,
@@ -22,15 +23,15 @@ use crate::{
     scan::ArchiveScan,
 };
 
-/// The last archived record, and the position after it.
+/// The last archived record and the store position after it.
 pub(super) type ArchiveCursor = (RecordId, Position);
 
-/// Log that is read to find the time of the first write in it.
+/// The amount of log to read when looking for the timestamp of the first unarchived write.
 const FIRST_WRITE_BYTES_MAX: u64 = 4 << 10;
 
-/// Lists the archive until that succeeds.
+/// Scans the archive, retrying until it succeeds, and returns the cursor to resume from.
 pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> ArchiveCursor {
-    // Until the storage answers, the store's note is all there is to go by.
+    // Until the object store responds, rely on the position saved in the data directory.
     let points = context.source.resume_points();
     context.source.retain_after(points.iter().map(|point| point.number).min().unwrap_or_default());
     if let Some(time) = points.first().and_then(|saved| first_write_after(context, *saved).ok()?) {
@@ -42,7 +43,8 @@ pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> Archi
             Ok(cursor) => return cursor,
             Err(error) => {
                 if let Some(next_try_in_seconds) = backoff.fail(context, Duration::ZERO) {
-                    tracing::error!(%error, next_try_in_seconds, "the archive can't be opened; the log is held meanwhile");
+                    tracing::error!(%error, next_try_in_seconds, "cannot open the archive; \
+                        retaining the log until it is available");
                 }
                 context.status.lock().log_problem = Some(error.to_string());
                 backoff.wait(context).await;
@@ -59,9 +61,10 @@ async fn attempt(
     let objects = archive.list_merged().await?;
     let is_emptied = objects.is_empty() && !archive.exists(MARKER).await?;
     if is_emptied && archive.is_directory() {
-        let advice = "mount it, or to begin again remove the file ARCHIVE from the data directory and restart";
+        let advice = "mount it, or start a new archive by removing the ARCHIVE file from the data \
+            directory and restarting";
         return Err(ArchiveError::Rejected(format!(
-            "{} is empty, though this store's archive was begun there; {advice}",
+            "{} is empty, although this store has been archived there before; {advice}",
             archive.location()
         )));
     }
@@ -75,7 +78,8 @@ async fn attempt(
     source.retain_after(cursor.0.number);
     let findings = Findings::compare(context, &scan, cursor.0).await?;
     let mut expected = context.expected.lock().await;
-    // A start must not set the lag back, or a server that restarts often would never raise the alert.
+    // A restart must not reset the lag, or a server that restarts often would never trigger the
+    // alert.
     let unarchived_since = first_write_after(context, cursor.0).unwrap_or(Some(cursor.1.stamp));
     let mut status = context.status.lock();
     status.caught_up =
@@ -91,20 +95,21 @@ async fn attempt(
             location = archive.location(),
             store,
             record = cursor.0.number,
-            "a new archive is begun"
+            "starting a new archive"
         );
     } else {
         tracing::info!(
             location = archive.location(),
             store,
             record = cursor.0.number,
-            "the archive goes on"
+            "resuming the archive"
         );
     }
     Ok(cursor)
 }
 
-/// The last time to which the history with this record can be restored, or the time when it began if it cannot be restored at all.
+/// Returns the latest time to which the history with this record can be restored, or its start time
+/// if it cannot be restored at all.
 fn restorable_until(scan: &ArchiveScan, record: RecordId) -> Option<Timestamp> {
     let histories = histories(&scan.objects);
     let own = histories.iter().find(|history| history.contains(record))?;
@@ -120,10 +125,10 @@ fn first_write_after(
     Ok(records.iter().find_map(|record| Some(record.position?.stamp)))
 }
 
-/// A store time as an instant that is not in the future.
+/// Converts a store clock timestamp to an `Instant` that is not in the future.
 fn instant_of(context: &ArchiverContext, time: Timestamp) -> Instant {
     let micros = context.options.clock.now().as_micros().saturating_sub(time.as_micros());
-    // A store without a write has no time.
+    // A store that has never been written has the timestamp zero.
     let age = Duration::from_micros(if time == Timestamp::ZERO {
         0
     } else {
@@ -132,7 +137,8 @@ fn instant_of(context: &ArchiverContext, time: Timestamp) -> Instant {
     Instant::now().checked_sub(age).unwrap_or_else(Instant::now)
 }
 
-/// Refuses a place that has objects, and none of this store or of one that it was made from.
+/// Rejects a non-empty location that contains no objects of this store or of a store that it was
+/// restored from.
 pub(super) fn reject_other_store(
     archive: &Archive,
     objects: &[ArchiveObject],
@@ -149,7 +155,7 @@ pub(super) fn reject_other_store(
     }
 }
 
-/// The name of a store, and those of the stores that it was made from.
+/// Returns the name of this store and of the stores that it was restored from.
 pub(super) fn names(store: &str, source: &dyn ArchiveSource) -> Vec<String> {
     source.origins().into_iter().chain([store.to_owned()]).collect()
 }
@@ -158,8 +164,9 @@ fn belongs_to(object: &ArchiveObject, names: &[String]) -> bool {
     names.iter().any(|name| *object.store == **name)
 }
 
-/// The last record that both the archive and the log have. Without one, the end of what this store archived before, so that the gap after it
-/// is marked; without that, the end of the log.
+/// Returns the last record that exists in both the archive and the local log. If there is none,
+/// returns the last record that this store archived earlier, so that the following gap gets a
+/// marker. If there is none of those either, returns the end of the log.
 fn find_cursor(
     objects: &[ArchiveObject],
     store: &str,
@@ -173,7 +180,8 @@ fn find_cursor(
             *known = object;
         }
     }
-    // Only the ends of objects are gone on from in a cluster, whose records may lack a position.
+    // Records in a cluster may lack a position, but a cluster only resumes from the end of an
+    // object, whose position is known.
     let known = |point: RecordId| {
         objects.iter().filter(|object| object.covers(point)).min_by_key(|object| object.last.number)
     };
@@ -192,7 +200,8 @@ fn find_cursor(
             Err(error) => return Err(ArchiveError::local(error)),
         }
     }
-    // An origin's later records are not part of this store. Marking the gap after them would hide that this store lacks them.
+    // An origin's later records are not part of this store. Marking the gap after them would hide
+    // that this store lacks them.
     let is_inherited = |object: &&ArchiveObject| {
         source.inherited_until(&object.store).is_some_and(|last| object.last.number <= last)
     };

@@ -1,8 +1,9 @@
 //! Decides when to take a snapshot and when to run retention.
 //!
-//! A snapshot is due if this store has no usable one, after a day with writes, once the log is large compared with the data, and on
-//! request. Retention runs with the scan that follows each snapshot, and with periodic scans. Those are more frequent while uploads
-//! fail, because the object store may be full.
+//! A snapshot is due if this store has no usable one, after a day with writes, once the log is
+//! large compared with the data, and on request. Retention runs with the scan that follows each
+//! snapshot, and with periodic scans. Those are more frequent while uploads fail, because the
+//! object store may be full.
 
 use std::{
     sync::Arc,
@@ -34,7 +35,8 @@ enum Trigger {
     Other,
 }
 
-/// Runs until it is cancelled and has released its checkpoint.
+/// Takes snapshots and runs retention until it is canceled. Releases any checkpoint before it
+/// returns.
 pub(super) async fn run_snapshot_schedule(
     context: &Arc<ArchiverContext>,
     store: &Arc<str>,
@@ -52,7 +54,8 @@ pub(super) async fn run_snapshot_schedule(
             let status = context.status.lock();
             (status.gaps, status.snapshot_requests)
         };
-        // A new gap marker proves that the object store works again, and an operator's request should not wait.
+        // A new gap marker proves that the object store works again, and an operator's request
+        // should not wait.
         if std::mem::replace(&mut events, latest_events) != latest_events {
             backoff = Backoff::default();
         }
@@ -72,7 +75,8 @@ pub(super) async fn run_snapshot_schedule(
             Some(taken)
         } else if !is_confirmed && !context.finish.is_cancelled() {
             let confirmed = cancel.run_until_cancelled(confirm(context, store)).await;
-            // The backoff ends only here, so that an object store that loses its objects does not receive one snapshot after another.
+            // Reset the backoff only after confirmation, so that an object store that loses objects
+            // does not receive snapshots in a tight loop.
             if matches!(confirmed, Some(Ok(()))) {
                 (is_confirmed, backoff, scans.last) = (true, Backoff::default(), now);
             }
@@ -85,14 +89,16 @@ pub(super) async fn run_snapshot_schedule(
             None => drop(cancel.run_until_cancelled(context.tick()).await),
             Some(Ok(())) => context.status.lock().snapshot_problem = None,
             Some(Err(error)) => {
-                // Reading all tables again and again would take the disk from requests.
+                // Wait at least as long as the attempt took, because repeatedly reading all SST
+                // files would starve requests of disk bandwidth.
                 let minimum = if backoff.failures() == 0 {
                     Duration::ZERO
                 } else {
                     started.elapsed().min(SNAPSHOT_RETRY_WAIT_MAX)
                 };
                 if let Some(next_try_in_seconds) = backoff.fail(context, minimum) {
-                    tracing::error!(%error, next_try_in_seconds, "an archive snapshot failed; the earlier snapshots are unchanged");
+                    tracing::error!(%error, next_try_in_seconds, "an archive snapshot failed; the \
+                        earlier snapshots are unchanged");
                 }
                 context.status.lock().snapshot_problem = Some(error.to_string());
             }
@@ -102,7 +108,7 @@ pub(super) async fn run_snapshot_schedule(
 
 struct PeriodicScans {
     last: Timestamp,
-    /// The wait that applies while something fails.
+    /// The interval between scans while something is failing.
     retry_wait: Duration,
     has_failed: bool,
 }
@@ -161,7 +167,8 @@ fn snapshot_trigger(
     if context.finish.is_cancelled() {
         return None;
     }
-    // One that was taken by a clock far ahead counts as old.
+    // A snapshot whose timestamp is far in the future was taken with a wrong clock, so treat it as
+    // old.
     let is_old = base
         .newest
         .taken()

@@ -1,6 +1,9 @@
-//! Taking a snapshot: a checkpoint, its check, the files that the place lacks, the log up to it, and last its list.
+//! Takes an archive snapshot. This creates a checkpoint, checks it for corruption, uploads the
+//! files that the archive lacks, waits until the log is archived up to the checkpoint, and finally
+//! writes the manifest.
 //!
-//! All files are hashed each time, so a table that has changed on disk gets another name.
+//! Every file is hashed for every snapshot, so an SST file that has changed on disk is stored under
+//! a new name.
 
 use std::{pin::pin, sync::Arc};
 
@@ -26,7 +29,7 @@ use crate::{
     object::{ArchiveObject, ObjectKind},
 };
 
-const CANCELED: &str = "the snapshot was cut short";
+const CANCELED: &str = "the snapshot was canceled";
 
 /// A snapshot whose files have been uploaded, but whose manifest has not.
 struct UploadedSnapshot {
@@ -42,7 +45,7 @@ pub(super) async fn take_snapshot(
     cancel: &CancellationToken,
 ) -> Result<(), ArchiveError> {
     let canceled = || ArchiveError::local(CANCELED);
-    // First, since it fails soonest where the storage is away.
+    // List the files first, because that fails fastest if the object store is unavailable.
     let stored =
         cancel.run_until_cancelled(context.archive.list_files()).await.ok_or_else(canceled)??;
     let (gaps, log_bytes, requests) = {
@@ -55,7 +58,8 @@ pub(super) async fn take_snapshot(
         .run_until_cancelled(wait_for_log(context, &snapshot, gaps))
         .await
         .ok_or_else(canceled)??;
-    // A scan that began before the manifest existed would report an older snapshot as the newest one.
+    // A scan that began before the manifest existed would report an older snapshot as the newest
+    // one.
     let _no_scan =
         cancel.run_until_cancelled(context.expected.lock()).await.ok_or_else(canceled)?;
     cancel
@@ -67,7 +71,7 @@ pub(super) async fn take_snapshot(
         revision = snapshot.position.revision.0,
         files = manifest.files.len(),
         bytes,
-        "a snapshot is in the archive"
+        "archived a snapshot"
     );
     let mut status = context.status.lock();
     if status.gaps == gaps && !status.has_open_gap {
@@ -79,7 +83,8 @@ pub(super) async fn take_snapshot(
     Ok(())
 }
 
-/// A checkpoint keeps tables on disk that compaction has replaced, so it is dropped once the disk is down to its floor.
+/// Uploads the files of a checkpoint, but aborts if free disk space falls to the threshold, because
+/// a checkpoint retains SST files that compaction has replaced.
 async fn upload_files_unless_disk_is_low(
     context: &Arc<ArchiverContext>,
     store: &Arc<str>,
@@ -101,13 +106,14 @@ async fn upload_files_unless_disk_is_low(
             () = context.tick() => if context.source.is_low_on_space() {
                 stop.cancel();
                 work.await;
-                return Err(ArchiveError::local("the disk is down to --free-space-floor-mb, so the snapshot is put off; free some space"));
+                return Err(ArchiveError::local("the snapshot was postponed because free disk \
+                    space has reached --free-space-floor-mb; free up some space"));
             }
         }
     }
 }
 
-/// Blocks.
+/// Creates a checkpoint, checks it and uploads its new files. This blocks the calling thread.
 fn upload_files(
     context: &ArchiverContext,
     store: &Arc<str>,
@@ -118,16 +124,19 @@ fn upload_files(
     let (checkpoint, last, mut position) =
         context.source.checkpoint().map_err(ArchiveError::local)?;
     if position.stamp == Timestamp::ZERO {
-        // A store without a write has no time of its own.
+        // A store that has never been written has no timestamp, so use the time of the snapshot.
         position.stamp = taken_at;
     }
     let mut throttle = IoThrottle::new(READ_BYTES_PER_SECOND, stop.clone());
     match first_finding(context.options.check_database, checkpoint.path(), &mut throttle) {
         _ if throttle.is_cancelled() => return Err(ArchiveError::local(CANCELED)),
         Some(Finding { location, description: what, .. }) => {
-            let advice = "Look at the disk of the data (dmesg), and restore the archive into a new directory; keep this one for the writes that are not archived";
+            let advice = "Check the data disk (dmesg) and restore the archive into a new \
+                directory. Keep the current directory, because it contains the writes that are \
+                not archived";
             return Err(ArchiveError::Local(format!(
-                "the store is damaged, so no snapshot is taken: {location}: {what}. {advice}"
+                "cannot take a snapshot because the store is corrupt: {location}: {what}. \
+                 {advice}"
             )));
         }
         None => {}
@@ -166,7 +175,8 @@ fn upload_files(
     })
 }
 
-/// Waits until the archived log reaches the snapshot. `gaps` is the number of gaps before its checkpoint was taken.
+/// Waits until the archived log reaches the snapshot. `gaps` is the number of gaps at the time of
+/// the checkpoint.
 async fn wait_for_log(
     context: &ArchiverContext,
     snapshot: &ArchiveObject,
@@ -176,7 +186,9 @@ async fn wait_for_log(
         {
             let mut status = context.status.lock();
             if status.gaps != gaps || status.has_open_gap {
-                return Err(ArchiveError::local("the log got a gap while the snapshot was taken"));
+                return Err(ArchiveError::local(
+                    "a gap occurred in the log while the snapshot was being taken",
+                ));
             }
             if status.archived.is_some_and(|archived| archived.number >= snapshot.last.number) {
                 return Ok(());

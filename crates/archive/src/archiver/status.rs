@@ -1,4 +1,4 @@
-//! `ArchiverStatus`: how far a session has come, and what health and metrics make of that.
+//! Tracks the progress of an archiver session and derives the health status and metrics from it.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ const BEHIND_BYTES: &str = "kvstore_archive_behind_bytes";
 const PROBLEM: &str = "kvstore_archive_problem";
 const LAST_SNAPSHOT: &str = "kvstore_archive_last_snapshot_timestamp_seconds";
 
-/// The names of the problems in health and in the metric, in the order of
+/// The names of the problem kinds in the health response and the metric, in the order of
 /// [`ArchiverStatus::problems`].
 const PROBLEM_KINDS: [&str; 8] = [
     "upload",
@@ -29,30 +29,31 @@ const PROBLEM_KINDS: [&str; 8] = [
     "missing_writes",
     "retention",
 ];
-const DELETED: &str = "objects that a restore needs were deleted from the archive, so earlier points in time may be lost. A new snapshot \
-    replaces them. Remove the lifecycle rule or job that deleted them. For a directory, check that it is mounted";
+const DELETED: &str = "objects that a restore needs were deleted from the archive, so earlier \
+    points in time may be lost. A new snapshot replaces them. Remove the lifecycle rule or job \
+    that deleted them. For a directory, check that it is mounted";
 
 #[derive(Default)]
 pub(super) struct ArchiverStatus {
-    /// `None` between sessions.
+    /// The start time of the session, or `None` between sessions.
     started: Option<Instant>,
-    /// The archive has all log that was written before this.
+    /// All log written before this time has been archived.
     pub(super) caught_up: Option<Instant>,
-    /// The last archived record; `None` until the archive was listed.
+    /// The last archived record, or `None` until the archive has been listed.
     pub(super) archived: Option<RecordId>,
-    /// How much of what was appended to the log since its opening is archived.
+    /// How many of the bytes appended since the log was opened have been archived.
     pub(super) archived_bytes: u64,
-    /// What the log goes on from.
+    /// The snapshots from which the latest state can be restored.
     pub(super) base: Option<BaseSnapshots>,
-    /// Since when writes can't be restored for want of that.
+    /// The time since which writes cannot be restored because there is no base snapshot.
     pub(super) no_base_since: Option<Instant>,
-    /// Log since the last snapshot.
+    /// The size of the log since the last snapshot.
     pub(super) log_bytes: u64,
-    /// Gaps that were marked in this session.
+    /// The number of gap markers written in this session.
     pub(super) gaps: u64,
-    /// A gap is found, and not marked yet.
+    /// Whether a gap was detected but its marker has not been written yet.
     pub(super) has_open_gap: bool,
-    /// A snapshot waits until the log is archived up to this record.
+    /// The record that a pending snapshot needs the archived log to reach.
     pub(super) awaited: u64,
     pub(super) log_problem: Option<String>,
     pub(super) snapshot_problem: Option<String>,
@@ -62,9 +63,10 @@ pub(super) struct ArchiverStatus {
     pub(super) loss: Option<String>,
     /// Describes archived writes that this store lacks.
     pub(super) missing_writes: Option<String>,
-    /// When the archive was last found to have lost its label or its newest snapshot.
+    /// The last time that the archive's marker or newest snapshot was found to be missing.
     deletion_found: Option<Instant>,
-    /// The number of snapshots that operators have requested, and how many of those requests a later snapshot has satisfied.
+    /// The number of snapshots that operators have requested, and how many of those requests a
+    /// later snapshot has satisfied.
     pub(super) snapshot_requests: u64,
     pub(super) satisfied_requests: u64,
     /// The deliberately abandoned histories, which each new manifest must record again.
@@ -73,13 +75,13 @@ pub(super) struct ArchiverStatus {
     pub(super) recorded_keep: Option<Duration>,
 }
 
-/// The snapshots that the log goes on from without a gap.
+/// The snapshots after which the archived log has no gap.
 #[derive(Clone)]
 pub(super) struct BaseSnapshots {
     pub(super) newest: ArchiveObject,
     /// The total size of the newest snapshot's files.
     pub(super) bytes: u64,
-    /// The time of the oldest.
+    /// The timestamp of the oldest snapshot.
     pub(super) since: Timestamp,
 }
 
@@ -101,7 +103,8 @@ impl ArchiverStatus {
     pub(super) fn report_deletion(&mut self) {
         if !self.is_deletion_recent() {
             tracing::error!(
-                "objects that a restore needs were deleted from the archive; a new snapshot will replace them"
+                "objects that a restore needs were deleted from the archive; a new snapshot will \
+                 replace them"
             );
         }
         self.deletion_found = Some(Instant::now());
@@ -111,7 +114,8 @@ impl ArchiverStatus {
         self.deletion_found.is_some_and(|found| found.elapsed() < LOSS_REPORT_MIN)
     }
 
-    /// `end`: the last record of the store.
+    /// Returns the health status, or `None` between sessions. `end` is the number of the store's
+    /// last record.
     pub(super) fn health(&self, end: u64, interval: Duration) -> Option<ArchiveHealth> {
         let (started, caught_up) = self.started.zip(self.caught_up)?;
         let lag =
@@ -149,15 +153,18 @@ impl ArchiverStatus {
             (Some(_), _) => None,
             (None, None) => Some("the archive has not been listed yet"),
             (None, _) if self.has_open_gap || self.gaps > 0 => Some(
-                "the archive has a gap: later writes can't be restored until a snapshot is whole",
+                "the archive has a gap, so later writes cannot be restored until a new snapshot \
+                 is complete",
             ),
-            (None, _) => Some("nothing can be restored until the first snapshot is whole"),
+            (None, _) => Some("nothing can be restored until the first snapshot is complete"),
         };
         [
             self.log_problem.as_deref(),
             self.snapshot_problem.as_deref(),
             self.verification_problem.as_deref(),
-            is_slow.then_some("uploads do not keep up: the storage is slow, or does not answer"),
+            is_slow.then_some(
+                "uploads are falling behind because the object store is slow or not responding",
+            ),
             no_snapshot,
             self.is_deletion_recent().then_some(DELETED).or(self.loss.as_deref()),
             self.missing_writes.as_deref(),
@@ -167,7 +174,7 @@ impl ArchiverStatus {
 
     #[expect(
         clippy::cast_precision_loss,
-        reason = "gauges are floating point; bytes and seconds below 2^53 are exact"
+        reason = "gauges are floating point, and byte and second counts below 2^53 are exact"
     )]
     pub(super) fn publish_metrics(&self, health: Option<&ArchiveHealth>, written_bytes: u64) {
         for kind in PROBLEM_KINDS {
@@ -190,7 +197,8 @@ impl ArchiverStatus {
 pub(super) fn describe_metrics() {
     describe_gauge!(
         BEHIND_SECONDS,
-        "How long the archive has been missing writes or a snapshot that a restore needs. 0 if it is up to date, and on followers."
+        "How long the archive has been missing writes or a snapshot that a restore needs. 0 if it \
+         is up to date, and on followers."
     );
     describe_gauge!(BEHIND_BYTES, "Size of the log written since startup and not yet archived.");
     describe_gauge!(
@@ -199,11 +207,13 @@ pub(super) fn describe_metrics() {
     );
     describe_gauge!(
         PROBLEM,
-        "1 while the archive has a problem of this kind. The health field `archive.problem` describes it."
+        "1 while the archive has a problem of this kind. The health field `archive.problem` \
+         describes it."
     );
     describe_counter!(
         REQUESTS_METRIC,
-        "Archive storage operations: `put`, `get`, `list` or `delete`. A paginated listing or deletion counts once."
+        "Archive storage operations: `put`, `get`, `list` or `delete`. A paginated listing or \
+         deletion counts once."
     );
     [BEHIND_SECONDS, BEHIND_BYTES, LAST_SNAPSHOT].into_iter().for_each(|name| gauge!(name).set(0));
     PROBLEM_KINDS.into_iter().for_each(|kind| gauge!(PROBLEM, "kind" => kind).set(0));

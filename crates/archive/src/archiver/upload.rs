@@ -1,4 +1,6 @@
-//! One file of a checkpoint: its hash, and its upload, whole or in parts. What is uploaded is hashed again, and is stored only under its own name.
+//! Hashes and uploads one file of a checkpoint, using a multipart upload for a large file. The
+//! content is hashed again during the upload, and the object is only stored if that hash matches
+//! its name.
 
 use std::{
     fs::File,
@@ -22,10 +24,10 @@ use crate::{
     manifest::ManifestFile,
 };
 
-/// How long the storage is given to forget the parts of an upload that was given up.
+/// The timeout for aborting a failed multipart upload.
 const ABORT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Blocks.
+/// Computes the hash of a file. This blocks the calling thread.
 pub(super) fn hash_file(
     dir: &Path,
     file: &BackupFile,
@@ -39,7 +41,7 @@ pub(super) fn hash_file(
     Ok(ManifestFile { name: file.name.clone(), bytes: file.bytes, blake3: reader.hash() })
 }
 
-/// Uploads a file, in several attempts where the storage fails. It blocks while it reads.
+/// Uploads a file, retrying after object store errors. Reading the file blocks the calling thread.
 pub(super) async fn upload_file(
     context: &ArchiverContext,
     dir: &Path,
@@ -57,9 +59,9 @@ pub(super) async fn upload_file(
         let result = stop
             .run_until_cancelled(attempt)
             .await
-            .unwrap_or_else(|| Err(ArchiveError::local("the upload was cut short")));
+            .unwrap_or_else(|| Err(ArchiveError::local("the upload was canceled")));
         if let (Err(_), Some(mut multipart)) = (&result, multipart) {
-            // A rule of the bucket has to remove what stays.
+            // If the abort fails, a bucket lifecycle rule must remove the uploaded parts.
             let _ = tokio::time::timeout(ABORT_TIMEOUT, multipart.abort()).await;
         }
         match result {
@@ -88,7 +90,7 @@ async fn upload(
     let upload = multipart.insert(context.archive.begin_multipart_upload(file.path()).await?);
     let mut in_flight = FuturesUnordered::new();
     for range in parts(file.bytes) {
-        // The parts before go on while this one waits for its turn.
+        // Keep driving the earlier parts while this one waits for the rate limiter.
         let mut throttled = std::pin::pin!(throttle.wait(range.end - range.start));
         loop {
             tokio::select! {
@@ -106,7 +108,7 @@ async fn upload(
     Ok(())
 }
 
-/// Reads a file from its beginning, and hashes what it reads.
+/// Reads a file sequentially and hashes its content.
 struct FileReader<'a> {
     name: &'a str,
     file: File,
@@ -137,13 +139,13 @@ impl<'a> FileReader<'a> {
         if self.hash() == file.blake3 {
             Ok(())
         } else {
-            Err(unreadable(self.name, &io::Error::other("two reads of it differ")))
+            Err(unreadable(self.name, &io::Error::other("its content changed between two reads")))
         }
     }
 }
 
 fn unreadable(name: &str, error: &io::Error) -> ArchiveError {
     ArchiveError::Local(format!(
-        "the table {name} can't be read: {error}. Look at the disk of the data (dmesg)"
+        "cannot read the storage engine file {name}: {error}. Check the data disk (dmesg)"
     ))
 }

@@ -1,7 +1,9 @@
-//! Regularly verifies that the archive still contains what health claims, and that no other server writes to it.
+//! Periodically verifies that the archive still contains what the health status claims, and that no
+//! other server writes to it.
 //!
-//! A verification compares the archive with the last scan, using at most three listings of one page and a few HEAD requests. If anything
-//! differs, a full scan determines what happened. This task runs alongside snapshots, because a snapshot can take a long time.
+//! A verification compares the archive with the last scan, using at most three single-page listings
+//! and a few HEAD requests. If anything differs, a full scan determines what happened. This task
+//! runs concurrently with snapshots, because a snapshot can take a long time.
 
 use std::{
     sync::Arc,
@@ -37,14 +39,15 @@ enum ArchiveChange {
     MarkerMissing,
 }
 
-/// Runs until it is dropped.
+/// Verifies the archive periodically. Never returns.
 pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<str>) {
     let clock = &context.options.clock;
     let busy_interval =
         context.options.every.saturating_mul(VERIFY_EVERY_UPLOADS).min(VERIFY_INTERVAL);
     let (started, mut verified_record) = (clock.now(), context.status.lock().archived);
     let (mut verified_at, mut watched_at, mut backoff) = (started, started, Backoff::default());
-    // A server that keeps writing here must not cause a full scan at every verification, so the wait between such scans doubles.
+    // A server that keeps writing here must not cause a full scan at every verification, so the
+    // wait between such scans doubles.
     let (mut scanned_at, mut scan_wait) = (started, Duration::ZERO);
     loop {
         context.tick().await;
@@ -82,7 +85,7 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
         let problem = verified.await.err().map(|error| error.to_string());
         if let Some(error) = &problem {
             if let Some(next_try_in_seconds) = backoff.fail(context, Duration::ZERO) {
-                tracing::error!(%error, next_try_in_seconds, "the archive could not be verified");
+                tracing::error!(%error, next_try_in_seconds, "failed to verify the archive");
             }
         } else {
             (watched_at, backoff) = (now, Backoff::default());
@@ -94,8 +97,9 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
     }
 }
 
-/// Verifies the archive after the last upload of a shutdown, because an operator may remove the data directory after a successful exit.
-/// If objects are missing, this waits for the snapshot that replaces them. An archive that cannot be reached now counts as intact.
+/// Verifies the archive after the last upload of a shutdown, because an operator may remove the
+/// data directory after a successful exit. If objects are missing, this waits for the snapshot that
+/// replaces them. An archive that cannot be reached now counts as intact.
 pub(super) async fn verify_before_exit(context: &ArchiverContext, store: &Arc<str>) {
     let compared =
         tokio::time::timeout(FINAL_VERIFICATION_MAX, compare(context, store, true)).await;
@@ -103,7 +107,8 @@ pub(super) async fn verify_before_exit(context: &ArchiverContext, store: &Arc<st
     else {
         return;
     };
-    // The shutdown must report a failure unless the scan or a new snapshot proves that the latest state can be restored.
+    // The shutdown must report a failure unless the scan or a new snapshot proves that the latest
+    // state can be restored.
     context.status.lock().no_base_since.get_or_insert_with(Instant::now);
     if let Err(error) = assess_loss(context, store, change).await {
         context.status.lock().verification_problem = Some(error.to_string());
@@ -129,7 +134,8 @@ async fn assess_loss(
     }
 }
 
-/// Without `is_full`, this only looks for other writers and for discarded histories.
+/// Compares the archive with the last scan. Unless `is_full` is set, this only looks for other
+/// writers and for discarded histories.
 async fn compare(
     context: &ArchiverContext,
     store: &Arc<str>,
@@ -161,7 +167,8 @@ async fn compare(
     Ok(change.max(if has_other_writer { ArchiveChange::OtherWriter } else { ArchiveChange::None }))
 }
 
-/// Follows the log back from the last archived record to the last verified object. Any other new object belongs to another server.
+/// Follows the log back from the last archived record to the last verified object. Any other new
+/// object belongs to another server.
 async fn compare_own_log(
     context: &ArchiverContext,
     store: &Arc<str>,

@@ -1,4 +1,5 @@
-//! A server's listing of a large archive stays small, describes the same histories, and can still be deleted exactly.
+//! Tests that a server's merged listing of a large archive stays small, describes the same
+//! histories, and deletes exactly the right objects.
 
 use std::sync::Arc;
 
@@ -41,7 +42,7 @@ async fn merged_log_objects_keep_their_holes_and_are_deleted_exactly() {
     }
     let merged = archive.list_merged().await.unwrap();
     assert!(merged.len() < UNMERGED_OBJECTS_MAX + 100, "{}", merged.len());
-    let [history] = &histories(&merged)[..] else { panic!("one history") };
+    let [history] = &histories(&merged)[..] else { panic!("expected exactly one history") };
     assert_eq!(
         (history.holes(), history.end.to_string()),
         (vec![(20_000..=20_000, false)], log(30_000).to_string())

@@ -1,4 +1,5 @@
-//! Properties of histories, selection and retention, on archives that simulated servers have written.
+//! Property tests of histories, selection and retention, using archives written by simulated
+//! servers.
 
 mod large_listing;
 mod simulation;
@@ -19,7 +20,8 @@ use crate::{
 
 const WEEK: Duration = Duration::from_secs(7 * 86_400);
 
-/// The record that a restore ends with. Its route must have exactly the records that lead there.
+/// Returns the last record of a restore, and asserts that its plan replays exactly the ancestors of
+/// that record.
 fn restored(
     simulation: &Simulation,
     objects: &[ArchiveObject],
@@ -28,7 +30,7 @@ fn restored(
     let histories = histories(objects);
     let target = select(&histories, request, &simulation.positions)
         .map_err(|obstacle| format!("{obstacle:?}"))?;
-    let plan = plan_restore(&target, &HashSet::new()).expect("a route to what was selected");
+    let plan = plan_restore(&target, &HashSet::new()).expect("a plan for the selected target");
     let mut replayed = vec![plan.snapshot.last];
     for (object, last) in plan.log {
         let reached = replayed.last().expect("the snapshot").number;
@@ -112,7 +114,7 @@ proptest! {
         let (simulation, keep) = (Simulation::run(&steps), Duration::from_secs(hours * 3_600));
         let deleted = expired_objects(&simulation, keep);
         let (before, oldest) = (histories(&simulation.objects), minus(simulation.now, keep));
-        // Also where the server ended in the middle of it.
+        // Also test a server that crashed partway through the deletions.
         for left in [deleted.len(), cut % (deleted.len() + 1)].map(|count| without(&simulation.objects, &deleted[..count])) {
             let served_at_oldest = simulation.served.iter().rfind(|(time, _)| *time <= oldest).map(|(_, record)| (oldest, *record));
             for (time, record) in simulation.served.iter().copied().filter(|(time, _)| *time >= oldest).chain(served_at_oldest) {
@@ -126,7 +128,7 @@ proptest! {
         let left = without(&simulation.objects, &deleted);
         let after = histories(&left);
         prop_assert!(after[0].snapshots().count() >= before[0].snapshots().count().min(2));
-        prop_assert!(after.iter().flat_map(|history| history.holes()).all(|(_, is_marked)| is_marked), "retention made a hole");
+        prop_assert!(after.iter().flat_map(|history| history.holes()).all(|(_, is_marked)| is_marked), "retention created a hole");
     }
 
     #[test]
@@ -134,7 +136,7 @@ proptest! {
         let simulation = Simulation::run(&steps);
         let log: Vec<_> = simulation.objects.iter().filter(|object| object.is_log()).cloned().collect();
         let left = without(&simulation.objects, std::slice::from_ref(&log[lost % log.len()]));
-        // `restored` compares what is replayed with the true line of records.
+        // `restored` checks the replayed records against the true ancestry.
         let newest = restored(&simulation, &left, RestoreRequest::default());
         prop_assert!(newest.is_err() || newest == Ok(simulation.archived), "{newest:?}");
         for (time, _) in &simulation.served {
@@ -175,7 +177,7 @@ fn retention_ignores_one_wrong_clock_and_spares_other_stores() {
     storage_ahead.objects.last_mut().unwrap().written = store_ahead.now;
     assert_eq!(expired_objects(&storage_ahead, WEEK), []);
 
-    // A branch, and then a late object of the history that it left.
+    // Create a branch, and then a late upload to the history that it branched off.
     let mut concurrent = Simulation::run(
         &[
             days(20),
@@ -203,7 +205,7 @@ fn retention_ignores_one_wrong_clock_and_spares_other_stores() {
     assert!(!expired_objects(&shared, WEEK).contains(&foreign));
 }
 
-/// `cp -r` and `aws s3 sync` give all objects new dates, folder by folder.
+/// `cp -r` and `aws s3 sync` give all objects new modification times, one directory at a time.
 #[test]
 fn copied_archive_does_not_default_to_an_abandoned_branch() {
     let mut copy = Simulation::run(&[days(3), vec![SimulationStep::Branch(2)], days(2)].concat());

@@ -1,4 +1,5 @@
-//! `Simulation`: the names that servers leave in an archive, one after the other, and the true line of their records.
+//! Simulates the objects that a sequence of servers writes to an archive, and records the true
+//! ancestry of every log record.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -11,22 +12,24 @@ use crate::{
     selection::Positions,
 };
 
-/// In microseconds.
+/// One hour in microseconds.
 pub(super) const HOUR: i64 = 3_600_000_000;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum SimulationStep {
-    /// So many records, in one object.
+    /// Writes this many records and uploads them as one object.
     Write(u64),
-    /// The same, after an upload of the first of them whose answer was lost.
+    /// Like `Write`, but first uploads the first record separately, as if the response to that
+    /// upload was lost.
     WriteTwice(u64),
     Snapshot,
     Restart,
-    /// Hours.
+    /// Advances the clock by this many hours.
     Wait(i64),
-    /// Records that are given up, over a restart; then a snapshot.
+    /// Loses some records across a restart, and then takes a snapshot.
     Gap,
-    /// A restore to so many records before the end, or a disk that went back; then a write.
+    /// Goes back this many records, as after a restore or a disk rollback, and then writes a
+    /// record.
     Branch(usize),
 }
 
@@ -49,15 +52,16 @@ pub(super) struct Simulation {
     pub(super) store: Arc<str>,
     pub(super) now: Timestamp,
     pub(super) archived: RecordId,
-    /// When each record was written.
+    /// The time at which each record was written.
     pub(super) served: Vec<(Timestamp, RecordId)>,
-    /// By number and run: the record before, and the position.
+    /// The predecessor and position of each record, by record number and incarnation.
     records: HashMap<(u64, u64), (Option<RecordId>, Position)>,
     incarnation: u64,
 }
 
 impl Simulation {
-    /// It begins with the snapshot of an empty store, and ends with a write and a snapshot, as before retention.
+    /// Runs the steps. The simulation starts with a snapshot of an empty store, and ends with a
+    /// write and a snapshot, which is when retention would run.
     pub(super) fn run(steps: &[SimulationStep]) -> Self {
         let now = Timestamp::from_micros(1_000 * HOUR);
         let records =
@@ -81,7 +85,7 @@ impl Simulation {
         simulation
     }
 
-    /// A record, and all before it.
+    /// Returns a record followed by all of its ancestors.
     pub(super) fn ancestry(&self, record: RecordId) -> impl Iterator<Item = RecordId> {
         std::iter::successors(Some(record), |record| {
             self.records[&(record.number, record.incarnation)].0

@@ -1,5 +1,5 @@
-//! `ArchiveHarness`: a storage, a clock and data directories; `ArchivedNode`: a store in one of
-//! them with its archiver.
+//! The test harness. `ArchiveHarness` provides an object store, a clock and data directories, and
+//! `ArchivedNode` is a store with its archiver.
 
 use std::{
     collections::BTreeMap,
@@ -36,7 +36,7 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
 const START: Timestamp = Timestamp::from_micros(1_800_000_000_000_000);
 
-/// The entries of a store: each key with its revision and its value.
+/// The entries of a store, as a map from key to revision and value.
 pub(crate) type StoreContents = BTreeMap<String, (u64, Bytes)>;
 
 pub(crate) struct ArchiveHarness {
@@ -54,20 +54,20 @@ pub(crate) struct ArchivedNode {
     pub(crate) is_short_of_space: Arc<AtomicBool>,
 }
 
-/// What a check has said.
+/// The result of an archive check.
 #[derive(Debug, Default)]
 pub(crate) struct CheckReport {
     pub(crate) findings: Vec<String>,
     pub(crate) notes: Vec<String>,
     pub(crate) ranges: Vec<RestorableRange>,
-    /// The number of files and log objects that it read.
+    /// The number of files and log objects that the check read.
     pub(crate) objects: usize,
 }
 
 pub(crate) async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < DEADLINE, "not in {DEADLINE:?}: {what}");
+        assert!(started.elapsed() < DEADLINE, "timed out after {DEADLINE:?} waiting for: {what}");
         kvstore_testkit::pause().await;
     }
 }
@@ -89,7 +89,7 @@ impl ArchiveHarness {
         self.dir.path().join(name)
     }
 
-    /// No log is kept but for the archive.
+    /// Returns a configuration that retains log only for the archive.
     pub(crate) fn config(&self, name: &str) -> EmbeddedConfig {
         EmbeddedConfig {
             memory: MemoryPlan::from_mb(64),
@@ -101,16 +101,16 @@ impl ArchiveHarness {
         }
     }
 
-    /// Opens a store, once the threads of the last one have let go of its directory.
+    /// Opens a store, waiting until the previous store's threads have released the directory.
     pub(crate) async fn open(&self, config: &EmbeddedConfig) -> Arc<dyn Store> {
         let mut opened = None;
-        wait_until("the directory is free", || {
+        wait_until("the directory is unlocked", || {
             opened = Some(open_embedded(config, self.clock.clone()))
                 .filter(|opened| !matches!(opened, Err(OpenError::InUse(_))));
             opened.is_some()
         })
         .await;
-        opened.expect("just found").expect("a store")
+        opened.expect("the open was attempted").expect("a store")
     }
 
     pub(crate) async fn start(&self, name: &str) -> ArchivedNode {
@@ -120,7 +120,7 @@ impl ArchiveHarness {
     pub(crate) async fn start_with(&self, config: &EmbeddedConfig) -> ArchivedNode {
         let (store, is_short_of_space) = (self.open(config).await, Arc::<AtomicBool>::default());
         let source = LowDiskSource {
-            inner: store.archive_source().expect("it has an archive"),
+            inner: store.archive_source().expect("the store supports archiving"),
             is_short_of_space: Arc::clone(&is_short_of_space),
         };
         let (every, clock) = (Duration::from_millis(40), self.clock.clone());
@@ -137,7 +137,7 @@ impl ArchiveHarness {
         ArchivedNode { store, archiver, is_short_of_space }
     }
 
-    /// Restores into a directory. Gives the faults that it did without.
+    /// Restores into a directory and returns the object errors that the restore avoided.
     pub(crate) async fn restore_into(
         &self,
         storage: &MockObjectStore,
@@ -208,7 +208,7 @@ pub(crate) async fn state(store: &dyn Store) -> StoreContents {
     }
 }
 
-/// Writes one batch, in which no value is a delete. Gives its revision.
+/// Writes one batch, in which a value of `None` deletes the key. Returns the batch's revision.
 pub(crate) async fn write(store: &dyn Store, changes: &[(String, Option<Bytes>)]) -> u64 {
     let item = |(key, value): &(String, Option<Bytes>)| Item {
         key: Key::new(key).expect("a key"),
@@ -236,11 +236,11 @@ impl ArchivedNode {
     }
 
     pub(crate) fn health(&self) -> ArchiveHealth {
-        self.archiver.control().health().expect("it archives")
+        self.archiver.control().health().expect("the node is archiving")
     }
 
     pub(crate) async fn wait_until_archived(&self) {
-        wait_until("the archive has all", || self.health().lag.is_zero()).await;
+        wait_until("all writes are archived", || self.health().lag.is_zero()).await;
     }
 
     pub(crate) async fn wait_for_problem(&self, part: &str) {
@@ -248,7 +248,7 @@ impl ArchivedNode {
             .await;
     }
 
-    /// Stops in order. Returns whether the archive has all.
+    /// Shuts down gracefully and returns whether all writes were archived.
     pub(crate) async fn stop(self, time_limit: Duration) -> bool {
         self.store.shutdown().await.expect("stopped");
         self.archiver.stop(time_limit).await
@@ -267,7 +267,7 @@ impl CheckObserver for CheckReport {
     fn progress(&mut self, _: CheckProgress) {}
 }
 
-/// A store whose disk is as full as the test says.
+/// Wraps a store so that a test can simulate low disk space.
 struct LowDiskSource {
     inner: Arc<dyn ArchiveSource>,
     is_short_of_space: Arc<AtomicBool>,

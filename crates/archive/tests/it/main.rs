@@ -1,4 +1,5 @@
-//! The archive of a real store, on a storage that fails, counts and stalls, and by a clock that the test sets.
+//! Integration tests that archive a real store, using a manual clock and an object store that can
+//! fail, stall and count requests.
 
 mod harness;
 mod outages;

@@ -1,4 +1,5 @@
-//! A storage that is away or full: the log is held within its limits, and what is given up is reported.
+//! Tests that the log is retained within its limits while the object store is unavailable or full,
+//! and that any resulting gap is reported.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -11,7 +12,8 @@ use crate::{
     storage::RequestBehavior,
 };
 
-/// Begins an archive, and leaves three files of log that it lacks: each start begins one.
+/// Starts an archive and then restarts three times during an outage. Each startup creates a log
+/// file, which leaves three unarchived files.
 async fn restart_during_an_outage(harness: &ArchiveHarness) {
     let node = harness.start("data").await;
     node.put("archived", "v").await;
@@ -22,7 +24,7 @@ async fn restart_during_an_outage(harness: &ArchiveHarness) {
         let node = harness.start("data").await;
         node.put(key, "v").await;
         node.wait_for_problem("the storage refuses").await;
-        assert!(!node.stop(Duration::ZERO).await, "the stop says that writes are missing");
+        assert!(!node.stop(Duration::ZERO).await, "the shutdown should report unarchived writes");
     }
     harness.clock.advance(Duration::from_secs(10));
 }
@@ -38,10 +40,10 @@ async fn startup_does_not_purge_unarchived_log() {
     assert_eq!(harness.restored().await, node.state().await);
     assert!(node.stop(DEADLINE).await);
     let _node = harness.start("data").await;
-    wait_until("what is archived is purged", || harness.log_files("data") == 1).await;
+    wait_until("the archived log is purged", || harness.log_files("data") == 1).await;
 }
 
-/// Each start set it to 0, so a server that restarted often never raised the alert.
+/// If a restart reset the lag, a server that restarts often would never trigger the alert.
 #[tokio::test(flavor = "multi_thread")]
 async fn lag_is_measured_from_the_first_unarchived_write_across_restarts() {
     let harness = ArchiveHarness::new();
@@ -49,15 +51,18 @@ async fn lag_is_measured_from_the_first_unarchived_write_across_restarts() {
     harness.clock.advance(DAY / 2);
     let node = harness.start("data").await;
     node.wait_for_problem("the storage refuses").await;
-    assert!(node.health().lag > DAY / 2, "by the note alone");
+    assert!(
+        node.health().lag > DAY / 2,
+        "the lag should be derived from the locally saved position"
+    );
     harness.storage.set_policy(|operation, _| {
         if operation == "put" { RequestBehavior::Rejected } else { RequestBehavior::Served }
     });
     wait_until("the archive is listed", || node.health().restorable_since.is_some()).await;
-    assert!(node.health().lag > DAY / 2, "by the listing");
+    assert!(node.health().lag > DAY / 2, "the lag should be derived from the archive listing");
     assert!(!node.stop(Duration::ZERO).await);
 
-    // The log is all archived, after a gap that no snapshot has closed.
+    // Now archive the entire log, but after a gap that no snapshot has closed.
     drop(
         harness
             .open(&EmbeddedConfig { archive_retention_bytes: None, ..harness.config("data") })
@@ -151,7 +156,7 @@ async fn full_object_store_causes_a_reported_gap_instead_of_a_full_disk() {
         }
     });
     harness.clock.advance(Duration::from_secs(10));
-    // Until the first file of the log is closed, and its records are in tables.
+    // Write until the first log file is closed and its records are flushed to SST files.
     for written in 0.. {
         node.put("large", vec![0; 4 << 20]).await;
         assert!(written < 100, "the log grows beyond its limit");
@@ -165,7 +170,7 @@ async fn full_object_store_causes_a_reported_gap_instead_of_a_full_disk() {
     harness.clock.advance(Duration::from_secs(10));
     node.put("after", "v").await;
 
-    // The storage takes the log again, and no snapshot yet.
+    // Let the object store accept log uploads again, but not snapshots yet.
     harness.storage.set_policy(|operation, path| {
         if operation == "put" && path.contains("/snapshots/") {
             RequestBehavior::Stalled
@@ -179,7 +184,7 @@ async fn full_object_store_causes_a_reported_gap_instead_of_a_full_disk() {
     let error = harness
         .restored_from(&harness.storage, None)
         .await
-        .expect_err("the newest writes can't be restored");
+        .expect_err("the newest writes cannot be restored");
     assert!(
         matches!(&error, ArchiveError::Incomplete(text) if text.contains("has a gap") && text.contains("(revision 1)")),
         "{error}"
@@ -187,18 +192,21 @@ async fn full_object_store_causes_a_reported_gap_instead_of_a_full_disk() {
 
     harness.storage.set(RequestBehavior::Served);
     node.wait_until_archived().await;
-    wait_until("health is well again", || node.health().problem.is_none()).await;
+    wait_until("the health problem is resolved", || node.health().problem.is_none()).await;
     assert_eq!(harness.restored().await, node.state().await);
     let report = run_check(&harness.storage).await;
     assert!(report.findings.is_empty() && report.ranges.len() == 2, "{report:?}");
-    // The archive does not know when the first lost write came.
+    // The archive does not know the time of the first lost write, so both times are rejected.
     for time in [time_before, time_in_gap] {
         assert!(
             matches!(harness.restored_at(time).await, Err(ArchiveError::Rejected(text)) if text.contains("has a gap"))
         );
     }
     assert_eq!(
-        harness.restored_at(report.ranges[0].to.stamp).await.expect("the end before the gap"),
+        harness
+            .restored_at(report.ranges[0].to.stamp)
+            .await
+            .expect("the last state before the gap is restorable"),
         before
     );
 }

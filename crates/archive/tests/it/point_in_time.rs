@@ -1,4 +1,5 @@
-//! A restore equals the journal of what was acknowledged, at any second, whatever the storage did meanwhile.
+//! Tests that a restore to any point in time matches the acknowledged writes, despite object store
+//! failures.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use crate::{
     storage::RequestBehavior,
 };
 
-/// Writes random batches from several clients at once, so that groups have more than one, and applies them to a model.
+/// Writes random batches concurrently, so that commit groups contain several batches, and applies
+/// the batches to a model.
 async fn write_batches(node: &ArchivedNode, random: &mut StdRng, model: &mut StoreContents) {
     let mut batch = || {
         let count = random.random_range(1..5);
@@ -53,7 +55,7 @@ async fn restores_to_random_points_in_time_match_the_model() {
         (ArchiveHarness::new(), StdRng::seed_from_u64(42), StoreContents::new());
     let mut journal: Vec<(Timestamp, StoreContents)> =
         vec![(harness.clock.now(), StoreContents::new())];
-    // Three days, with a restart and a snapshot in each.
+    // Simulate three days, each with a restart and a snapshot.
     for _ in 0..3 {
         let node = harness.start("data").await;
         node.wait_until_archived().await;
@@ -61,7 +63,8 @@ async fn restores_to_random_points_in_time_match_the_model() {
         for _ in 0..60 {
             harness.clock.advance(Duration::from_millis(random.random_range(1..2_900_000)));
             write_batches(&node, &mut random, &mut model).await;
-            // Each write at a frozen clock is stamped a microsecond later than the last.
+            // While the clock is frozen, each write's timestamp is one microsecond after the
+            // previous one, so advance past them.
             harness.clock.advance(Duration::from_millis(1));
             journal.push((harness.clock.now(), model.clone()));
         }
@@ -75,8 +78,11 @@ async fn restores_to_random_points_in_time_match_the_model() {
         .collect();
     let compare = async |seconds: &[Timestamp]| {
         for second in seconds {
-            let expected =
-                &journal.iter().rfind(|(time, _)| time <= second).expect("after the first").1;
+            let expected = &journal
+                .iter()
+                .rfind(|(time, _)| time <= second)
+                .expect("the time is after the first journal entry")
+                .1;
             assert_eq!(
                 &harness.restored_at(*second).await.expect("restorable"),
                 expected,
@@ -84,7 +90,7 @@ async fn restores_to_random_points_in_time_match_the_model() {
             );
         }
     };
-    // A restore mostly waits for syncs, and blocks its thread.
+    // Restore in parallel threads, because a restore blocks its thread and mostly waits for syncs.
     let runtime = tokio::runtime::Handle::current();
     std::thread::scope(|scope| {
         seconds
@@ -119,7 +125,8 @@ async fn random_upload_failures_lose_no_writes() {
     assert!(report.findings.is_empty() && report.notes.is_empty(), "{report:?}");
 }
 
-/// The restored store's own snapshot never ends here, as that of a large store takes long.
+/// The restored store's own snapshot never completes in this test, which simulates the slow
+/// snapshot of a large store.
 #[tokio::test(flavor = "multi_thread")]
 async fn repeatedly_restored_store_is_archived_without_a_new_snapshot() {
     let harness = ArchiveHarness::new();
@@ -160,7 +167,8 @@ async fn each_write_causes_one_put_and_an_idle_store_uploads_nothing() {
         node.wait_until_archived().await;
     }
     harness.clock.advance(Duration::from_secs(3_600));
-    // Many of its ticks. A loaded machine can hide a fault by that, and fail no sound run.
+    // Wait for many polling intervals. A loaded machine can hide a bug during this wait but cannot
+    // fail the test.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(node.stop(DEADLINE).await);
     let mut requests = harness.storage.take_requests();

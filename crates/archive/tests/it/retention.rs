@@ -1,4 +1,5 @@
-//! Retention by a running archiver: what goes, what stays, and what a wrong clock and a restore beside it meet.
+//! Tests which objects a running archiver deletes and keeps, including with a wrong clock and
+//! during a concurrent restore.
 
 use std::{
     sync::{
@@ -19,7 +20,8 @@ use crate::{
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// Writes, lets a day pass, and waits for the snapshot. Gives a time after the write, and the state then.
+/// Writes a key, advances the clock by a day and waits for the snapshot. Returns a time just after
+/// the write and the state at that time.
 async fn simulate_day(harness: &ArchiveHarness, node: &ArchivedNode) -> (Timestamp, StoreContents) {
     node.wait_until_archived().await;
     let newest = harness.storage.paths("/snapshots/").pop();
@@ -40,29 +42,32 @@ async fn objects_outside_the_retention_period_are_deleted() {
     for _ in 0..6 {
         days.push(simulate_day(&harness, &node).await);
     }
-    wait_until("old lists, log and files go", || {
+    wait_until("old manifests, log objects and files are deleted", || {
         let count = |part| harness.storage.paths(part).len();
         count("/snapshots/") == 4
             && count("/log/") == 3
             && first_files.iter().any(|file| count(file) == 0)
     })
     .await;
-    // Three days are kept.
+    // The retention period is three days.
     for (time, state) in &days[3..] {
-        assert_eq!(&harness.restored_at(*time).await.expect("in the window"), state);
+        assert_eq!(
+            &harness.restored_at(*time).await.expect("the time is within the retention period"),
+            state
+        );
     }
     assert!(
         matches!(harness.restored_at(days[2].0).await, Err(ArchiveError::Rejected(text)) if text.contains("before the first snapshot"))
     );
     let report = run_check(&harness.storage).await;
     assert!(report.findings.is_empty(), "{report:?}");
-    wait_until("health says since when", || {
+    wait_until("health reports the oldest restorable time", || {
         node.health().restorable_since == Some(report.ranges[0].from.stamp)
     })
     .await;
 }
 
-/// Retention waited for a snapshot, which a full storage does not take.
+/// Retention must not wait for a new snapshot, because a full object store cannot accept one.
 #[tokio::test(flavor = "multi_thread")]
 async fn shorter_retention_period_frees_space_in_a_full_object_store() {
     let mut harness = ArchiveHarness::new();
@@ -100,9 +105,12 @@ async fn clock_years_ahead_deletes_nothing_and_all_states_stay_restorable() {
     harness.clock.advance(3_650 * DAY);
     let node = harness.start("data").await;
     node.put("ahead", "v").await;
-    wait_until("a snapshot by the wrong clock", || harness.storage.paths("/snapshots/").len() == 4)
-        .await;
-    // The survey after it finds all old. A loaded machine can hide a fault by this wait, and fail no sound run.
+    wait_until("a snapshot with the wrong clock", || {
+        harness.storage.paths("/snapshots/").len() == 4
+    })
+    .await;
+    // Give the scan after the snapshot time to run, while everything appears expired. A loaded
+    // machine can hide a bug during this wait but cannot fail the test.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(node.stop(DEADLINE).await);
 
@@ -111,8 +119,10 @@ async fn clock_years_ahead_deletes_nothing_and_all_states_stay_restorable() {
     node.put("set right", "v").await;
     let after = (harness.clock.now().plus_seconds(1), node.state().await);
     harness.clock.advance(Duration::from_secs(7_200));
-    wait_until("a snapshot by the right one", || harness.storage.paths("/snapshots/").len() == 5)
-        .await;
+    wait_until("a snapshot with the corrected clock", || {
+        harness.storage.paths("/snapshots/").len() == 5
+    })
+    .await;
     node.put("later", "v").await;
     assert!(node.stop(DEADLINE).await);
     let remaining = harness.storage.paths("");
@@ -128,7 +138,7 @@ async fn restore_replans_if_an_object_is_deleted_concurrently() {
     let node = harness.start("data").await;
     let (_, last) = simulate_day(&harness, &node).await;
     assert!(node.stop(DEADLINE).await);
-    let manifest = harness.storage.paths("/snapshots/").pop().expect("a list");
+    let manifest = harness.storage.paths("/snapshots/").pop().expect("a manifest");
     let (is_requested, is_deleted) =
         (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let (requested, deleted, stalled) =
@@ -142,14 +152,17 @@ async fn restore_replans_if_an_object_is_deleted_concurrently() {
         }
     });
     let delete = async {
-        wait_until("the restore has its plan", || is_requested.load(Ordering::Relaxed)).await;
+        wait_until("the restore has requested the manifest", || {
+            is_requested.load(Ordering::Relaxed)
+        })
+        .await;
         harness.storage.remove(&manifest).await;
         is_deleted.store(true, Ordering::Relaxed);
     };
     let (errors, ()) =
         tokio::join!(harness.restore_into(&harness.storage, "restored", None), delete);
     assert_eq!(
-        errors.expect("restored from the snapshot before"),
+        errors.expect("the restore falls back to the previous snapshot"),
         [format!("{manifest} is missing")]
     );
     assert_eq!(
@@ -158,7 +171,7 @@ async fn restore_replans_if_an_object_is_deleted_concurrently() {
     );
 }
 
-/// Lets time pass, writes, and waits for the snapshot that this triggers.
+/// Advances the clock, writes a key, and waits for the snapshot that this triggers.
 async fn snapshot_after(harness: &ArchiveHarness, node: &ArchivedNode, time: Duration) {
     harness.clock.advance(time);
     node.put("k", "v").await;
@@ -211,7 +224,7 @@ async fn unfinished_snapshot_files_are_deleted_but_foreign_files_are_kept() {
     assert_eq!(
         report.objects + 1,
         harness.storage.paths("files/").len() + harness.storage.paths("/log/").len(),
-        "every other file is in use"
+        "all other files should be in use"
     );
 }
 
@@ -265,7 +278,8 @@ async fn history_abandoned_by_a_point_in_time_restore_expires() {
     .await;
 }
 
-/// Restores into a new directory, writes, and stops after the new store's first snapshot. Returns the number of requests.
+/// Restores into a new directory, writes, and stops after the new store's first snapshot. Returns
+/// the number of requests.
 async fn run_short_lived_server(harness: &ArchiveHarness, name: &str) -> usize {
     harness.clock.advance(DAY);
     harness.storage.take_requests();
@@ -276,7 +290,8 @@ async fn run_short_lived_server(harness: &ArchiveHarness, name: &str) -> usize {
         harness.storage.paths("/snapshots/").iter().any(|path| !known.contains(path))
     })
     .await;
-    // This gives the scan after the snapshot time to finish. If a loaded machine interrupts it, the next life deletes what it left.
+    // Give the scan after the snapshot time to finish. If it is interrupted on a loaded machine,
+    // the next server deletes the remaining objects.
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(node.stop(DEADLINE).await);
     harness.storage.take_requests().len()
@@ -327,7 +342,8 @@ async fn failed_deletions_are_reported_and_retried_with_a_long_wait() {
         simulate_day(&harness, &node).await;
     }
     node.wait_for_problem("the storage refuses").await;
-    // The clock no longer advances, so no retry is due. A loaded machine can hide a bug during these waits but cannot fail the test.
+    // The clock no longer advances, so no retry is due. A loaded machine can hide a bug during
+    // these waits but cannot fail the test.
     tokio::time::sleep(Duration::from_secs(1)).await;
     harness.storage.take_requests();
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -344,5 +360,5 @@ async fn failed_deletions_are_reported_and_retried_with_a_long_wait() {
 
     harness.storage.set(RequestBehavior::Served);
     harness.clock.advance(6 * HOUR);
-    wait_until("the problem ends", || node.health().problem.is_none()).await;
+    wait_until("the problem is resolved", || node.health().problem.is_none()).await;
 }

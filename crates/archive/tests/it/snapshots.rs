@@ -1,4 +1,4 @@
-//! Snapshots: whole or absent, each table once, and never at the cost of the disk.
+//! Tests that snapshots are atomic, upload each SST file only once, and never fill the local disk.
 
 use std::{
     collections::HashSet,
@@ -16,7 +16,7 @@ use crate::{
     storage::RequestBehavior,
 };
 
-/// Each state of the storage is what a kill after that request leaves.
+/// Each recorded state of the object store is what a crash after that request would leave behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn crash_after_any_request_leaves_no_partial_snapshot() {
     let harness = ArchiveHarness::new();
@@ -25,7 +25,7 @@ async fn crash_after_any_request_leaves_no_partial_snapshot() {
     let mut states = vec![StoreContents::new()];
     for day in 1..3 {
         node.wait_until_archived().await;
-        // The log is slower than the snapshot.
+        // Stall the log uploads so that they are slower than the snapshot.
         harness.storage.set_policy(|operation, path| {
             if operation == "put" && path.contains("/log/") {
                 RequestBehavior::Stalled
@@ -39,7 +39,8 @@ async fn crash_after_any_request_leaves_no_partial_snapshot() {
         harness.clock.advance(DAY);
         wait_until("files are uploaded", || harness.storage.paths("files/").len() >= files + 3)
             .await;
-        // Time for a list that does not wait. A loaded machine can hide a fault by that, and fail no sound run.
+        // Leave time for a manifest to be written too early. A loaded machine can hide a bug during
+        // this wait but cannot fail the test.
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
         harness.storage.set(RequestBehavior::Served);
         wait_until("a snapshot", || harness.storage.paths("/snapshots/").len() > day).await;
@@ -52,7 +53,10 @@ async fn crash_after_any_request_leaves_no_partial_snapshot() {
             restored => {
                 let now =
                     states.iter().position(|state| state == restored.as_ref().expect("restorable"));
-                assert!(now.is_some() && now >= reached, "{now:?} after {reached:?}");
+                assert!(
+                    now.is_some() && now >= reached,
+                    "the restored state went back from {reached:?} to {now:?}"
+                );
                 reached = now;
             }
         }
@@ -89,7 +93,7 @@ async fn large_sst_file_is_retried_on_failure_and_never_uploaded_again() {
             .filter(|(operation, _)| *operation == "part")
             .count()
             >= 7,
-        "begun twice"
+        "the multipart upload should have been started twice"
     );
     let stored: HashSet<_> = harness.storage.paths("files/").into_iter().collect();
 
@@ -127,7 +131,7 @@ async fn snapshot_is_aborted_on_low_disk_space_and_retried_later() {
     node.wait_for_problem("until the first snapshot is whole").await;
     let checkpoints = || {
         std::fs::read_dir(harness.path("data/checkpoints"))
-            .expect("a folder")
+            .expect("a directory")
             .flatten()
             .map(|entry| entry.path())
             .collect::<Vec<_>>()
@@ -151,13 +155,13 @@ async fn corrupt_sst_file_is_reported_and_not_archived() {
     node.put("k", "a value that will rot").await;
     drop(node.store.checkpoint().await.expect("flushed"));
     let files = std::fs::read_dir(harness.path("data/db-000001"))
-        .expect("a folder")
+        .expect("a directory")
         .flatten()
         .map(|file| file.path());
     for sst_file in
         files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"))
     {
-        let bytes = std::fs::read(&sst_file).expect("a table");
+        let bytes = std::fs::read(&sst_file).expect("an SST file");
         if let Some(offset) = bytes.windows(8).position(|bytes| bytes == b"will rot") {
             let file = std::fs::OpenOptions::new().write(true).open(sst_file).expect("writable");
             std::os::unix::fs::FileExt::write_all_at(&file, b"W", offset as u64).expect("written");

@@ -1,5 +1,5 @@
-//! `MockObjectStore`: object storage in memory that fails, stalls and counts as a test says, and
-//! dates its objects by the test's clock.
+//! An in-memory object store that records requests, fails or stalls them as a test specifies, and
+//! takes modification times from the test clock.
 
 use std::{
     collections::BTreeMap,
@@ -18,14 +18,14 @@ use object_store::{
 };
 use parking_lot::Mutex;
 
-/// What becomes of a request.
+/// How the object store handles a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestBehavior {
     Served,
     Rejected,
-    /// It takes effect, and its sender gets an error.
+    /// The request takes effect, but the caller receives an error.
     ResponseLost,
-    /// It waits until it gets another fate.
+    /// The request blocks until the policy returns a different behavior.
     Stalled,
 }
 
@@ -39,9 +39,9 @@ struct MockState {
     clock: Arc<ManualClock>,
     dates: Mutex<BTreeMap<Path, u64>>,
     policy: Mutex<Policy>,
-    /// Each as its operation and its path.
+    /// The operation and path of each request.
     requests: Mutex<Vec<(&'static str, String)>>,
-    /// The storage as it was after each change, once that is asked for.
+    /// A copy of the object store after each upload, if recording is enabled.
     states: Mutex<Option<Vec<MockObjectStore>>>,
 }
 
@@ -69,7 +69,8 @@ impl MockObjectStore {
         }))
     }
 
-    /// Decides from now on by the operation (`put`, `part`, `get`, `list`, `delete`) and the path.
+    /// Sets a policy that chooses the behavior from the operation (`put`, `part`, `get`, `list` or
+    /// `delete`) and the path.
     pub(crate) fn set_policy(
         &self,
         policy: impl FnMut(&str, &str) -> RequestBehavior + Send + 'static,
@@ -81,17 +82,17 @@ impl MockObjectStore {
         self.set_policy(move |_, _| behavior);
     }
 
-    /// The requests since the last call.
+    /// Returns the requests since the last call.
     pub(crate) fn take_requests(&self) -> Vec<(&'static str, String)> {
         std::mem::take(&mut self.0.requests.lock())
     }
 
-    /// The states since the last call; the first call begins to keep them.
+    /// Returns the states since the last call. The first call enables recording.
     pub(crate) fn take_states(&self) -> Vec<Self> {
         self.0.states.lock().replace(Vec::new()).unwrap_or_default()
     }
 
-    /// The paths that contain a text, in their order.
+    /// Returns the sorted paths that contain a substring.
     pub(crate) fn paths(&self, part: &str) -> Vec<String> {
         self.0
             .dates
@@ -107,7 +108,7 @@ impl MockObjectStore {
         self.store(&path.into(), "foreign".into()).await.expect("stored");
     }
 
-    /// Deletes an object without a request.
+    /// Deletes an object without recording a request.
     pub(crate) async fn remove(&self, path: &str) {
         self.0.dates.lock().remove(&path.into());
         self.0.objects.delete(&path.into()).await.expect("deleted");
@@ -135,7 +136,7 @@ impl MockObjectStore {
     async fn store(&self, path: &Path, payload: PutPayload) -> Result<PutResult> {
         let stored = self.0.objects.put(path, payload).await?;
         let mut dates = self.0.dates.lock();
-        // Modification times increase strictly, also while the test clock is frozen.
+        // Keep modification times strictly increasing, even while the test clock is frozen.
         let now = self.0.clock.now().as_micros().cast_unsigned();
         let date = dates
             .values()
@@ -219,7 +220,7 @@ impl ObjectStore for MockObjectStore {
     }
 
     async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {
-        Err(Error::NotSupported { source: "an archive copies nothing".into() })
+        Err(Error::NotSupported { source: "the archive never copies objects".into() })
     }
 }
 

@@ -1,4 +1,4 @@
-//! An idle server verifies its archive too, and the size of the log triggers snapshots.
+//! Tests that an idle server verifies its archive, and that the size of the log triggers snapshots.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ async fn an_idle_store_notices_an_emptied_archive_within_an_hour() {
     harness.storage.take_requests();
     for _ in 0..5 {
         harness.clock.advance(HOUR);
-        // Many polling intervals pass. A loaded machine can hide a bug during this wait but cannot fail the test.
+        // Many polling intervals pass. A loaded machine can hide a bug during this wait but cannot
+        // fail the test.
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
     let requests = harness.storage.take_requests();
@@ -49,7 +50,7 @@ async fn an_idle_store_reports_that_it_cannot_verify_its_archive() {
     wait_until("the problem is reported", || node.health().problem_kinds.contains(&"verification"))
         .await;
     harness.storage.set(RequestBehavior::Served);
-    wait_until("the problem ends", || node.health().problem.is_none()).await;
+    wait_until("the problem is resolved", || node.health().problem.is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

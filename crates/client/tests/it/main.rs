@@ -1,4 +1,4 @@
-//! What the client makes of answers, given by a server that says what the test tells it to.
+//! Tests how the client handles responses, using a scripted mock server.
 
 mod compatibility;
 mod outcomes;

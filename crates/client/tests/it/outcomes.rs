@@ -1,4 +1,4 @@
-//! What an error says of a write.
+//! Tests the write outcome that each error reports.
 
 use bytes::Bytes;
 use kvstore_client::{Client, ClientError, DeleteOptions, PutOptions, Retries, WriteOutcome};
@@ -63,7 +63,7 @@ async fn refused_connection_is_not_applied() {
     let error = client
         .put(&key(), Bytes::new(), &PutOptions::default())
         .await
-        .expect_err("nothing listens");
+        .expect_err("no server should be listening");
     assert!(matches!(error, ClientError::Connect { .. }), "{error:?}");
     assert_eq!(error.outcome(), WriteOutcome::NotApplied);
 }
@@ -94,7 +94,7 @@ async fn failed_condition_reports_the_current_revision() {
     }
 }
 
-/// A proxy with a limit on bodies left it open whether the write had been applied.
+/// A proxy that rejects a body as too large has not forwarded it, so the write was not applied.
 #[tokio::test]
 async fn body_rejected_by_a_proxy_is_reported_as_such() {
     let error = put_error(response(
@@ -129,7 +129,7 @@ async fn write_with_idempotency_key_is_retried_until_it_succeeds() {
     let result = client
         .put(&key(), Bytes::from("v"), &PutOptions { idempotency, ..PutOptions::default() })
         .await
-        .expect("stored at last");
+        .expect("the last attempt should succeed");
     assert!(result.replayed && result.created, "{result:?}");
     let requests = served.await.expect("served");
     assert_eq!(requests.len(), 4);
@@ -150,7 +150,7 @@ async fn attempts_are_bounded() {
     let error = client
         .delete(&key(), &DeleteOptions { idempotency, ..DeleteOptions::default() })
         .await
-        .expect_err("never answered");
+        .expect_err("every attempt should fail");
     assert_eq!(error.outcome(), WriteOutcome::Unknown, "{error}");
     assert_eq!(served.await.expect("served").len(), 5);
 }
@@ -165,7 +165,7 @@ async fn interrupted_attempt_keeps_the_outcome_unknown() {
     let error = client
         .delete(&key(), &DeleteOptions { idempotency, ..DeleteOptions::default() })
         .await
-        .expect_err("never stored");
+        .expect_err("every attempt should fail");
     assert_eq!(
         error.outcome(),
         WriteOutcome::Unknown,

@@ -1,4 +1,4 @@
-//! What is asked of the server: paths, queries and headers.
+//! Tests the paths, queries and headers that the client sends.
 
 use kvstore_client::{BatchItem, Client, PageQuery};
 use kvstore_types::{Condition, Key, Revision};

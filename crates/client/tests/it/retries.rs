@@ -1,4 +1,4 @@
-//! Which calls are sent again, how often, and after how long.
+//! Tests which calls are retried, how often, and after what delay.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +36,11 @@ async fn read_is_retried_until_it_succeeds() {
     ];
     let (url, _served) = serve(steps).await;
     assert!(
-        client(&url, Retries::UntilTimeout).get(&key()).await.expect("an answer at last").is_some()
+        client(&url, Retries::UntilTimeout)
+            .get(&key())
+            .await
+            .expect("the last attempt should succeed")
+            .is_some()
     );
 }
 
@@ -47,7 +51,7 @@ async fn write_without_idempotency_key_is_retried_only_if_not_applied() {
     let error = client(&url, Retries::UntilTimeout)
         .put(&key(), Bytes::new(), &PutOptions::default())
         .await
-        .expect_err("it is unknown");
+        .expect_err("the outcome should be unknown");
     assert_eq!(error.status(), Some(504));
     served.abort();
 }
@@ -67,7 +71,11 @@ async fn retry_limit_is_enforced_and_does_not_count_429() {
         ])
         .await;
         assert_eq!(
-            client(&url, retries).get(&key()).await.expect_err("too few repeats").status(),
+            client(&url, retries)
+                .get(&key())
+                .await
+                .expect_err("the retries should run out")
+                .status(),
             Some(status),
             "{retries:?}"
         );
@@ -83,8 +91,10 @@ async fn retry_after_is_honored_unless_it_exceeds_the_timeout() {
         serve(vec![response("429 X", &["Retry-After: 1"], ""), response("503 X", &dates, "")])
             .await;
     let started = Instant::now();
-    let error =
-        client(&url, Retries::UntilTimeout).get(&key()).await.expect_err("an hour is too long");
+    let error = client(&url, Retries::UntilTimeout)
+        .get(&key())
+        .await
+        .expect_err("a one-hour Retry-After exceeds the timeout");
     assert!(started.elapsed() >= Duration::from_secs(1), "{:?}", started.elapsed());
     assert_eq!(error.retry_after(), Some(Duration::from_secs(3_600)));
 }

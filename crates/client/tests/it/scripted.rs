@@ -1,4 +1,4 @@
-//! A server that gives the answers of a script, in turn, and keeps what it was asked.
+//! A mock server that sends scripted responses in order and records the requests.
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -6,12 +6,12 @@ use tokio::{
     task::JoinHandle,
 };
 
-/// One answer, or none.
+/// How the server handles one request.
 #[derive(Clone)]
 pub(crate) enum ScriptStep {
-    /// Status line and headers as text, and a body.
+    /// Sends this status line, these headers and this body.
     Respond { head: String, body: String },
-    /// Read the request, and close.
+    /// Reads the request and closes the connection without responding.
     Close,
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn problem(status: u16, more: &str) -> ScriptStep {
     response(&format!("{status} X"), &["Content-Type: application/problem+json"], &body)
 }
 
-/// Serves each step to a connection of its own; the heads of the requests come out at the end.
+/// Serves each step on a separate connection. The returned task yields the headers of all requests.
 pub(crate) async fn serve(steps: Vec<ScriptStep>) -> (String, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
@@ -42,8 +42,8 @@ pub(crate) async fn serve(steps: Vec<ScriptStep>) -> (String, JoinHandle<Vec<Str
             let (mut stream, _) = listener.accept().await.expect("a connection");
             requests.push(read_request(&mut stream).await);
             if let ScriptStep::Respond { head, body } = step {
-                stream.write_all(head.as_bytes()).await.expect("the head is sent");
-                stream.write_all(body.as_bytes()).await.expect("the body is sent");
+                stream.write_all(head.as_bytes()).await.expect("the headers should be sent");
+                stream.write_all(body.as_bytes()).await.expect("the body should be sent");
             }
         }
         requests
@@ -65,6 +65,6 @@ async fn read_request(stream: &mut TcpStream) -> String {
                 return head.to_owned();
             }
         }
-        assert!(read > 0, "the request ended in its head");
+        assert!(read > 0, "the request ended in the middle of its headers");
     }
 }

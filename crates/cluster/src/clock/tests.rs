@@ -1,4 +1,4 @@
-//! How the cluster clock of three voters reacts to their system clocks.
+//! Tests how the cluster clock of three voters reacts to their system clocks.
 
 use kvstore_storage::ManualClock;
 
@@ -7,7 +7,7 @@ use super::*;
 const SECOND: i64 = 1_000_000;
 const NOW: i64 = 1_000_000 * SECOND;
 
-/// System clocks that are ahead of the cluster clock by these numbers of seconds.
+/// Returns readings of system clocks that are ahead of the cluster clock by `offsets` seconds.
 fn readings(offsets: &[i64]) -> ClockReadings {
     ClockReadings {
         voters: offsets
@@ -20,7 +20,7 @@ fn readings(offsets: &[i64]) -> ClockReadings {
     }
 }
 
-/// The correction in milliseconds, one second after the previous one.
+/// Returns the size of the correction in milliseconds, one second after the previous correction.
 fn correction(readings: &ClockReadings) -> Option<i64> {
     readings.corrected(NOW, Some(Duration::from_secs(1))).map(|time| (time - NOW) / 1_000)
 }

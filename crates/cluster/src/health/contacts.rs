@@ -1,4 +1,5 @@
-//! `Contacts`: the other members' last answers to polls. Health reads these, and never waits for another node.
+//! Caches the latest poll replies from the other members. Health checks read this cache, so they
+//! never wait for another node.
 
 use std::{
     collections::HashMap,
@@ -10,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::node_status::NodeStatus;
 
-/// A member's last answer.
+/// A member's reply to a poll.
 pub(crate) struct Contact {
     pub(crate) at: Instant,
     pub(crate) round_trip: Duration,
@@ -20,9 +21,10 @@ pub(crate) struct Contact {
 #[derive(Default)]
 pub(crate) struct Contacts {
     last: Mutex<HashMap<u64, Arc<Contact>>>,
-    /// The answers of the last round.
+    /// The replies from the most recent polling round.
     round: Mutex<Vec<Arc<Contact>>>,
-    /// The most entries that a member had applied, in the round before the last and in the last.
+    /// The highest applied entry count of any member, in the previous round and in the latest
+    /// round.
     max_applied: Mutex<Option<[u64; 2]>>,
 }
 
@@ -31,7 +33,7 @@ impl Contacts {
         self.last.lock().insert(contact.node.id, Arc::clone(contact));
     }
 
-    /// Notes the answers of a round, and the most entries that a member has applied.
+    /// Records the replies from a polling round and the highest applied entry count of any member.
     pub(crate) fn end_round(&self, replies: Vec<Arc<Contact>>, max_applied: u64) {
         *self.round.lock() = replies;
         let mut rounds = self.max_applied.lock();
@@ -46,7 +48,8 @@ impl Contacts {
         self.round.lock().clone()
     }
 
-    /// How far a node is behind what was applied a round ago. Entries in flight do not count, so a sound node has 0 under load too.
+    /// Returns how far `applied` is behind the highest count from the previous round. This excludes
+    /// in-flight entries, so a healthy node has a lag of 0 even under load.
     pub(crate) fn lag(&self, applied: u64) -> Option<u64> {
         self.max_applied.lock().map(|[earlier, _]| earlier.saturating_sub(applied))
     }

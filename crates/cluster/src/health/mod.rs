@@ -1,4 +1,5 @@
-//! Health monitoring: each node polls its peers and reports its own status and the status of the cluster.
+//! Health monitoring: each node polls its peers and reports its own status and the status of the
+//! cluster.
 
 pub(crate) mod contacts;
 pub(crate) mod monitor;

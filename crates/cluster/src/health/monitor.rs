@@ -1,5 +1,6 @@
-//! A node's background loops: polls and what follows from them, links, upkeep of its disk, and the cluster's metrics. Each is a task of its own,
-//! so that a stalled disk or a silent peer holds up no other.
+//! A node's background loops: polling the other members, maintaining peer connections, disk
+//! maintenance and publishing cluster metrics. Each loop runs as a separate task, so that a stalled
+//! disk or an unresponsive peer does not block the others.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -13,7 +14,7 @@ use crate::{member::Member, raft::timing::POLL_INTERVAL};
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl<E: Replica> Member<E> {
-    /// Runs a background task until the node stops.
+    /// Runs a background task until the node shuts down.
     pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
         task: impl FnOnce(Arc<Self>) -> F,
@@ -22,13 +23,14 @@ impl<E: Replica> Member<E> {
     }
 
     pub(crate) async fn watch_members(self: Arc<Self>) {
-        // Raft has published its membership once it answers.
+        // Once Raft responds to this call, it has published its membership.
         let _ = self.raft.is_initialized().await;
         let mut labeled_urls = BTreeSet::new();
         loop {
             if let Some(index) = self.state.diverged_at() {
                 self.exclusion.raise_alarm(&format!(
-                    "entry {index} of the log was decided on another state than it has"
+                    "log entry {index} was evaluated against a state that differs from this \
+                     node's state"
                 ));
             }
             self.poll_round().await;
@@ -48,7 +50,9 @@ impl<E: Replica> Member<E> {
             });
             match result.await {
                 Ok(Err(error)) if self.engine.is_stuck() => self.state.fail(error.to_string()),
-                Ok(Err(error)) => tracing::warn!(%error, "the disk of this node takes no writes"),
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "this node's disk is not accepting writes")
+                }
                 _ => {}
             }
             self.enforce_log_retention().await;
@@ -88,7 +92,8 @@ pub(crate) fn describe_metrics() {
     );
     metrics::describe_gauge!(
         "kvstore_cluster_lag_entries",
-        "Replication lag of the member with this URL, excluding entries from the last half second. NaN for a former member."
+        "Replication lag of the member with this URL, excluding entries from the last half \
+         second. NaN for a former member."
     );
     metrics::describe_gauge!(
         "kvstore_cluster_node_reachable",
@@ -110,7 +115,9 @@ pub(crate) fn describe_metrics() {
     metrics::counter!("kvstore_cluster_misplaced_total").increment(0);
 }
 
-/// `labelled` has the URLs of the last call. A series can't be removed, so those of a former member become NaN, which fires no alert.
+/// Publishes the cluster metrics. `labeled_urls` contains the member URLs from the previous call. A
+/// time series cannot be removed, so the series of a former member are set to NaN, which does not
+/// trigger alerts.
 fn publish(cluster: &ClusterStatus, sync_delay: Duration, labeled_urls: &mut BTreeSet<String>) {
     let (leader, own_id) =
         (cluster.leader().map(|leader| leader.id), cluster.nodes.first().map(|own_id| own_id.id));

@@ -1,5 +1,5 @@
-//! `NodeStatus`: a node's answer to a poll, with its identity, progress and health. It grows at its
-//! end (`messages.rs`).
+//! Defines `NodeStatus`, a node's reply to a poll, which reports its identity, progress and health.
+//! New fields must be appended to the end of the encoding (see `messages.rs`).
 
 #[cfg(test)]
 mod tests;
@@ -24,54 +24,57 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NodeStatus {
     pub(crate) id: u64,
-    /// It is, or was, a part of a cluster.
+    /// Whether the node is or has been a member of a cluster.
     pub(crate) is_member: bool,
-    /// How many entries it has applied.
+    /// The number of entries that the node has applied.
     pub(crate) applied: u64,
-    /// The nodes that it was given.
+    /// The node URLs that the node was configured with.
     pub(crate) nodes: Vec<String>,
-    /// Its cluster clock, if it leads.
+    /// The node's cluster clock, if it is the leader.
     pub(crate) time: Option<Timestamp>,
-    /// The number of its cluster; 0 where it is in none.
+    /// The number of the node's cluster, or 0 if it is not in one.
     pub(crate) cluster: u32,
-    /// The members of that cluster, as far as it knows.
+    /// The members of that cluster, as far as the node knows.
     pub(crate) members: Vec<u64>,
     pub(crate) state: StoreState,
     pub(crate) problem: Option<String>,
     pub(crate) eligibility: Eligibility,
     pub(crate) term: u64,
-    /// The clock of its machine.
+    /// The node's system clock.
     pub(crate) wall: Timestamp,
-    /// Its position after the applied entries. Nodes of message version 2 compare it with their own.
+    /// The node's position after its applied entries. Nodes with message version 2 compare it with
+    /// their own.
     pub(crate) position: Position,
-    /// The last committed entry that it has on disk, if it can tell.
+    /// The last committed entry that the node has on disk, if known.
     pub(crate) durable: Option<LogId>,
     pub(crate) peers: Vec<PeerReport>,
-    /// How long a sync of its log takes. Nodes of message version 2 do not send it.
+    /// How long a sync of the node's log takes. Nodes with message version 2 do not send this
+    /// field.
     pub(crate) sync_delay: Duration,
 }
 
-/// What a node knows of another member.
+/// One node's view of another member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PeerReport {
     pub(crate) id: u64,
     pub(crate) url: String,
     pub(crate) is_reachable: bool,
-    /// Why it can't be dialled at that URL.
+    /// The reason why connecting to `url` fails.
     pub(crate) dial_error: Option<String>,
-    /// The last committed entry that it is known to have had on disk.
+    /// The last committed entry that the member is known to have had on disk.
     pub(crate) durable: Option<LogId>,
 }
 
-/// How suitable a node is as the leader, best first. The numbers are sent to other nodes.
+/// How suitable a node is as the leader, from best to worst. The discriminants are part of the wire
+/// format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Eligibility {
     Eligible = 0,
-    /// It can append to its log, but clients cannot reach it or it accepts only deletes.
+    /// The node can append to its log, but clients cannot reach it or it accepts only deletes.
     Impaired = 30,
-    /// Its disk is full, stalled or corrupt, or it is stopping.
+    /// The node's disk is full, stalled or corrupt, or the node is shutting down.
     CannotWrite = 60,
-    /// It was removed or has diverged.
+    /// The node was removed or has diverged.
     Excluded = 70,
 }
 

@@ -1,4 +1,5 @@
-//! Failure detection: each node polls the other members and keeps its connections to them open. `contacts.rs` stores the responses.
+//! Failure detection: each node polls the other members and keeps its connections to them open.
+//! `contacts.rs` stores the responses.
 
 use std::{sync::Arc, time::Instant};
 
@@ -17,7 +18,7 @@ use crate::{
 };
 
 impl<E: Replica> Member<E> {
-    /// The id and URL of each other member.
+    /// Returns the ID and URL of every other member.
     fn other_members(&self) -> Vec<(u64, String)> {
         self.membership()
             .nodes()
@@ -31,7 +32,8 @@ impl<E: Replica> Member<E> {
         let responses = join_all(self.other_members().into_iter().map(async |(id, url)| {
             let sent = Instant::now();
             let node = timeout(POLL_TIMEOUT, self.peers.poll(id, &url)).await.ok()?.ok()?;
-            // An old copy of a member's directory has the member's id. Its alarm must not appear under the URL of the real member.
+            // A stale copy of a member's data directory has that member's ID. An alarm raised by
+            // the copy must not be reported under the URL of the real member.
             if node.eligibility == Eligibility::Excluded && self.peers.node_at(&url) != Some(id) {
                 return None;
             }
@@ -51,7 +53,8 @@ impl<E: Replica> Member<E> {
             .map(|contact| &contact.node)
             .filter(|node| node.cluster == cluster || cluster == 0);
         self.record_log_ends(members.clone());
-        // Before an election, a node also adopts what the others know, so that its vote requests reveal a rolled-back voter.
+        // Before an election, a node also adopts the durable log positions that the other nodes
+        // report, so that its vote requests reveal a voter that was rolled back.
         let reports = members
             .clone()
             .filter(|node| node.eligibility < Eligibility::Excluded)
@@ -69,7 +72,7 @@ impl<E: Replica> Member<E> {
         self.exclusion.set(self.detect_exclusion(&contacts).await);
     }
 
-    /// Corrects the cluster clock with the last round of polls.
+    /// Corrects the cluster clock using the last round of polls.
     pub(crate) fn correct_clock(&self) {
         let (contacts, voters) = (self.contacts.last_round(), self.voters());
         let current =
@@ -91,8 +94,9 @@ impl<E: Replica> Member<E> {
         self.clock.correct(&readings, Instant::now());
     }
 
-    /// Reports a shortage if every responding majority includes a node that is low on disk space. Further puts would fill that disk, and
-    /// then not even deletes could commit.
+    /// Reports a disk shortage if every majority of the responding voters includes a node that is
+    /// low on disk space. Further puts would fill that disk, and then not even deletes could
+    /// commit.
     fn quorum_disk_shortage(&self, contacts: &[Arc<Contact>]) -> Option<DiskShortage> {
         let voters = self.voters();
         let responding =
@@ -105,11 +109,15 @@ impl<E: Replica> Member<E> {
             .count();
         let count = voters.len();
         (low > 0 && with_space <= count / 2).then(|| {
-            DiskShortage::WriteDenied(format!("{low} of the cluster's {count} nodes are below their free-space floor; deletes are still taken"))
+            DiskShortage::WriteDenied(format!(
+                "{low} of the cluster's {count} nodes are below their free-space threshold; \
+                 deletes are still accepted"
+            ))
         })
     }
 
-    /// Detects that the cluster continues without this node, because it was removed or because the others started a new cluster.
+    /// Detects that the cluster is running without this node, either because the node was removed
+    /// or because the other nodes bootstrapped a new cluster.
     async fn detect_exclusion(&self, contacts: &[Arc<Contact>]) -> Option<ExclusionCause> {
         let (other_members, cluster, mut without_this_node) =
             (self.other_members(), self.cluster(), 0);
@@ -131,7 +139,8 @@ impl<E: Replica> Member<E> {
         (without_this_node > other_members.len() / 2).then_some(ExclusionCause::Removed)
     }
 
-    /// Checks that each member can be dialled, and opens links to those that can't dial this node.
+    /// Checks that each member can be dialed, and opens connections to the members that cannot dial
+    /// this node.
     pub(crate) async fn maintain_connections(self: Arc<Self>) {
         loop {
             join_all(self.other_members().into_iter().map(async |(id, url)| {

@@ -1,4 +1,5 @@
-//! The health of a node and of its cluster, for operators, load balancers and the other nodes. Nothing here waits for a disk or a peer.
+//! Reports the health of a node and its cluster to operators, load balancers and other nodes.
+//! Nothing in this module waits for a disk or a peer.
 
 use std::time::Duration;
 
@@ -12,11 +13,11 @@ use openraft::async_runtime::WatchReceiver as _;
 use super::node_status::{Eligibility, NodeStatus, PeerReport};
 use crate::{member::Member, raft::leader::Leader};
 
-/// From this time for a sync on, health names the disk.
+/// The sync duration at which the health report warns about the disk.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(300);
 
 impl<E: Replica> Member<E> {
-    /// This node's own state, and its problems.
+    /// Returns this node's state and a description of its problems.
     pub(crate) fn health(&self) -> (StoreState, Option<String>) {
         let (disk_state, _, disk_problem) = self.disk_health();
         let is_excluded = self.exclusion.rejection_reason().is_some();
@@ -43,7 +44,7 @@ impl<E: Replica> Member<E> {
         (state, problems.into_iter().flatten().reduce(|all, problem| format!("{all}; {problem}")))
     }
 
-    /// Why linearizable reads fail at this node, if they do.
+    /// Returns the reason why linearizable reads fail on this node, if they do.
     fn read_outage(&self) -> Option<String> {
         let round_trip = self
             .contacts
@@ -55,10 +56,11 @@ impl<E: Replica> Member<E> {
         (!self.is_ready()).then(|| {
             match self.timing.problem(round_trip, self.log.raft_log.sync_delay()) {
                 _ if !self.cluster_view(None).has_majority() => {
-                    "the cluster has no leader: a majority of its nodes must be there".to_owned()
+                    "the cluster has no leader: a majority of its nodes must be available"
+                        .to_owned()
                 }
                 Some(problem) => format!("this node has no stable leader: {problem}"),
-                None => format!("reads fail: {}", self.read_error()),
+                None => format!("reads are failing: {}", self.read_error()),
             }
         })
     }
@@ -87,11 +89,11 @@ impl<E: Replica> Member<E> {
             (StoreState::DiskFull, Eligibility::CannotWrite, Some(problem))
         });
         let slow = (delay >= SLOW_SYNC_THRESHOLD).then(|| {
-            format!("a sync of the log takes {:.1} seconds; look at the disk", delay.as_secs_f32())
+            format!("syncing the log takes {:.1} seconds; check the disk", delay.as_secs_f32())
         });
         match (self.engine.write_availability(), self.engine.last_write_shortage()) {
             (WriteAvailability::Corrupt, _) => {
-                let advice = "is damaged or can't be read; look at the disk, and replace this node";
+                let advice = "is corrupt or unreadable; check the disk and replace this node";
                 (
                     StoreState::Corrupt,
                     Eligibility::CannotWrite,
@@ -102,7 +104,7 @@ impl<E: Replica> Member<E> {
                 full(shortage.to_string())
             }
             _ if !self.log.has_space() => {
-                full("the disk has no room for the cluster's log; make room".to_owned())
+                full("no disk space for the Raft log; free up disk space".to_owned())
             }
             (WriteAvailability::Low(shortage), _) => {
                 (StoreState::DiskFull, Eligibility::Impaired, Some(shortage.to_string()))
@@ -120,23 +122,29 @@ impl<E: Replica> Member<E> {
 
     fn dial_problem(&self) -> Option<String> {
         self.contacts.last_round().iter().find_map(|contact| {
-            let (id, PeerReport { url, dial_error, .. }) = (contact.node.id, contact.node.peer(self.id)?);
-            let advice = "check its certificate and the firewalls of both, or with a new address run `kvstore cluster add NEW_URL`";
-            Some(format!("node {id:016x} can't connect to this one at {url} ({}); {advice}", dial_error.as_ref()?))
+            let (id, PeerReport { url, dial_error, .. }) =
+                (contact.node.id, contact.node.peer(self.id)?);
+            let advice = "check this node's certificate and the firewalls of both nodes, or run \
+                `kvstore cluster add NEW_URL` if the address has changed";
+            Some(format!(
+                "node {id:016x} cannot connect to this node at {url} ({}); {advice}",
+                dial_error.as_ref()?
+            ))
         })
     }
 
-    /// What keeps the first formation of the cluster.
+    /// Returns what the initial bootstrap of the cluster is waiting for, if anything.
     fn bootstrap_problem(&self) -> Option<String> {
-        // Its number comes with the first entry.
+        // The cluster ID is 0 until the first entry is applied.
         let bootstrap_problem =
             self.bootstrap_blocker.lock().clone().filter(|_| self.cluster() == 0)?;
         Some(format!(
-            "waiting for the other nodes, to make a cluster with them: {bootstrap_problem}"
+            "waiting for the other nodes in order to bootstrap the cluster: {bootstrap_problem}"
         ))
     }
 
-    /// Why this node serves no client now, whichever node leads.
+    /// Returns the reason why this node cannot serve clients, regardless of which node is the
+    /// leader.
     pub(crate) fn unavailable_reason(&self) -> Option<Reason> {
         if self.stopping.is_cancelled() {
             return Some(Reason::ShuttingDown);
@@ -146,7 +154,7 @@ impl<E: Replica> Member<E> {
             .or_else(|| self.state.diverged_at().map(|_| Reason::NodeDiverged))
     }
 
-    /// The refusal of a request that has waited in vain for the leader.
+    /// Returns the error for a request that timed out waiting for the leader.
     pub(crate) fn leader_timeout_error(&self) -> StoreError {
         let leader = self.leader.borrow().clone();
         match leader {
@@ -158,7 +166,7 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// The cluster as this node knows it.
+    /// Returns this node's view of the cluster.
     pub(crate) fn cluster_status(&self) -> ClusterStatus {
         self.cluster_view(Some(self.health()))
     }
@@ -166,7 +174,7 @@ impl<E: Replica> Member<E> {
     fn cluster_view(&self, mut own_health: Option<(StoreState, Option<String>)>) -> ClusterStatus {
         let metrics = self.raft.server_metrics().borrow_watched().clone();
         let voter_sets = metrics.membership_config.membership().get_joint_config().clone();
-        // Raft's own view is out of date while it waits for a stalled disk.
+        // Raft's own view of the leader is out of date while Raft waits for a stalled disk.
         let leader = metrics.current_leader.filter(|_| *self.leader.borrow() != Leader::None);
         let nodes = metrics.membership_config.nodes().map(|(&id, node)| {
             let role = match leader {
@@ -201,7 +209,8 @@ impl<E: Replica> Member<E> {
                 (member.state, member.is_excluded) =
                     (Some(node.state), node.eligibility == Eligibility::Excluded);
                 member.problem = node.problem.clone().or_else(|| {
-                    (node.state == StoreState::Stopping).then(|| "it is stopping".to_owned())
+                    (node.state == StoreState::Stopping)
+                        .then(|| "the node is shutting down".to_owned())
                 });
             }
             None => {
@@ -210,7 +219,7 @@ impl<E: Replica> Member<E> {
                     .dial_error(member.id)
                     .map(|cause| format!(": {cause}"))
                     .unwrap_or_default();
-                member.problem = Some(format!("it does not answer{cause}"));
+                member.problem = Some(format!("the node is not responding{cause}"));
             }
         }
     }

@@ -1,8 +1,10 @@
-//! Who is a part of the cluster: nodes are taken in, replaced and let go, by the leader and one change at a time.
+//! Adds, replaces and removes cluster members. The leader performs these changes one at a time.
 //!
-//! A new node is given the data first, and has a voice once it has caught up. In place of a lost node it comes in by the same change by which that
-//! one goes, so the cluster never has a voice more than it needs. A change has two steps (joint consensus), and between them needs a majority of
-//! the old and of the new voters: so it begins only where both answer, and any leader takes a second step that is missing.
+//! A new node first receives the data as a learner, and becomes a voter once it has caught up. A
+//! replacement is added in the same change that removes the lost node, so the cluster never has an
+//! extra voter. A change takes two steps (joint consensus), and between them the cluster needs a
+//! majority of both the old and the new voters. A change therefore starts only if both majorities
+//! respond, and any leader completes an unfinished second step.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -32,7 +34,7 @@ use crate::{
     transport::{messages::CHANGE_MEMBERS, peer_connection::CallError, peers::ConnectionPurpose},
 };
 
-/// How long a new node may take to be given the data.
+/// The maximum time for a new node to catch up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3_600);
 
 fn encode_change(change: &MembershipChange) -> Bytes {
@@ -61,7 +63,7 @@ pub(crate) fn decode_change(mut body: &[u8]) -> Result<MembershipChange, DecodeE
 }
 
 impl<E: Replica> Member<E> {
-    /// Has the leader change who is a part of the cluster, wherever it is.
+    /// Submits a membership change to the leader, which may be this node or another one.
     pub(crate) async fn change_members(&self, change: &MembershipChange) -> Result<(), StoreError> {
         let deadline = Instant::now() + self.timing.request();
         loop {
@@ -81,7 +83,7 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// Sends a change to the leader. `None` where that did not get it.
+    /// Forwards a change to the leader. Returns `None` if the request was not delivered.
     async fn forward_change(
         &self,
         id: u64,
@@ -102,12 +104,14 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// The same at the leader. The error says why not, for the operator.
+    /// Performs a membership change on the leader. The error message is meant for the operator.
     pub(crate) async fn change_members_as_leader(
         &self,
         change: &MembershipChange,
     ) -> Result<(), String> {
-        // The library would change members before an entry of this leader is committed, which allows two majorities. The writer waits for one.
+        // openraft would change the membership before this leader has committed an entry, which can
+        // produce two disjoint majorities. The writer only starts after such a commit, so wait for
+        // it.
         let mut writer = self.writer.subscribe();
         let has_writer = timeout(self.timing.request(), async {
             writer.wait_for(Option::is_some).await.is_ok()
@@ -133,21 +137,22 @@ impl<E: Replica> Member<E> {
         }
         let node = timeout(self.timing.request(), self.peers.identify(url))
             .await
-            .map_err(|_| format!("{url} does not answer"))??;
+            .map_err(|_| format!("{url} is not responding"))??;
         let has_moved = members.get_node(&node.id).is_some_and(|known| known.addr != url)
             && !mutant::is("ignores-new-addresses");
         match replaces {
             Some(lost) if is_voter(node.id) && lost != node.id => {
                 return Err(format!(
-                    "{url} is a part of this cluster already; `kvstore cluster remove {lost:016x}` lets the lost node go"
+                    "{url} is already a member of this cluster; remove the lost node with \
+                     `kvstore cluster remove {lost:016x}`"
                 ));
             }
             _ if is_voter(node.id) && !has_moved => {
-                return Err(format!("{url} is a part of this cluster already"));
+                return Err(format!("{url} is already a member of this cluster"));
             }
             _ if node.is_member && !self.is_member(node.id) => {
                 return Err(format!(
-                    "{url} has data of a cluster; give it an empty data directory"
+                    "{url} already contains cluster data; start it with an empty data directory"
                 ));
             }
             _ => {}
@@ -163,7 +168,8 @@ impl<E: Replica> Member<E> {
             .find(|(id, known)| known.addr == url && is_voter(**id) && replaces != Some(**id))
         {
             return Err(format!(
-                "node {former:016x} had this address, and would stay a member that never answers; run `kvstore cluster replace {former:016x} {url}`"
+                "node {former:016x} had this address and would remain a member that never \
+                 responds; run `kvstore cluster replace {former:016x} {url}`"
             ));
         }
         self.check_majorities(&[], None).await?;
@@ -183,7 +189,7 @@ impl<E: Replica> Member<E> {
         } else if !voters.contains(&id) {
             self.change(ChangeMembers::RemoveNodes([id].into())).await
         } else if voters.len() == 1 {
-            Err("it is the last node".into())
+            Err("the last node cannot be removed".into())
         } else if id == self.id {
             self.check_majorities(&[], Some(id)).await?;
             self.delegate_to_successor(&MembershipChange::Remove { id }).await
@@ -192,7 +198,7 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// Hands the lead over, and has the next leader make a change by which this node goes.
+    /// Transfers leadership and asks the new leader to perform a change that removes this node.
     async fn delegate_to_successor(&self, change: &MembershipChange) -> Result<(), String> {
         self.transfer_leadership().await;
         let mut leader = self.leader.subscribe();
@@ -203,17 +209,21 @@ impl<E: Replica> Member<E> {
                 .map(|next| next.clone())
         });
         let Ok(Ok(Leader::Remote { id, url, .. })) = next.await else {
-            return Err("the node that is to go leads, and no other node took the lead; see `kvstore cluster status`".into());
+            return Err("the node to be removed is the leader, and no other node took over \
+                leadership; see `kvstore cluster status`"
+                .into());
         };
         self.forward_change(id, &url, change)
             .await
-            .unwrap_or_else(|| Err("the next leader does not answer; try again".into()))
+            .unwrap_or_else(|| Err("the new leader is not responding; try again".into()))
     }
 
-    /// Takes a node in without a voice, and waits until it keeps up. Raft's own wait is over while 5,000 entries are missing, which may be all that
-    /// there are.
+    /// Adds a node as a learner and waits until it has caught up. openraft's own wait is not
+    /// sufficient, because it ends while up to 5,000 entries are missing, which may be the whole
+    /// log.
     pub(crate) async fn add_learner(&self, id: u64, url: &str) -> Result<(), String> {
-        // A learner that restarted with an empty directory has a new id, so its former id will never respond again.
+        // A learner that restarted with an empty directory has a new id, so its former id will
+        // never respond again.
         let (members, voters) = (self.membership(), self.voters());
         for (former, _) in members
             .nodes()
@@ -228,7 +238,8 @@ impl<E: Replica> Member<E> {
         loop {
             let (started, end) =
                 (Instant::now(), self.raft.metrics().borrow_watched().last_log_index);
-            // Where this node leads no more, or the other one was let go meanwhile, the next step is refused.
+            // Also stop waiting if this node is no longer the leader or the learner has been
+            // removed. The next step then fails.
             let is_caught_up = |metrics: &RaftMetrics<Types>| {
                 let Some(matched) = &metrics.replication else { return true };
                 !self.is_member(id)
@@ -239,7 +250,7 @@ impl<E: Replica> Member<E> {
             while self
                 .raft
                 .wait(Some(POLL_INTERVAL))
-                .metrics(is_caught_up, "a new node has the data")
+                .metrics(is_caught_up, "the learner has caught up")
                 .await
                 .is_err()
             {
@@ -259,7 +270,8 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// Changes the voters, but preserves concurrent changes, because a learner may have taken an hour to catch up.
+    /// Changes the voters, but preserves concurrent changes, because a learner may have taken an
+    /// hour to catch up.
     pub(crate) async fn change_voters(
         &self,
         added: &[u64],
@@ -275,7 +287,8 @@ impl<E: Replica> Member<E> {
         .await
     }
 
-    /// Refuses a change unless a majority of the present voters responds, and a majority of the voters after the change.
+    /// Rejects a change unless both a majority of the current voters and a majority of the
+    /// resulting voters respond.
     async fn check_majorities(&self, added: &[u64], removed: Option<u64>) -> Result<(), String> {
         let (members, replies) = (self.membership(), self.poll_all().await);
         let current = members.membership().get_joint_config();
@@ -287,7 +300,8 @@ impl<E: Replica> Member<E> {
             .copied()
             .filter(|id| Some(*id) != removed)
             .collect();
-        // A damaged node still acknowledges entries for a while, which may be enough to replace another one.
+        // A node with corrupt data still acknowledges entries for a while, which may be long enough
+        // to replace another node.
         let sets =
             current.iter().map(|voters| (voters, Some(StoreState::Corrupt))).chain([(&next, None)]);
         for (voters, tolerated) in sets {
@@ -305,7 +319,8 @@ impl<E: Replica> Member<E> {
                 voters.iter().filter(|id| !can_write(**id)).map(name).collect();
             if unavailable.len() * 2 >= voters.len() {
                 return Err(format!(
-                    "it needs {} of {} nodes, and these do not answer or can't write: {}. Bring them back, or replace or remove them first",
+                    "the change needs {} of {} nodes, but these are not responding or cannot \
+                     write: {}. Bring them back, or replace or remove them first",
                     voters.len() / 2 + 1,
                     voters.len(),
                     unavailable.join(", ")
@@ -315,7 +330,8 @@ impl<E: Replica> Member<E> {
         Ok(())
     }
 
-    /// Takes the second step of a change whose leader or caller went away after the first.
+    /// Completes the second step of a change whose leader or caller disappeared after the first
+    /// step.
     pub(crate) async fn finish_change(&self) {
         let Ok(_guard) = self.changing_voters.try_lock() else { return };
         if self.local_writer().is_some()
@@ -326,16 +342,18 @@ impl<E: Replica> Member<E> {
                 self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false),
             )
             .await;
-            // Else the next look tries again.
+            // On failure, the next call tries again.
             if let Ok(Ok(_)) = finished {
-                tracing::info!("an unfinished change of the cluster's members was finished");
+                tracing::info!("completed an interrupted membership change");
             }
         }
     }
 
-    /// Proposes a change of the membership, and waits for its commit. Where the change before is not committed yet, it is proposed again.
+    /// Proposes a membership change and waits until it is committed. Retries while the previous
+    /// change is still uncommitted.
     async fn change(&self, change: ChangeMembers<u64, BasicNode>) -> Result<(), String> {
-        let leadership_lost = "the leader changed or lost its majority meanwhile; see `kvstore cluster status`, and try again";
+        let leadership_lost = "the leader changed or lost its majority during the operation; see \
+            `kvstore cluster status` and try again";
         let committed = async {
             loop {
                 match self.raft.change_membership(change.clone(), false).await {
@@ -349,7 +367,8 @@ impl<E: Replica> Member<E> {
                 }
             }
         };
-        let timed_out = "no majority confirmed it in time; it may still take effect once enough nodes are back. See `kvstore cluster status`";
+        let timed_out = "a majority did not confirm the change in time; it may still take effect \
+            once enough nodes are back. See `kvstore cluster status`";
         timeout(self.timing.request() * 3, committed)
             .await
             .unwrap_or_else(|_| Err(timed_out.to_owned()))

@@ -1,9 +1,12 @@
-//! Checks of what Raft assumes but cannot enforce: that no disk is restored to an earlier state. A node that fails one raises the alarm in
-//! `exclusion.rs`. The cluster never chooses between two histories, because either one may hold acknowledged writes.
+//! Detects violations of an assumption that Raft cannot enforce, which is that no disk is ever
+//! restored to an earlier state. A node that detects one raises the alarm in `exclusion.rs`. The
+//! cluster never chooses between two histories, because either one may contain acknowledged writes.
 //!
-//! - *Rollback.* Vote and append requests carry the last entry that the recipient is known to have synced (`log_ends.rs`).
-//! - *Fork.* An undetected rolled-back node can help to elect a leader that lacks committed entries. Before a node accepts anything
-//!   from a new leader, it therefore asks whether that leader has its last committed entry.
+//! - *Rollback.* Vote and append requests include the last entry that the recipient is known to
+//!   have synced (`log_ends.rs`).
+//! - *Fork.* A node whose rollback went undetected can help to elect a leader that lacks committed
+//!   entries. Before a node accepts anything from a new leader, it therefore asks whether that
+//!   leader has the node's last committed entry.
 
 use bytes::Bytes;
 use kvstore_embedded::replication::{Replica, mutant};
@@ -29,7 +32,8 @@ use crate::{
     transport::{messages::HAS_ENTRY, peers::ConnectionPurpose},
 };
 
-/// How many entries without a write, as elections make them, the search for the last write goes back.
+/// The maximum number of entries to search backwards for the last write. Elections add entries that
+/// contain no write.
 const LOOK_BACK_MAX: usize = 64;
 
 impl<E: Replica> Member<E> {
@@ -45,11 +49,12 @@ impl<E: Replica> Member<E> {
         };
         let (has, had) = (end.map_or(0, |end| end.index + 1), known.index + 1);
         Err(self.exclusion.raise_alarm(&format!(
-            "its log went back to {has} entries after it had acknowledged {had}"
+            "its log was rolled back to {has} entries after it had acknowledged {had}"
         )))
     }
 
-    /// Rejects a candidate that lacks entries which it once had, or which are committed here, whatever its last term is.
+    /// Rejects a candidate that lacks entries that it once had or that are committed on this node,
+    /// regardless of the candidate's last term.
     pub(crate) fn check_candidate(&self, request: &VoteRequest<Types>) -> Result<(), String> {
         let (end, committed) = (request.last_log_id, self.committed());
         let lacks_committed =
@@ -63,7 +68,8 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// Refuses entries that would replace committed ones. Terms never fall along a log, so a correct leader sends none.
+    /// Rejects entries that would overwrite committed ones. Terms never decrease along a log, so a
+    /// correct leader never sends such entries.
     pub(crate) fn check_entries(
         &self,
         request: &AppendEntriesRequest<Types>,
@@ -76,7 +82,8 @@ impl<E: Replica> Member<E> {
         if conflicts { Err("the entries conflict with committed ones".into()) } else { Ok(()) }
     }
 
-    /// Raises the alarm if a leader lacks this node's last committed entry. Each leader is asked once.
+    /// Raises the alarm if a leader lacks this node's last committed entry. Each leader is asked
+    /// once.
     pub(crate) async fn check_leader(&self, leader: Vote) -> Result<(), String> {
         if *self.checked_leader.lock() == Some(leader) {
             return Ok(());
@@ -86,7 +93,8 @@ impl<E: Replica> Member<E> {
                 put_log_id(out, Some(&entry));
                 out.put_varint(self.log.raft_log.term());
             });
-            // A leader that joined while this node was down has no URL here yet, so the call uses the leader's own connection.
+            // A leader that joined while this node was down has no URL here yet, so the call uses
+            // the leader's own connection.
             let id = leader.leader_id.voted_for;
             let url =
                 self.membership().get_node(&id).map(|node| node.addr.clone()).unwrap_or_default();
@@ -95,7 +103,7 @@ impl<E: Replica> Member<E> {
                 .call(id, &url, ConnectionPurpose::Control, HAS_ENTRY, body)
                 .await
                 .map_err(|error| error.to_string())?;
-            // The two histories may use the same terms, so their last writes are compared too.
+            // The two histories may use the same terms, so compare their last writes too.
             let differs = |mut rest: &[u8]| {
                 take_position(&mut rest)
                     .ok()
@@ -106,7 +114,8 @@ impl<E: Replica> Member<E> {
             {
                 let revision = self.engine.position().revision;
                 return Err(self.exclusion.raise_alarm(&format!(
-                    "the leader lacks acknowledged writes that it has, up to revision {revision}"
+                    "the leader lacks acknowledged writes that this node has, up to revision \
+                     {revision}"
                 )));
             }
         }
@@ -114,7 +123,8 @@ impl<E: Replica> Member<E> {
         Ok(())
     }
 
-    /// The leader's side of [`Self::check_leader`]. The reply is empty if a later leader may have committed the entry.
+    /// The leader's side of [`Self::check_leader`]. The reply is empty if a later leader may have
+    /// committed the entry.
     pub(crate) async fn handle_entry_check(&self, mut body: &[u8]) -> Result<Bytes, DecodeError> {
         let entry = take_log_id(&mut body)?.ok_or(DecodeError::OutOfRange)?;
         // Nodes of message version 2 send no term.
@@ -133,7 +143,7 @@ impl<E: Replica> Member<E> {
             return Ok(Bytes::new());
         };
         let has_entry = match ids.purged() {
-            // A purged entry whose term is forgotten counts as held.
+            // If the term of a purged entry is no longer known, assume that the entry matches.
             Some(purged) if purged.index > entry.index => {
                 let term = tokio::task::block_in_place(|| {
                     term_starts::term_of(&*self.engine, entry.index)
@@ -150,14 +160,16 @@ impl<E: Replica> Member<E> {
         }))
     }
 
-    /// The last committed entry that this node has on disk. `None` while the two are of different terms, and may be of different logs.
+    /// Returns the last committed entry that this node has on disk. Returns `None` while the
+    /// committed and the flushed entry have different terms, because they may then belong to
+    /// different logs.
     pub(crate) fn durable(&self) -> Option<LogId> {
         let committed = self.raft.metrics().borrow_watched().local_committed?;
         let flushed = self.raft.watch_log_progress().get()?.last_log_id?;
         (flushed.leader_id == committed.leader_id).then(|| flushed.min(committed))
     }
 
-    /// Records the log ends that members report, and this node's own.
+    /// Records the log ends that the members report, and this node's own log end.
     pub(crate) fn record_log_ends<'a>(&self, members: impl Iterator<Item = &'a NodeStatus>) {
         members
             .map(|node| (node.id, node.durable))
@@ -165,14 +177,15 @@ impl<E: Replica> Member<E> {
             .for_each(|(id, end)| self.log_ends.raise(id, end));
     }
 
-    /// The last entry of this node that it knows to be committed.
+    /// Returns the last entry that this node has and knows to be committed.
     fn committed(&self) -> Option<LogId> {
         entry_id(self.engine.applied())
             .max(self.log_ends.get(self.id))
             .filter(|_| !mutant::is("takes-back-a-reverted-log"))
     }
 
-    /// The revision and the time of the last write up to an entry, if the log has both. The installation of a snapshot may have replaced the entry.
+    /// Returns the position of the last write at or before `up_to`, if the log contains both
+    /// entries. Installing a snapshot may have removed them.
     fn last_write(&self, up_to: LogId) -> Option<Position> {
         let read = |index| {
             tokio::task::block_in_place(|| self.log.raft_log.read_chunk(index..index + 1))

@@ -1,5 +1,8 @@
-//! `Exclusion`: why a node does not take part in its cluster. A divergence is stored in the file `EXCLUDED` (the node's id, then the reason),
-//! because only an operator may clear that alarm, and the nodes that have the evidence may be down after a restart.
+//! Tracks why a node is excluded from its cluster.
+//!
+//! A divergence alarm is persisted in the file `EXCLUDED`, which contains the node ID followed by
+//! the reason. The alarm must survive a restart because only an operator may clear it, and the
+//! nodes that have the evidence may be down by then.
 
 use std::{
     fs,
@@ -13,11 +16,13 @@ use tokio::sync::watch;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ExclusionCause {
     #[error(
-        "this node was removed from its cluster; to have it back, start it with an empty data directory, and run `kvstore cluster add` at another one"
+        "this node was removed from its cluster; to rejoin, start it with an empty data directory \
+         and run `kvstore cluster add` against another node"
     )]
     Removed,
     #[error(
-        "the node at {0} is a part of another cluster, begun by `kvstore cluster init` or `recover`: stop the nodes of the one that is not to go on"
+        "the node at {0} belongs to a different cluster, created by `kvstore cluster init` or \
+         `recover`; stop the nodes of the cluster that you do not want to keep"
     )]
     AnotherCluster(String),
     #[error("{0}")]
@@ -31,7 +36,8 @@ pub(crate) struct Exclusion {
 }
 
 impl Exclusion {
-    /// Reads the alarm of the node with this id. `cluster recover` clears the alarm by changing the id.
+    /// Loads the stored alarm if it belongs to the node with this ID. `cluster recover` clears the
+    /// alarm by changing the ID.
     pub(crate) fn open(root: &Path, id: u64) -> Self {
         let exclusion = Self { cause: watch::Sender::default(), file: root.join("EXCLUDED"), id };
         let text = fs::read_to_string(&exclusion.file).unwrap_or_default();
@@ -46,7 +52,7 @@ impl Exclusion {
         self.cause.borrow().as_ref().map(ExclusionCause::to_string)
     }
 
-    /// The refusal for clients, where the node must not serve.
+    /// Returns the reason for rejecting client requests, if the node must not serve them.
     pub(crate) fn rejection_reason(&self) -> Option<Reason> {
         match *self.cause.borrow() {
             Some(ExclusionCause::Removed) => Some(Reason::NodeRemoved),
@@ -55,7 +61,7 @@ impl Exclusion {
         }
     }
 
-    /// Waits until the node must not serve.
+    /// Waits until the node must stop serving, and returns the reason.
     pub(crate) async fn wait_for_rejection(&self) -> Reason {
         let mut cause = self.cause.subscribe();
         loop {
@@ -67,7 +73,8 @@ impl Exclusion {
         }
     }
 
-    /// Whether the node must neither vote nor acknowledge entries.
+    /// Returns whether the node has diverged, in which case it must neither vote nor acknowledge
+    /// entries.
     pub(crate) fn has_diverged(&self) -> bool {
         self.rejection_reason() == Some(Reason::NodeDiverged)
     }
@@ -76,16 +83,18 @@ impl Exclusion {
     pub(crate) fn raise_alarm(&self, finding: &str) -> String {
         let id = self.id;
         let reason = format!(
-            "this node has diverged from its cluster: {finding}. It keeps its data, but neither serves nor votes. To continue with the data of \
-             the other nodes, start it with an empty data directory and run `kvstore cluster replace {id:016x} URL`. To continue with the data of \
-             a single node, run `kvstore cluster recover` there"
+            "this node has diverged from its cluster: {finding}. It keeps its data, but neither \
+             serves nor votes. To continue with the data of the other nodes, start it with an \
+             empty data directory and run `kvstore cluster replace {id:016x} URL`. To continue \
+             with the data of a single node, run `kvstore cluster recover` there"
         );
         if self.set(Some(ExclusionCause::Diverged(reason.clone())))
             && let Err(error) = tokio::task::block_in_place(|| {
                 write_atomically(&self.file, &format!("{id:016x}\n{reason}\n"))
             })
         {
-            tracing::error!(%error, "the divergence alarm could not be stored, so a restart clears it until the divergence is detected again");
+            tracing::error!(%error, "the divergence alarm could not be stored, so a restart \
+                clears it until the divergence is detected again");
         }
         reason
     }
@@ -95,7 +104,7 @@ impl Exclusion {
         self.cause.send_if_modified(|current| {
             let is_new = *current != cause && !matches!(current, Some(ExclusionCause::Diverged(_)));
             if is_new {
-                cause.iter().for_each(|reason| tracing::error!(%reason, "this node is not in one cluster with the others"));
+                cause.iter().for_each(|reason| tracing::error!(%reason, "this node is no longer in the same cluster as the other nodes"));
                 *current = cause;
             }
             is_new

@@ -1,7 +1,10 @@
-//! `LogEnds`: for each member, this one included, the last committed entry that it is known to have had on disk. A log never goes back behind
-//! that, unless its disk was put back from an older image.
+//! Tracks, for each member including this node, the last committed entry that the member is known
+//! to have had on disk. A member's log can only end before that entry if its disk was restored from
+//! an older image.
 //!
-//! The file `LOG_ENDS` keeps them over a restart, a line each: id, term, index. They are lower bounds, so it is not synced, and may be missing.
+//! The file `LOG_ENDS` preserves these positions across restarts, with one line per member that
+//! contains the ID, term and index. The positions are only lower bounds, so the file is not synced
+//! and may be missing.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +18,7 @@ use crate::raft::raft_types::{LogId, log_id};
 
 pub(crate) struct LogEnds {
     ends: Mutex<BTreeMap<u64, LogId>>,
-    /// The text of the file. Held while it is written.
+    /// The last saved contents of the file. The lock is held while the file is written.
     saved: Mutex<String>,
     file: PathBuf,
 }
@@ -49,7 +52,8 @@ impl LogEnds {
         }
     }
 
-    /// Writes the file where something has changed. Blocks. After a failure the next call tries again.
+    /// Writes the file if anything has changed. This function blocks. If it fails, the next call
+    /// tries again.
     pub(crate) fn save(&self) {
         let mut saved = self.saved.lock();
         let text: String = self

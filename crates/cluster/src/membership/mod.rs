@@ -1,4 +1,5 @@
-//! Cluster membership: forming a cluster, changing its members, and excluding a node whose log has diverged.
+//! Cluster membership: forming a cluster, changing its members, and excluding a node whose log has
+//! diverged.
 
 pub(crate) mod changes;
 mod divergence;

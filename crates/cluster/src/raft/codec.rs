@@ -1,12 +1,14 @@
-//! The stored and sent form of what Raft keeps: votes, log ids, memberships, entries. Its own, so that it does not change with the library.
+//! The disk and wire format of Raft votes, log IDs, memberships and entries. The format is defined
+//! here so that it does not change with the Raft library.
 //!
-//! Integers are LEB128, times eight bytes, texts are preceded by their length.
+//! Integers use LEB128, timestamps are eight bytes long, and strings are length-prefixed.
 //!
 //! ```text
-//! log id      index + 1 (0: none), term
-//! vote        0 none, 1 voted, 2 leads; term, node
-//! membership  configurations, each a list of node ids; nodes: id, address
-//! entry       term, kind (0 blank, 1 data, 2 membership); of data: revision and stamp before it, heads, length of the values
+//! log id      index + 1 (0 means none), term
+//! vote        state (0 none, 1 voted, 2 committed), term, node
+//! membership  configurations (each a list of node IDs), nodes (each an ID and an address)
+//! entry       term, kind (0 blank, 1 data, 2 membership), payload
+//! data        previous revision and timestamp, headers, total length of the values
 //! ```
 
 use std::{
@@ -25,27 +27,28 @@ use openraft::{BasicNode, EntryPayload, entry::RaftEntry as _, impls::leader_id_
 
 use super::raft_types::{Entry, LogId, Membership, Proposal, StoredMembership, Vote, log_id};
 
-/// The name under which an engine keeps the membership.
+/// The engine metadata key for the membership.
 pub(crate) const MEMBERSHIP_NAME: &str = "membership";
-/// The name under which an engine keeps the number of the cluster.
+/// The engine metadata key for the cluster number.
 pub(crate) const CLUSTER_NAME: &str = "cluster";
 const BLANK: u8 = 0;
 const DATA: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// What tells a cluster from others, by the nodes that it began with: their ids are random. The cursors of its change feed carry it.
+/// Derives the number that identifies a cluster from the random IDs of its initial nodes. Change
+/// feed cursors contain this number.
 pub(crate) fn cluster_number(initial_nodes: impl Iterator<Item = u64>) -> u32 {
     let mut initial_nodes: Vec<_> = initial_nodes.collect();
     initial_nodes.sort_unstable();
     initial_nodes.iter().fold(0, |number, id| crc32c::crc32c_append(number, &id.to_be_bytes()))
 }
 
-/// The number of a cluster, as an engine keeps it.
+/// Decodes the cluster number from engine metadata.
 pub(crate) fn decode_cluster_number(bytes: &[u8]) -> Result<u32, DecodeError> {
     bytes.try_into().map(u32::from_be_bytes).map_err(|_| DecodeError::OutOfRange)
 }
 
-/// The bytes that `put` appends to an empty buffer.
+/// Returns the bytes that `put` writes to an empty buffer.
 pub(crate) fn encoded(put: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut out = Vec::with_capacity(64);
     put(&mut out);
@@ -87,7 +90,7 @@ pub(crate) fn take_vote(bytes: &mut &[u8]) -> Result<Option<Vote>, DecodeError> 
     }
 }
 
-/// Takes a vote that must be present.
+/// Reads a vote and fails if it is encoded as none.
 pub(crate) fn take_required_vote(bytes: &mut &[u8]) -> Result<Vote, DecodeError> {
     take_vote(bytes)?.ok_or(DecodeError::OutOfRange)
 }
@@ -116,7 +119,7 @@ fn take_membership(bytes: &mut &[u8]) -> Result<Membership, DecodeError> {
     Membership::new(configs, nodes).map_err(|_| DecodeError::OutOfRange)
 }
 
-/// The membership that holds, with the entry that made it so.
+/// Encodes the current membership together with the ID of the log entry that established it.
 pub(crate) fn encode_stored_membership(stored: &StoredMembership) -> Vec<u8> {
     let mut out = Vec::new();
     put_log_id(&mut out, stored.log_id().as_ref());
@@ -129,7 +132,8 @@ pub(crate) fn decode_stored_membership(mut bytes: &[u8]) -> Result<StoredMembers
     Ok(StoredMembership::new(id, take_membership(&mut bytes)?))
 }
 
-/// Appends an entry without its values. Its index is told by its place.
+/// Appends an entry without its values. The index is not encoded, because it follows from the
+/// entry's position.
 pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     out.put_varint(entry.log_id.leader_id.term);
     match &entry.payload {
@@ -147,7 +151,7 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     }
 }
 
-/// The values of an entry, in the order of their heads.
+/// Returns the values of an entry, in the order of their headers.
 pub(crate) fn values(entry: &Entry) -> impl Iterator<Item = &Bytes> + Clone {
     let record = if let EntryPayload::Normal(proposal) = &entry.payload {
         Some(&proposal.record)
@@ -157,7 +161,7 @@ pub(crate) fn values(entry: &Entry) -> impl Iterator<Item = &Bytes> + Clone {
     record.into_iter().flat_map(|record| record.values())
 }
 
-/// An entry as it was written, still encoded.
+/// A log entry whose data has not been decoded yet.
 pub(crate) struct EncodedEntry<'a> {
     pub(crate) id: LogId,
     pub(crate) payload: EncodedPayload<'a>,
@@ -170,7 +174,7 @@ pub(crate) enum EncodedPayload<'a> {
 }
 
 impl<'a> EncodedEntry<'a> {
-    /// Takes the next entry.
+    /// Reads the next entry from `bytes`.
     pub(crate) fn take(bytes: &mut &'a [u8], index: u64) -> Result<Self, DecodeError> {
         let id = log_id(bytes.take_varint()?, index);
         let payload = match bytes.take_u8()? {
@@ -190,7 +194,7 @@ impl<'a> EncodedEntry<'a> {
         if let EncodedPayload::Data { values_len, .. } = self.payload { values_len } else { 0 }
     }
 
-    /// Decodes it. `values` holds those of all entries from this one on, and loses this one's.
+    /// Decodes the entry. `values` must start with this entry's values, which are removed from it.
     pub(crate) fn decode(self, values: &mut Bytes) -> Result<Entry, DecodeError> {
         let own_values = take_values(values, self.values_len())?;
         let payload = match self.payload {
@@ -209,7 +213,7 @@ impl<'a> EncodedEntry<'a> {
     }
 }
 
-/// Takes so many bytes off the front.
+/// Splits `length` bytes off the front of `values`.
 pub(crate) fn take_values(values: &mut Bytes, length: u64) -> Result<Bytes, DecodeError> {
     let length = usize::try_from(length)
         .ok()

@@ -1,6 +1,8 @@
-//! The election timer. A follower campaigns after one to two election timeouts without a message from a leader, as in etcd.
+//! The election timer. As in etcd, a follower starts an election after one to two election timeouts
+//! without a message from a leader.
 //!
-//! openraft's own timer adds the leader's lease to the timeout, which doubles the failover time, and it treats all nodes alike.
+//! This replaces openraft's timer, which doubles the failover time by adding the leader's lease to
+//! the timeout, and which cannot give priority to healthy nodes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +13,8 @@ use tokio::time::sleep;
 use crate::{health::node_status::Eligibility, member::Member};
 
 impl<E: Replica> Member<E> {
-    /// Starts a pre-vote whenever the timer expires. Raft ignores the trigger on a leader and on a learner.
+    /// Starts a pre-vote whenever the timer expires. Raft ignores the trigger on a leader and on a
+    /// learner.
     pub(crate) async fn run_election_timer(self: Arc<Self>) {
         let (timeout, mut jitter, mut last_attempt) = (self.timing.election, Duration::ZERO, None);
         while let Ok((last_heard, had_leader)) = self
@@ -26,7 +29,9 @@ impl<E: Replica> Member<E> {
                     timeout.mul_f64(f64::from(getrandom::u32().unwrap_or(1)) / f64::from(u32::MAX));
             }
             let eligibility = self.eligibility();
-            // A candidate needs time for its syncs. An impaired node lets the others try first, but its log may be the only one that can win.
+            // Wait longer after an unsuccessful election, because a candidate needs time to sync
+            // its vote. An impaired node lets the others try first, but still campaigns because its
+            // log may be the only one that can win.
             let timeouts =
                 1 + u32::from(!had_leader) + 2 * u32::from(eligibility > Eligibility::Eligible);
             let is_sole_voter_at_startup =

@@ -1,7 +1,7 @@
-//! `Followers`: what a leader knows of the nodes that it sends its log to: from which entry each
-//! needs it.
+//! Tracks the first log entry that each follower still needs from the leader.
 //!
-//! It keeps facts. How much log they may hold is decided in `log_retention.rs`.
+//! This module only records progress. `log_retention.rs` decides how much log is retained for
+//! followers.
 
 use std::{
     collections::BTreeMap,
@@ -16,39 +16,42 @@ use tokio::sync::watch;
 
 use super::raft_types::{LogId, Types};
 
-/// How a node is brought up to date.
+/// The way in which a follower is brought up to date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CatchUpMode {
     Entries,
-    /// By a copy, and the entries after it until it has caught up.
+    /// The follower receives a snapshot, followed by the later entries until it has caught up.
     Snapshot,
 }
 
-/// A node's need of the log.
+/// The part of the log that a follower still needs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogDemand {
     pub(crate) mode: CatchUpMode,
-    /// The index of the first entry that it lacks.
+    /// The index of the first entry that the follower lacks.
     pub(crate) from: u64,
-    /// The time since it last took entries. Zero while a copy is under way, whose calls have time limits of their own.
+    /// The time since the follower last accepted entries. It is zero during a snapshot transfer,
+    /// whose requests have their own timeouts.
     pub(crate) idle: Duration,
 }
 
 #[derive(Default)]
 pub(crate) struct Followers {
-    /// By id: how it is brought up to date, the first entry that it lacks, and since when.
+    /// For each node ID, the catch-up mode, the first missing entry, and the time of the last
+    /// progress.
     progress: Mutex<BTreeMap<u64, (CatchUpMode, u64, Instant)>>,
-    /// The first entries after the copies that are under way.
+    /// The index of the first entry after each snapshot that is being transferred.
     snapshots: Mutex<Vec<Weak<u64>>>,
-    /// The index before which no entry is sent any more.
+    /// Entries before this index are no longer sent.
     retained_from: watch::Sender<u64>,
 }
 
-/// A copy that is under way. The entries after it are needed until this is dropped.
+/// Marks a snapshot transfer as in progress. The entries after the snapshot are needed until this
+/// guard is dropped.
 pub(crate) struct SnapshotTransferGuard(Arc<u64>);
 
 impl Followers {
-    /// Notes that a node has accepted an append request.
+    /// Records that a follower has accepted an append request.
     pub(crate) fn record_accepted(&self, id: u64, request: &AppendEntriesRequest<Types>) {
         let (Some(last), mut progress) = (request.entries.last(), self.progress.lock()) else {
             return;
@@ -61,7 +64,7 @@ impl Followers {
         progress.insert(id, (mode, last.log_id.index + 1, Instant::now()));
     }
 
-    /// Notes that a node is sent a copy that ends with this entry, or a later one.
+    /// Records the start of a transfer of a snapshot that ends at `last` or later.
     pub(crate) fn begin_snapshot_transfer(&self, last: Option<LogId>) -> SnapshotTransferGuard {
         let (from, mut snapshots) = (Arc::new(last.next_index()), self.snapshots.lock());
         snapshots.retain(|snapshot| snapshot.strong_count() > 0);
@@ -69,7 +72,7 @@ impl Followers {
         SnapshotTransferGuard(from)
     }
 
-    /// Notes that a node has installed its copy.
+    /// Records that a follower has installed its snapshot.
     pub(crate) fn finish_snapshot_transfer(&self, id: u64, snapshot: SnapshotTransferGuard) {
         self.progress.lock().insert(id, (CatchUpMode::Snapshot, *snapshot.0, Instant::now()));
     }
@@ -84,19 +87,19 @@ impl Followers {
         all.map(|(mode, from, since)| LogDemand { mode, from, idle: since.elapsed() }).collect()
     }
 
-    /// Ends the transfers that need entries before this index.
+    /// Aborts the transfers that need entries before `index`.
     pub(crate) fn discard_before(&self, index: u64) {
         self.retained_from.send_if_modified(|retained_from| {
             std::mem::replace(retained_from, index.max(*retained_from)) < index
         });
     }
 
-    /// Waits until the entry after this one is given up.
+    /// Waits until the entry after `previous` is no longer retained.
     pub(crate) async fn wait_until_discarded(&self, previous: Option<LogId>) {
         let is_discarded = |retained_from: &u64| {
             previous.next_index() < *retained_from && !mutant::is("waits-for-a-full-follower")
         };
-        // The sender is a part of this, so it is never closed.
+        // The sender is a field of `self`, so the channel stays open.
         let _ = self.retained_from.subscribe().wait_for(is_discarded).await;
     }
 }

@@ -1,4 +1,5 @@
-//! The change feed's way into the cluster's log: by the index of entries, which is the same on every node.
+//! Lets the change feed read the Raft log. Records are addressed by entry index, which is the same
+//! on every node.
 
 use std::{collections::VecDeque, io};
 
@@ -21,12 +22,13 @@ impl History for RaftLog {
 
 struct RaftHistoryReader<'a> {
     log: &'a RaftLog,
-    /// Entries that were read at once.
+    /// Entries that have been read ahead.
     buffered: VecDeque<Entry>,
 }
 
 impl RaftHistoryReader<'_> {
-    /// An entry, unless the log does not have it. Earlier ones are forgotten.
+    /// Returns the entry at `index` if the log contains it, and drops earlier entries from the
+    /// buffer.
     fn entry(&mut self, index: u64) -> io::Result<Option<&Entry>> {
         while self.buffered.pop_front_if(|entry| entry.log_id.index < index).is_some() {}
         if self.buffered.front().is_none_or(|entry| entry.log_id.index != index) {
@@ -38,7 +40,7 @@ impl RaftHistoryReader<'_> {
         Ok(self.buffered.front().filter(|entry| entry.log_id.index == index))
     }
 
-    /// The term of the entry before this one, which may be the last one that was purged.
+    /// Returns the term of the entry before `index`, which may be the last purged entry.
     fn term_before(&mut self, index: u64) -> io::Result<Option<u64>> {
         let Some(before) = index.checked_sub(1) else { return Ok(Some(0)) };
         let id = self.entry(before)?.map(|entry| entry.log_id).or_else(|| self.log.purged());
@@ -52,7 +54,7 @@ impl HistoryReader for RaftHistoryReader<'_> {
         from: &FeedCursor,
         wants_values: &mut dyn FnMut(&Record) -> bool,
     ) -> io::Result<Option<(Record, LogOffset)>> {
-        // Records are counted from 1, and entries from 0.
+        // Records are numbered from 1 and entries from 0, so this is the index of the next record.
         let index = from.record;
         let Some(predecessor_incarnation) = self.term_before(index)? else { return Ok(None) };
         let Some(entry) = self.entry(index)? else { return Ok(None) };

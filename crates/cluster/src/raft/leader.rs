@@ -1,6 +1,7 @@
-//! `Leader`: who leads the cluster.
+//! Defines `Leader`, a node's view of the current cluster leader.
 
-/// The leader, as far as a node knows. `Local` carries this node's term.
+/// The leader, as far as this node knows. `Local` means that this node is the leader, and contains
+/// its term.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Leader {
     None,

@@ -1,5 +1,6 @@
-//! Leadership transfer: at shutdown, on an operator's request, and away from a leader that cannot write or cannot be reached. A slow disk
-//! causes no transfer, because an election on slow disks is worse than slow writes. Raft's safety does not depend on any of this.
+//! Transfers leadership at shutdown, at an operator's request, and when the leader cannot write or
+//! cannot be reached. A slow disk does not trigger a transfer, because an election on slow disks is
+//! worse than slow writes. Raft's safety does not depend on this module.
 
 use std::sync::Arc;
 
@@ -13,11 +14,13 @@ use crate::{
     member::Member,
 };
 
-/// A successor may lack so many entries. The leader takes no writes until it has them.
+/// The maximum number of entries that a successor may lack. The leader accepts no writes until the
+/// successor has caught up.
 const LAG_MAX: u64 = 16;
 
 impl<E: Replica> Member<E> {
-    /// Transfers leadership whenever two consecutive checks find a node that is healthier than this one and whose disk is fast enough.
+    /// Transfers leadership whenever two consecutive checks find a node that is healthier than this
+    /// one and whose disk is fast enough.
     pub(crate) async fn transfer_when_impaired(self: Arc<Self>) {
         let mut was_needed = false;
         loop {
@@ -40,45 +43,50 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// Hands the lead to the best other node, if this one has it.
+    /// Transfers leadership to the best other node, if this node is the leader.
     pub(crate) async fn transfer_leadership(&self) {
         if self.raft.is_leader()
             && let Some((id, _)) =
                 self.best_successor(self.poll_all().await.iter().map(|contact| &contact.node))
             && self.transfer(id).await.is_none()
         {
-            tracing::info!("no other node has taken over the lead yet: the cluster elects one");
+            tracing::info!(
+                "no other node has taken over leadership yet, so the cluster will hold an \
+                 election"
+            );
         }
     }
 
-    /// Hands the lead to the node that an operator has chosen. The error says why not.
+    /// Transfers leadership to the node that an operator has chosen, or returns the reason why that
+    /// failed.
     pub(crate) async fn transfer_leadership_to(&self, id: u64) -> Result<(), String> {
         if id == self.id {
             return Ok(());
         }
         if !self.voters().contains(&id) {
-            return Err(format!("there is no node {id:016x} with a voice in this cluster"));
+            return Err(format!("there is no voter with ID {id:016x} in this cluster"));
         }
         let contact = self.poll_all().await.into_iter().find(|contact| contact.node.id == id);
-        let node = &contact.ok_or_else(|| format!("node {id:016x} does not answer"))?.node;
+        let node = &contact.ok_or_else(|| format!("node {id:016x} is not responding"))?.node;
         match self.best_successor(
             [node].into_iter().filter(|node| node.eligibility <= self.eligibility()),
         ) {
             None => Err(format!(
-                "node {id:016x} is not fit to lead: {}",
-                node.problem.as_deref().unwrap_or("it is starting or stopping")
+                "node {id:016x} is not eligible to become the leader: {}",
+                node.problem.as_deref().unwrap_or("it is starting up or shutting down")
             )),
             Some((_, lag)) if lag > LAG_MAX => Err(format!(
                 "node {id:016x} is {lag} entries behind; try again once it has caught up"
             )),
             Some(_) if self.transfer(id).await == Some(id) => Ok(()),
             Some(_) => Err(format!(
-                "node {id:016x} did not take the lead in time; see `kvstore cluster status`"
+                "node {id:016x} did not become the leader in time; see `kvstore cluster status`"
             )),
         }
     }
 
-    /// The id of the best voter among these nodes, and the number of entries that it lacks. `None` also if this node does not lead.
+    /// Returns the ID of the best successor among the voters in `nodes`, and the number of entries
+    /// that it lacks. Returns `None` if there is none or if this node is not the leader.
     fn best_successor<'a>(
         &self,
         nodes: impl Iterator<Item = &'a NodeStatus>,
@@ -98,7 +106,8 @@ impl<E: Replica> Member<E> {
         best.map(|(node, lag)| (node.id, lag))
     }
 
-    /// Gives the next leader, if there is one in time. The library has no deadline, but ends the heartbeats: so a failed transfer ends in an
+    /// Transfers leadership and returns the new leader, if one emerges in time. openraft has no
+    /// deadline for a transfer but stops sending heartbeats, so a failed transfer leads to an
     /// election.
     async fn transfer(&self, to: u64) -> Option<u64> {
         self.raft.trigger().transfer_leader(to).await.ok()?;

@@ -1,7 +1,8 @@
-//! Who leads, and the writer of this node while it does.
+//! Tracks the current leader, and runs the writer while this node is the leader.
 //!
-//! A leadership begins with an entry that says nothing: once it is applied here, all older ones are, and what is read of the state is what the
-//! next group is evaluated on. Without that, updates were lost.
+//! A new leader first commits a blank entry. Once that entry is applied locally, so are all older
+//! entries, and the next commit group is evaluated against the latest state. Without this step,
+//! updates could be lost.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,13 +13,14 @@ use super::{leader::Leader, timing::RETRY_PAUSE};
 use crate::member::Member;
 
 impl<E: Replica> Member<E> {
-    /// Notes who leads, until the node stops.
+    /// Tracks the current leader until the node shuts down.
     pub(crate) async fn track_leader(self: Arc<Self>) {
         let (mut metrics, mut voted) = (self.raft.server_metrics(), self.log.raft_log.watch_vote());
         loop {
             let current = metrics.borrow_watched().clone();
             let term = current.vote.leader_id.term;
-            // Raft's metrics do not change while it waits for a stalled disk to store a vote. The log has the new term before the sync.
+            // Raft's metrics do not change while it waits for a stalled disk to store a vote. The
+            // log has the new term before the sync.
             let leader = match current.current_leader.filter(|_| self.log.raft_log.term() <= term) {
                 Some(id) if id == self.id => {
                     (current.state == ServerState::Leader).then_some(Leader::Local(term))
@@ -39,7 +41,7 @@ impl<E: Replica> Member<E> {
                 tracing::info!(
                     leader = node.map_or("none", |node| &node.addr),
                     term,
-                    "the cluster's leader"
+                    "the cluster leader changed"
                 );
                 metrics::counter!("kvstore_cluster_leader_changes_total")
                     .increment((leader != Leader::None).into());
@@ -52,7 +54,8 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// Orders the cluster's writes for as long as this node leads, each time that it does.
+    /// Starts a writer each time this node becomes the leader, and stops it when the leadership
+    /// ends.
     pub(crate) async fn run_writer_while_leader(self: Arc<Self>, reclaim_every: Option<Duration>) {
         let mut leader = self.leader.subscribe();
         loop {
@@ -85,9 +88,10 @@ impl<E: Replica> Member<E> {
                 Writer::start(&engine, time, None, reclaim_every)
             })
             .await;
-            // A leader without a writer would block the cluster, so the node exits and another one takes over.
+            // A leader without a writer would block the cluster, so the node exits and another one
+            // takes over.
             let Ok(Ok(writer)) = started else {
-                return self.state.fail("the threads of its writer could not be started".into());
+                return self.state.fail("failed to start the writer threads".into());
             };
             let writer = Arc::new(writer);
             self.writer.send_replace(Some(Arc::clone(&writer)));
@@ -98,13 +102,14 @@ impl<E: Replica> Member<E> {
                 () = self.stopping.cancelled() => {}
             }
             self.writer.send_replace(None);
-            // This waits for the outcome of its last proposal, so the next writer never overlaps with it.
+            // This waits for the outcome of the writer's last proposal, so the next writer never
+            // overlaps with it.
             stop_writer(writer).await;
         }
     }
 }
 
-/// Waits until no request uses the writer, and then joins its threads off the async workers.
+/// Waits until no request is using the writer, and then joins its threads on a blocking thread.
 async fn stop_writer<E: Replica>(mut writer: Arc<Writer<E>>) {
     writer.committer.close();
     loop {

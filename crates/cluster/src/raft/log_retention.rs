@@ -1,16 +1,18 @@
-//! Retention of the cluster's log: the one place that decides what holds it, and up to which limit.
-//! It goes file by file, oldest first.
+//! The retention policy of the Raft log. This is the only module that decides what the log is
+//! retained for, and up to which limit. The log is purged one file at a time, oldest first.
 //!
-//! | Holder | Holds | Limit |
+//! | Retained for | Entries | Limit |
 //! |---|---|---|
-//! | a restart | what is not in tables | the write buffers |
-//! | listeners, and nodes that are away | the newest changes | `ChangeRetention` |
-//! | a follower | what it lacks, while it takes entries | the size of the data on top: beyond it, a copy is cheaper |
-//! | a copy | what follows it, until its node has caught up | the same |
-//! | the archive, at the leader | what it lacks | `EmbeddedConfig::archive_retention_bytes` |
+//! | Restart | Not yet in SST files | Size of the write buffers |
+//! | Watchers, offline nodes | Most recent changes | `ChangeRetention` |
+//! | Active follower | Not yet replicated | `ChangeRetention` plus the data size |
+//! | Snapshot recipient | After the snapshot | `ChangeRetention` plus the data size |
+//! | Archive (leader only) | Not yet archived | `EmbeddedConfig::archive_retention_bytes` |
 //!
-//! Followers, copies and the archive get half of the room above the free-space floor at most. Close
-//! to the floor only a restart holds anything.
+//! The limit for followers depends on the data size because sending a snapshot is cheaper beyond
+//! that point. Followers, snapshot recipients and the archive may use at most half of the disk
+//! space above the free-space threshold. Close to the threshold, only the entries needed for a
+//! restart are retained.
 
 use std::{
     sync::Arc,
@@ -29,29 +31,31 @@ use super::{
 };
 use crate::member::Member;
 
-/// What a follower may hold beyond the changes that are kept, however small the data are.
+/// The minimum amount of log that may be retained for a follower in addition to the change
+/// retention, even if the store is small.
 const FOLLOWER_BYTES_MIN: u64 = 128 << 20;
-/// A follower that has taken no entries for so long holds nothing.
+/// No log is retained for a follower that has not accepted entries for this long.
 const FOLLOWER_IDLE_MAX: Duration = Duration::from_secs(5);
-/// The same for a copy.
+/// The equivalent of `FOLLOWER_BYTES_MIN` for a node that receives a snapshot.
 const SNAPSHOT_BYTES_MIN: u64 = 1 << 30;
-/// After a copy a node is given longer: its hold is worth all that was sent.
+/// The idle limit is longer after a snapshot, because purging the log would waste the whole
+/// transfer.
 const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(60);
-/// How long Raft may take to note a snapshot. Then it is asked again with the next round.
+/// How long to wait for Raft to register a snapshot. After a timeout, the next round tries again.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// All that holds the log at one moment.
+/// The current inputs to the retention policy.
 struct RetentionInputs {
-    /// How many entries are in tables.
+    /// The number of entries that have been flushed to SST files.
     persisted: u64,
     change_retention: ChangeRetention,
     nodes: Vec<LogDemand>,
     archive: Option<RetainedLog>,
-    /// The size of the tables.
+    /// The size of the storage engine's files.
     data_bytes: u64,
-    /// How large the log could be before the disk is down to its floor.
+    /// The size that the log could reach before free disk space drops to the threshold.
     capacity_bytes: u64,
-    /// What has to be freed on the disk.
+    /// The amount of disk space that must be freed.
     shortfall_bytes: u64,
 }
 
@@ -87,7 +91,8 @@ impl RetentionInputs {
 }
 
 impl<E: Replica> Member<E> {
-    /// Purges the files of the log that nothing holds, and removes what broken transfers left. Ends the node where its log has failed.
+    /// Purges the log files that are no longer needed, and removes the leftovers of failed snapshot
+    /// transfers. Stops the node if its log has failed.
     pub(crate) async fn enforce_log_retention(&self) {
         let log = &self.log.raft_log;
         if let Some(failure) = log.failure() {
@@ -101,14 +106,16 @@ impl<E: Replica> Member<E> {
         let inputs = match read.await {
             Ok(Ok((persisted, disk))) => self.retention_inputs(persisted, disk),
             Ok(Err(error)) => {
-                return tracing::warn!(%error, "log files stay: it can't be read how much of them is in tables");
+                return tracing::warn!(%error, "cannot determine how much of the log has been \
+                    flushed, so no log files are purged");
             }
-            // The node is ending.
+            // The node is shutting down.
             Err(_) => return,
         };
         let purgeable_end =
             log.oldest_files_while(|file| !inputs.retains(file)).map_or(0, |file| file.end);
-        // Also with nothing to purge: on a full disk the state machine waits, and notes no snapshot.
+        // Request a snapshot even if there is nothing to purge yet, because once the disk is full,
+        // the state machine blocks and cannot register one.
         let end = purgeable_end.min(self.snapshot_until(inputs.persisted.max(purgeable_end)).await);
         if let Some(last) =
             end.checked_sub(1).filter(|last| log.purged().is_none_or(|purged| purged.index < *last))
@@ -123,7 +130,7 @@ impl<E: Replica> Member<E> {
         let (log_bytes, min_free_bytes) = (log.stats().bytes(), self.engine.min_free_bytes());
         let (free_bytes, used_bytes) =
             disk.map_or((u64::MAX, 0), |disk| (disk.free_bytes, disk.used_bytes));
-        // A quota has no number that could be asked for.
+        // A disk quota cannot be queried, so free a fixed amount after a rejected write.
         let after_rejection_bytes = if log.is_full() || self.engine.last_write_shortage().is_some()
         {
             reserve::RUNNING_BYTES
@@ -143,7 +150,9 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// Raft purges only what a snapshot has. Ours is the state itself, so it costs nothing. Gives the number of entries that it is known to have.
+    /// Makes Raft register a snapshot that covers the first `end` entries, and returns the number
+    /// of entries that its snapshot covers. Raft only purges entries that are in a snapshot.
+    /// Creating one is free, because the snapshot is just the live state.
     async fn snapshot_until(&self, end: u64) -> u64 {
         let known = || self.raft.metrics().borrow_watched().snapshot.next_index();
         if known() < end && self.raft.trigger().snapshot().await.is_ok() {

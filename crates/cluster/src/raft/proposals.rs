@@ -1,39 +1,40 @@
-//! What became of a proposal, as the state tells it: the errors of the Raft library leave that open.
+//! Determines the outcome of a proposal from the state machine, because openraft's errors leave the
+//! outcome ambiguous.
 //!
-//! It was applied once this node applies it, and never will be once an entry of a later term is applied here first: terms do not fall along a
-//! log.
+//! A proposal has succeeded once this node applies it. If this node first applies an entry from a
+//! later term, the proposal will never be applied, because terms never decrease along the log.
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// What became of a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ProposalOutcome {
     Applied,
-    /// It never will be.
+    /// The proposal will never be applied.
     Discarded,
-    /// This node cannot find out.
+    /// This node cannot determine the outcome.
     Unknown,
 }
 
-/// The proposal that this node waits for. There is one at a time, so its term identifies it.
+/// The proposal that this node is waiting for. Only one proposal is in flight at a time, so its
+/// term identifies it.
 #[derive(Default)]
 pub(crate) struct Proposals(Mutex<Option<(u64, oneshot::Sender<ProposalOutcome>)>>);
 
 impl Proposals {
-    /// To be called before it is proposed.
+    /// Registers a proposal and returns a receiver for its outcome. Call this before proposing.
     pub(crate) fn register(&self, term: u64) -> oneshot::Receiver<ProposalOutcome> {
         let (sender, receiver) = oneshot::channel();
         *self.0.lock() = Some((term, sender));
         receiver
     }
 
-    /// Whether this node waits for one.
+    /// Returns whether a proposal is in flight.
     pub(crate) fn is_waiting(&self) -> bool {
         self.0.lock().is_some()
     }
 
-    /// An entry of this term comes next.
+    /// Reports that the next entry to be applied has this term.
     pub(crate) fn reached_term(&self, term: u64) {
         self.sender(ProposalOutcome::Discarded, |proposed| proposed < term);
     }
@@ -49,7 +50,7 @@ impl Proposals {
 
     fn sender(&self, outcome: ProposalOutcome, matches_term: impl FnOnce(u64) -> bool) {
         if let Some((_, sender)) = self.0.lock().take_if(|(term, _)| matches_term(*term)) {
-            // Who gave up waiting does not need it.
+            // The proposer may have stopped waiting.
             let _ = sender.send(outcome);
         }
     }

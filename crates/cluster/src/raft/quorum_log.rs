@@ -1,6 +1,8 @@
-//! `QuorumLog`: the commit log of a cluster. A record is committed once a majority has it on disk, and every node applies it.
+//! The commit log of a cluster. A record is committed once a majority of the voters has it on disk,
+//! and every node then applies it.
 //!
-//! The leader alone commits here, one record at a time, in the term for which [`QuorumLog::lead`] was called.
+//! Only the leader commits through this log. It commits one record at a time, in the term that was
+//! passed to [`QuorumLog::set_leader_term`].
 
 use std::sync::{
     Arc, OnceLock,
@@ -24,13 +26,13 @@ use super::{
     state_machine::Raft,
 };
 
-/// The log of one node's engine.
+/// The commit log used by the engine of one cluster node.
 pub(crate) struct QuorumLog {
     pub(crate) feed: Arc<ChangeFeed>,
     pub(crate) raft_log: RaftLog,
     pub(crate) proposals: Arc<Proposals>,
     raft: OnceLock<(Raft, Handle)>,
-    /// The term in which this node leads, if it does.
+    /// The term in which this node is the leader, if it is the leader.
     term: AtomicU64,
     stop: CancellationToken,
 }
@@ -47,18 +49,18 @@ impl QuorumLog {
         }
     }
 
-    /// Proposes to this node's Raft from now on.
+    /// Sets the Raft instance to which records are proposed.
     pub(crate) fn connect(&self, raft: Raft, runtime: Handle) {
-        // It is done once.
+        // This is only called once.
         let _ = self.raft.set((raft, runtime));
     }
 
-    /// What is committed from now on counts in this term alone.
+    /// Restricts later commits to this term.
     pub(crate) fn set_leader_term(&self, term: u64) {
         self.term.store(term, Ordering::Release);
     }
 
-    /// Ends a wait for a quorum.
+    /// Cancels any wait for a quorum.
     pub(crate) fn stop(&self) {
         self.stop.cancel();
     }
@@ -69,7 +71,8 @@ impl QuorumLog {
         term: u64,
         proposal: Proposal,
     ) -> Result<ProposalOutcome, EngineError> {
-        // The others commit without this node's disk, so nothing else slows it down where its sync stands still.
+        // The followers can commit without this node's disk, so this is the only backpressure on a
+        // leader whose disk sync has stalled.
         let has_capacity = tokio::select! {
             biased;
             has_capacity = self.raft_log.wait_for_capacity(term) => has_capacity,
@@ -82,8 +85,11 @@ impl QuorumLog {
         let (responder, response) = ProgressResponder::complete_only();
         let proposed =
             raft.write(proposal).with_leader(committed_leader(term)).responder(responder).await;
-        proposed.map_err(|error| EngineError::Write(format!("the cluster's log: {error}")))?;
-        // These two alone say that it was not appended. Of any other error the state tells more.
+        proposed.map_err(|error| {
+            EngineError::Write(format!("cannot propose to the Raft log: {error}"))
+        })?;
+        // Only these two errors prove that the entry was not appended. After any other error, the
+        // state machine determines the outcome.
         let rejected = async {
             let response = response.await;
             if !matches!(
@@ -109,10 +115,11 @@ impl CommitLog for QuorumLog {
         let (raft, runtime) = self.raft.get().ok_or(EngineError::NotLeader)?;
         let evaluated_on = state.position();
         if record.position == evaluated_on {
-            // So that each record is proposed on a position of its own.
+            // Advance the timestamp so that each record is proposed at a unique position.
             record.position.stamp = record.position.stamp.next();
         }
-        // The log keeps entries for nodes that are behind. They must not keep request bodies alive, and the memory that these have reserved.
+        // The log keeps entries in memory for lagging followers. Copy the values so that those
+        // entries do not keep request bodies and their memory reservations alive.
         for change in &mut record.keys {
             if let NewState::Put(_, value) = &mut change.after {
                 *value = kvstore_types::Value::from_stored(
@@ -125,9 +132,9 @@ impl CommitLog for QuorumLog {
         match runtime.block_on(self.propose(raft, self.term.load(Ordering::Acquire), proposal))? {
             ProposalOutcome::Applied => Ok(()),
             ProposalOutcome::Discarded => Err(EngineError::NotLeader),
-            ProposalOutcome::Unknown => {
-                Err(EngineError::Write("the cluster did not say in time what became of it".into()))
-            }
+            ProposalOutcome::Unknown => Err(EngineError::Write(
+                "the cluster did not report the outcome of the write in time".into(),
+            )),
         }
     }
 
@@ -144,8 +151,8 @@ impl CommitLog for QuorumLog {
     }
 
     fn purge(&self, persisted: u64, _: &ChangeRetention, missing_bytes: u64) -> bool {
-        // `log_retention.rs` deletes. A flush lets it delete more only where a closed file has what
-        // tables lack.
+        // `log_retention.rs` deletes the log files. A flush only lets it delete more if a closed
+        // file contains entries that are not in SST files yet.
         missing_bytes > 0 && self.raft_log.has_closed_file_from(persisted)
     }
 

@@ -1,16 +1,19 @@
-//! `RaftLog`: the log that the nodes of a cluster share, in the form of the write-ahead log (`crates/embedded/src/log/wal/`).
+//! The Raft log of a cluster node, stored in the format of the write-ahead log (`crate::log::wal`).
 //!
-//! All that is appended while a sync runs becomes one record with one sync of its own. So one record at most is not on disk yet, and recovery
-//! is that of a single node.
+//! Everything that is appended during a sync is written as a single record with a single sync. At
+//! most one record is therefore unsynced at any time, and recovery works as it does on a single
+//! node.
 //!
 //! ```text
-//! heads   format (3), vote, commit index; then steps
-//! step    log id of the entry before, count, index of the first, entries
-//! values  those of all entries, one after the other
+//! headers  format (3), vote, commit index, then the updates
+//! update   log ID of the previous entry, entry count, index of the first entry, entries
+//! values   the values of all entries, concatenated
 //! ```
 //!
-//! A step says: the log is what it was up to the entry before, then these. Appending, truncating, a vote (no entries) and going on after a
-//! snapshot (the entry before lies past the end) are all that. Vote and commit index are in each record, so deleting old files never loses them.
+//! An update keeps the log up to its previous entry and then appends its entries. This one
+//! operation represents an append, a truncation, a vote (no entries) and resuming after a snapshot
+//! (the previous entry is beyond the end of the log). Every record contains the vote and the commit
+//! index, so deleting old files never loses them.
 
 mod backlog;
 mod contents;
@@ -49,14 +52,14 @@ use super::{
     raft_types::{LogId, Vote},
 };
 
-/// The most memory for entries that are on disk, however large the budget.
+/// The maximum memory used to cache synced entries, regardless of the memory budget.
 const RECENT_BYTES_MAX: u64 = 16 << 20;
 
-/// A node's copy of the log.
+/// A handle to this node's Raft log.
 #[derive(Clone)]
 pub(crate) struct RaftLog(Arc<OpenLog>);
 
-/// The log's thread ends with it.
+/// Dropping this stops the writer thread.
 struct OpenLog {
     state: Arc<LogState>,
     files: LogFiles,
@@ -71,8 +74,8 @@ impl Drop for OpenLog {
     }
 }
 
-/// Finds out whether a log is whole, and where it ends. A node that has forgotten an entry or its vote would break what the others rest on: unlike
-/// a single node, it must not start.
+/// Checks that a log is intact and finds its end. A node that has lost an entry or its vote would
+/// violate Raft's safety guarantees, so unlike a standalone node, it must not start.
 fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(Recovery, AppliedPosition)> {
     let recovery = Recovery::read_all(dir, identity)?;
     let corrupt = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
@@ -85,25 +88,26 @@ fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(Recovery, Appl
     let reached = AppliedPosition { record: last.number, ..AppliedPosition::default() };
     match StoredHighWaterMark::read(dir, identity, dir) {
         Ok(stored) if stored.lost_until(reached).is_some() => Err(corrupt(
-            "it ends before what this node has told the others that it keeps".to_owned(),
+            "the log is missing entries that this node has acknowledged to other nodes".to_owned(),
         )),
         Err(reason) if last.number > 0 => Err(corrupt(reason)),
         _ => Ok((recovery, reached)),
     }
 }
 
-/// Reads the log in a directory that no process uses, and changes nothing. Gives the number of its entries. `applied` is the last entry that is in
-/// tables.
+/// Verifies the log in an unused directory without modifying it, and returns the number of entries.
+/// `applied` is the last entry that was flushed to the storage engine.
 ///
 /// # Errors
-/// It is damaged, can't be read, or begins after what is in tables.
+/// Fails if the log is corrupt or unreadable, or if there is a gap between `applied` and its first
+/// entry.
 pub(crate) fn check(dir: &Path, identity: &str, applied: Option<&LogId>) -> io::Result<u64> {
     verify_and_find_end(dir, identity)?;
     let contents = LogContents::read(&LogFiles::new(LogReader::new(dir, identity)), None, 0)?;
     let (first, end) = contents.range();
     if first > applied.copied().next_index() {
         let reason = format!(
-            "it begins with entry {first}, and the data end before entry {}",
+            "the log starts at entry {first}, but the stored data ends before entry {}",
             applied.copied().next_index()
         );
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
@@ -112,10 +116,10 @@ pub(crate) fn check(dir: &Path, identity: &str, applied: Option<&LogId>) -> io::
 }
 
 impl RaftLog {
-    /// Opens the log in a directory. Entries up to `applied` are not read into memory.
+    /// Opens the log in a directory. Entries up to `applied` are not loaded into memory.
     ///
     /// # Errors
-    /// It is damaged, or can't be read.
+    /// Fails if the log is corrupt or unreadable.
     pub(crate) fn open(
         dir: &Path,
         identity: &str,
@@ -146,13 +150,14 @@ impl RaftLog {
         self.0.state.contents.lock()
     }
 
-    /// Whether nothing was ever written to it.
+    /// Returns whether nothing has ever been written to the log.
     pub(crate) fn is_new(&self) -> bool {
         let contents = self.contents();
         contents.vote.is_none() && contents.last.is_none()
     }
 
-    /// Has the log go on after what a state has already, with this node as the leader.
+    /// Starts the log after `last`, the last entry that an existing state contains, with `node` as
+    /// the leader.
     pub(crate) fn start_after(&self, last: LogId, node: u64) {
         let mut contents = self.contents();
         contents.vote = Some(Vote {
@@ -164,38 +169,40 @@ impl RaftLog {
         self.0.state.changed.notify_all();
     }
 
-    /// The index after the last entry that was known to be committed.
+    /// Returns the index after the last entry that is known to be committed.
     pub(crate) fn committed_end(&self) -> u64 {
         let contents = self.contents();
         contents.committed.min(contents.last).next_index()
     }
 
-    /// Its figures, without a wait for an append.
+    /// Returns the log's statistics without waiting for an append.
     pub(crate) fn stats(&self) -> &LogStats {
         &self.0.stats
     }
 
-    /// Whether the disk had no room for the last append.
+    /// Returns whether the last append failed because the disk was full.
     pub(crate) fn is_full(&self) -> bool {
         self.contents().is_full
     }
 
-    /// Why it can't be written, once that is so. Only another start mends it.
+    /// Returns the error that made the log unwritable, if any. Only a restart clears it.
     pub(crate) fn failure(&self) -> Option<String> {
         self.contents().failure.clone()
     }
 
-    /// How long an append waits for the disk: the longer of the running sync's age and a typical sync of the last seconds.
+    /// Returns how long an append waits for the disk. This is the age of the sync in progress or
+    /// the median duration of recent syncs, whichever is longer.
     pub(crate) fn sync_delay(&self) -> Duration {
         self.contents().syncs.delay(Instant::now())
     }
 
-    /// The term of this node's vote, which may not be on disk yet.
+    /// Returns the term of this node's vote, which may not be on disk yet.
     pub(crate) fn term(&self) -> u64 {
         self.contents().vote.map_or(0, |vote| vote.leader_id.term)
     }
 
-    /// Changes with each vote since the log was opened, before that vote is synced.
+    /// Returns a receiver that is notified of each vote since the log was opened, before that vote
+    /// is synced.
     pub(crate) fn watch_vote(&self) -> watch::Receiver<Option<Vote>> {
         self.0.state.vote.subscribe()
     }
@@ -204,12 +211,13 @@ impl RaftLog {
         self.contents().last
     }
 
-    /// The last entry that is not in the log any more.
+    /// Returns the last entry that was purged from the log.
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.contents().purged
     }
 
-    /// The last of the oldest closed files of which all meet a condition. It is asked with the log locked.
+    /// Scans the closed files, oldest first, for as long as they satisfy `condition`, and returns
+    /// the last one that does. `condition` is called with the log locked.
     pub(crate) fn oldest_files_while(
         &self,
         condition: impl FnMut(&LogFile) -> bool,
@@ -217,17 +225,18 @@ impl RaftLog {
         self.contents().files().take_while(condition).last()
     }
 
-    /// Whether a closed file has entries from this index on.
+    /// Returns whether a closed file contains entries at or after `index`.
     pub(crate) fn has_closed_file_from(&self, index: u64) -> bool {
         self.contents().files().any(|file| file.end > index)
     }
 
-    /// The nodes that it is sent to.
+    /// Returns the followers to which the log is replicated.
     pub(crate) fn followers(&self) -> &Followers {
         &self.0.followers
     }
 
-    /// Writes wait while this is held, and fail with the error in it.
+    /// Blocks writes while the returned guard is held. If the guard contains an error, writes fail
+    /// with that error.
     #[cfg(test)]
     pub(crate) async fn disk_fault(&self) -> tokio::sync::MutexGuard<'_, Option<io::ErrorKind>> {
         self.0.state.disk_fault.lock().await

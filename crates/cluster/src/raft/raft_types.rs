@@ -1,4 +1,5 @@
-//! The Raft library's types as this crate uses them: what an entry of the log holds, and how nodes are named.
+//! The openraft type configuration, which defines the payload of a log entry and the type of node
+//! IDs.
 
 use std::{fmt, sync::Arc};
 
@@ -15,7 +16,7 @@ use openraft::{
 };
 
 openraft::declare_raft_types!(
-    /// Terms and node ids are numbers; an entry is a [`Proposal`].
+    /// Terms and node IDs are integers, and the payload of an entry is a [`Proposal`].
     pub(crate) Types:
         D = Proposal,
         R = (),
@@ -30,12 +31,13 @@ pub(crate) type Membership = openraft::Membership<u64, BasicNode>;
 pub(crate) type StoredMembership = StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = SnapshotMetaOf<Types>;
 
-/// What a commit group of the leader did.
+/// The changes made by one commit group on the leader.
 #[derive(Clone)]
 pub(crate) struct Proposal {
-    /// Where the state was that the group was evaluated on. A node with any other state has diverged.
+    /// The position of the state against which the group was evaluated. A node whose state is at
+    /// any other position has diverged.
     pub(crate) evaluated_on: Position,
-    /// The record's heads, as the log and the other nodes get them.
+    /// The encoded record headers, as they are written to the log and sent to other nodes.
     pub(crate) headers: Bytes,
     pub(crate) record: Arc<CommitRecord>,
 }
@@ -48,7 +50,7 @@ impl Proposal {
         Self { evaluated_on, headers: headers.into(), record: Arc::new(record) }
     }
 
-    /// What it takes in memory, about.
+    /// Returns the approximate memory usage.
     pub(crate) fn bytes(&self) -> u64 {
         2 * self.headers.len() as u64
             + self.record.values().map(|value| value.len() as u64).sum::<u64>()
@@ -76,17 +78,19 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(committed_leader(term), index)
 }
 
-/// The leader of a term, as entries name it.
+/// Returns the leader ID that log entries of this term carry.
 pub(crate) fn committed_leader(term: u64) -> CommittedLeaderIdOf<Types> {
     LeaderId { term, voted_for: 0_u64 }.to_committed()
 }
 
-/// How the state names an entry: the first one has the index 0, and the number 1.
+/// Converts a Raft log ID to the engine's record ID. Log indexes start at 0, and record numbers
+/// start at 1.
 pub(crate) fn record_id(log_id: &LogId) -> RecordId {
     RecordId { number: log_id.index + 1, incarnation: log_id.leader_id.term }
 }
 
-/// The entry of a record; `None` where there was none yet.
+/// Converts a record ID to a Raft log ID. Returns `None` for record 0, which means that no entry
+/// exists yet.
 pub(crate) fn entry_id(record: RecordId) -> Option<LogId> {
     Some(log_id(record.incarnation, record.number.checked_sub(1)?))
 }

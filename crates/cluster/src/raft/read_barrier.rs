@@ -1,7 +1,10 @@
-//! Linearizable reads: before a node reads its own state, it has applied all that was committed before the read was asked for.
+//! Linearizable reads. Before a node reads its own state, it applies every entry that was committed
+//! before the read arrived.
 //!
-//! The leader says up to where that is, once a majority has confirmed that it leads. Reads that wait share one question: one is under way, and
-//! who comes meanwhile shares the next. The leader never answers by a lease, since the clock of a suspended machine stands, and its lease with it.
+//! The leader reports that commit position (the read index) once a majority has confirmed its
+//! leadership. Waiting reads are batched: one read index request is in flight at a time, and reads
+//! that arrive during it share the next request. The leader never relies on a lease, because the
+//! clock of a suspended machine stops and its lease would not expire.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -25,7 +28,7 @@ use crate::{
 };
 
 impl<E: Replica> Member<E> {
-    /// Waits until this node has applied all that was committed before the call.
+    /// Waits until this node has applied every entry that was committed before the call.
     pub(crate) async fn wait_for_read_barrier(&self) -> Result<(), StoreError> {
         let check_available =
             || self.unavailable_reason().map_or(Ok(()), |reason| Err(StoreError::from(reason)));
@@ -36,7 +39,8 @@ impl<E: Replica> Member<E> {
         if has_passed { Ok(()) } else { Err(self.read_error()) }
     }
 
-    /// A node is ready until reads have failed for as long as a request waits. A shorter election only delays requests.
+    /// Returns whether this node is ready. It stays ready until reads have failed for a full
+    /// request timeout, because a shorter election only delays requests.
     pub(crate) fn is_ready(&self) -> bool {
         self.read_rounds.has_succeeded_within(self.timing.request())
     }
@@ -61,7 +65,7 @@ impl<E: Replica> Member<E> {
             };
             let committed = tokio::select! {
                 committed = timeout(self.timing.request(), request) => committed.ok().flatten(),
-                // The former leader may never answer.
+                // The former leader may never reply.
                 _ = leader.changed() => continue,
             };
             let Some(committed) = committed else {
@@ -81,25 +85,29 @@ impl<E: Replica> Member<E> {
             .call(id, url, ConnectionPurpose::Control, READ_INDEX, Bytes::new())
             .await
             .ok()?;
-        // A node that does not lead responds with nothing, or with 0 in message version 2.
+        // A node that is not the leader sends an empty reply, or 0 in message version 2.
         (&mut &reply[..]).take_varint().ok().filter(|committed| *committed > 0)
     }
 
-    /// Has a majority confirm that this node leads. Gives its writer, and how many entries are committed.
+    /// Confirms this node's leadership with a majority. Returns the node's writer and the number of
+    /// committed entries.
     pub(crate) async fn confirm_leadership(&self) -> Option<(Arc<Writer<E>>, u64)> {
-        // Without a writer, entries of earlier leaders may not be applied yet.
+        // Until the writer exists, entries from earlier leaders may not have been applied.
         let writer = self.local_writer()?;
         let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
         Some((writer, linearizer.read_log_id().index() + 1))
     }
 
-    /// How many entries are committed, and what has expired by now is among them. `None` where this node does not lead.
+    /// Returns the number of committed entries that a read must wait for, including an entry that
+    /// advances the store clock if any key has expired. Returns `None` if this node is not the
+    /// leader.
     pub(crate) async fn read_index(&self) -> Option<u64> {
         let (writer, committed) = self.confirm_leadership().await?;
         if writer.time.now() < self.state.next_expiry() {
             return Some(committed);
         }
-        // Time goes on by entries alone, so that all nodes agree on what has expired.
+        // Only log entries advance the store clock, so that all nodes agree on which keys have
+        // expired.
         let (engine, time) = (Arc::clone(&self.engine), Arc::clone(&writer.time));
         let (sender, receiver) = oneshot::channel();
         let tick = move || -> Result<(), EngineError> {

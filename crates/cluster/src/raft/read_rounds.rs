@@ -1,5 +1,6 @@
-//! `ReadRounds`: lets all waiting reads share one question to the leader (`read_barrier.rs`). A read needs a round that started after it
-//! arrived. Rounds also run without reads, so their success shows whether the node is ready.
+//! Batches waiting reads into rounds that share one read index request to the leader (see
+//! `read_barrier.rs`). A read needs a round that started after the read arrived. Rounds also run
+//! when there are no reads, so their success shows whether the node is ready.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -15,25 +16,26 @@ use tokio::{
 pub(crate) struct ReadRounds {
     started: AtomicU64,
     requested: Notify,
-    /// The number of the last successful round, and when it ended.
+    /// The number and completion time of the last successful round.
     last_success: watch::Sender<Option<(u64, Instant)>>,
-    /// How many entries were committed when the leader last responded.
+    /// The number of committed entries in the leader's last reply.
     pub(crate) committed: AtomicU64,
 }
 
 impl ReadRounds {
-    /// Returns the number of the new round.
+    /// Starts a round and returns its number.
     pub(crate) fn start(&self) -> u64 {
         self.started.fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    /// Releases the reads of a successful round, and waits until the next read arrives or `pause` is over.
+    /// Releases the reads that wait for a successful round, and then waits until the next read
+    /// arrives or `pause` elapses.
     pub(crate) async fn finish(&self, round: u64, pause: Duration) {
         self.last_success.send_replace(Some((round, Instant::now())));
         let _ = timeout(pause, self.requested.notified()).await;
     }
 
-    /// Whether a round that starts after this call succeeds in time.
+    /// Waits for a round that starts after this call, and returns whether one succeeded in time.
     pub(crate) async fn wait_for_next(&self, within: Duration) -> bool {
         let (running, mut last_success) =
             (self.started.load(Ordering::SeqCst), self.last_success.subscribe());

@@ -1,7 +1,8 @@
-//! `ReplicationReceiver`: the way of a leader's entries and copies into this node's Raft, with
-//! backpressure, and with guards against faults of the library.
+//! Passes entries and snapshots from the leader to this node's Raft instance. It applies
+//! backpressure and works around bugs in openraft.
 //!
-//! A refusal is a lost message to Raft, so it is always safe. It must not know how messages travel.
+//! Rejecting a request is always safe, because Raft treats it like a lost message. This module must
+//! not depend on the network transport.
 
 #[cfg(test)]
 mod tests;
@@ -22,17 +23,19 @@ use super::{
 };
 use crate::snapshot::Snapshot;
 
-/// How long a call waits for a backlog. Then it is refused, so that the leader need not keep its log for it.
+/// How long an append request waits for a backlog to clear. It is then rejected, so that the leader
+/// does not have to retain its log for this node.
 const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long a copy waits for the log. It was expensive to send.
+/// How long a snapshot waits for pending log writes. This timeout is longer because a snapshot is
+/// expensive to resend.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) struct ReplicationReceiver {
     raft: Raft,
     log: RaftLog,
-    /// How many entries are applied.
+    /// The number of applied entries.
     applied: watch::Receiver<u64>,
-    /// Shared by appends of entries, and held alone by a copy.
+    /// Appends hold this lock in shared mode, and a snapshot installation holds it exclusively.
     snapshot_lock: RwLock<()>,
 }
 
@@ -41,12 +44,13 @@ impl ReplicationReceiver {
         Self { raft, log, applied, snapshot_lock: RwLock::new(()) }
     }
 
-    /// Hands entries or a heartbeat to Raft, and gives its answer once they are on disk. The error says why not.
+    /// Passes entries or a heartbeat to Raft, and returns its reply once the entries are on disk.
     pub(crate) async fn append(
         &self,
         mut request: AppendEntriesRequest<Types>,
     ) -> Result<AppendEntriesResponse<Types>, String> {
-        // An older version may join its term to the commit index of a later one, which says nothing of this term's entries.
+        // An older version may combine its own term with the commit index of a later term, which
+        // proves nothing about the entries of its own term.
         request.leader_commit.take_if(|commit| commit.leader_id.term > request.vote.leader_id.term);
         if mutant::is("waits-for-a-full-follower") {
             return self.pass_to_raft(request).await;
@@ -69,14 +73,18 @@ impl ReplicationReceiver {
         }
     }
 
-    /// Has Raft install a copy, unless it is needless or its sender is deposed. Gives this node's vote.
+    /// Asks Raft to install a snapshot, and returns this node's vote. Raft ignores the snapshot if
+    /// it is redundant or its sender is no longer the leader.
     ///
-    /// All earlier entries are on disk first. The library would acknowledge a needless copy while the entries that make it so are in memory
-    /// alone; and with a copy queued behind log writes, it would apply entries that were never committed.
+    /// All earlier entries are synced first, which avoids two bugs in openraft. It would
+    /// acknowledge a redundant snapshot while the entries that make it redundant are only in
+    /// memory. If a snapshot were queued behind log writes, it would also apply entries that were
+    /// never committed.
     pub(crate) async fn install(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, String> {
         let synced = async {
             let guard = self.snapshot_lock.write().await;
-            // Raft answers a heartbeat once it knows that all which it accepted before is on disk.
+            // Raft replies to a heartbeat only after everything that it accepted earlier is on
+            // disk.
             let heartbeat = AppendEntriesRequest {
                 vote,
                 prev_log_id: None,
@@ -94,7 +102,8 @@ impl ReplicationReceiver {
             .map_err(|error| error.to_string())
     }
 
-    /// Returns `None` while a snapshot is installed, and otherwise keeps an installation from starting.
+    /// Returns a guard that blocks snapshot installation, or `None` if a snapshot is being
+    /// installed.
     pub(crate) fn try_block_snapshot_install(&self) -> Option<RwLockReadGuard<'_, ()>> {
         self.snapshot_lock.try_read().ok()
     }
@@ -126,10 +135,10 @@ impl ReplicationReceiver {
         let applied = *self.applied.borrow();
         match self.log.backlog(applied) {
             Some(backlog @ (Backlog::Full | Backlog::Unapplied)) => {
-                format!("the node takes no entries: {backlog}")
+                format!("the node is not accepting entries: {backlog}")
             }
             Some(Backlog::Unsynced) | None => {
-                format!("the node is busy; a sync of its log takes {:.1?}", self.log.sync_delay())
+                format!("the node is busy; syncing its log takes {:.1?}", self.log.sync_delay())
             }
         }
     }

@@ -1,4 +1,5 @@
-//! The state machine of Raft: applies committed entries to this node's engine, in their order and nowhere else.
+//! The Raft state machine. It applies committed entries to this node's engine in log order, and no
+//! other code does so.
 
 use std::{
     io,
@@ -30,12 +31,12 @@ use super::{
 };
 use crate::snapshot::{Snapshot, SnapshotData, Snapshots};
 
-/// This node's part in Raft.
+/// This node's Raft instance.
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 
 const NEVER: Timestamp = Timestamp::from_micros(i64::MAX);
 
-/// Cheap to clone; clones are the same state.
+/// A cheaply cloneable handle to the state machine.
 #[derive(Clone)]
 pub(crate) struct StateMachine(Arc<StateMachineInner>);
 
@@ -45,27 +46,29 @@ struct StateMachineInner {
     feed: Arc<ChangeFeed>,
     proposals: Arc<Proposals>,
     membership: Mutex<StoredMembership>,
-    /// How many entries are applied.
+    /// The number of applied entries.
     applied: watch::Sender<u64>,
-    /// Why nothing can be applied any more, if that is so.
+    /// The error that stopped the state machine, if any.
     failure: watch::Sender<Option<String>>,
-    /// When the next entry expires that readers still see, in microseconds.
+    /// The earliest expiration time of any key that is still visible to readers.
     next_expiry: Mutex<Timestamp>,
-    /// How many entries are applied, and the position after them, of one moment.
+    /// The number of applied entries and the resulting position, updated together.
     applied_position: Mutex<(u64, Position)>,
-    /// The index of an entry that the leader evaluated on another state. Neither it nor any later entry is applied.
+    /// The index of the first entry that the leader evaluated against a different state. Neither
+    /// this entry nor any later one is applied.
     diverged_at: OnceLock<u64>,
 }
 
 impl StateMachine {
     /// # Errors
-    /// What the engine keeps of the cluster can't be read.
+    /// Fails if the cluster metadata cannot be read from the engine.
     pub(crate) fn new(
         replica: Arc<dyn Replica>,
         feed: Arc<ChangeFeed>,
         proposals: Arc<Proposals>,
     ) -> Result<Self, EngineError> {
-        // Earlier versions skipped misplaced entries and stored their indexes. Watchers must not read those entries as changes.
+        // A data directory from an earlier version may list entries that were skipped because of a
+        // state mismatch. Watchers must not see those entries as changes.
         let skipped = replica.meta("passed-over")?.unwrap_or_default();
         let mut indexes = &skipped[..];
         std::iter::from_fn(|| indexes.take_varint().ok())
@@ -88,42 +91,44 @@ impl StateMachine {
         Ok(Self(Arc::new(inner)))
     }
 
-    /// How many entries are applied.
+    /// Returns a receiver for the number of applied entries.
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.0.applied.subscribe()
     }
 
-    /// How many entries are applied, and the position after them.
+    /// Returns the number of applied entries and the resulting position.
     pub(crate) fn applied_position(&self) -> (u64, Position) {
         *self.0.applied_position.lock()
     }
 
-    /// The index of the entry at which this node stopped applying its log, if it did.
+    /// Returns the index of the entry at which this node diverged and stopped applying its log, if
+    /// it did.
     pub(crate) fn diverged_at(&self) -> Option<u64> {
         self.0.diverged_at.get().copied()
     }
 
-    /// Why nothing can be applied any more, once that is so.
+    /// Returns a receiver for the error that stops the state machine.
     pub(crate) fn failure(&self) -> watch::Receiver<Option<String>> {
         self.0.failure.subscribe()
     }
 
-    /// Notes that this node can't go on.
+    /// Records a fatal error. Only the first error is kept.
     pub(crate) fn fail(&self, reason: String) {
         self.0.failure.send_modify(|failure| *failure = failure.take().or(Some(reason)));
     }
 
-    /// When the next entry expires that readers still see.
+    /// Returns the earliest expiration time of any key that is still visible to readers.
     pub(crate) fn next_expiry(&self) -> Timestamp {
         *self.0.next_expiry.lock()
     }
 
-    /// Applies entries that nobody else may have: of a node that goes on alone.
+    /// Applies entries without going through Raft. A node that continues standalone uses this for
+    /// entries that other nodes may not have.
     pub(crate) fn apply_all(&self, entries: &[Entry]) -> Result<(), EngineError> {
         entries.iter().try_for_each(|entry| self.0.apply(entry))
     }
 
-    /// The membership that is applied.
+    /// Returns the last applied membership.
     pub(crate) fn membership(&self) -> StoredMembership {
         self.0.membership.lock().clone()
     }
@@ -141,7 +146,7 @@ fn next_expiry(replica: &dyn Replica) -> Result<Timestamp, EngineError> {
 }
 
 impl StateMachineInner {
-    /// Reads the state of the engine after a start or after the installation of a snapshot.
+    /// Loads the state from the engine after startup or after a snapshot is installed.
     fn load(&self) -> Result<(), EngineError> {
         if let Some(number) = self.replica.meta(CLUSTER_NAME)? {
             self.feed.set_store_id(decode_cluster_number(&number)?);
@@ -191,7 +196,8 @@ impl StateMachineInner {
             }
             payload => {
                 let mut noop = self.replica.noop_record();
-                // No term begins with data.
+                // The first entry of a term never contains data, so term starts only need to be
+                // recorded here.
                 noop.meta.extend(term_starts::meta_update_for(&*self.replica, &entry.log_id)?);
                 if let EntryPayload::Membership(membership) = payload {
                     let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
@@ -241,7 +247,7 @@ impl RaftStateMachine<Types> for StateMachine {
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            // It may wait for the disk.
+            // Applying an entry may block on the disk.
             let applied = tokio::task::block_in_place(|| self.0.apply(&entry));
             applied.inspect_err(|error| self.fail(error.to_string())).map_err(io::Error::other)?;
             if let Some(responder) = responder {
@@ -283,7 +289,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 }
 
-/// A snapshot is what the state is: its files are made once another node needs them.
+/// Building a snapshot only captures metadata. The files are created when another node needs them.
 impl RaftSnapshotBuilder<Types> for StateMachine {
     type SnapshotData = SnapshotData;
 

@@ -1,6 +1,8 @@
-//! The first entry of each recent term, kept with the data. It gives the term of an entry that the log has purged (`divergence.rs`).
+//! Stores the index of the first entry of each recent term in the engine metadata, so that
+//! `divergence.rs` can look up the term of a purged entry.
 //!
-//! Stored as pairs of term and index, in LEB128. Nodes of the first version keep none, so the list begins again after a gap.
+//! The list is stored as LEB128 pairs of term and index. The first version of the cluster did not
+//! maintain it, so the list is reset when a gap is detected.
 
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::EngineError;
@@ -20,7 +22,8 @@ fn load(replica: &dyn Replica) -> Result<Vec<(u64, u64)>, EngineError> {
     Ok(starts)
 }
 
-/// The name and the value that an engine has to keep with the next entry, if that begins a term.
+/// Returns the metadata name and value to store with the entry `next`, if that entry starts a new
+/// term.
 pub(crate) fn meta_update_for(
     replica: &dyn Replica,
     next: &LogId,
@@ -42,7 +45,7 @@ pub(crate) fn meta_update_for(
     Ok(Some((META_NAME.to_owned(), stored)))
 }
 
-/// The term of an applied entry, unless that is before the first start that is kept.
+/// Returns the term of an applied entry, or `None` if the entry precedes the oldest stored term.
 pub(crate) fn term_of(replica: &dyn Replica, index: u64) -> Option<u64> {
     load(replica).ok()?.into_iter().rfind(|(_, start)| *start <= index).map(|(term, _)| term)
 }

@@ -1,4 +1,5 @@
-//! `Timing`: the timeouts that depend on the network and the disks. All of them derive from the election timeout.
+//! Timeouts that depend on network and disk latency. `Timing` derives them from the election
+//! timeout.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +8,8 @@ use openraft::{Config, ConfigError};
 
 /// The pause between two polls of the other members.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(400);
-/// How long a poll waits for its response. It is fixed, because a silent member delays the next poll of the other members by this much.
+/// How long a poll waits for a reply. This is fixed, because an unresponsive member delays the next
+/// poll of all members by this much.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_millis(900);
 /// The pause before a request looks for a leader again.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -23,7 +25,7 @@ impl Timing {
         self.election / 4
     }
 
-    /// Opening a connection takes four round trips with TLS.
+    /// The connection timeout. Opening a connection takes four round trips with TLS.
     pub(crate) fn connect(self) -> Duration {
         self.election.max(Duration::from_secs(1))
     }
@@ -38,12 +40,14 @@ impl Timing {
         (self.election * 2).max(Duration::from_secs(5))
     }
 
-    /// Whether elections succeed reliably on a disk with this sync time. An election takes three consecutive syncs.
+    /// Returns whether elections succeed reliably on a disk with this sync time. An election needs
+    /// three consecutive syncs.
     pub(crate) fn supports_sync(self, sync: Duration) -> bool {
         sync <= self.election / 2
     }
 
-    /// Explains failing elections if a measured time is too long for the election timeout.
+    /// Returns an explanation for failing elections if a measured latency is too high for the
+    /// election timeout.
     pub(crate) fn problem(self, round_trip: Duration, sync: Duration) -> Option<String> {
         let (name, measured, factor) = match round_trip > self.election / 5 {
             _ if !self.supports_sync(sync) => ("the sync time of the log", sync, "twice"),
@@ -52,7 +56,8 @@ impl Timing {
         };
         let (measured, election) = (measured.as_millis(), self.election.as_millis());
         Some(format!(
-            "{name} is {measured} ms, and --election-timeout-ms (now {election}) must be at least {factor} that on all nodes"
+            "{name} is {measured} ms, so --election-timeout-ms (currently {election}) must be at \
+             least {factor} that on all nodes"
         ))
     }
 
@@ -61,7 +66,8 @@ impl Timing {
         let config = Config {
             cluster_name: "kvstore".into(),
             heartbeat_interval: millis(self.heartbeat()),
-            // `election.rs` starts the elections, so these two only set the timeout of a vote request and the leader's lease.
+            // `election.rs` starts the elections, so these two only set the timeout of a vote
+            // request and the leader's lease.
             enable_elect: false,
             election_timeout_min: millis(self.election).saturating_sub(1),
             election_timeout_max: millis(self.election),
@@ -69,9 +75,11 @@ impl Timing {
             // `log_retention.rs` decides when to build a snapshot and purge the log.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
-            // A follower whose log was rolled back must not crash the leader. The follower excludes itself (`divergence.rs`).
+            // A follower whose log was rolled back must not crash the leader. The follower excludes
+            // itself (`divergence.rs`).
             allow_log_reversion: Some(true),
-            // A restarted leader would continue in the same term, and overwrite entries that a majority had synced before it did.
+            // Otherwise a restarted leader would continue in the same term, and could overwrite
+            // entries that a majority had synced but that it had lost itself.
             enable_leader_restore: Some(mutant::is("leads-on-after-a-restart")),
             ..Config::default()
         };

@@ -1,5 +1,5 @@
-//! `Inbox`: the copy that this node is receiving. There is one at most: it goes when the next one begins, a piece can't be written, or its
-//! sender falls silent.
+//! Receives a snapshot from another node. Only one transfer is active at a time. It is discarded if
+//! another transfer starts, a chunk cannot be written or the sender goes silent.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -18,29 +18,32 @@ use parking_lot::Mutex;
 use super::snapshot_dir::{SnapshotDir, invalid_data};
 use crate::raft::codec::text;
 
-/// A transfer in which no piece arrives for so long is given up, at both ends.
+/// Both sides abandon a transfer if no chunk arrives for this long.
 pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
-/// A node that has applied entries since the last piece has caught up by the log.
+/// The idle timeout if this node has applied entries since the last chunk, which means that it is
+/// catching up from the log instead.
 const CATCHING_UP_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// After its last piece the sender may still be verifying its files.
+/// The idle timeout in all other cases. It is long because the sender may still be verifying its
+/// files after the last chunk.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 pub(crate) struct Inbox {
     replica: Arc<dyn Replica>,
     dir: PathBuf,
-    /// Held while a piece is written.
+    /// Locked while a chunk is being written.
     transfers: Mutex<Transfers>,
-    /// The room that the last offer needed and did not find, and when it came.
+    /// The required space and the arrival time of the last offer, if it was rejected for lack of
+    /// disk space.
     rejected_offer: Mutex<Option<(u64, Instant)>>,
 }
 
 #[derive(Default)]
 struct Transfers {
-    /// With the time of its last piece.
+    /// The active transfer and the arrival time of its last chunk.
     current: Option<(SnapshotDir, Instant)>,
-    /// How many entries were applied at that time.
+    /// The number of applied entries when the last chunk arrived.
     applied: u64,
-    /// The folder of the one before: a late piece of it must not begin it again.
+    /// The directory of the previous transfer, which a late chunk must not restart.
     ended: PathBuf,
 }
 
@@ -61,7 +64,8 @@ impl Inbox {
         Self { replica, dir, transfers: Mutex::default(), rejected_offer: Mutex::default() }
     }
 
-    /// Says whether the disk has room for a copy beside the data that it replaces. Blocks.
+    /// Checks that the disk has space for a snapshot in addition to the data that it replaces.
+    /// Blocks.
     pub(crate) fn handle_offer(&self, mut body: &[u8]) -> io::Result<()> {
         let needed =
             body.take_varint().map_err(invalid_data)?.saturating_add(reserve::STARTUP_BYTES);
@@ -78,23 +82,25 @@ impl Inbox {
             tracing::error!(
                 needed,
                 free,
-                "the disk has no room for a copy of the cluster's data: this node stays behind until there is some"
+                "not enough disk space to receive a snapshot; this node cannot catch up until \
+                 space is freed"
             );
         }
         let reason = format!(
-            "the node needs {needed} free bytes for a copy beside its own data, and has {free}"
+            "the node needs {needed} bytes of free space for a snapshot in addition to its own \
+             data, but has {free}"
         );
         Err(io::Error::new(io::ErrorKind::StorageFull, reason))
     }
 
-    /// What the disk lacks for the copy that is being offered.
+    /// Returns how much more disk space the offered snapshot needs.
     pub(crate) fn missing_bytes(&self) -> u64 {
         let rejected_offer =
             self.rejected_offer.lock().filter(|(_, at)| at.elapsed() < CHUNK_TIMEOUT);
         rejected_offer.map_or(0, |(needed, _)| needed.saturating_sub(self.free_bytes()))
     }
 
-    /// Writes a piece of a file. Blocks.
+    /// Writes one chunk of a file. Blocks.
     pub(crate) fn write_chunk(&self, mut body: &[u8]) -> io::Result<()> {
         let body = &mut body;
         let session_dir = self.session_dir(body)?;
@@ -124,7 +130,8 @@ impl Inbox {
         written.inspect_err(|_| drop(transfers.end()))
     }
 
-    /// Takes out the copy whose session a message begins with, once it is on disk. Blocks.
+    /// Reads the session name from `body`, syncs that transfer's files and removes the snapshot
+    /// from the inbox. Blocks.
     pub(super) fn take_snapshot(&self, body: &mut &[u8]) -> io::Result<SnapshotDir> {
         let session_dir = self.session_dir(body)?;
         let mut transfers = self.transfers.lock();
@@ -141,7 +148,8 @@ impl Inbox {
         Ok(snapshot)
     }
 
-    /// Removes a copy whose sender has fallen silent. Blocks, but not for a piece that is being written.
+    /// Discards a transfer whose sender has gone silent. Blocks, but returns immediately if a chunk
+    /// is being written.
     pub(crate) fn remove_if_idle(&self, now: Instant) {
         let Some(mut transfers) = self.transfers.try_lock() else { return };
         let idle_timeout = if self.replica.applied().number > transfers.applied {
@@ -168,10 +176,10 @@ impl Inbox {
 }
 
 fn transfer_abandoned() -> io::Error {
-    io::Error::other("the node has given up this copy")
+    io::Error::other("the receiving node has abandoned this snapshot transfer")
 }
 
-/// Takes a name that can't lead out of its folder.
+/// Reads a file name and rejects names that could escape the directory.
 fn read_file_name<'a>(body: &mut &'a [u8]) -> io::Result<&'a str> {
     let name = text(body.take_bytes().map_err(invalid_data)?).map_err(invalid_data)?;
     let is_plain =

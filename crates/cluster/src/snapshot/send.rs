@@ -1,4 +1,4 @@
-//! `Recipient`: the calls by which a node is sent a copy, each with a time limit, and the backoff after a failure.
+//! Sends the messages of a snapshot transfer, each with a timeout, and backs off after a failure.
 
 use std::{
     fs::{self, File},
@@ -16,24 +16,26 @@ use crate::transport::{
 };
 
 const CHUNK_BYTES: usize = 1 << 20;
-/// The slowest disk that is waited for while it syncs and verifies a copy.
+/// The minimum speed at which the recipient is expected to sync and verify a snapshot. It
+/// determines the timeout.
 const VERIFIED_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
-/// The pause after a failure doubles from the first to the second.
+/// The initial and maximum delay after a failure. The delay doubles with each failure.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(8));
-/// Of failures in a row, each one in so many is logged.
+/// Only one in this many consecutive failures is logged.
 const LOG_EVERY: u32 = 8;
 
-/// A node that needs a copy.
+/// A node that needs a snapshot.
 pub(crate) struct Recipient<'a> {
     pub(crate) peers: &'a Peers,
     pub(crate) id: u64,
     pub(crate) url: &'a str,
-    /// Tries that failed in a row.
+    /// The number of consecutive failed attempts.
     pub(crate) failures: &'a mut u32,
 }
 
 impl Recipient<'_> {
-    /// Calls the node, which has to read so many bytes before it answers.
+    /// Sends a request to the node. The timeout allows for the node to read `bytes` bytes before it
+    /// replies.
     pub(super) async fn call(&self, kind: u8, body: Bytes, bytes: u64) -> io::Result<Bytes> {
         let limit = CHUNK_TIMEOUT + Duration::from_secs(bytes / VERIFIED_BYTES_PER_SECOND_MIN);
         tokio::time::timeout(
@@ -44,7 +46,7 @@ impl Recipient<'_> {
         .map_err(io::Error::other)
     }
 
-    /// Finds out whether the node is there.
+    /// Checks that the node is reachable.
     pub(super) async fn ping(&self) -> io::Result<()> {
         tokio::time::timeout(CHUNK_TIMEOUT, self.peers.poll(self.id, self.url))
             .await?
@@ -64,7 +66,7 @@ impl Recipient<'_> {
                 let read = tokio::task::block_in_place(|| {
                     source.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk)
                 })?;
-                // An empty file is a file too.
+                // Empty files must be sent too.
                 if read > 0 || offset == 0 {
                     self.call(SNAPSHOT_CHUNK, chunk.into(), 0).await?;
                 }
@@ -77,10 +79,11 @@ impl Recipient<'_> {
         Ok(())
     }
 
-    /// Logs a failure, and waits before the next try.
+    /// Logs a failure and waits before the next attempt.
     pub(super) async fn back_off(&mut self, error: &io::Error) {
         if self.failures.is_multiple_of(LOG_EVERY) {
-            tracing::warn!(node = self.url, %error, "a copy for another node failed; it is tried again");
+            tracing::warn!(node = self.url, %error, "sending a snapshot to another node failed \
+                and will be retried");
         }
         let pause = BACKOFF.0.saturating_mul(2_u32.saturating_pow(*self.failures)).min(BACKOFF.1);
         *self.failures = self.failures.saturating_add(1);

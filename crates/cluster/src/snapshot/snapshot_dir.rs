@@ -1,5 +1,5 @@
-//! `SnapshotDir`: a folder with a checkpoint, made here or received. It is removed with its value,
-//! however a transfer ends.
+//! A directory that contains a checkpoint, either created locally or received from another node.
+//! The directory is removed on drop, regardless of how the transfer ends.
 
 use std::{fs, io, path::PathBuf, sync::Arc};
 
@@ -12,12 +12,12 @@ pub(crate) struct SnapshotDir {
 }
 
 impl SnapshotDir {
-    /// The name by which the messages of one transfer belong together.
+    /// Returns the session name, which identifies the messages of one transfer.
     pub(super) fn session(&self) -> &str {
         self.path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
     }
 
-    /// Reads all of it on a thread, which ends with this future.
+    /// Verifies all files on a blocking thread. Dropping the future cancels the verification.
     pub(super) async fn verify(
         self: &Arc<Self>,
         replica: &Arc<dyn Replica>,
@@ -40,7 +40,8 @@ impl Drop for SnapshotDir {
         if let Err(error) = fs::remove_dir_all(&self.path)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(path = %self.path.display(), %error, "a copy could not be removed");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove a snapshot \
+                directory");
         }
     }
 }

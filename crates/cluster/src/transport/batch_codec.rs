@@ -1,4 +1,4 @@
-//! Writes on their way to the leader, and its answers on their way back.
+//! The wire format of writes that are forwarded to the leader, and of the leader's replies.
 
 use bytes::Bytes;
 use kvstore_storage::{Reason, RejectionClass, StoreError};
@@ -14,9 +14,9 @@ use super::parts_codec::{
     take_optional_header, take_patch, take_patch_conflict, take_ttl,
 };
 
-/// What a node says to a write that it was sent.
+/// A node's reply to a forwarded write.
 pub(crate) enum WriteReply<T> {
-    /// It does not lead, and has done nothing.
+    /// The node is not the leader and did not process the write.
     NotLeader,
     Done(Result<T, StoreError>),
 }
@@ -143,7 +143,7 @@ fn take_failed(body: &mut BodyReader<'_>) -> Decoded<Vec<FailedCondition>> {
     })
 }
 
-/// An outcome that can be sent.
+/// An outcome that can be encoded in a reply.
 pub(crate) trait WireOutcome: Sized {
     fn encode(&self, out: &mut Vec<u8>);
     fn decode(body: &mut BodyReader<'_>) -> Decoded<Self>;
@@ -240,7 +240,8 @@ impl WireOutcome for RestoreOutcome {
     }
 }
 
-/// `applied`: how many entries the leader has applied with it.
+/// Encodes a reply. `applied` is the number of entries that the leader has applied, including this
+/// write.
 pub(crate) fn encode_write_reply<T: WireOutcome>(reply: &WriteReply<T>, applied: u64) -> Bytes {
     let mut out = Vec::with_capacity(128);
     out.extend_from_slice(&applied.to_le_bytes());
@@ -270,7 +271,8 @@ pub(crate) fn decode_write_reply<T: WireOutcome>(body: &Bytes) -> Decoded<(Write
     Ok((reply, applied))
 }
 
-/// An error is a tag, a number, a text and, of a refusal, its reason's word. A node that does not know the word goes by the tag.
+/// Encodes an error as a tag, a number, a message and, for a rejection, the reason code. A node
+/// that does not recognize the code falls back to the tag.
 fn put_error(out: &mut Vec<u8>, error: &StoreError) {
     let (tag, number, text, code) = match error {
         StoreError::Rejected(rejection) | StoreError::Unknown(rejection) => {
@@ -290,7 +292,7 @@ fn put_error(out: &mut Vec<u8>, error: &StoreError) {
         | StoreError::Membership(_)
         | StoreError::Purged
         | StoreError::NotSupported(_) => {
-            (0, 0, "the leader answered something else", Reason::StoreFailed.code())
+            (0, 0, "the leader returned an unexpected error", Reason::StoreFailed.code())
         }
     };
     out.push(tag);

@@ -1,9 +1,10 @@
-//! The beginning of a link: both nodes say who they are, and prove that they know the cluster's secret.
+//! The handshake of a peer connection. Both nodes identify themselves and prove that they know the
+//! cluster secret.
 //!
 //! ```text
-//! caller    `kvstore link 1`, its id, 32 random bytes
-//! answerer  its id, 32 random bytes, keyed hash of all that was said
-//! caller    keyed hash of the same, under another name
+//! initiator   `kvstore link 1`, its ID, 32 random bytes
+//! responder   the same three fields, then a keyed hash of the transcript
+//! initiator   a keyed hash of the same transcript with a different label
 //! ```
 
 use std::io;
@@ -15,7 +16,8 @@ use super::peer_connection::BoxStream;
 
 const GREETING: &[u8; 14] = b"kvstore link 1";
 
-/// The keys of the handshake. While the secret is rotated there is a second one, which the answerer may prove in place of the first.
+/// The handshake keys. While the secret is being rotated, the initiator also accepts a proof based
+/// on a second key.
 pub(crate) struct Secrets {
     primary: [u8; 32],
     secondary: Option<[u8; 32]>,
@@ -39,7 +41,7 @@ fn handshake_error(reason: &str) -> io::Error {
 }
 
 fn secret_mismatch(id: u64) -> io::Error {
-    handshake_error(&format!("node {id:016x} has another KVSTORE_CLUSTER_SECRET"))
+    handshake_error(&format!("node {id:016x} has a different KVSTORE_CLUSTER_SECRET"))
 }
 
 fn hello(id: u64) -> io::Result<Vec<u8>> {
@@ -52,11 +54,11 @@ fn hello(id: u64) -> io::Result<Vec<u8>> {
 fn parse_hello(hello: &[u8]) -> io::Result<u64> {
     let id = hello.strip_prefix(GREETING).and_then(|rest| rest.first_chunk::<8>());
     id.map(|id| u64::from_le_bytes(*id)).ok_or_else(|| {
-        handshake_error("what answers there is no node of a cluster, or of another version")
+        handshake_error("the peer is not a cluster node, or runs an incompatible version")
     })
 }
 
-/// Greets the node that was called, and gives its id.
+/// Performs the handshake as the initiator and returns the peer's ID.
 pub(crate) async fn initiate(
     stream: &mut BoxStream,
     own_id: u64,
@@ -72,13 +74,14 @@ pub(crate) async fn initiate(
     let transcript = [ours, theirs].concat();
     let mut known = std::iter::once(&secrets.primary).chain(&secrets.secondary);
     let secret = known.find(|secret| proof.ct_eq(&prove(secret, "answers", &transcript)).into());
-    // Zeros prove nothing, and let the answerer tell another secret from a caller that gave up.
+    // If no secret matches, send zeros. They prove nothing, but let the responder distinguish a
+    // wrong secret from an initiator that disconnected.
     stream.write_all(&secret.map_or([0; 32], |secret| prove(secret, "calls", &transcript))).await?;
     stream.flush().await?;
     secret.map(|_| id).ok_or_else(|| secret_mismatch(id))
 }
 
-/// Greets a node that calls, and gives its id.
+/// Performs the handshake as the responder and returns the peer's ID.
 pub(crate) async fn respond(
     stream: &mut BoxStream,
     own_id: u64,

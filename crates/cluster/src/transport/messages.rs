@@ -1,7 +1,8 @@
-//! The kinds of messages between nodes, and the encoding of Raft's own.
+//! The kinds of messages between nodes, and the encoding of Raft messages.
 //!
-//! Nodes of two versions share a cluster during an upgrade. A message may grow at its end, where older nodes stop reading. Any other change
-//! needs a new kind, which may be sent only to nodes that report a high enough version in their introduction.
+//! During an upgrade, a cluster contains nodes of two versions. Fields may be appended to a
+//! message, because older nodes ignore trailing bytes. Any other change needs a new message kind,
+//! which may only be sent to nodes whose `NodeStatus` reports a high enough version.
 
 use bytes::Bytes;
 use kvstore_types::{
@@ -17,10 +18,10 @@ use crate::raft::{
     raft_types::{LogId, Types},
 };
 
-/// The message version of this node. It works with version 2, but not with version 1.
+/// The message version of this node. It is compatible with version 2, but not with version 1.
 pub(crate) const VERSION: u64 = 3;
 
-// A response has the kind of its request, or `FAILED`.
+// A reply has the same kind as its request, or the kind `FAILED`.
 pub(crate) const FAILED: u8 = 1;
 pub(crate) const APPEND: u8 = 2;
 pub(crate) const VOTE: u8 = 3;
@@ -35,11 +36,12 @@ pub(crate) const READ_INDEX: u8 = 18;
 pub(crate) const NODE_STATUS: u8 = 19;
 pub(crate) const CHANGE_MEMBERS: u8 = 20;
 pub(crate) const HAS_ENTRY: u8 = 22;
-// Version 2 sends these two in place of `CHANGE_MEMBERS` and `WRITE` for some requests.
+// Version 2 sends these two kinds instead of `CHANGE_MEMBERS` and `WRITE` for some requests.
 pub(crate) const REQUEST_LEADERSHIP_TRANSFER: u8 = 21;
 pub(crate) const TIMED_WRITE: u8 = 23;
 
-/// `known_end` is the recipient's log end as the sender knows it (`log_ends.rs`). It comes last, because version 2 does not send it.
+/// Encodes an append request. `known_end` is the recipient's log end as the sender knows it (see
+/// `log_ends.rs`). It comes last because version 2 does not send it.
 pub(crate) fn encode_append(
     request: &AppendEntriesRequest<Types>,
     known_end: Option<LogId>,

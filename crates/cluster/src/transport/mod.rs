@@ -1,4 +1,5 @@
-//! Communication between nodes: peer connections, their authentication, and the encoding and handling of messages.
+//! Communication between nodes: peer connections, their authentication, and the encoding and
+//! handling of messages.
 
 pub(crate) mod batch_codec;
 pub(crate) mod handshake;

@@ -1,4 +1,4 @@
-//! Raft's calls to other nodes, over links.
+//! Implements openraft's network traits on top of the peer connections.
 
 use std::{future::Future, sync::Arc};
 
@@ -30,7 +30,7 @@ use crate::{
     snapshot::{Recipient, Snapshot, SnapshotData, Snapshots},
 };
 
-/// Makes connections for Raft.
+/// Creates a [`RaftClient`] for each peer.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
@@ -47,10 +47,10 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// The way to one node.
+/// Sends Raft RPCs to one peer.
 pub(crate) struct RaftClient {
     network: Network,
-    /// Tries to send the node a copy that failed in a row.
+    /// The number of consecutive failed attempts to send a snapshot to the peer.
     snapshot_failures: u32,
     id: u64,
     url: String,
@@ -68,7 +68,8 @@ fn invalid_reply(error: DecodeError) -> RPCError<Types> {
 }
 
 impl RaftClient {
-    /// Sends a small request. Raft enforces the timeouts of these itself.
+    /// Sends a small request on the control connection. Raft enforces the timeouts of these
+    /// requests.
     async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, RPCError<Types>> {
         self.network
             .peers
@@ -96,9 +97,10 @@ impl RaftNetworkV2<Types> for RaftClient {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let Network { peers, log, log_ends, .. } = &self.network;
-        // The library reads the commit index after it has checked its term, so it may be that of a later one.
+        // openraft reads the commit index after it has checked its term, so the commit index may
+        // belong to a later term.
         if log.term() > request.vote.leader_id.term {
-            return Err(to_rpc_error(CallError::NotSent("this node's term is over".into())));
+            return Err(to_rpc_error(CallError::NotSent("this node's term has ended".into())));
         }
         let body = messages::encode_append(&request, log_ends.get(self.id));
         let reply = if request.entries.is_empty() || mutant::is("appends-within-a-heartbeat") {
@@ -106,7 +108,9 @@ impl RaftNetworkV2<Types> for RaftClient {
                 .await
                 .map_err(|_| to_rpc_error(CallError::Lost))??
         } else {
-            // A node that is gone is found out by its silence. Raft purges nothing that a call under way may need, so that has to end.
+            // The connection detects a dead peer by its silence, so this call has no timeout.
+            // However, Raft does not purge entries that an in-flight call may need, so the call
+            // must be canceled if the leader stops retaining entries for this follower.
             tokio::select! {
                 biased;
                 () = log.followers().wait_until_discarded(request.prev_log_id) => return Err(to_rpc_error(CallError::Lost)),

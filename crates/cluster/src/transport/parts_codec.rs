@@ -1,4 +1,5 @@
-//! The parts of requests and answers between nodes: keys, values, headers, patches.
+//! Encodes and decodes the values that appear in peer requests and replies: keys, values, entry
+//! headers and patches.
 
 use bytes::Bytes;
 use kvstore_types::{
@@ -10,7 +11,7 @@ use crate::raft::codec::text;
 
 pub(crate) type Decoded<T> = Result<T, DecodeError>;
 
-/// Bytes that are read from the front. Values stay slices of them.
+/// Reads a message body from front to back. Decoded values are slices of the body, not copies.
 pub(crate) struct BodyReader<'a> {
     bytes: &'a Bytes,
     pub(crate) rest: &'a [u8],
@@ -29,7 +30,7 @@ impl<'a> BodyReader<'a> {
         self.rest.take_varint()
     }
 
-    /// A number that counts or places something in memory.
+    /// Reads an in-memory length or offset.
     pub(crate) fn size(&mut self) -> Decoded<usize> {
         usize::try_from(self.varint()?).map_err(|_| DecodeError::OutOfRange)
     }
@@ -80,7 +81,7 @@ pub(crate) fn take_optional_header(body: &mut BodyReader<'_>) -> Decoded<Option<
     if body.tag()? == 0 { Ok(None) } else { body.header().map(Some) }
 }
 
-/// A time to live, or none.
+/// Reads an optional TTL. Zero means no TTL.
 pub(crate) fn take_ttl(body: &mut BodyReader<'_>) -> Decoded<Option<Ttl>> {
     let ttl = Some(body.varint()?).filter(|ttl| *ttl > 0).map(Ttl::from_code).transpose();
     ttl.map_err(|_| DecodeError::OutOfRange)

@@ -1,13 +1,15 @@
-//! A link: one connection between two nodes that multiplexes calls in both directions.
+//! A connection between two nodes that multiplexes calls in both directions.
 //!
 //! ```text
-//! frame   length of the body (4 bytes), number of the call (8 bytes), kind (1 byte), body
+//! frame   body length (4 bytes), call number (8 bytes), kind (1 byte), body
 //! ```
 //!
-//! An answer has the number of its call. Calls of the accepting end have the top bit set, and are made only after an offer of the dialling end:
-//! a keepalive frame whose body is the link's purpose.
+//! A reply has the same call number as its request. Calls from the accepting end have the top bit
+//! set. The accepting end makes calls only after the dialing end has offered to serve them, by
+//! sending a keepalive frame whose body is the purpose of the connection.
 //!
-//! Both ends send keepalives. So a suspended or lost node is found out by its silence, and a large body over a slow line is not taken for that.
+//! Both ends send keepalives. A connection that stays silent therefore indicates a suspended or
+//! failed node, while a large body on a slow network does not time out.
 
 use std::{
     collections::HashMap,
@@ -36,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::messages::FAILED;
 
-/// A connection, whatever it goes over.
+/// A byte stream over any transport.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
@@ -44,58 +46,59 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 pub type BoxStream = Box<dyn Stream>;
 
 const FRAME_HEADER_BYTES: usize = 13;
-/// No group of writes is as large.
+/// This is larger than any commit group.
 const FRAME_BYTES_MAX: usize = 512 << 20;
-/// Frames that wait to be sent.
+/// The maximum number of frames queued for sending.
 const QUEUE_MAX: usize = 256;
 const KEEPALIVE: u8 = 0;
-/// Set in the numbers of the accepting end's calls.
+/// The bit that is set in the call numbers of the accepting end.
 const REVERSE: u64 = 1 << 63;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A request or an answer.
+/// A request or a reply.
 struct Frame {
     call: u64,
     kind: u8,
     body: Bytes,
 }
 
-/// Why a call failed.
+/// The reason why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
-    /// The other node did not get it.
-    #[error("the node can't be reached: {0}")]
+    /// The request was not delivered.
+    #[error("the node is unreachable: {0}")]
     NotSent(String),
-    /// The other node may have done what it was asked for.
-    #[error("the connection ended before the answer came")]
+    /// The connection was lost, and the peer may have processed the request.
+    #[error("the connection closed before the reply arrived")]
     Lost,
-    /// The other node responded with this error.
+    /// The peer replied with this error.
     #[error("{0}")]
     Rejected(String),
 }
 
-/// The handler of other nodes' calls.
+/// Handles requests from other nodes.
 #[async_trait]
 pub(crate) trait PeerRequestHandler: Send + Sync {
     async fn handle(&self, kind: u8, body: Bytes) -> Result<Bytes, String>;
 
-    /// Memory for a body that is about to come. Until there is some, nothing more is read of the link.
+    /// Reserves memory for the body of an incoming request. Nothing more is read from the
+    /// connection until this returns.
     async fn reserve_memory(&self, kind: u8, bytes: u64) -> Option<Reservation>;
 }
 
-/// This node's end of all its links.
+/// State shared by all of this node's peer connections.
 #[derive(Default)]
 pub(crate) struct Endpoint {
-    /// Set once the node is made, which needs links before.
+    /// Set after the node has been created, because creating it already requires connections.
     pub(crate) handler: OnceLock<Weak<dyn PeerRequestHandler>>,
-    /// Ends all links.
+    /// Closes all connections when canceled.
     pub(crate) close_all: CancellationToken,
 }
 
-/// One end of a link, which closes when this is dropped.
+/// One end of a connection between two nodes. Dropping it closes the connection.
 pub(crate) struct PeerConnection {
-    /// The node at the other end.
+    /// The ID of the node at the other end.
     pub(crate) peer: u64,
     state: Arc<PeerConnectionState>,
     _task: JoinSet<()>,
@@ -106,14 +109,14 @@ struct PeerConnectionState {
     /// Calls that await their responses.
     pending: Mutex<HashMap<u64, oneshot::Sender<Frame>>>,
     next_call: AtomicU64,
-    /// The top bit of this end's calls.
+    /// The top bit of this end's call numbers.
     direction: u64,
     offer: OnceLock<u8>,
     closed: CancellationToken,
 }
 
 impl PeerConnection {
-    /// `purpose` is set if this node dialled the connection.
+    /// Starts the connection's I/O task. `purpose` is set if this node dialed the connection.
     pub(crate) fn start(
         stream: BoxStream,
         peer: u64,
@@ -123,7 +126,7 @@ impl PeerConnection {
         let (reader, writer) = tokio::io::split(stream);
         let (frames, queue) = mpsc::channel(QUEUE_MAX);
         if let Some(purpose) = purpose {
-            // The queue is empty.
+            // This cannot fail, because the queue is empty.
             let _ = frames.try_send(Frame { call: 0, kind: KEEPALIVE, body: vec![purpose].into() });
         }
         let direction = if purpose.is_some() { 0 } else { REVERSE };
@@ -157,20 +160,22 @@ impl PeerConnection {
         self.state.closed.cancelled().await;
     }
 
-    /// The purpose for which the dialling end takes calls over this accepted link, if it does.
+    /// Returns the purpose for which the dialing end has offered to serve calls over this accepted
+    /// connection, if it has.
     pub(crate) fn offered_for(&self) -> Option<u8> {
         self.state.offer.get().copied()
     }
 
-    /// Calls the other node.
+    /// Sends a request to the peer and waits for the reply.
     pub(crate) async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, CallError> {
-        // Nothing is awaited between registering and queueing the call, so a caller that gives up leaves no entry without a request.
+        // Nothing is awaited between registering and queueing the call, so a canceled caller cannot
+        // leave a pending entry for a request that was never sent.
         let permit = self
             .state
             .frames
             .reserve()
             .await
-            .map_err(|_| CallError::NotSent("the connection has ended".into()))?;
+            .map_err(|_| CallError::NotSent("the connection is closed".into()))?;
         let (call, (sender, reply)) =
             (self.state.next_call.fetch_add(1, Ordering::Relaxed), oneshot::channel());
         self.state.pending.lock().insert(call, sender);
@@ -190,7 +195,8 @@ impl PeerConnection {
 }
 
 impl PeerConnectionState {
-    /// Delivers answers, and answers calls, several at a time, until the connection ends or is silent.
+    /// Delivers replies and handles requests concurrently, until the connection closes or times
+    /// out.
     async fn receive(
         &self,
         mut reader: ReadHalf<BoxStream>,
@@ -211,7 +217,7 @@ impl PeerConnectionState {
                 }
             } else if call & REVERSE == self.direction {
                 let body = read_bytes(&mut reader, &mut buffer, length).await?;
-                // The caller may have given up.
+                // The caller may have stopped waiting.
                 let _ = self
                     .pending
                     .lock()
@@ -235,7 +241,7 @@ impl PeerConnectionState {
                     };
                     let (kind, body) =
                         reply.map_or_else(|reason| (FAILED, reason.into()), |body| (kind, body));
-                    // The link may have ended.
+                    // The connection may have closed.
                     let _ = frames.send(Frame { call, kind, body }).await;
                 });
                 while calls.try_join_next().is_some() {}

@@ -1,5 +1,6 @@
-//! The connection pool towards the other nodes: a link for each purpose, dialled on demand. A call may also use a link that the other node
-//! dialled, so two nodes talk as long as either can connect to the other.
+//! The pool of connections to the other nodes. There is one connection per peer and purpose, dialed
+//! on demand. A call may also use a connection that the peer dialed, so two nodes can communicate
+//! as long as either one can connect to the other.
 
 use std::{
     collections::HashMap,
@@ -26,32 +27,34 @@ pub type Connect = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<BoxStream
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What a link is for. A large body on one holds up nothing on another. The numbers go over the wire.
+/// The kind of traffic that a connection carries. Separate connections keep a large message of one
+/// kind from delaying the other kinds. The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum ConnectionPurpose {
-    /// Votes, heartbeats and questions.
+    /// Votes, heartbeats and queries.
     Control = 0,
     Entries = 1,
     Snapshots = 2,
-    /// Writes of clients.
+    /// Forwarded client writes.
     Writes = 3,
 }
 
-/// A dialled link. The lock is held while it is dialled.
+/// An outbound connection. The lock is held while the connection is being dialed.
 type ConnectionSlot = Arc<tokio::sync::Mutex<Option<Arc<PeerConnection>>>>;
 
 #[derive(Default)]
 struct PeerState {
-    /// Where it answered last. Raft keeps the address that it had when a leadership began.
+    /// The address at which the peer last responded. It overrides the address from Raft, which is
+    /// not updated while a leader remains in office.
     address: Option<String>,
-    /// Why it can't be dialled at its address in the membership.
+    /// The error from the last attempt to dial the peer at its membership URL.
     dial_error: Option<String>,
-    /// The links that it dialled.
+    /// The inbound connections from this peer.
     inbound: Vec<Arc<PeerConnection>>,
 }
 
 pub(crate) struct Peers {
-    /// This node.
+    /// The ID of this node.
     id: u64,
     secrets: Secrets,
     connect: Connect,
@@ -82,7 +85,8 @@ impl Peers {
         }
     }
 
-    /// Calls a node. Another node that has its URL now is not called.
+    /// Sends a request to the node with this ID. If a different node is now at the URL, the request
+    /// is not sent to that node.
     pub(crate) async fn call(
         &self,
         id: u64,
@@ -94,24 +98,25 @@ impl Peers {
         self.route(id, url, purpose).await?.call(kind, body).await
     }
 
-    /// The introduction of the node at a URL, whichever it is.
+    /// Returns the status of whichever node is at `url`.
     pub(crate) async fn identify(&self, url: &str) -> Result<NodeStatus, String> {
         fetch_status(self.dial(url, ConnectionPurpose::Control).await)
             .await
             .map_err(|error| format!("{url}: {error}"))
     }
 
-    /// The introduction of a member.
+    /// Returns the status of a member.
     pub(crate) async fn poll(&self, id: u64, url: &str) -> Result<NodeStatus, CallError> {
         fetch_status(self.route(id, url, ConnectionPurpose::Control).await).await
     }
 
-    /// The id of the node at a URL, if a connection to that URL is open.
+    /// Returns the ID of the node at `url`, if a connection to that URL is open.
     pub(crate) fn node_at(&self, url: &str) -> Option<u64> {
         self.open_outbound(url, ConnectionPurpose::Control).map(|connection| connection.peer)
     }
 
-    /// Finds out whether a member can be dialled at its URL, and else looks for it at `other_urls`.
+    /// Checks whether a member can be dialed at its URL. If it cannot, looks for the member at
+    /// `other_urls`.
     pub(crate) async fn locate(&self, id: u64, url: &str, other_urls: &[String]) {
         let dial_error = self.dial_node(id, url, ConnectionPurpose::Control).await.err();
         let mut address = url;
@@ -130,12 +135,12 @@ impl Peers {
         });
     }
 
-    /// Why a member can't be dialled at its URL, if the last try failed.
+    /// Returns the error from the last attempt to dial a member at its URL, if that attempt failed.
     pub(crate) fn dial_error(&self, id: u64) -> Option<String> {
         self.known.lock().get(&id)?.dial_error.clone()
     }
 
-    /// Opens a link of each purpose to a member that can't dial this node.
+    /// Opens a connection for each purpose to a member that cannot dial this node.
     pub(crate) async fn offer_connections(&self, id: u64, url: &str) {
         let url = self.address(id, url);
         join_all(
@@ -145,7 +150,7 @@ impl Peers {
         .await;
     }
 
-    /// Serves a connection that another node dialled, until it ends.
+    /// Serves an inbound connection until it closes.
     pub(crate) async fn accept(self: Arc<Self>, mut stream: BoxStream) {
         let handshake_result = timeout(
             self.connect_timeout * 2,
@@ -165,9 +170,9 @@ impl Peers {
                     .inbound
                     .retain(|connection| !connection.is_closed());
             }
-            // The caller gave up, and logs why.
+            // The peer abandoned the handshake and logs the reason on its side.
             Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {}
-            // It tries again and again.
+            // The peer keeps retrying, so the warning is rate-limited.
             Err(error)
                 if self
                     .last_warning
@@ -175,14 +180,16 @@ impl Peers {
                     .is_none_or(|last| last.elapsed() > WARNING_INTERVAL) =>
             {
                 *self.last_warning.lock() = Some(Instant::now());
-                tracing::warn!(%error, "a connection that another node began was refused");
+                tracing::warn!(%error, "rejected a connection from another node");
             }
             Err(_) => {}
         }
     }
 
-    /// Prefers a connection that this node dials, because any process with a copy of a member's directory can connect under its id. If the
-    /// member cannot be dialled, its own connections are used, and its control connection stands in for a missing one.
+    /// Selects the connection for a call. Outbound connections are preferred, because any process
+    /// with a copy of a member's data directory can connect with that member's ID. If the member
+    /// cannot be dialed, this uses the member's inbound connection for the purpose, or its inbound
+    /// control connection as a fallback.
     async fn route(
         &self,
         id: u64,
@@ -244,7 +251,10 @@ impl Peers {
         if connection.peer == id {
             Ok(connection)
         } else {
-            Err(CallError::NotSent(format!("another node, {:016x}, is at {url}", connection.peer)))
+            Err(CallError::NotSent(format!(
+                "a different node ({:016x}) is at {url}",
+                connection.peer
+            )))
         }
     }
 
@@ -277,6 +287,8 @@ async fn fetch_status(
 ) -> Result<NodeStatus, CallError> {
     let body = connection?.call(NODE_STATUS, Bytes::new()).await?;
     NodeStatus::decode(&body).map_err(|error| {
-        CallError::Rejected(format!("its version is too old, or its response is invalid: {error}"))
+        CallError::Rejected(format!(
+            "the peer's version is too old or its reply is invalid: {error}"
+        ))
     })
 }

@@ -1,4 +1,4 @@
-//! What a node answers to the others.
+//! Handles requests from other cluster nodes.
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
@@ -28,7 +28,8 @@ use crate::{
     },
 };
 
-/// How long another node's write waits for memory. Then it is taken all the same: that node has waited with it, and holds it too.
+/// How long a forwarded write waits for a memory reservation. After that it is accepted without
+/// one, because the forwarding node has already waited and has the write in memory too.
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(1);
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -65,7 +66,8 @@ impl<E: Replica> PeerRequestHandler for Member<E> {
         }
     }
 
-    /// Raft's own messages never wait for memory: what holds it may be writes that wait for them.
+    /// Only forwarded writes wait for memory. Raft messages never do, because the memory may be
+    /// held by writes that are waiting for those messages.
     async fn reserve_memory(&self, kind: u8, bytes: u64) -> Option<Reservation> {
         let deadline = Instant::now() + MEMORY_WAIT_MAX;
         while matches!(kind, WRITE | TIMED_WRITE | RESTORE) && Instant::now() < deadline {
@@ -99,7 +101,8 @@ impl<E: Replica> Member<E> {
             VOTE | PRE_VOTE => {
                 let (request, known_end) =
                     messages::decode_vote(&body).map_err(malformed_request)?;
-                // After a fork, the pre-vote of a returning node must not stop the nodes that serve. That node raises the alarm itself.
+                // After a fork, a pre-vote from a returning node must not stop the nodes that are
+                // serving. The returning node raises the alarm itself.
                 if kind == VOTE || !self.is_ready() {
                     self.check_log_end(known_end)?;
                 }
@@ -132,12 +135,14 @@ impl<E: Replica> Member<E> {
                 let own_vote = self.receiver.install(vote, snapshot).await?;
                 Ok(encoded(|out| put_vote(out, Some(&own_vote))))
             }
-            other => Err(format!("this version knows no call of the kind {other}")),
+            other => Err(format!("this version does not support requests of type {other}")),
         }
     }
 
-    /// Resolves where a heartbeat can be acknowledged before Raft does so, which waits for all entries that are being synced. With a slow disk
-    /// in its majority a leader would lose its lease. The vote is read in Raft's own task, after the heartbeat has come.
+    /// Resolves if a heartbeat can be acknowledged without waiting for Raft, which replies only
+    /// after all pending entries have been synced. Without this shortcut, a slow disk in the
+    /// majority would cost the leader its lease. The vote is read in Raft's own task, after the
+    /// heartbeat has arrived.
     async fn wait_for_early_heartbeat_ack(&self, vote: Vote, previous: Option<LogId>) {
         tokio::time::sleep(self.timing.heartbeat() / 16).await;
         let flushed = self.raft.watch_log_progress().get();
@@ -156,7 +161,7 @@ impl<E: Replica> Member<E> {
 }
 
 fn malformed_request(error: DecodeError) -> String {
-    format!("the call is garbled: {error}")
+    format!("the request is malformed: {error}")
 }
 
 fn error_text(error: impl Display) -> String {

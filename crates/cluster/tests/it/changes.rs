@@ -1,11 +1,13 @@
-//! Changes of members that must be refused, finished, or taken as a new address.
+//! Tests for membership changes that must be rejected, completed after an interruption, or treated
+//! as an address change.
 
 use futures_util::FutureExt as _;
 use kvstore_storage::{MembershipChange, StoreState};
 
 use crate::cluster_harness::{ClusterHarness, until, url};
 
-/// The cluster took no write until the stopped node was back, and stayed half changed.
+/// Otherwise the cluster would be stuck in joint consensus and accept no writes until the stopped
+/// node returned.
 #[tokio::test(flavor = "multi_thread")]
 async fn removal_that_needs_an_unavailable_node_is_rejected() {
     let mut harness = ClusterHarness::with_three_nodes().await;
@@ -16,7 +18,7 @@ async fn removal_that_needs_an_unavailable_node_is_rejected() {
         .node(0)
         .change_members(MembershipChange::Remove { id: removed })
         .await
-        .expect_err("no majority after it");
+        .expect_err("the remaining voters would have no majority");
     assert!(error.to_string().contains(&format!("{stopped:016x} ({})", url(1))), "{error}");
     harness.write(0, "k", "2").await;
     assert_eq!(
@@ -27,10 +29,10 @@ async fn removal_that_needs_an_unavailable_node_is_rejected() {
         .node(0)
         .change_members(MembershipChange::Remove { id: stopped })
         .await
-        .expect("the absent one may go");
+        .expect("removing the stopped node should succeed");
 }
 
-/// Majorities of the old and of the new members were needed for good.
+/// Otherwise the cluster would permanently need majorities of both the old and the new members.
 #[tokio::test(flavor = "multi_thread")]
 async fn change_interrupted_after_first_step_is_completed() {
     let harness = ClusterHarness::with_three_nodes().await;
@@ -38,7 +40,7 @@ async fn change_interrupted_after_first_step_is_completed() {
     let mut removal = harness
         .node(leader)
         .change_members(MembershipChange::Remove { id: harness.id((leader + 1) % 3) });
-    until("the first step is taken", async || {
+    until("the first step has been performed", async || {
         harness.cluster(leader).voter_sets.iter().any(|voters| voters.len() == 2)
             || (&mut removal).now_or_never().is_some()
     })
@@ -50,7 +52,8 @@ async fn change_interrupted_after_first_step_is_completed() {
     .await;
 }
 
-/// `add` said "a part of this cluster already", and only an empty directory helped.
+/// A member that has moved must be able to keep its data, so `add` must not reject it as an
+/// existing member.
 #[tokio::test(flavor = "multi_thread")]
 async fn adding_a_member_at_a_new_url_updates_its_address() {
     let mut harness = ClusterHarness::with_three_nodes().await;
@@ -62,7 +65,7 @@ async fn adding_a_member_at_a_new_url_updates_its_address() {
             .change_members(MembershipChange::Add { url: "http://moved".into(), replaces: None })
     };
     until("the address is changed", async || add().await.is_ok()).await;
-    until("all nodes have it, and find nothing wrong", async || {
+    until("all nodes have the new address and report no problems", async || {
         (0..3).map(|node| harness.cluster(node).nodes).all(|members| {
             members.len() == 3
                 && members.iter().all(|member| {
@@ -75,14 +78,15 @@ async fn adding_a_member_at_a_new_url_updates_its_address() {
     harness.write(1, "k", "v").await;
 }
 
-/// Its log advised `add`, which made four members with the lost one.
+/// The node must suggest `replace`, because `add` would keep the lost node and result in four
+/// members.
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_node_at_lost_nodes_address_suggests_replace() {
     let mut harness = ClusterHarness::with_three_nodes().await;
     let lost = harness.id(1);
     // A member that is not known to have stored an entry counts as joining, not as lost.
     let log_ends = || std::fs::read_to_string(harness.data(0).join("LOG_ENDS")).unwrap_or_default();
-    until("the first node knows that it has data", async || {
+    until("the first node knows that the second has data", async || {
         log_ends().contains(&format!("{lost:016x}"))
     })
     .await;
@@ -90,7 +94,7 @@ async fn empty_node_at_lost_nodes_address_suggests_replace() {
     harness.empty_directory(1).await;
     harness.start(1).await;
     let command = format!("kvstore cluster replace {lost:016x}");
-    until("it names the command", async || {
+    until("the empty node suggests the command", async || {
         harness.node(1).status().problem.is_some_and(|problem| problem.contains(&command))
     })
     .await;
@@ -98,7 +102,7 @@ async fn empty_node_at_lost_nodes_address_suggests_replace() {
         .node(0)
         .change_members(MembershipChange::Add { url: url(1), replaces: None })
         .await
-        .expect_err("four members");
+        .expect_err("adding would result in four members");
     assert!(error.to_string().contains(&command), "{error}");
     harness
         .node(0)
@@ -118,7 +122,7 @@ async fn nodes_with_an_objection_do_not_bootstrap() {
             })
             .await;
     }
-    until("each says why", async || {
+    until("each node reports the objection", async || {
         (0..3).map(|node| harness.node(node).status()).all(|status| {
             status.state == StoreState::Unreachable
                 && status.problem.is_some_and(|problem| problem.contains("a short secret"))

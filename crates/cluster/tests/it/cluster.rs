@@ -1,4 +1,5 @@
-//! Clusters of three nodes in one process, with files of their own and real links, over pipes in place of sockets.
+//! Tests for three-node clusters in one process. Each node has its own files and uses real peer
+//! connections over in-memory pipes instead of sockets.
 
 use std::{
     collections::HashMap,
@@ -35,7 +36,7 @@ pub(crate) const NODES: [&str; 3] = ["http://n1", "http://n2", "http://n3"];
 /// Lower than the default, because the conformance suite restarts clusters often.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(600);
 
-/// The way from node to node.
+/// An in-memory network that connects nodes by URL.
 #[derive(Clone, Default)]
 pub(crate) struct PipeNetwork(Arc<Mutex<HashMap<String, Accept>>>);
 
@@ -58,12 +59,11 @@ impl PipeNetwork {
     }
 }
 
-/// One clock for all nodes.
+/// Returns the same clock for all three nodes.
 pub(crate) fn shared_clocks(clock: &Arc<ManualClock>) -> [Arc<dyn Clock>; 3] {
     [0; 3].map(|_| Arc::clone(clock) as _)
 }
 
-/// The nodes of a cluster.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Arc<dyn Store>>,
 }
@@ -72,7 +72,8 @@ pub(crate) fn data_dir(root: &Path, node: usize) -> PathBuf {
     root.join(format!("node-{node}"))
 }
 
-/// Opens a node that is told of three, and reaches others by `connect`.
+/// Opens a node that is configured for a three-node cluster and reaches its peers through
+/// `connect`.
 pub(crate) fn open_node(
     config: &EmbeddedConfig,
     clock: Arc<dyn Clock>,
@@ -94,7 +95,7 @@ pub(crate) fn open_node(
 }
 
 impl Cluster {
-    /// Opens all nodes, and waits until they serve.
+    /// Opens all nodes and waits until they serve reads.
     pub(crate) async fn open(
         root: &Path,
         clocks: [Arc<dyn Clock>; 3],
@@ -136,7 +137,7 @@ impl Cluster {
             };
             tokio::time::timeout(Duration::from_secs(30), wait_for_read)
                 .await
-                .map_err(|_| CaseError::Failed("a node does not serve".into()))?;
+                .map_err(|_| CaseError::Failed("a node did not start serving in time".into()))?;
         }
         Ok(cluster)
     }
@@ -178,7 +179,7 @@ async fn write_to_any_node_is_readable_on_all_nodes() {
     cluster.shutdown().await.expect("stopped");
 }
 
-/// The clock of a machine that somebody set wrong.
+/// The clock of a machine whose system time is set incorrectly.
 struct WrongClock {
     ahead: i64,
     inner: SystemClock,
@@ -216,7 +217,7 @@ async fn leader_with_wrong_clock_does_not_expire_entries() {
     let key = Key::new("lease").expect("a key");
     let mutation = Mutation::Put {
         value: b"held".to_vec().into(),
-        ttl: Some(Ttl::from_seconds(3_600).expect("a time to live")),
+        ttl: Some(Ttl::from_seconds(3_600).expect("a valid TTL")),
     };
     let lease =
         Arc::new(WriteBatch::one(Item { key: key.clone(), mutation, condition: None }, None));
@@ -228,7 +229,7 @@ async fn leader_with_wrong_clock_does_not_expire_entries() {
     };
     tokio::task::block_in_place(|| {
         kvstore_testkit::wait_until(
-            "the nodes with wrong clocks say so",
+            "the nodes with wrong clocks report the problem",
             Duration::from_secs(30),
             || {
                 let reports_problem = |node: &Arc<dyn Store>| {
@@ -240,20 +241,21 @@ async fn leader_with_wrong_clock_does_not_expire_entries() {
             },
         )
     })
-    .expect("a word on it");
+    .expect("a report of the clock problem");
     let leader = nodes.iter().position(is_leader).expect("a leader");
     nodes.remove(leader).shutdown().await.expect("stopped");
     for node in &nodes {
         let entry =
             node.read(&key, Projection::Full, Consistency::Linearizable).await.expect("a read");
-        assert!(entry.is_some(), "the entry lives for an hour, and is gone");
+        assert!(entry.is_some(), "the entry expired although its TTL is one hour");
     }
     for node in nodes {
         node.shutdown().await.expect("stopped");
     }
 }
 
-/// The first leader's clock counted alone, and hid the entries of a day at all nodes.
+/// If the first leader set the cluster time from only its own clock, entries with a one-day TTL
+/// would expire on all nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_clock_does_not_set_cluster_time_after_full_restart() {
     let mut harness = ClusterHarness::with_three_nodes().await;
@@ -273,7 +275,7 @@ async fn wrong_clock_does_not_set_cluster_time_after_full_restart() {
     .await;
     harness.stop(other).await;
     harness.stop(wrong).await;
-    // Its log is the only one that can win.
+    // This node has the only log that can win an election.
     harness.start_with(wrong, |launch| launch.clock = WrongClock::by_hours(72)).await;
     harness.start(behind).await;
     assert_eq!(harness.read(behind, "lease").await.as_deref(), Some("held"));
@@ -286,13 +288,13 @@ async fn wrong_clock_does_not_set_cluster_time_after_full_restart() {
     );
 }
 
-/// A cluster for the conformance suite, which talks to its first node.
+/// A cluster fixture for the conformance suite, which sends its requests to the first node.
 pub(crate) struct ClusterFixture {
     reclaim_every: Option<Duration>,
     clock: Arc<ManualClock>,
     cluster: AsyncMutex<Option<Cluster>>,
     copies: AtomicUsize,
-    /// Clusters that were opened from copies: their other nodes have to stay.
+    /// Clusters opened from copied directories. Their other nodes must be kept running.
     others: AsyncMutex<Vec<Cluster>>,
     dir: TempDir,
 }
@@ -357,7 +359,8 @@ impl Fixture for ClusterFixture {
         let copy =
             self.dir.path().join(format!("crash-{}", self.copies.fetch_add(1, Ordering::SeqCst)));
         copy_dir(&self.root(), &copy)?;
-        // The directories are not copied at one moment, so a later one may know of more than an earlier one has.
+        // The directories are not copied atomically, so `LOG_ENDS` in a later copy may refer to
+        // entries that an earlier copy lacks.
         (0..NODES.len())
             .for_each(|node| drop(fs::remove_file(data_dir(&copy, node).join("LOG_ENDS"))));
         let cluster = Cluster::open(&copy, shared_clocks(&self.clock), self.reclaim_every).await?;

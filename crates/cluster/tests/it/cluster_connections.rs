@@ -1,8 +1,10 @@
-//! Links between nodes: closed ports, new addresses, and a secret that is rotated.
+//! Tests for peer connections with closed ports, changed addresses, and rotation of the cluster
+//! secret.
 
 use crate::cluster_harness::{ClusterHarness, url};
 
-/// The leader could not send it entries, so each read there failed.
+/// The leader must send entries over the connections that this node dialed. Otherwise every read on
+/// the node would fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn undialable_node_serves_over_its_outgoing_connections() {
     let mut harness = ClusterHarness::with_three_nodes().await;

@@ -1,4 +1,5 @@
-//! `ClusterHarness`: nodes in one process that a test starts, stops and configures one by one.
+//! Defines `ClusterHarness`, which lets a test start, stop and configure individual cluster nodes
+//! in one process.
 
 use std::{
     collections::BTreeMap,
@@ -18,12 +19,12 @@ use crate::cluster::{NODES, PipeNetwork, data_dir, put};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// How a node is started.
+/// The options for starting a node.
 pub(crate) struct NodeOptions {
     pub(crate) config: EmbeddedConfig,
     pub(crate) membership: Membership,
     pub(crate) clock: Arc<dyn Clock>,
-    /// Where it takes connections.
+    /// The URL at which the node accepts connections.
     pub(crate) url: String,
 }
 
@@ -36,12 +37,15 @@ pub(crate) struct ClusterHarness {
 pub(crate) async fn until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
     let started = Instant::now();
     while !condition().await {
-        assert!(started.elapsed() < WAIT_MAX, "not in {WAIT_MAX:?}: {description}");
+        assert!(
+            started.elapsed() < WAIT_MAX,
+            "timed out after {WAIT_MAX:?} waiting until {description}"
+        );
         kvstore_testkit::pause().await;
     }
 }
 
-/// Repeats an opening while the threads of the last one still hold the directory.
+/// Retries `open` while the threads of a previous instance still have the directory locked.
 pub(crate) async fn retry_while_in_use<T>(
     open: impl Fn() -> Result<T, OpenError>,
 ) -> Result<T, OpenError> {
@@ -69,7 +73,7 @@ impl ClusterHarness {
         }
     }
 
-    /// Three nodes that serve.
+    /// Starts three nodes and waits until each has accepted a write.
     pub(crate) async fn with_three_nodes() -> Self {
         let mut harness = Self::empty();
         for node in 0..3 {
@@ -128,10 +132,15 @@ impl ClusterHarness {
     }
 
     pub(crate) async fn stop(&mut self, node: usize) {
-        self.running.remove(&node).expect("it runs").shutdown().await.expect("stopped");
+        self.running
+            .remove(&node)
+            .expect("the node should be running")
+            .shutdown()
+            .await
+            .expect("stopped");
     }
 
-    /// Waits until the threads of a stopped node have let go of its directory.
+    /// Waits until the threads of a stopped node have released its directory.
     pub(crate) async fn wait_until_free(&self, node: usize) {
         retry_while_in_use(|| identify(&self.data(node))).await.expect("a data directory");
     }
@@ -142,7 +151,7 @@ impl ClusterHarness {
     }
 
     pub(crate) fn node(&self, node: usize) -> &Arc<dyn Store> {
-        self.running.get(&node).expect("it runs")
+        self.running.get(&node).expect("the node should be running")
     }
 
     pub(crate) fn cluster(&self, node: usize) -> ClusterStatus {
@@ -154,13 +163,13 @@ impl ClusterHarness {
         u64::from_str_radix(identity.get(..16).expect("32 digits"), 16).expect("a number")
     }
 
-    /// The running node that leads, once there is one.
+    /// Waits until one of the running nodes is the leader, and returns its index.
     pub(crate) async fn leader(&self) -> usize {
         let is_leader = |node: &usize| {
             self.cluster(*node).leader().is_some_and(|leader| leader.id == self.id(*node))
         };
         let mut leader = None;
-        until("a node leads", async || {
+        until("a leader is elected", async || {
             leader = self.running.keys().copied().find(is_leader);
             leader.is_some()
         })
@@ -168,15 +177,15 @@ impl ClusterHarness {
         leader.expect("just found")
     }
 
-    /// Writes at a node, and repeats until that succeeds.
+    /// Writes through a node, retrying until the write succeeds.
     pub(crate) async fn write(&self, node: usize, key: &str, value: &str) {
-        until(&format!("node {node} takes a write of {key}"), async || {
+        until(&format!("node {node} accepts a write of {key}"), async || {
             self.node(node).write(put(key, value)).await.is_ok()
         })
         .await;
     }
 
-    /// Reads at a node, and repeats until that succeeds.
+    /// Reads from a node, retrying until the read succeeds.
     pub(crate) async fn read(&self, node: usize, key: &str) -> Option<String> {
         let (key, mut entry) = (Key::new(key).expect("a key"), None);
         until(&format!("node {node} serves a read"), async || {

@@ -1,4 +1,5 @@
-//! Where the lead goes: to a node that can write and be reached, or to the one that an operator names. And what health says meanwhile.
+//! Tests that leadership moves to a node that can write and is reachable, or to the node that an
+//! operator chooses. Also tests the health status that nodes report in these situations.
 
 use std::sync::{
     Arc,
@@ -21,7 +22,8 @@ fn without_disk_space(launch: &mut NodeOptions) {
     launch.config.min_free_space_bytes = u64::MAX;
 }
 
-/// Three nodes, of which the one that is given leads alone at first, and then has the two others beside it.
+/// Starts a three-node cluster whose initial leader is configured by `launch`. Returns the harness
+/// and the index of that leader.
 async fn cluster_with_initial_leader(launch: impl Fn(&mut NodeOptions)) -> (ClusterHarness, usize) {
     let mut harness = ClusterHarness::with_three_nodes().await;
     let node = harness.leader().await;
@@ -30,7 +32,7 @@ async fn cluster_with_initial_leader(launch: impl Fn(&mut NodeOptions)) -> (Clus
     harness.write(node, "later", "2").await;
     harness.stop(other).await;
     harness.stop(node).await;
-    // Its log is the only one that can win.
+    // This node has the only log that can win an election.
     harness.start_with(node, launch).await;
     harness.start(behind).await;
     assert_eq!(harness.read(behind, "later").await.as_deref(), Some("2"));
@@ -38,14 +40,15 @@ async fn cluster_with_initial_leader(launch: impl Fn(&mut NodeOptions)) -> (Clus
     (harness, node)
 }
 
-/// The connections between the nodes outlasted its certificate, so all called it healthy, and it kept the lead.
+/// Existing peer connections outlive the certificate, so they cannot reveal that the leader is
+/// unable to accept new connections.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_expired_certificate_reports_it_and_steps_down() {
     let expired = |launch: &mut NodeOptions| {
         launch.membership.listener_problem = Some(Arc::new(|| Some("it has expired".to_owned())))
     };
     let (harness, node) = cluster_with_initial_leader(expired).await;
-    until("another node leads, and names the cause", async || {
+    until("another node is the leader and reports the cause", async || {
         let leader = harness.leader().await;
         let problem = harness
             .cluster(leader)
@@ -58,7 +61,8 @@ async fn leader_with_expired_certificate_reports_it_and_steps_down() {
     .await;
 }
 
-/// All writes of the cluster got 507 for as long as it led.
+/// Otherwise every write to the cluster would fail with 507 for as long as that node was the
+/// leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_full_disk_transfers_leadership() {
     let (harness, full) = cluster_with_initial_leader(without_disk_space).await;
@@ -67,7 +71,7 @@ async fn leader_with_full_disk_transfers_leadership() {
     }
     assert_ne!(harness.leader().await, full);
     let other = (full + 1) % 3;
-    until("the others name its disk", async || {
+    until("the other nodes report the full disk", async || {
         let cluster = harness.cluster(other);
         let member =
             cluster.nodes.iter().find(|node| node.id == harness.id(full)).expect("a member");
@@ -80,7 +84,7 @@ async fn leader_with_full_disk_transfers_leadership() {
         .node(other)
         .change_members(MembershipChange::TransferLeadership { id: harness.id(full) })
         .await
-        .expect_err("it has no room");
+        .expect_err("the node has no disk space");
     assert!(error.to_string().contains("not fit to lead"), "{error}");
 }
 
@@ -93,8 +97,13 @@ async fn cluster_with_all_disks_full_has_leader_and_accepts_deletes() {
     for node in 0..3 {
         harness.start_with(node, without_disk_space).await;
     }
-    until("a put is refused for want of room", async || {
-        harness.node(0).write(put("k", "v")).await.expect_err("no room").rejection_reason()
+    until("a put is rejected for lack of disk space", async || {
+        harness
+            .node(0)
+            .write(put("k", "v"))
+            .await
+            .expect_err("no node has disk space")
+            .rejection_reason()
             == Some(Reason::DiskFull)
     })
     .await;
@@ -104,24 +113,24 @@ async fn cluster_with_all_disks_full_has_leader_and_accepts_deletes() {
         condition: None,
     };
     let delete = Arc::new(WriteBatch::one(item, None));
-    until("a delete is taken", async || {
+    until("a delete is accepted", async || {
         matches!(harness.node(1).write(Arc::clone(&delete)).await, Ok(Outcome::Applied(_)))
     })
     .await;
     assert_eq!(harness.read(2, "first").await, None);
 }
 
-/// It reached the others and kept the lead, and they refused every request.
+/// Such a leader can still reach the other nodes, but they cannot forward requests to it.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_behind_closed_port_steps_down_and_reports_why() {
     let (harness, closed) =
         cluster_with_initial_leader(|launch| launch.url = "http://closed".into()).await;
-    until("another node leads", async || harness.leader().await != closed).await;
+    until("another node is the leader", async || harness.leader().await != closed).await;
     for node in 0..3 {
         harness.write(node, "again", "3").await;
     }
     let expected = format!("can't connect to this one at {}", url(closed));
-    until("it names the cause", async || {
+    until("the node reports the cause", async || {
         harness.node(closed).status().problem.is_some_and(|problem| problem.contains(&expected))
     })
     .await;
@@ -136,7 +145,7 @@ async fn operator_can_transfer_leadership_through_any_node() {
                 .node(asked)
                 .change_members(MembershipChange::TransferLeadership { id: harness.id(chosen) })
         };
-        until("the chosen node leads", async || {
+        until("the chosen node is the leader", async || {
             transfer().await.is_ok() && harness.leader().await == chosen
         })
         .await;
@@ -148,7 +157,7 @@ async fn operator_can_transfer_leadership_through_any_node() {
             .node(0)
             .change_members(MembershipChange::TransferLeadership { id })
             .await
-            .expect_err("no such leader");
+            .expect_err("the node cannot become the leader");
         assert!(
             matches!(&error, StoreError::Membership(message) if message.contains(reason)),
             "{error}"
@@ -156,15 +165,18 @@ async fn operator_can_transfer_leadership_through_any_node() {
     }
 }
 
-/// The survivor called itself the leader, and its refusals spoke of overload.
+/// The survivor must not claim to be the leader or blame its rejections on overload.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_without_quorum_is_not_ready_and_reports_why() {
     let mut harness = ClusterHarness::with_three_nodes().await;
     let survivor = harness.leader().await;
-    until("a node is to spare", async || harness.cluster(survivor).failure_tolerance() == 1).await;
+    until("the cluster tolerates one failure", async || {
+        harness.cluster(survivor).failure_tolerance() == 1
+    })
+    .await;
     harness.stop((survivor + 1) % 3).await;
     harness.stop((survivor + 2) % 3).await;
-    until("it is not ready", async || {
+    until("the survivor is not ready", async || {
         harness.node(survivor).status().state == StoreState::Unreachable
             && !harness.cluster(survivor).has_majority()
     })
@@ -198,12 +210,13 @@ async fn node_without_quorum_is_not_ready_and_reports_why() {
     );
 }
 
-/// It was 5 to 60 nearly always, since it counted from the last contact.
+/// Lag must exclude in-flight entries. Otherwise healthy nodes would almost always appear to be
+/// behind under load.
 #[tokio::test(flavor = "multi_thread")]
 async fn healthy_nodes_report_no_lag_under_load() {
     let harness = ClusterHarness::with_three_nodes().await;
     let mut in_a_row = 0;
-    until("no node is behind at 50 looks in a row", async || {
+    until("no node is behind in 50 consecutive checks", async || {
         harness.write(0, "k", "v").await;
         let is_caught_up = (0..3)
             .all(|node| harness.cluster(node).nodes.iter().all(|member| member.lag == Some(0)));
@@ -213,7 +226,7 @@ async fn healthy_nodes_report_no_lag_under_load() {
     .await;
 }
 
-/// Links that lose the first answer to a forwarded write.
+/// Wraps `connect` so that the first reply to a forwarded write is dropped.
 fn drop_first_write_reply(connect: Connect) -> Connect {
     const WRITE: u8 = 16;
     let has_lost = Arc::new(AtomicBool::new(false));
@@ -225,7 +238,7 @@ fn drop_first_write_reply(connect: Connect) -> Connect {
                 (tokio::io::split(far), tokio::io::split(connected.await?));
             tokio::spawn(async move { tokio::io::copy(&mut calls, &mut to).await });
             tokio::spawn(async move {
-                // The handshake, then frames.
+                // Pass the handshake through unchanged, then inspect each frame.
                 tokio::io::copy(&mut (&mut from).take(14 + 8 + 32 + 32), &mut replies).await?;
                 let mut header = [0; 13];
                 while from.read_exact(&mut header).await.is_ok() {
@@ -246,7 +259,8 @@ fn drop_first_write_reply(connect: Connect) -> Connect {
     })
 }
 
-/// The repeat met a cluster without room, and the client was given 507, "not applied".
+/// The retry is rejected for lack of disk space. The client must not receive "not applied" (507),
+/// because the first attempt was applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_retry_preserves_unknown_outcome_of_first_attempt() {
     let mut harness = ClusterHarness::with_three_nodes().await;
@@ -272,7 +286,7 @@ async fn rejected_retry_preserves_unknown_outcome_of_first_attempt() {
         Arc::new(WriteBatch::one(item, Some(IdempotencyKey::new("once").expect("a key")))),
     );
     let written = tokio::spawn(async move { node.write(batch).await });
-    until("it is applied", async || harness.read(leader, "k").await.is_some()).await;
+    until("the write is applied", async || harness.read(leader, "k").await.is_some()).await;
     harness.stop(leader).await;
     harness.start_with(leader, without_disk_space).await;
     let outcome = written.await.expect("no panic");

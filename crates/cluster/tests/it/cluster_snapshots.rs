@@ -1,4 +1,5 @@
-//! Copies of a node's data for a new node: under writes, over links that break, and with damage at either end.
+//! Tests for snapshot transfers to a new node, with concurrent writes, broken connections, and
+//! corruption at either end.
 
 use std::{fs, os::unix::fs::FileExt as _, sync::Arc, time::Duration};
 
@@ -15,10 +16,10 @@ use crate::{
 };
 
 const VALUES: u64 = 16;
-/// The transfer has begun by then, and is far from its end.
+/// Slows the connection down after the transfer has started but long before it ends.
 const SLOW: Flow = Flow::SlowAfter(3 << 20);
 
-/// A mebibyte that compression leaves as it is.
+/// Returns a 1 MiB value that is hard to compress.
 fn value(number: u64) -> String {
     let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let letter = |_| {
@@ -37,7 +38,8 @@ async fn store_with_values() -> ClusterHarness {
     harness
 }
 
-/// Starts the node with the data and an empty one, and has the first take in the second, for as long as what is given lives.
+/// Starts the node that has the data and an empty node. The first keeps trying to add the second
+/// until the returned task set is dropped.
 async fn add_second(harness: &mut ClusterHarness, valve: &Valve) -> JoinSet<()> {
     let first = |launch: &mut NodeOptions| {
         single_node(launch);
@@ -45,7 +47,8 @@ async fn add_second(harness: &mut ClusterHarness, valve: &Valve) -> JoinSet<()> 
         launch.membership.connect = valve.wrap(&launch.membership.connect, |to| to == url(1));
     };
     harness.start_with(0, first).await;
-    // Without a way to the first node, it can't offer it a link around the valve.
+    // Prevent the second node from dialing the first, because that connection would bypass the
+    // valve.
     harness
         .start_with(1, |launch| {
             launch.membership.connect =
@@ -80,48 +83,49 @@ async fn expect_values_from_one_snapshot(harness: &ClusterHarness) {
     assert_eq!(
         current.lines().next(),
         Some("db-000002"),
-        "each copy that is installed has the next number"
+        "exactly one snapshot should have been installed"
     );
 }
 
-/// The log after the copy was purged meanwhile, so the next copy began, and under steady writes none was the last.
+/// If the log after the snapshot were purged during the transfer, another snapshot would be needed.
+/// Under steady writes, this would repeat forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn log_is_retained_during_snapshot_transfer() {
     let (mut harness, valve) = (store_with_values().await, Valve::new(SLOW));
     let _adding = add_second(&mut harness, &valve).await;
-    until("a copy is under way", async || !received(&harness).is_empty()).await;
+    until("a snapshot transfer is in progress", async || !received(&harness).is_empty()).await;
     let cursor = harness.node(0).changes_end().expect("a cursor");
     write_log(&harness, 0, FILE_MIB + 24).await;
-    // Nothing tells that the log is not purged: it has three rounds for that.
+    // No event confirms that the log is retained, so wait for three retention rounds.
     let purged = tokio::time::timeout(
         Duration::from_secs(3),
         until("never", async || is_purged(harness.node(0), cursor).await),
     );
-    assert!(purged.await.is_err(), "the entries after the copy are gone");
+    assert!(purged.await.is_err(), "the entries after the snapshot were purged");
     valve.set(Flow::Open);
     expect_values_from_one_snapshot(&harness).await;
-    until("the log is let go", async || is_purged(harness.node(0), cursor).await).await;
+    until("the log is purged", async || is_purged(harness.node(0), cursor).await).await;
 }
 
-/// Each stayed until the next start.
+/// The files of a failed transfer must be removed without waiting for a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_transfers_leave_no_files() {
     let (mut harness, valve) = (store_with_values().await, Valve::new(SLOW));
     let _adding = add_second(&mut harness, &valve).await;
     let mut broken = Vec::new();
     for _ in 0..2 {
-        until("the next copy is under way", async || {
+        until("the next snapshot transfer is in progress", async || {
             received(&harness).iter().any(|name| !broken.contains(name))
         })
         .await;
         assert!(
             received(&harness).iter().all(|name| !broken.contains(name)),
-            "{:?} after {broken:?} broke off",
+            "found {:?} after {broken:?} were interrupted",
             received(&harness)
         );
         broken.extend(received(&harness));
         valve.set(Flow::Cut);
-        until("the sender removes its copy", async || {
+        until("the sender removes its checkpoint", async || {
             file_names(&harness.data(0).join("checkpoints"), "").is_empty()
         })
         .await;
@@ -132,23 +136,24 @@ async fn interrupted_transfers_leave_no_files() {
     assert_eq!(received(&harness), [""; 0]);
 }
 
-/// The new node got the same rotten block, and so did each one after it.
+/// Otherwise the corrupt block would spread to every new node.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_corrupt_file_sends_no_snapshot_and_reports_it() {
     let mut harness = ClusterHarness::empty();
-    // A single table: no compaction meets the damage first.
+    // With a single SST file, no compaction detects the corruption first.
     bootstrap_with(&harness, [("cold".to_owned(), value(0))].into_iter()).await;
     corrupt_large_value(&harness);
     let _adding = add_second(&mut harness, &Valve::new(Flow::Open)).await;
     let has_snapshot = || file_names(&harness.data(1), "db-") != ["db-000001"];
-    until("the copy is verified or installed", async || {
+    until("the snapshot has been verified or installed", async || {
         has_snapshot() || harness.node(0).status().state == StoreState::Corrupt
     })
     .await;
-    assert!(!has_snapshot(), "the new node has installed it");
+    assert!(!has_snapshot(), "the new node installed a corrupt snapshot");
 }
 
-/// It kept the lead and called itself healthy, while no node could write that key.
+/// Otherwise the node would remain the leader and report itself as healthy, while no node could
+/// write the corrupt key.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_that_reads_corrupt_data_reports_it() {
     let mut harness = ClusterHarness::empty();
@@ -156,12 +161,12 @@ async fn member_that_reads_corrupt_data_reports_it() {
     corrupt_large_value(&harness);
     harness.start_with(0, single_node).await;
     let key = Key::new("cold").expect("a key");
-    until("a read has met the damage", async || {
+    until("a read has detected the corruption", async || {
         harness
             .node(0)
             .read(&key, Projection::Full, Consistency::Linearizable)
             .await
-            .expect_err("it is damaged");
+            .expect_err("the value is corrupt");
         harness.node(0).status().state == StoreState::Corrupt
     })
     .await;
@@ -175,7 +180,7 @@ fn corrupt_large_value(harness: &ClusterHarness) {
     let blob = files
         .filter(|path| path.extension().is_some_and(|extension| extension == "blob"))
         .min()
-        .expect("a file of large values");
+        .expect("a blob file");
     fs::File::options()
         .write(true)
         .open(blob)
@@ -188,6 +193,6 @@ async fn snapshot_corrupted_in_transit_is_resent() {
     let (mut harness, valve) = (store_with_values().await, Valve::new(Flow::FlipAt(5_500_000)));
     let _adding = add_second(&mut harness, &valve).await;
     expect_values_from_one_snapshot(&harness).await;
-    assert_eq!(valve.flow(), Flow::Open, "a byte was flipped");
-    assert_ne!(harness.node(0).status().state, StoreState::Corrupt, "the sender is sound");
+    assert_eq!(valve.flow(), Flow::Open, "a byte should have been flipped");
+    assert_ne!(harness.node(0).status().state, StoreState::Corrupt, "the sender's data is intact");
 }

@@ -1,4 +1,5 @@
-//! The log of a cluster's node: what is kept of it, what listeners are answered once it is gone, and tables that do not meet it.
+//! Tests for the Raft log. They cover retention, the errors that watchers get after a purge, and a
+//! gap between the storage engine and the log.
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
@@ -14,7 +15,7 @@ use crate::{
     valve::{Flow, Valve},
 };
 
-/// A log file is closed at this size.
+/// The size at which a log file is closed.
 pub(crate) const FILE_MIB: usize = 64;
 
 pub(crate) fn retain_no_changes(launch: &mut NodeOptions) {
@@ -25,7 +26,7 @@ pub(crate) fn single_node(launch: &mut NodeOptions) {
     launch.membership.nodes = vec![launch.url.clone()];
 }
 
-/// Makes the first node's directory that of a cluster which begins with these entries.
+/// Initializes the first node's directory as a new cluster that contains `entries`.
 pub(crate) async fn bootstrap_with(
     harness: &ClusterHarness,
     entries: impl Iterator<Item = (String, String)>,
@@ -39,10 +40,10 @@ pub(crate) async fn bootstrap_with(
     drop(store);
     retry_while_in_use(|| bootstrap_cluster(&harness.config(0), &url(0)))
         .await
-        .expect("the beginning of a cluster");
+        .expect("a bootstrapped cluster");
 }
 
-/// Writes so much log, and next to no data.
+/// Writes `mib` MiB of log while adding almost no data.
 pub(crate) async fn write_log(harness: &ClusterHarness, node: usize, mib: usize) {
     let value = "0".repeat(1 << 20);
     for _ in 0..mib {
@@ -54,7 +55,7 @@ fn changes_after(after: FeedCursor) -> FeedQuery {
     FeedQuery { after, prefix: "watched".into(), limit: 1, projection: Projection::Header }
 }
 
-/// Whether a node answers that it does not have the changes after a cursor any more.
+/// Returns whether the node reports that the changes after `cursor` have been purged.
 pub(crate) async fn is_purged(node: &Arc<dyn Store>, cursor: FeedCursor) -> bool {
     matches!(
         node.read_changes(changes_after(cursor), Duration::ZERO).await,
@@ -62,7 +63,7 @@ pub(crate) async fn is_purged(node: &Arc<dyn Store>, cursor: FeedCursor) -> bool
     )
 }
 
-/// The names in a folder that begin so.
+/// Lists the file names in `dir` that start with `prefix`.
 pub(crate) fn file_names(dir: &Path, prefix: &str) -> Vec<String> {
     let file_names = fs::read_dir(dir)
         .into_iter()
@@ -77,7 +78,7 @@ fn log_mib(harness: &ClusterHarness, node: usize) -> u64 {
     files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>() >> 20
 }
 
-/// It went on with the next change and a valid cursor.
+/// The watcher must not silently continue with the next change.
 #[tokio::test(flavor = "multi_thread")]
 async fn watcher_gets_purged_error_when_its_node_installs_snapshot() {
     let (mut harness, valve) = (ClusterHarness::empty(), Valve::new(Flow::Open));
@@ -98,7 +99,7 @@ async fn watcher_gets_purged_error_when_its_node_installs_snapshot() {
     });
     harness.write(0, "watched/missed", "1").await;
     write_log(&harness, 0, FILE_MIB + 16).await;
-    until("the others have given up that log", async || {
+    until("the other nodes have purged that part of the log", async || {
         is_purged(harness.node(0), cursor).await && is_purged(harness.node(1), cursor).await
     })
     .await;
@@ -112,11 +113,12 @@ async fn watcher_gets_purged_error_when_its_node_installs_snapshot() {
         .node(2)
         .read_changes(changes_after(after_snapshot), Duration::from_secs(60))
         .await
-        .expect("a new cursor serves");
+        .expect("a new cursor should work");
     assert_eq!(next.value.events.len(), 1);
 }
 
-/// Each second one more file was given up, since it was deleted by the next write alone, and counted until then.
+/// Purged files must stop counting toward the retention limit immediately. Otherwise an idle node
+/// would purge one more file in each round.
 #[tokio::test(flavor = "multi_thread")]
 async fn retained_changes_survive_idle_period() {
     let mut harness = ClusterHarness::empty();
@@ -131,22 +133,23 @@ async fn retained_changes_survive_idle_period() {
         launch.config.change_retention.bytes = 68 << 20;
     };
     harness.start_with(0, keep_less).await;
-    until("the oldest file is deleted, without a write", async || {
+    until("the oldest file is deleted without another write", async || {
         log_mib(&harness, 0) < 2 * FILE_MIB as u64
     })
     .await;
-    // Nothing tells that no more is given up: it has three rounds for that.
+    // No event confirms that nothing more is purged, so wait for three retention rounds.
     let purged = tokio::time::timeout(
         Duration::from_secs(3),
         until("never", async || is_purged(harness.node(0), cursor).await),
     );
     assert!(
         purged.await.is_err(),
-        "the changes of the last 64 MiB are gone, and 68 are to be kept"
+        "the last 64 MiB of changes were purged although 68 MiB should be retained"
     );
 }
 
-/// Restarts a node with the tables that it had before a part of its log was deleted, and gives the refusal.
+/// Restarts a node with a copy of its database from before part of its log was purged, and returns
+/// the startup error.
 async fn startup_error_with_older_database(
     harness: &mut ClusterHarness,
     change: impl Fn(&mut NodeOptions),
@@ -155,12 +158,12 @@ async fn startup_error_with_older_database(
         (harness.data(0).join("db-000001"), harness.data(0).with_extension("older"));
     harness.write(0, "key", "old").await;
     harness.stop(0).await;
-    retry_while_in_use(|| identify(&harness.data(0))).await.expect("it has ended");
+    retry_while_in_use(|| identify(&harness.data(0))).await.expect("the node should have stopped");
     copy_dir(&database, &older).expect("copied");
     harness.start_with(0, &change).await;
     let cursor = harness.node(0).changes_end().expect("a cursor");
     harness.write(0, "key", "new").await;
-    // A stop puts it into tables, and a start closes its file.
+    // Shutting down flushes the write to SST files, and starting up closes its log file.
     harness.stop(0).await;
     harness.start_with(0, &change).await;
     harness.write(0, "later", "1").await;
@@ -170,21 +173,23 @@ async fn startup_error_with_older_database(
             .filter(|name| name.ends_with(".log"))
             .count()
     };
-    until("the log has gone on", async || is_purged(harness.node(0), cursor).await && files() == 1)
-        .await;
+    until("the old log has been purged", async || {
+        is_purged(harness.node(0), cursor).await && files() == 1
+    })
+    .await;
     harness.stop(0).await;
-    retry_while_in_use(|| identify(&harness.data(0))).await.expect("it has ended");
+    retry_while_in_use(|| identify(&harness.data(0))).await.expect("the node should have stopped");
     fs::remove_dir_all(&database).expect("removable");
-    fs::rename(&older, &database).expect("put back");
+    fs::rename(&older, &database).expect("restored");
     let error = harness
         .try_start(0, change)
         .await
-        .expect_err("a node with a hole in its data does not start");
+        .expect_err("a node with a gap in its data must not start");
     assert!(matches!(error, OpenError::Incomplete(_)), "{error:?}");
     error.to_string()
 }
 
-/// It started, called itself healthy, and served old values.
+/// Otherwise the node would report itself as healthy and serve stale values.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_with_database_older_than_its_log_does_not_start() {
     let error = startup_error_with_older_database(
@@ -212,7 +217,7 @@ async fn sole_node_is_not_advised_to_empty_its_directory() {
     assert!(error.contains("keep its data directory") && !error.contains("empty"), "{error}");
 }
 
-/// It kept all that is kept for listeners until its disk was full.
+/// Retaining changes for watchers must not fill the disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_low_on_disk_space_purges_retained_changes() {
     let mut harness = ClusterHarness::with_three_nodes().await;
@@ -221,11 +226,16 @@ async fn node_low_on_disk_space_purges_retained_changes() {
     harness.stop(2).await;
     harness.start_with(2, |launch| launch.config.min_free_space_bytes = u64::MAX).await;
     harness.write(0, "key", "2").await;
-    until("it has given them up", async || is_purged(harness.node(2), cursor).await).await;
-    assert!(!is_purged(harness.node(0), cursor).await, "a node with room keeps them");
+    until("the node has purged the changes", async || is_purged(harness.node(2), cursor).await)
+        .await;
+    assert!(
+        !is_purged(harness.node(0), cursor).await,
+        "a node with enough disk space must retain the changes"
+    );
 }
 
-/// The leader looked at its own disk alone, and wrote until the others had no room for a delete either.
+/// The leader must consider its followers' disks too. Otherwise it would keep writing until they
+/// had no space left even for a delete.
 #[tokio::test(flavor = "multi_thread")]
 async fn majority_low_on_disk_space_accepts_only_deletes() {
     let mut harness = ClusterHarness::with_three_nodes().await;
@@ -236,14 +246,14 @@ async fn majority_low_on_disk_space_accepts_only_deletes() {
         harness.start_with(*node, |launch| launch.config.min_free_space_bytes = u64::MAX).await;
     }
     let is_rejected = async || matches!(harness.node(leader).write(put("key", "1")).await, Err(error) if error.to_string().contains("2 of the cluster's 3"));
-    until("puts are refused", is_rejected).await;
+    until("puts are rejected", is_rejected).await;
     let delete = Item {
         key: Key::new("first").expect("a key"),
         mutation: Mutation::Delete,
         condition: None,
     };
     let delete = Arc::new(WriteBatch::one(delete, None));
-    until("a delete is taken", async || {
+    until("a delete is accepted", async || {
         harness.node(leader).write(Arc::clone(&delete)).await.is_ok()
     })
     .await;

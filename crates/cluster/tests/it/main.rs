@@ -1,4 +1,5 @@
-//! Integration tests for clusters. All nodes of a test run in one process and communicate through in-memory pipes.
+//! Integration tests for clusters. All nodes of a test run in one process and communicate through
+//! in-memory pipes.
 
 mod backends;
 mod changes;

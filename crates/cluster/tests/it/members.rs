@@ -1,4 +1,5 @@
-//! Changes of a cluster's members at the same time, and nodes that lost their log alone.
+//! Tests for concurrent membership changes, and for nodes that have lost their Raft log but not
+//! their data.
 
 use std::{
     fs,
@@ -30,11 +31,11 @@ async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     };
     assert!(
         tokio::time::timeout(Duration::from_secs(30), wait).await.is_ok(),
-        "not in 30 seconds: {description}"
+        "timed out after 30 seconds waiting until {description}"
     );
 }
 
-/// The URLs of the nodes with a voice, as one of them lists them.
+/// Returns the sorted URLs of the voters, as `node` sees them.
 fn voters(node: &Arc<dyn Store>) -> Vec<String> {
     let members = node.status().cluster.expect("a cluster").nodes;
     let mut voters: Vec<_> = members
@@ -46,7 +47,8 @@ fn voters(node: &Arc<dyn Store>) -> Vec<String> {
     voters
 }
 
-/// Lets one connection to a node pass, the one over which it is asked who it is, and the others once they may.
+/// Lets the first connection to `url` through, which is used to identify the node. Later
+/// connections wait until `may_pass` is true.
 fn delay_connections_to(
     url: &'static str,
     connect: Connect,
@@ -58,7 +60,7 @@ fn delay_connections_to(
         let (connect, mut may_pass) = (Arc::clone(&connect), may_pass.clone());
         Box::pin(async move {
             if must_wait {
-                // An error is the end of the test.
+                // An error means that the test has ended.
                 let _ = may_pass.wait_for(|may_pass| *may_pass).await;
             }
             connect(to).await
@@ -66,7 +68,8 @@ fn delay_connections_to(
     })
 }
 
-/// The second change was made of what the first one had read, and threw out the node that the first one had taken in.
+/// The slower change must not be based on the voter list that it read at its start, because it
+/// would then remove the node that was added in between.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_added_while_another_is_catching_up_remains_a_voter() {
     let (dir, clock, pipes) = (
@@ -86,38 +89,40 @@ async fn node_added_while_another_is_catching_up_remains_a_voter() {
         .enumerate()
         .map(|(node, url)| open(node, url))
         .collect();
-    eventually("the cluster is made", || voters(&nodes[0]).len() == 3).await;
+    eventually("the cluster is bootstrapped", || voters(&nodes[0]).len() == 3).await;
     let add = |url: &str| {
         let (node, url) = (Arc::clone(&nodes[0]), url.to_owned());
         async move { node.change_members(MembershipChange::Add { url, replaces: None }).await }
     };
     let fourth = tokio::spawn(add("http://n4"));
-    eventually("the fourth node learns", || {
+    eventually("the fourth node is a learner", || {
         nodes[0].status().cluster.is_some_and(|cluster| cluster.nodes.len() == 4)
     })
     .await;
     let fifth = async {
-        // It is refused until a majority has the entry that names the fourth.
+        // This is rejected until a majority has the entry that adds the fourth node.
         while add("http://n5").await.is_err() {
             kvstore_testkit::pause().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), fifth).await.expect("the fifth node is taken in");
+    tokio::time::timeout(Duration::from_secs(30), fifth)
+        .await
+        .expect("the fifth node should be added");
     assert!(
         !voters(&nodes[0]).contains(&"http://n4".to_owned()),
-        "it has a voice, and no data yet"
+        "the fourth node became a voter before it had the data"
     );
     pass.send_replace(true);
-    fourth.await.expect("no panic").expect("the fourth node is taken in");
-    eventually("all five have a voice", || voters(&nodes[0]).len() == 5).await;
+    fourth.await.expect("no panic").expect("the fourth node should be added");
+    eventually("all five nodes are voters", || voters(&nodes[0]).len() == 5).await;
 }
 
-/// Whether a copy of a node's directory is refused once its log is gone.
+/// Returns whether a copy of a node's directory fails to open after its log has been deleted.
 fn fails_to_open_without_log(data: &Path, url: &str, clock: &Arc<ManualClock>) -> bool {
     let dir = TempDir::new().expect("a directory");
     let copy = dir.path().join("copy");
     copy_dir(data, &copy).expect("copied");
-    fs::remove_dir_all(copy.join("raft")).expect("there was a log");
+    fs::remove_dir_all(copy.join("raft")).expect("the log should exist");
     let pipes = PipeNetwork::default();
     matches!(
         open_node(&config(&copy, None), clock.clone(), &pipes, pipes.connect(), url),
@@ -125,19 +130,20 @@ fn fails_to_open_without_log(data: &Path, url: &str, clock: &Arc<ManualClock>) -
     )
 }
 
-/// It started as an empty one with its old id, and had forgotten its vote and its part of acknowledged writes.
+/// Otherwise the node would start empty under its old ID, having forgotten its vote and the writes
+/// that it acknowledged.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_node_that_lost_only_its_log_does_not_start() {
     let (dir, clock) = (TempDir::new().expect("a directory"), Arc::new(ManualClock::at(START)));
     let cluster = Cluster::open(dir.path(), shared_clocks(&clock), None).await.expect("a cluster");
     cluster.nodes[1].write(put("a", "1")).await.expect("a write");
-    eventually("a node without its log is refused", || {
+    eventually("a node without its log fails to start", || {
         fails_to_open_without_log(&data_dir(dir.path(), 1), NODES[1], &clock)
     })
     .await;
 }
 
-/// Another cluster would begin beside the one that has grown from it.
+/// Otherwise a second cluster would form alongside the one that grew from this node.
 #[tokio::test(flavor = "multi_thread")]
 async fn first_node_does_not_bootstrap_cluster_twice() {
     let (dir, clock, pipes) = (
@@ -150,7 +156,7 @@ async fn first_node_does_not_bootstrap_cluster_twice() {
     standalone.write(put("a", "1")).await.expect("a write");
     standalone.shutdown().await.expect("stopped");
     drop(standalone);
-    bootstrap_cluster(&first, NODES[0]).expect("the beginning of a cluster");
+    bootstrap_cluster(&first, NODES[0]).expect("a bootstrapped cluster");
     let open = |(node, url)| {
         open_node(
             &config(&data_dir(dir.path(), node), None),
@@ -166,6 +172,6 @@ async fn first_node_does_not_bootstrap_cluster_twice() {
     nodes[0].write(put("a", "2")).await.expect("a write");
     assert!(
         fails_to_open_without_log(&data_dir(dir.path(), 0), NODES[0], &clock),
-        "it began a second cluster"
+        "the node bootstrapped a second cluster"
     );
 }

@@ -1,4 +1,5 @@
-//! Disks that were put back from an older image, and `recover` where the majority is lost.
+//! Tests for disks that were restored from an older image, and for `recover` after a loss of
+//! quorum.
 
 use std::{fs, path::Path};
 
@@ -14,7 +15,8 @@ use crate::{
     log::{FILE_MIB, is_purged, retain_no_changes, write_log},
 };
 
-/// Three nodes that have `later`, and an image of the second from before that.
+/// Starts three nodes and commits the key `later` on the first two. An image of the second node
+/// from before that write is saved at `image`.
 async fn cluster_with_old_image(image: &Path) -> ClusterHarness {
     let mut harness = ClusterHarness::with_three_nodes().await;
     harness.stop(1).await;
@@ -22,10 +24,10 @@ async fn cluster_with_old_image(image: &Path) -> ClusterHarness {
     copy_dir(&harness.data(1), image).expect("copied");
     harness.start(1).await;
     harness.write(1, "between", "1").await;
-    // The second node is needed for the next write.
+    // Stop the third node, so that the next write needs the second node for its quorum.
     harness.stop(2).await;
     harness.write(1, "later", "2").await;
-    until("the first node knows how far the second is", async || {
+    until("the first node knows the second node's log end", async || {
         let ends = fs::read_to_string(harness.data(0).join("LOG_ENDS")).unwrap_or_default();
         let index = |node| {
             ends.lines()
@@ -49,7 +51,7 @@ async fn roll_back(harness: &mut ClusterHarness, image: &Path) {
 }
 
 async fn expect_excluded(harness: &ClusterHarness) {
-    until("it says that its log went back", async || {
+    until("the node reports that its log was rolled back", async || {
         harness.node(1).status().problem.is_some_and(|problem| problem.contains("log went back"))
     })
     .await;
@@ -60,30 +62,30 @@ async fn expect_excluded(harness: &ClusterHarness) {
             .node(1)
             .read(&key, Projection::Full, consistency)
             .await
-            .expect_err("it must not serve");
+            .expect_err("the node must not serve reads");
     }
 }
 
-/// It was a healthy voter again, without a line in any log.
+/// A rolled-back node must not silently rejoin as a healthy voter.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_restored_from_older_image_stays_excluded() {
     let dir = TempDir::new().expect("a directory");
     let image = dir.path().join("image");
     let mut harness = cluster_with_old_image(&image).await;
     roll_back(&mut harness, &image).await;
-    // What the first node knows outlives its restart.
+    // The log ends that the first node has recorded must survive its restart.
     harness.stop(0).await;
     for node in 0..3 {
         harness.start(node).await;
     }
     expect_excluded(&harness).await;
     assert_eq!(harness.read(2, "later").await.as_deref(), Some("2"));
-    until("no node is to spare", async || {
+    until("the cluster tolerates no further failure", async || {
         harness.cluster(0).nodes.iter().any(|member| member.is_excluded)
             && harness.cluster(0).failure_tolerance() == 0
     })
     .await;
-    // So does the verdict, without the node that had the evidence.
+    // The exclusion must also survive a restart, even without the node that had the evidence.
     for node in 0..3 {
         harness.stop(node).await;
     }
@@ -91,7 +93,7 @@ async fn member_restored_from_older_image_stays_excluded() {
     expect_excluded(&harness).await;
 }
 
-/// Raises the term by moving the lead between two nodes.
+/// Raises the term by transferring leadership back and forth between two nodes.
 async fn raise_term(harness: &ClusterHarness, [one, other]: [usize; 2], times: usize) {
     for _ in 0..times {
         let next = one + other - harness.leader().await;
@@ -100,25 +102,31 @@ async fn raise_term(harness: &ClusterHarness, [one, other]: [usize; 2], times: u
                 .node(next)
                 .change_members(MembershipChange::TransferLeadership { id: harness.id(next) })
         };
-        until("the lead moves", async || transfer().await.is_ok()).await;
+        until("leadership is transferred", async || transfer().await.is_ok()).await;
     }
 }
 
-/// Stops the first node, and has the image of the second go on with the third, without `later`.
+/// Forks the history. The first node is stopped, and the rolled-back second node continues with the
+/// third, without the key `later`.
 async fn fork(harness: &mut ClusterHarness, image: &Path) {
     roll_back(harness, image).await;
     harness.stop(0).await;
-    // The third node's knowledge would keep the second out.
+    // The log ends that the third node has recorded would exclude the second node.
     harness.wait_until_free(2).await;
-    fs::remove_file(harness.data(2).join("LOG_ENDS")).expect("there was one");
+    fs::remove_file(harness.data(2).join("LOG_ENDS")).expect("the file should exist");
     harness.start_with(1, retain_no_changes).await;
     harness.start_with(2, retain_no_changes).await;
     for node in [1, 2] {
-        assert_eq!(harness.read(node, "later").await, None, "no Raft survives this");
+        assert_eq!(
+            harness.read(node, "later").await,
+            None,
+            "Raft cannot preserve the write in this scenario"
+        );
     }
 }
 
-/// The node that still had the write answered "no leader" for good, and all called themselves healthy.
+/// The node that still has the write must report the divergence instead of waiting for a leader
+/// forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn fork_is_detected_when_lost_writes_have_a_later_term() {
     let dir = TempDir::new().expect("a directory");
@@ -129,7 +137,7 @@ async fn fork_is_detected_when_lost_writes_have_a_later_term() {
     expect_alarm_and_data_preserved(harness).await;
 }
 
-/// A copy was installed over its tables without a word.
+/// The node must not silently replace its data with the leader's snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn fork_is_detected_after_leader_has_purged_its_log() {
     let dir = TempDir::new().expect("a directory");
@@ -139,14 +147,15 @@ async fn fork_is_detected_after_leader_has_purged_its_log() {
     raise_term(&harness, [1, 2], 3).await;
     let cursor = harness.node(1).changes_end().expect("a cursor");
     write_log(&harness, 1, FILE_MIB + 16).await;
-    until("both have purged", async || {
+    until("both nodes have purged their logs", async || {
         is_purged(harness.node(1), cursor).await && is_purged(harness.node(2), cursor).await
     })
     .await;
     expect_alarm_and_data_preserved(harness).await;
 }
 
-/// Both histories had an entry of the same term at the same index, so the leader said that it held it.
+/// Both histories have an entry with the same term and index, so comparing log IDs cannot detect
+/// the fork.
 #[tokio::test(flavor = "multi_thread")]
 async fn fork_is_detected_when_both_histories_use_the_same_terms() {
     let dir = TempDir::new().expect("a directory");
@@ -171,7 +180,7 @@ async fn fork_is_detected_when_both_histories_use_the_same_terms() {
     expect_alarm_and_data_preserved(harness).await;
 }
 
-/// Stops the leader last, so that it has no successor.
+/// Stops the leader last, so that no successor is elected and the term does not change.
 async fn stop_in_one_term(harness: &mut ClusterHarness, nodes: &[usize]) {
     let leader = harness.leader().await;
     for node in nodes.iter().copied().filter(|node| *node != leader).chain([leader]) {
@@ -182,7 +191,7 @@ async fn stop_in_one_term(harness: &mut ClusterHarness, nodes: &[usize]) {
 
 async fn expect_alarm_and_data_preserved(mut harness: ClusterHarness) {
     harness.start(0).await;
-    until("it raises the alarm", async || {
+    until("the node raises the alarm", async || {
         harness.node(0).status().problem.is_some_and(|problem| problem.contains("has diverged"))
     })
     .await;
@@ -198,7 +207,8 @@ async fn recover(config: &EmbeddedConfig) -> Result<(), OpenError> {
     retry_while_in_use(|| recover_cluster(config, None)).await
 }
 
-/// A client that held the lost write's revision passed its condition on a value that it never saw.
+/// Otherwise a client that holds the revision of a lost write could pass a precondition on a value
+/// that it has never seen.
 #[tokio::test(flavor = "multi_thread")]
 async fn revisions_of_lost_writes_are_not_reused_after_recover() {
     let mut harness = ClusterHarness::with_three_nodes().await;
@@ -210,10 +220,11 @@ async fn revisions_of_lost_writes_are_not_reused_after_recover() {
     recover(&harness.config(2)).await.expect("recovered");
     harness.start(2).await;
     harness.write(2, "k", "new").await;
-    assert!(harness.node(2).applied_revision() > lost, "{lost} was given before");
+    assert!(harness.node(2).applied_revision() > lost, "revision {lost} must not be reused");
 }
 
-/// From then on `recover` and `serve` advised to remove the last copy.
+/// The errors must suggest running `recover` again, and must never advise removing the last copy of
+/// the data.
 #[tokio::test(flavor = "multi_thread")]
 async fn partially_failed_recover_can_be_retried() {
     let mut harness = ClusterHarness::with_three_nodes().await;
@@ -224,7 +235,7 @@ async fn partially_failed_recover_can_be_retried() {
     fs::create_dir(&obstacle).expect("a directory");
     let recover_error =
         recover(&harness.config(0)).await.expect_err("the identity can't be written");
-    let start_error = harness.try_start(0, |_| {}).await.expect_err("half recovered");
+    let start_error = harness.try_start(0, |_| {}).await.expect_err("the recovery is incomplete");
     for message in [recover_error.to_string(), start_error.to_string()] {
         assert!(
             message.contains("kvstore cluster recover") && !message.contains("remove"),
@@ -232,7 +243,7 @@ async fn partially_failed_recover_can_be_retried() {
         );
     }
     fs::remove_dir(&obstacle).expect("removed");
-    recover(&harness.config(0)).await.expect("the second try");
+    recover(&harness.config(0)).await.expect("the second attempt should succeed");
     harness.start(0).await;
     assert_eq!(harness.read(0, "first").await.as_deref(), Some("1"));
 }

@@ -1,4 +1,5 @@
-//! `Valve`: links between nodes in one process that a test slows down, cuts, or has flip a byte.
+//! A proxy for in-process peer connections that lets a test slow them down, cut them or corrupt a
+//! byte.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -10,15 +11,16 @@ use tokio::{
 
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// What becomes of the bytes that a dialling node sends.
+/// What happens to the bytes that the dialing node sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flow {
     Open,
-    /// Each connection passes so many bytes, and then just enough to stay alive.
+    /// Each connection passes this many bytes, and then only enough to stay alive.
     SlowAfter(usize),
-    /// One byte is changed in the first connection that gets so far. Then it is open.
+    /// Corrupts one byte in the first connection that passes this many bytes, and then switches to
+    /// `Open`.
     FlipAt(usize),
-    /// Connections end, and no new one is made.
+    /// Closes existing connections and blocks new ones.
     Cut,
 }
 
@@ -38,7 +40,8 @@ impl Valve {
         *self.0.borrow()
     }
 
-    /// Leads the connections to the URLs that meet a condition through this.
+    /// Returns a connector that routes connections through this valve if their URL satisfies
+    /// `matches_url`.
     pub(crate) fn wrap(
         &self,
         connect: &Connect,

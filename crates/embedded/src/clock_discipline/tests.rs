@@ -1,4 +1,4 @@
-//! The discipline on a machine whose clock is set by the test.
+//! Tests the clock discipline with a simulated system clock.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -7,7 +7,7 @@ use super::*;
 const START: Timestamp = Timestamp::from_micros(1_795_000_000_000_000);
 const HOUR: i64 = 3_600;
 
-/// A machine's clocks, in microseconds.
+/// Simulated monotonic and wall clocks, in microseconds.
 pub(crate) struct SimulatedClock {
     monotonic: AtomicI64,
     offset: AtomicI64,
@@ -15,7 +15,7 @@ pub(crate) struct SimulatedClock {
 }
 
 impl SimulatedClock {
-    /// A process that starts at a time of the machine's clock.
+    /// Returns the clocks of a process that starts at wall-clock time `wall`.
     pub(crate) fn at(wall: Timestamp) -> Arc<Self> {
         Arc::new(Self {
             monotonic: AtomicI64::new(0),
@@ -24,13 +24,13 @@ impl SimulatedClock {
         })
     }
 
-    /// Lets time pass.
+    /// Advances both clocks.
     pub(crate) fn advance(&self, seconds: i64) {
         self.monotonic.fetch_add(seconds * MICROS, Ordering::SeqCst);
         self.shift_wall_clock(seconds);
     }
 
-    /// Sets the machine's clock ahead, or back.
+    /// Moves only the wall clock forward or backward.
     pub(crate) fn shift_wall_clock(&self, by_seconds: i64) {
         self.wall.fetch_add(by_seconds * MICROS, Ordering::SeqCst);
     }
@@ -78,10 +78,13 @@ fn system_clock_starts_at_wall_time_and_applies_corrections() {
     let clock = kvstore_storage::SystemClock::default();
     assert!(
         micros_between(clock.now(), clock.wall()).abs() < JUMP_THRESHOLD_MICROS,
-        "it starts at the time of the machine"
+        "the clock should start at the system time"
     );
     clock.correct(HOUR * MICROS);
-    assert!(micros_between(clock.wall(), clock.now()) > JUMP_THRESHOLD_MICROS, "an hour ahead");
+    assert!(
+        micros_between(clock.wall(), clock.now()) > JUMP_THRESHOLD_MICROS,
+        "the clock should be an hour ahead"
+    );
 }
 
 #[test]
@@ -90,18 +93,18 @@ fn follows_small_corrections_but_not_forward_jumps() {
     let (mut discipline, _) = start(&clock, START);
     clock.shift_wall_clock(14 * 60);
     discipline.check();
-    assert_eq!(clock.now(), clock.wall(), "14 minutes");
+    assert_eq!(clock.now(), clock.wall(), "a 14-minute correction should be followed");
     clock.shift_wall_clock(HOUR);
     discipline.check();
     assert_eq!(
         since_start(&clock),
         14 * 60,
-        "an hour: whoever has just taken a lease counts on it"
+        "a one-hour jump must not be followed, because it would expire new leases"
     );
     assert!(discipline.jump_was_logged);
 }
 
-/// Expiry stood still for as long as the clock had been ahead.
+/// If the store clock stopped, no entry would expire until the system clock had caught up.
 #[test]
 fn store_clock_keeps_running_while_ahead_of_system_clock() {
     for is_ahead_at_start in [true, false] {
@@ -114,7 +117,7 @@ fn store_clock_keeps_running_while_ahead_of_system_clock() {
         assert_eq!(
             initial_time,
             add_micros(START, HOUR * MICROS),
-            "store time begins at the last write"
+            "the store clock should start at the last write"
         );
         if !is_ahead_at_start {
             clock.shift_wall_clock(-HOUR);
@@ -125,10 +128,10 @@ fn store_clock_keeps_running_while_ahead_of_system_clock() {
             discipline.check();
             assert!(
                 micros_between(before, clock.now()) >= MICROS / 2,
-                "second {second} counts half at least"
+                "second {second} should count for at least half a second"
             );
         }
-        assert_eq!(clock.now(), clock.wall(), "both agree in the end");
+        assert_eq!(clock.now(), clock.wall(), "the clocks should eventually agree");
     }
 }
 
@@ -136,20 +139,27 @@ fn store_clock_keeps_running_while_ahead_of_system_clock() {
 fn clock_far_past_last_write_is_on_probation_for_an_hour() {
     let clock = SimulatedClock::at(add_micros(START, 24 * HOUR * MICROS));
     let (mut discipline, initial_time) = start(&clock, START);
-    assert_eq!(initial_time, clock.wall(), "what expired meanwhile is hidden");
+    assert_eq!(
+        initial_time,
+        clock.wall(),
+        "entries that expired during the downtime should be hidden"
+    );
     let expired = |revision, after: i64| ExpiredEntry {
         expires_at: add_micros(START, after * MICROS),
         revision: Revision(revision),
         key: kvstore_types::Key::new("k").expect("a key"),
     };
-    assert!(!discipline.may_remove(&expired(7, HOUR)), "it may not have expired");
-    assert!(discipline.may_remove(&expired(8, HOUR)), "written since, by this clock");
+    assert!(!discipline.may_remove(&expired(7, HOUR)), "the entry might not have expired");
+    assert!(
+        discipline.may_remove(&expired(8, HOUR)),
+        "the entry was written after startup, under the current clock"
+    );
     assert_eq!(discipline.record().confirmed, Some(START));
     clock.advance(60);
     assert_eq!(discipline.check(), ClockVerdict::NoAction);
     assert!(
         discipline.may_remove(&expired(7, 59)) && !discipline.may_remove(&expired(7, 61)),
-        "a minute was counted"
+        "the elapsed minute should count as confirmed"
     );
     clock.advance(HOUR);
     assert_eq!(discipline.check(), ClockVerdict::Trusted);
@@ -182,7 +192,8 @@ fn wrong_clock_at_previous_startup_rewinds_store_clock() {
         ClockDiscipline::start(correct.clone(), last(written), discipline.record());
     assert_eq!((initial_time, correct.now()), (correct.wall(), correct.wall()));
     assert_eq!(discipline.record(), ClockRecord { confirmed: None, latest: written });
-    // Without a trial nobody can tell which of two clocks was wrong, and time never goes back.
+    // Outside probation there is no way to know which clock was wrong, so time never moves
+    // backward.
     let (_, initial_time) = start(&SimulatedClock::at(START), written);
     assert_eq!(initial_time, written);
 }

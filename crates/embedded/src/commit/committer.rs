@@ -1,8 +1,10 @@
-//! Group commit: one thread orders all writes, and makes a group of them durable by one sync.
+//! The committer is the thread that orders all writes and makes each group of writes durable with a
+//! single sync.
 //!
-//! The committer drains its queue into a group, has the engine evaluate and write it, then answers every waiter. A batch
-//! that waits leaves the queue once: the committer takes it, or a time-out or a caller that went away withdraws it.
-//! It must not know what an engine is made of, and it never reads the disk for a batch that brought its headers.
+//! It drains its queue into a group, has the engine evaluate and write the group, and then replies
+//! to every waiter. A batch leaves the queue exactly once: either the committer dequeues it, or it
+//! is withdrawn after a timeout or cancellation. The committer must not depend on engine internals,
+//! and it never reads from disk for a batch whose headers were prefetched.
 
 use std::{
     sync::{
@@ -36,14 +38,14 @@ use crate::{
     store_clock::StoreClock,
 };
 
-/// The handle by which batches reach the committer's thread.
+/// The handle used to submit batches to the committer thread.
 pub struct Committer {
     queue: Arc<Queue<Job>>,
     progress: Arc<Progress>,
     stopping: AtomicBool,
-    /// Items of the batches since they were last asked for.
+    /// The number of batch items submitted to the engine since the last call to `take_written`.
     written: Arc<AtomicUsize>,
-    /// Why the store can't go on, once it can't.
+    /// The reason why the store has failed, or `None` while it is healthy.
     failure: watch::Receiver<Option<String>>,
     thread: Mutex<Option<JoinHandle<()>>>,
     metrics: CommitterMetrics,
@@ -55,7 +57,7 @@ enum Job {
     Task(Task),
 }
 
-/// What has to be done between two groups. An error ends the store.
+/// Work that runs on the committer thread between two groups. A fatal error stops the store.
 pub(crate) type Task = Box<dyn FnOnce() -> Result<(), EngineError> + Send>;
 
 struct PendingWrite {
@@ -64,7 +66,8 @@ struct PendingWrite {
     reply: oneshot::Sender<Delivery>,
 }
 
-/// Entries to restore. It goes alone: nothing else is written to a store that is being filled.
+/// Entries to restore. They are committed separately, because a store receives no other writes
+/// during a restore.
 struct PendingRestore {
     batch: Arc<RestoreBatch>,
     reply: oneshot::Sender<Result<RestoreOutcome, StoreError>>,
@@ -107,7 +110,7 @@ impl Committer {
         self.wait(Job::Write(PendingWrite { proposal, weight, reply }), response).await?.outcome
     }
 
-    /// Queues entries to restore and waits for what becomes of them.
+    /// Queues entries to restore and waits for the outcome.
     pub(crate) async fn submit_restore(
         &self,
         batch: Arc<RestoreBatch>,
@@ -123,7 +126,8 @@ impl Committer {
             EnqueueError::Closed => self.rejection(),
         })?;
         let _waiting = self.metrics.track_queued();
-        // Whoever is refused while waiting gets an answer that says so: without any, the committer had taken the job.
+        // A job that is rejected while queued receives an explicit error. If the channel closes
+        // without a reply, the committer had already started the job.
         let committer_stopped = |_| Reason::StoreFailed.outcome_unknown("the committer stopped");
         match timeout(Duration::from_millis(QUEUE_WAIT_MS_MAX), &mut response).await {
             Ok(received) => {
@@ -135,7 +139,7 @@ impl Committer {
         }
         match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), response).await {
             Ok(received) => received.map_err(committer_stopped),
-            Err(_) => Err(Reason::WriteStalled.outcome_unknown("the disk did not answer in time")),
+            Err(_) => Err(Reason::WriteStalled.outcome_unknown("the disk did not respond in time")),
         }
     }
 
@@ -154,17 +158,17 @@ impl Committer {
         }
     }
 
-    /// Has something done in turn with the writes.
+    /// Queues a task to run on the committer thread, in order with the writes.
     pub fn submit_task(&self, task: Task) -> Result<(), EnqueueError> {
         self.queue.push(Job::Task(task)).map(|mut slot| slot.detach())
     }
 
-    /// How many items were written since this was last asked.
+    /// Returns the number of items written since the previous call.
     pub(crate) fn take_written(&self) -> usize {
         self.written.swap(0, Ordering::Relaxed)
     }
 
-    /// Why the store can't go on, if it can't.
+    /// Returns the reason why the store has failed, if it has.
     pub(crate) fn failure(&self) -> Option<String> {
         self.failure.borrow().clone()
     }
@@ -173,13 +177,13 @@ impl Committer {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Waits until the store can't go on.
+    /// Waits until the store fails, and returns the reason.
     pub async fn failed(&self) -> String {
         let mut failure = self.failure.clone();
         let reason = failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
         match reason {
             Some(reason) => reason,
-            // The committer ended in order: there will be no failure.
+            // The committer shut down cleanly, so no failure will follow.
             None => std::future::pending().await,
         }
     }
@@ -194,23 +198,24 @@ impl Committer {
         self.queue.close();
     }
 
-    /// Refuses new batches, lets those that were queued before finish, and ends the thread.
+    /// Rejects new batches, lets queued batches finish, and stops the thread.
     ///
     /// # Errors
-    /// A job does not end, so the thread is left to itself.
+    /// Fails if a job does not finish in time. The thread is then detached.
     pub(crate) async fn stop(&self) -> Result<(), StoreError> {
         self.close();
         let wait = if self.progress.is_stalled() { 0 } else { CLOSE_MS_MAX };
         let mut failure = self.failure.clone();
-        // The thread holds the other end until it is done.
+        // The thread holds the sender until it exits.
         let result = timeout(Duration::from_millis(wait), failure.wait_for(|_| false)).await;
         result.map(drop).map_err(|_| {
             drop(self.thread.lock().take());
-            Reason::WriteStalled.outcome_unknown("a write that is under way does not end")
+            Reason::WriteStalled.outcome_unknown("a write that is in progress did not finish")
         })
     }
 
-    /// The same for whoever may block, without a limit. `false` where the thread was left to itself before.
+    /// Blocking version of [`Self::stop`] without a timeout. Returns `false` if the thread was
+    /// already detached or joined.
     pub(crate) fn join(&self) -> bool {
         self.close();
         let Some(thread) = self.thread.lock().take() else { return false };
@@ -221,7 +226,7 @@ impl Committer {
     }
 }
 
-/// The thread's side.
+/// The state owned by the committer thread.
 struct CommitWorker<E> {
     engine: Arc<E>,
     time: Arc<StoreClock>,
@@ -229,13 +234,14 @@ struct CommitWorker<E> {
     progress: Arc<Progress>,
     metrics: CommitterMetrics,
     written: Arc<AtomicUsize>,
-    /// Dropped last: whoever waits for the thread's end may open the data again then.
+    /// Must be dropped last, because dropping it signals that the thread has exited and the data
+    /// may be reopened.
     failure_sender: watch::Sender<Option<String>>,
 }
 
 impl<E: Engine> CommitWorker<E> {
     fn run(self) {
-        // A panic inside the engine leaves the outcome of a group open: the store must not go on.
+        // After a panic in the engine, the outcome of the group is unknown, so the store must stop.
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.serve()));
         let Err(reason) = result.unwrap_or_else(|_| Err("the committer panicked".into())) else {
             return;
@@ -259,7 +265,7 @@ impl<E: Engine> CommitWorker<E> {
         Ok(())
     }
 
-    /// Takes what is queued, up to the limits of a group.
+    /// Collects queued writes into a group, up to the group size limits.
     fn gather(&self, first: PendingWrite) -> Vec<PendingWrite> {
         let mut bytes = first.weight;
         let mut group = Vec::with_capacity(64);
@@ -285,7 +291,8 @@ impl<E: Engine> CommitWorker<E> {
             group.into_iter().map(|pending| (pending.proposal, pending.reply)).unzip();
         let waiters = Waiters { proposals, replies };
         let applied = self.engine.apply(&waiters.proposals, self.time.begin_group());
-        // After a write that failed, store time stands: the group may be found applied at the next start.
+        // After a failed write, the store clock stays frozen because the group may turn out to be
+        // applied at the next startup.
         if !matches!(applied, Err(EngineError::Write(_))) {
             self.time.end_group(self.engine.position().stamp);
         }
@@ -307,14 +314,15 @@ impl<E: Engine> CommitWorker<E> {
         let outcome = self.engine.restore(&batch, self.time.clock());
         self.time.advance_to(self.engine.position().stamp);
         let fatal_check = outcome.as_ref().err().map_or(Ok(()), stop_if_fatal);
-        // A caller that went away does not need its answer.
+        // Sending fails only if the caller is no longer waiting.
         let _ = reply.send(outcome.map_err(StoreError::from));
         fatal_check
     }
 }
 
-/// A write or sync that failed leaves something behind that is not known, and another node may have the right to write: after that this
-/// committer must not go on.
+/// Returns `Err` if the committer must stop after `error`. That is the case after a failed write or
+/// sync, which leaves the disk in an unknown state, and when another node may have become the
+/// leader.
 fn stop_if_fatal(error: &EngineError) -> Result<(), String> {
     if matches!(error, EngineError::Write(_) | EngineError::NotLeader) {
         Err(error.to_string())
@@ -324,9 +332,9 @@ fn stop_if_fatal(error: &EngineError) -> Result<(), String> {
 }
 
 impl Job {
-    /// Answers whoever waits for a job that was never begun.
+    /// Sends an error to the caller of a job that was never started.
     fn reject(self, error: StoreError) {
-        // Callers that went away do not need their answer.
+        // Sending fails only if the caller is no longer waiting.
         match self {
             Self::Write(PendingWrite { proposal, reply, .. }) => {
                 drop(reply.send(Delivery::new(proposal, Err(error))));

@@ -1,4 +1,4 @@
-//! `Delivery`: how the outcomes of a group reach those who wait for them.
+//! Delivers the outcomes of a commit group to the waiting tasks.
 
 use kvstore_storage::StoreError;
 use kvstore_types::Outcome;
@@ -8,12 +8,16 @@ use crate::engine::Proposal;
 
 type WriteResult = Result<Outcome, StoreError>;
 
-/// A batch's outcome. The first of a group brings those of the others along: waking them is then done by its task, on an async
-/// worker, where it costs a push to a queue, and not by the committer, where each costs a system call. The batch goes back to the
-/// task that made it, since memory is cheapest to free where it was taken.
+/// The outcome of one batch.
+///
+/// The first delivery of a group also carries all the other outcomes, so its receiver wakes the
+/// other waiters. Waking a task from an async worker costs only a queue push, whereas waking it
+/// from the committer thread costs a system call. The batch is returned to the task that created
+/// it, because memory is cheapest to free on the thread that allocated it.
 pub(super) struct Delivery {
     pub(super) outcome: WriteResult,
-    /// Dropped first: the others must not wait until a large batch is freed.
+    /// Must be dropped first, so that the other waiters are not delayed while a large batch is
+    /// freed.
     _others: Deliveries,
     _proposal: Proposal,
 }
@@ -24,14 +28,14 @@ impl Delivery {
     }
 }
 
-/// Outcomes on their way to their waiters. They are delivered when this is dropped, by whomever.
+/// Outcomes that have not been delivered yet. Dropping this value delivers them.
 #[derive(Default)]
 struct Deliveries(Vec<(oneshot::Sender<Delivery>, WriteResult, Proposal)>);
 
 impl Drop for Deliveries {
     fn drop(&mut self) {
         for (waiter, outcome, proposal) in self.0.drain(..) {
-            // A caller that went away does not need its answer.
+            // Sending fails only if the caller is no longer waiting.
             let _ = waiter.send(Delivery::new(proposal, outcome));
         }
     }
@@ -45,14 +49,14 @@ impl Deliveries {
     }
 }
 
-/// The batches of a group, with those who wait for their outcomes.
+/// The batches of a group and the reply channel of each batch.
 pub(super) struct Waiters {
     pub(super) proposals: Vec<Proposal>,
     pub(super) replies: Vec<oneshot::Sender<Delivery>>,
 }
 
 impl Waiters {
-    /// Brings each its own outcome.
+    /// Sends each waiter its outcome.
     pub(super) fn send_outcomes(self, outcomes: impl Iterator<Item = WriteResult>) {
         let all = self.replies.into_iter().zip(outcomes).zip(self.proposals);
         Deliveries(all.map(|((waiter, outcome), proposal)| (waiter, outcome, proposal)).collect())

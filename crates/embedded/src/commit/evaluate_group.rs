@@ -1,4 +1,5 @@
-//! Evaluating a group: each batch against what is stored and what the group changed before it. What it did is committed as a whole.
+//! Evaluates a commit group. Each batch sees the stored state plus the changes of earlier batches
+//! in the group. The resulting changes are committed atomically.
 
 use foldhash::HashMap;
 use kvstore_storage::{EngineError, Position};
@@ -20,10 +21,10 @@ use crate::{
 type Outcomes = Vec<Result<Outcome, EngineError>>;
 
 pub(crate) struct GroupEvaluation {
-    /// An outcome for each batch, in their order.
+    /// One outcome per batch, in the order of the batches.
     pub(crate) outcomes: Outcomes,
     pub(crate) record: CommitRecord,
-    /// The latest time at which one of them was decided.
+    /// The timestamp at which the last batch was evaluated.
     pub(crate) decided_at: Timestamp,
 }
 
@@ -41,11 +42,11 @@ pub(crate) fn evaluate_group<S: State>(
     GroupEvaluation { outcomes, record: group.record, decided_at: group.decided_at }
 }
 
-/// A group on its way to the log.
+/// A commit group that is being evaluated.
 struct GroupBuilder<'a, S> {
     state: &'a S,
     record: CommitRecord,
-    /// Where the record has the last change of each key.
+    /// For each key, the index of its latest change in `record.keys`.
     change_indexes: HashMap<&'a Key, usize>,
     requests: HashMap<&'a IdempotencyKey, IdempotencyRecord>,
     decided_at: Timestamp,
@@ -64,7 +65,8 @@ impl<'a, S: State> GroupBuilder<'a, S> {
         }
     }
 
-    /// Evaluates a batch and adds what it changes. An error is this batch's alone: nothing of it was added.
+    /// Evaluates a batch and adds its changes to the group. An error affects only this batch, and
+    /// none of its changes are added.
     fn add(&mut self, proposal: &'a Proposal, proposed: Timestamp) -> Result<Outcome, EngineError> {
         let current_headers = self.current_headers(proposal)?;
         let key = proposal.batch.idempotency().map(|(key, _)| key);
@@ -120,7 +122,7 @@ impl<'a, S: State> GroupBuilder<'a, S> {
         Ok(outcome)
     }
 
-    /// The stored header of each item's key, as the group has left it so far.
+    /// Returns the current header of each item's key, including the group's changes so far.
     fn current_headers(&self, proposal: &'a Proposal) -> Result<Vec<Option<Header>>, EngineError> {
         let recent = self.state.recent_changes();
         let items = proposal.batch.items().iter().enumerate();
@@ -136,13 +138,13 @@ impl<'a, S: State> GroupBuilder<'a, S> {
                 let prefetched = self
                     .prefetched(proposal, &item.key, &recent)
                     .and_then(|prefetched| prefetched.headers.get(index));
-                // What changed since then is still in memory, mostly.
+                // A key that changed after the prefetch is usually still in memory.
                 prefetched.map_or_else(|| self.state.header(&item.key), |header| Ok(*header))
             })
             .collect()
     }
 
-    /// The value under a key, as the group has left it so far.
+    /// Returns the current value of a key, including the group's changes so far.
     fn value(&self, proposal: &Proposal, key: &Key) -> Result<Value, EngineError> {
         if let Some(NewState::Put(_, value)) = self.changed(key) {
             return Ok(value.clone());
@@ -153,7 +155,7 @@ impl<'a, S: State> GroupBuilder<'a, S> {
         prefetched.map_or_else(|| self.state.value(key), |value| Ok(value.clone()))
     }
 
-    /// What the group has made of a key, if it changed it.
+    /// Returns the new state of a key if the group has changed it.
     fn changed(&self, key: &Key) -> Option<&NewState> {
         self.change_indexes
             .get(key)
@@ -161,14 +163,15 @@ impl<'a, S: State> GroupBuilder<'a, S> {
             .map(|change| &change.after)
     }
 
-    /// What was read before the batch queued, if it still holds for this key.
+    /// Returns the data that was read before the batch was queued, if it is still valid for this
+    /// key.
     fn prefetched<'b>(
         &self,
         proposal: &'b Proposal,
         key: &Key,
         recent: &RecentChanges,
     ) -> Option<&'b PrefetchedHeaders> {
-        // What was read from contents that have been replaced since says nothing.
+        // Prefetched data is invalid if the store's contents have since been replaced.
         let is_valid = |read: &&PrefetchedHeaders| {
             read.generation == self.state.generation() && recent.unchanged_since(key, read.as_of)
         };

@@ -1,5 +1,5 @@
-//! Group commit: batches queue for one thread (`committer.rs`), which evaluates a group of them against the state. What they did is one
-//! record of the commit log.
+//! Group commit. Batches are queued for a single thread (`committer.rs`), which evaluates them in
+//! groups against the current state. Each group produces one record in the commit log.
 
 pub(crate) mod committer;
 pub(crate) mod delivery;

@@ -1,4 +1,4 @@
-//! `Progress`: whether the committer gets on. A job that does not end is a stall.
+//! Tracks the committer's progress, so that the watchdog can detect a stalled job.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,20 +6,21 @@ use crate::limits::WRITE_STALL_SECONDS;
 
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// Grows when a job begins and when it ends: it is odd while one is under way.
+    /// Incremented when a job starts and when it finishes, so the value is odd while a job is
+    /// running.
     steps: AtomicU64,
-    /// The step at which the watchdog found the committer stalled last.
+    /// The value of `steps` when the watchdog last detected a stall.
     stalled_at: AtomicU64,
 }
 
 impl Progress {
-    /// Marks a job as under way until the returned guard is dropped.
+    /// Marks a job as running until the returned guard is dropped.
     pub(crate) fn begin(&self) -> JobGuard<'_> {
         self.steps.fetch_add(1, Ordering::Relaxed);
         JobGuard(self)
     }
 
-    /// Whether a job has been under way for longer than any should be.
+    /// Returns whether the current job has been running for too long.
     #[inline]
     pub(crate) fn is_stalled(&self) -> bool {
         let steps = self.steps.load(Ordering::Relaxed);
@@ -35,7 +36,8 @@ impl Drop for JobGuard<'_> {
     }
 }
 
-/// Finds stalls. Looks are counted rather than time, so that a process that stood still itself does not take that for a disk's.
+/// Detects stalls. It counts checks instead of elapsed time, so that a pause of the whole process
+/// is not mistaken for a disk stall.
 #[derive(Default)]
 pub(crate) struct StallDetector {
     last_steps: u64,
@@ -43,7 +45,7 @@ pub(crate) struct StallDetector {
 }
 
 impl StallDetector {
-    /// To be called once a second.
+    /// Checks for progress. Must be called once per second.
     pub(crate) fn check(&mut self, progress: &Progress) {
         let steps = progress.steps.load(Ordering::Relaxed);
         self.unchanged_checks =
@@ -63,16 +65,16 @@ mod tests {
     fn long_job_is_reported_as_stalled_until_it_finishes() {
         let (progress, mut detector) = (Progress::default(), StallDetector::default());
         (0..=WRITE_STALL_SECONDS).for_each(|_| detector.check(&progress));
-        assert!(!progress.is_stalled(), "nothing was to be done");
+        assert!(!progress.is_stalled(), "no job was running");
         let slow = progress.begin();
         (0..WRITE_STALL_SECONDS).for_each(|_| detector.check(&progress));
-        assert!(!progress.is_stalled(), "it was first seen 29 seconds ago");
+        assert!(!progress.is_stalled(), "the job was first seen only 29 seconds ago");
         detector.check(&progress);
         assert!(progress.is_stalled());
         drop(slow);
-        assert!(!progress.is_stalled(), "at once, without another look");
+        assert!(!progress.is_stalled(), "the stall should clear without another check");
         let _next = progress.begin();
         detector.check(&progress);
-        assert!(!progress.is_stalled(), "another job is another chance");
+        assert!(!progress.is_stalled(), "a new job should not inherit the stall");
     }
 }

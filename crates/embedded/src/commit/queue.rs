@@ -1,15 +1,15 @@
-//! The committer's queue: bounded (backpressure), in the order of arrival. Whoever gives up takes its job out again, with the memory
-//! that it holds.
+//! The committer's FIFO queue, which is bounded to provide backpressure. A caller that stops
+//! waiting removes its job, which frees the job's memory.
 //!
-//! A job changes hands once: either the committer takes it, or the one who waits for it does. So a batch that was refused as *not
-//! applied* is never applied later.
+//! Each job is removed exactly once, either by the committer or by its caller. This guarantees that
+//! a batch reported as *not applied* is never applied later.
 
 use kvstore_storage::limits::QUEUE_BATCHES_MAX;
 use parking_lot::{Condvar, Mutex};
 
 use crate::fifo::Fifo;
 
-/// Jobs on their way to one thread.
+/// A job queue with a single consumer thread.
 pub(crate) struct Queue<J> {
     state: Mutex<JobQueue<J>>,
     not_empty: Condvar,
@@ -50,7 +50,7 @@ impl<J> Queue<J> {
         Ok(QueueSlot { queue: self, number: Some(number) })
     }
 
-    /// Waits for the next job. `None` once the queue is closed and empty.
+    /// Waits for the next job. Returns `None` once the queue is closed and empty.
     pub(crate) fn next(&self) -> Option<J> {
         let mut state = self.state.lock();
         loop {
@@ -62,34 +62,35 @@ impl<J> Queue<J> {
         }
     }
 
-    /// Takes the next job if it is there already and `fits`.
+    /// Dequeues the next job without waiting, if there is one and it satisfies `fits`.
     pub(crate) fn next_if(&self, fits: impl FnOnce(&J) -> bool) -> Option<J> {
         self.state.lock().jobs.pop_if(fits)
     }
 
-    /// Takes no more jobs. Those that wait are still given out.
+    /// Stops accepting jobs. Jobs that are already queued can still be dequeued.
     pub(crate) fn close(&self) {
         self.state.lock().is_closed = true;
         self.not_empty.notify_all();
     }
 }
 
-/// A job's place in the queue. The job leaves with it, unless its turn has come.
+/// A handle to a queued job. Dropping it withdraws the job, unless the job has already been
+/// dequeued.
 pub(crate) struct QueueSlot<'q, J> {
     queue: &'q Queue<J>,
-    /// `None` once the job is known to have left.
+    /// `None` once the job is known to have left the queue.
     number: Option<u64>,
 }
 
 impl<J> QueueSlot<'_, J> {
-    /// Takes the job out of the queue. `false` where its turn has come before.
+    /// Removes the job from the queue. Returns `false` if it has already been dequeued.
     pub(crate) fn withdraw(&mut self) -> bool {
-        // Freed after the lock is given back: a body may be large.
+        // The job is dropped after the lock is released, because its body may be large.
         let job = self.number.take().and_then(|number| self.queue.state.lock().jobs.remove(number));
         job.is_some()
     }
 
-    /// Notes that the job's turn has come.
+    /// Gives up the ability to withdraw the job, so that dropping the handle has no effect.
     pub(crate) const fn detach(&mut self) {
         self.number = None;
     }
@@ -107,31 +108,31 @@ mod tests {
 
     use super::*;
 
-    /// While a disk stood still, writes that had been given up stayed queued, and memory grew past the budget.
+    /// If abandoned writes stayed queued during a disk stall, memory use would exceed the budget.
     #[test]
     fn withdrawing_a_job_frees_its_memory_and_slot() {
         let queue = Queue::default();
         let body = Arc::new(());
         let mut slots: Vec<_> = (0..QUEUE_BATCHES_MAX)
-            .map(|_| queue.push(Arc::clone(&body)).expect("a place"))
+            .map(|_| queue.push(Arc::clone(&body)).expect("a queue slot"))
             .collect();
         assert_eq!(queue.push(Arc::clone(&body)).err(), Some(EnqueueError::Full));
-        assert!(slots[7].withdraw(), "it was still waiting");
+        assert!(slots[7].withdraw(), "the job should still be queued");
         slots.truncate(QUEUE_BATCHES_MAX / 2);
         assert_eq!(
             Arc::strong_count(&body),
             QUEUE_BATCHES_MAX / 2,
-            "all others are freed, and the test's own is left"
+            "withdrawn jobs should be freed; the test itself holds one reference"
         );
-        slots.push(queue.push(Arc::clone(&body)).expect("there is room again"));
+        slots.push(queue.push(Arc::clone(&body)).expect("the queue should have capacity again"));
         assert!(queue.next().is_some());
-        assert!(!slots[0].withdraw(), "its turn had come");
+        assert!(!slots[0].withdraw(), "the job was already dequeued");
     }
 
     #[test]
     fn closed_queue_drains_remaining_jobs() {
         let queue = Queue::default();
-        let mut slot = queue.push(1).expect("a place");
+        let mut slot = queue.push(1).expect("a queue slot");
         queue.close();
         assert_eq!(queue.push(2).err(), Some(EnqueueError::Closed));
         assert_eq!((queue.next(), queue.next()), (Some(1), None));

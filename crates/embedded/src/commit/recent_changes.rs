@@ -1,7 +1,9 @@
-//! Which keys changed lately: tells whether a header that was loaded before a batch queued is still the stored one.
+//! Tracks recently changed keys, to decide whether a header that was prefetched before its batch
+//! was queued is still current.
 //!
-//! A table of revisions, one for all keys that share a slot by their hash. Another key's change can only make a header look stale
-//! that is not, and then it is loaded again; nothing is ever forgotten, and noting a change costs one store.
+//! Keys are hashed into a fixed table that holds the latest revision for each slot. A collision can
+//! only make a current header look stale, in which case the header is read again. A change is never
+//! missed, and recording one costs a single memory write.
 
 use std::hash::BuildHasher;
 
@@ -10,10 +12,10 @@ use kvstore_types::{Key, Revision};
 
 use crate::limits::RECENT_CHANGE_SLOTS;
 
-/// The last change of each slot's keys since this was made.
+/// The revision of the latest change to any key in each slot.
 #[derive(Debug)]
 pub struct RecentChanges {
-    /// 0 where there was none.
+    /// A slot holds 0 if none of its keys has changed since the table was created.
     slots: Vec<u64>,
     hasher: RandomState,
 }
@@ -23,12 +25,11 @@ impl RecentChanges {
         Self { slots: vec![0; RECENT_CHANGE_SLOTS], hasher: RandomState::default() }
     }
 
-    /// Whether the key certainly did not change after this revision.
+    /// Returns `true` only if the key has definitely not changed after `revision`.
     pub(crate) fn unchanged_since(&self, key: &Key, revision: Revision) -> bool {
         self.slots.get(self.slot(key)).is_some_and(|changed| *changed <= revision.0)
     }
 
-    /// Notes a change.
     pub(crate) fn record(&mut self, key: &Key, revision: Revision) {
         let slot = self.slot(key);
         if let Some(changed) = self.slots.get_mut(slot) {
@@ -38,7 +39,7 @@ impl RecentChanges {
 
     #[expect(
         clippy::cast_possible_truncation,
-        reason = "the low bits are what a slot is chosen by"
+        reason = "only the low bits are needed to choose a slot"
     )]
     fn slot(&self, key: &Key) -> usize {
         self.hasher.hash_one(key) as usize % RECENT_CHANGE_SLOTS

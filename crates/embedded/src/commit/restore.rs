@@ -1,4 +1,5 @@
-//! Restoring: entries with all their metadata, in one record, into a store that has seen nothing else.
+//! Turns a batch of restored entries, with all their metadata, into one commit record. The store
+//! must not have received any other writes.
 
 use kvstore_storage::{EngineError, Position};
 use kvstore_types::{RestoreBatch, RestoreItem, RestoreOutcome, Timestamp, evaluate_restore};

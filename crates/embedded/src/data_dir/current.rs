@@ -1,12 +1,14 @@
-//! The file `CURRENT` of a data directory: which of the databases in it is served, and which may be removed.
+//! The `CURRENT` file, which names the active database in a data directory and the databases that
+//! may be deleted.
 //!
 //! ```text
 //! db-000002
 //! removable db-000001
 //! ```
 //!
-//! A database is removed only where this file says so. Any other may be the only copy of what it holds, so where the file is missing,
-//! empty or garbled, nothing is guessed and nothing is removed.
+//! A database is deleted only if this file lists it as removable, because any other database may
+//! hold the only copy of its data. For the same reason, nothing is guessed or deleted if the file
+//! is missing, empty or malformed.
 
 use std::{fs, io, path::Path};
 
@@ -23,9 +25,9 @@ const DIGITS_MIN: usize = 6;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CurrentFile {
-    /// The name of the database that is served.
+    /// The name of the active database.
     pub(super) database: String,
-    /// Those that were replaced, and copies that were not finished.
+    /// Databases that have been replaced, and snapshots that were not fully installed.
     pub(super) removable: Vec<String>,
 }
 
@@ -43,7 +45,7 @@ impl CurrentFile {
         Some(Self { database, removable: removable.collect::<Option<_>>()? })
     }
 
-    /// Puts it in the place of what the file said before.
+    /// Atomically replaces the file.
     pub(super) fn write(&self, root: &Path) -> io::Result<()> {
         let removable = self.removable.iter().map(|name| format!("{REMOVABLE}{name}\n"));
         let text: String =
@@ -52,7 +54,7 @@ impl CurrentFile {
     }
 }
 
-/// Reads the file. `None` where no database was ever served.
+/// Reads the file. Returns `None` if no database has ever been opened in this directory.
 pub(super) fn read(root: &Path) -> Result<Option<CurrentFile>, OpenError> {
     let unusable =
         |error: io::Error| OpenError::Unusable { path: root.to_owned(), reason: error.to_string() };
@@ -65,7 +67,7 @@ pub(super) fn read(root: &Path) -> Result<Option<CurrentFile>, OpenError> {
         return Ok(Some(current));
     }
     let databases = databases(root).map_err(unusable)?;
-    // A first start that was cut short leaves its database without this file.
+    // An interrupted first startup leaves a database without this file.
     if text.is_none() && databases.iter().all(|name| name == FIRST_DATABASE) {
         return Ok(None);
     }
@@ -80,21 +82,24 @@ pub(super) fn read(root: &Path) -> Result<Option<CurrentFile>, OpenError> {
 fn invalid_file_message(path: &Path, state: &str, databases: &[String]) -> String {
     let path = path.display();
     let advice = match databases {
-        [] => "There is no database beside it: restore a backup".to_owned(),
+        [] => "The directory contains no database, so restore a backup".to_owned(),
         [only] => format!(
-            "If all else in the directory is whole, name the database that is there, and start again: echo {only} >'{path}'"
+            "If the rest of the directory is intact, write the name of the existing database to \
+             the file and restart: echo {only} >'{path}'"
         ),
         several => format!(
-            "Write the name of the one to serve into it, and start again; there are {}",
+            "Write the name of the database to serve to the file and restart. The directory \
+             contains {}",
             several.join(", ")
         ),
     };
     format!(
-        "{path} {state}, so it can't be told which database to serve. Nothing was changed. {advice}"
+        "{path} {state}, so kvstore cannot determine which database to serve. Nothing was \
+         changed. {advice}"
     )
 }
 
-/// The names of all databases in a data directory, in their order.
+/// Returns the names of all databases in a data directory, sorted by number.
 pub(super) fn databases(root: &Path) -> io::Result<Vec<String>> {
     let names = fs::read_dir(root)?
         .map(|file| Ok(file?.file_name().into_string().ok()))
@@ -105,7 +110,7 @@ pub(super) fn databases(root: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// A name that no database has.
+/// Returns the next unused database name.
 pub(super) fn next_name(root: &Path) -> io::Result<String> {
     let last = databases(root)?.last().and_then(|name| number(name)).unwrap_or(0);
     Ok(format!("{PREFIX}{:0DIGITS_MIN$}", last + 1))
@@ -130,7 +135,7 @@ mod tests {
         };
         current.write(root.path()).expect("written");
         assert_eq!(read(root.path()).expect("readable"), Some(current));
-        // A name that was cut off, a path, and a line of something else.
+        // The invalid inputs include truncated names, paths and an unknown line.
         for text in [
             "",
             "\n",
@@ -145,12 +150,12 @@ mod tests {
             fs::write(root.path().join(FILE), text).expect("writable");
             assert!(
                 matches!(read(root.path()), Err(OpenError::Incomplete(_))),
-                "{text:?} was taken"
+                "{text:?} was accepted"
             );
         }
         fs::write(root.path().join(FILE), "db-000001").expect("writable");
         assert_eq!(
-            read(root.path()).expect("as an editor may leave it"),
+            read(root.path()).expect("a missing final newline should be accepted"),
             Some(CurrentFile::first())
         );
     }

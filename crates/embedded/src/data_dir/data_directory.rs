@@ -1,18 +1,20 @@
-//! The data directory: whose it is, which format it has, who holds it, and which database in it is
-//! the current one.
+//! Opens a data directory and tracks its owner, format, lock and current database. The directory
+//! has this layout:
 //!
 //! ```text
-//! LOCK          held by the process that uses the directory
-//! IDENTITY      the format and a random id; of a restored store also what it was restored from
-//! CURRENT       the name of the current database, from the moment that it was opened for the first time (`current.rs`)
-//! db-000001/    the tables, which keep the state; in `wal/` the write-ahead log
-//! MARK          how far acknowledged writes go (`log/wal/mark.rs`); ACCEPT_LOSS beside it lets one start go on without the missing ones
-//! ARCHIVE       the place of the continuous archive, and the last record that it has (`log/archive_retention.rs`)
-//! damaged/      tails that were cut off a damaged log; of a cluster's node also the log from before `cluster recover`
-//! raft/         the log of a cluster's node; beside it LOG_ENDS and EXCLUDED (`crates/cluster/src/membership/divergence.rs`)
-//! RESERVE       room on the disk for a start; RESERVED_INODES/ beside it, room for new files
-//! checkpoints/  copies that are being read; what is there at a start is left over
-//! RESTORING     a restore is under way, or was cut short: this is no data directory yet
+//! LOCK          locked by the process that uses the directory
+//! IDENTITY      the data format, a random ID and, after a restore, the source store
+//! CURRENT       names the current database once it has been opened (`current.rs`)
+//! db-000001/    the storage engine's files, with the write-ahead log in `wal/`
+//! MARK          the high-water mark of acknowledged writes (`log/wal/mark.rs`)
+//! ACCEPT_LOSS   allows one startup to proceed although acknowledged writes are missing
+//! ARCHIVE       the archive location and the last archived record
+//! damaged/      tails cut from a corrupt log, and the Raft log from before `cluster recover`
+//! raft/         the Raft log of a cluster node
+//! LOG_ENDS      used with EXCLUDED to detect a diverged node (`crates/cluster/src/membership/divergence.rs`)
+//! RESERVE       disk space reserved for startup; RESERVED_INODES/ reserves inodes
+//! checkpoints/  checkpoints that are being read; leftovers are deleted at startup
+//! RESTORING     marks a restore that is in progress or was interrupted
 //! ```
 
 use std::{
@@ -42,18 +44,18 @@ use crate::{
     log::wal::{RecordId, mark},
 };
 
-/// Marks a directory that a restore has not finished.
+/// The marker file of an unfinished restore.
 pub(crate) const RESTORING: &str = "RESTORING";
 
 /// Raft term of records written before the store joined a cluster.
 const BOOTSTRAP_TERM: u64 = 1;
 
-/// A data directory that this process holds.
+/// A data directory that this process has locked.
 pub struct DataDirectory {
     root: PathBuf,
     owner: DirectoryOwner,
     identity: String,
-    /// The last revision of the backup that it was made from.
+    /// The last revision of the backup that the directory was restored from.
     restored_at: Option<Revision>,
     /// See [`bootstrap_record`].
     bootstrap_record: Option<RecordId>,
@@ -71,11 +73,11 @@ impl DataDirectory {
             reason: error.to_string(),
         };
         check_permissions(root, AccessPurpose::Serve)?;
-        // Asked before anything is made: a foreign directory is left as it was.
+        // Check before creating anything, so that an unrelated directory is left untouched.
         reject_foreign_directory(root)?;
         create_private_dir(root).map_err(unusable)?;
         let lock = lock(root)?;
-        // And again: a restore may have begun between the two.
+        // Check again, because a restore may have started before the lock was acquired.
         reject_foreign_directory(root)?;
         let identity = root.join("IDENTITY");
         let was_used = identity.exists();
@@ -83,7 +85,8 @@ impl DataDirectory {
             let (text, _) = new_identity(owner).map_err(unusable)?;
             write_atomically(&identity, &text).map_err(unusable)?;
         }
-        // Left by a restore that was cut short after its last file. Another restore would take it for leave to begin anew.
+        // A restore that was interrupted after writing its last file leaves this marker behind.
+        // Remove it, or a later restore would assume that it may overwrite the directory.
         remove_if_exists(&root.join(RESTORING)).map_err(unusable)?;
         let text = fs::read_to_string(&identity).map_err(unusable)?;
         let (identity, restored_at) =
@@ -94,7 +97,8 @@ impl DataDirectory {
         if is_new && was_used && !root.join(&current.database).exists() {
             tracing::warn!(
                 path = %root.display(),
-                "this data directory was used before, and there is no database in it: the store begins empty. If it held data, stop and restore a backup"
+                "this data directory was used before but contains no database, so the store is \
+                 starting empty. If it held data, stop the server and restore a backup"
             );
         }
         remove_world_access(root);
@@ -111,7 +115,8 @@ impl DataDirectory {
         })
     }
 
-    /// A directory that a restore is filling, so that the restore can open the storage engine before the directory has an identity file.
+    /// A directory that a restore is filling, so that the restore can open the storage engine
+    /// before the directory has an identity file.
     pub(super) fn restoring(root: &Path, identity: &str) -> Self {
         Self {
             root: root.to_owned(),
@@ -138,7 +143,8 @@ impl DataDirectory {
         self.owner
     }
 
-    /// Whether no database was ever opened here. A first start that was cut short may have left files.
+    /// Returns whether no database has ever been opened here. An interrupted first startup may
+    /// still have left files.
     pub const fn is_new(&self) -> bool {
         self.is_new
     }
@@ -147,7 +153,8 @@ impl DataDirectory {
         self.root.join(&self.current.lock().database)
     }
 
-    /// Notes that the current database was opened: from now on it must be there, and copies beside it are not needed any more.
+    /// Records that the current database has been opened, so that it must exist from now on, and
+    /// deletes leftover databases and checkpoints.
     pub(crate) fn mark_opened(&self) -> io::Result<()> {
         if self.is_new {
             self.current.lock().write(&self.root)?;
@@ -159,7 +166,7 @@ impl DataDirectory {
         &self.identity
     }
 
-    /// Where the backup ended that these data were restored from, if they were.
+    /// Returns the last revision of the backup that the data was restored from, if any.
     pub(crate) const fn restored_at(&self) -> Option<Revision> {
         self.restored_at
     }
@@ -168,17 +175,17 @@ impl DataDirectory {
         &self.lineage
     }
 
-    /// The last record that the data had before a cluster began with them.
+    /// Returns the last record that the data contained when a cluster was bootstrapped from it.
     pub(crate) const fn bootstrap_record(&self) -> Option<RecordId> {
         self.bootstrap_record
     }
 
-    /// Whether a cluster begins with these data up to this record.
+    /// Returns whether a cluster was bootstrapped from this data at exactly `record`.
     pub(crate) fn is_bootstrap_record(&self, record: RecordId) -> bool {
         self.bootstrap_record == Some(record)
     }
 
-    /// A record as the cluster's log names it.
+    /// Returns the ID that `record` has in the Raft log.
     pub(crate) fn to_raft_id(&self, record: RecordId) -> RecordId {
         if self.is_bootstrap_record(record) {
             RecordId { incarnation: BOOTSTRAP_TERM, ..record }
@@ -187,7 +194,8 @@ impl DataDirectory {
         }
     }
 
-    /// Makes the data those of a node that begins a cluster, from the moment the rename is on disk.
+    /// Converts the directory into that of a node that bootstraps a cluster. The change takes
+    /// effect when the new identity file is durable.
     pub(crate) fn bootstrap_cluster(
         &self,
         id: &str,
@@ -204,23 +212,25 @@ impl DataDirectory {
         )
     }
 
-    /// Where copies are made that are not kept.
+    /// Returns the directory for temporary checkpoints.
     pub(crate) fn checkpoints(&self) -> PathBuf {
         self.root.join("checkpoints")
     }
 
-    /// Where cut tails are put.
+    /// Returns the directory in which corrupt log tails are quarantined.
     pub(crate) fn quarantine_dir(&self) -> PathBuf {
         self.root.join("damaged")
     }
 
-    /// Moves a copy in that lies in this directory, under a name of its own. It is not current yet.
+    /// Renames a snapshot inside the data directory to a new database name. The database does not
+    /// become current yet.
     pub(crate) fn adopt_snapshot(&self, snapshot: &Path) -> io::Result<PathBuf> {
         let name = current::next_name(&self.root)?;
         let next = self.root.join(&name);
         let mut current = self.current.lock();
         current.removable.push(name);
-        // Before the move: what a crash leaves of the copy goes at the next start.
+        // Mark the database as removable before the rename, so that the next startup cleans up
+        // after a crash.
         current.write(&self.root)?;
         drop(current);
         fs::rename(snapshot, &next)?;
@@ -228,8 +238,9 @@ impl DataDirectory {
         Ok(next)
     }
 
-    /// Makes a database the current one. It is that from the moment the rename is on disk. After an error either may be: then nothing
-    /// may be written to the one before.
+    /// Makes `database` the current database. The switch takes effect when the new `CURRENT` file
+    /// is durable. After an error, either database may be current, so the caller must not write to
+    /// the previous one.
     pub(crate) fn switch_to(&self, database: &Path) -> io::Result<()> {
         let name = database
             .file_name()
@@ -247,12 +258,13 @@ impl DataDirectory {
 
     pub(crate) fn discard(&self, dir: &Path) {
         if let Err(error) = fs::remove_dir_all(dir) {
-            tracing::warn!(path = %dir.display(), %error, "a copy that is not needed could not be removed; remove it by hand");
+            tracing::warn!(path = %dir.display(), %error, "could not delete an unused database or \
+                checkpoint; delete it manually");
         }
     }
 
-    /// Removes what crashes left: copies that were being read, and databases that were replaced or never became current. Any other
-    /// database may be the only copy of what it holds.
+    /// Deletes what crashes left behind: checkpoints, replaced databases, and databases that never
+    /// became current. Any other database is kept because it may hold the only copy of its data.
     fn remove_leftovers(&self) -> io::Result<()> {
         if self.checkpoints().exists() {
             self.discard(&self.checkpoints());
@@ -264,28 +276,32 @@ impl DataDirectory {
                 self.discard(&path);
             } else if name != current.database {
                 tracing::warn!(path = %path.display(), current = current.database,
-                    "a database that is not the current one is left as it is: it may be the only copy of what it holds");
+                    "keeping a database that is not the current one, because it may hold the only \
+                     copy of its data");
             }
         }
         Ok(())
     }
 }
 
-/// Refuses a data directory that this process may not use as a whole. What it can't look into seems to be missing.
+/// Fails if this process lacks permission for any part of the data directory. Without this check,
+/// inaccessible files would appear to be missing.
 pub(crate) fn check_permissions(root: &Path, purpose: AccessPurpose) -> Result<(), OpenError> {
     let databases = current::databases(root).unwrap_or_default();
     let files = ["LOCK", "IDENTITY", current::FILE, mark::FILE].map(str::to_owned);
     permissions::check(root, files.into_iter().chain(databases), purpose)
 }
 
-/// Refuses a directory that holds something else than a store's data.
+/// Fails if the directory contains unrelated files or an unfinished restore.
 fn reject_foreign_directory(root: &Path) -> Result<(), OpenError> {
     let unusable = |reason: String| OpenError::Unusable { path: root.to_owned(), reason };
     if root.join("IDENTITY").exists() {
         return Ok(());
     }
     if root.join(RESTORING).exists() {
-        return Err(unusable("a restore into it was not finished; run it again".to_owned()));
+        return Err(unusable(
+            "a restore into this directory did not finish; run the restore again".to_owned(),
+        ));
     }
     match contains_foreign_files(root) {
         Ok(false) => Ok(()),
@@ -294,16 +310,17 @@ fn reject_foreign_directory(root: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// A data directory that no process uses, looked at without a change to anything.
+/// A read-only view of a data directory that no process is using.
 pub(crate) struct DirectoryView {
     pub(crate) identity: String,
-    /// The current database; `None` where none was ever opened.
+    /// The current database, or `None` if none has ever been opened.
     pub(crate) database: Option<PathBuf>,
     /// Keeps other processes out of the directory.
     pub(crate) _lock: Option<DirectoryLock>,
 }
 
-/// The identity of the store in a data directory that no process uses. Nothing is changed.
+/// Returns the identity of the store in a data directory that no process is using, without
+/// modifying the directory.
 pub fn identify(root: &Path) -> Result<String, OpenError> {
     inspect(root).map(|view| view.identity)
 }
@@ -325,7 +342,8 @@ pub(crate) fn inspect(root: &Path) -> Result<DirectoryView, OpenError> {
     Ok(DirectoryView { identity, database, _lock: lock })
 }
 
-/// Whether the directory exists and holds anything but what an interrupted first start leaves.
+/// Returns whether the directory exists and contains any files other than those left by an
+/// interrupted first startup.
 pub(crate) fn contains_foreign_files(root: &Path) -> io::Result<bool> {
     match fs::read_dir(root) {
         Ok(files) => {

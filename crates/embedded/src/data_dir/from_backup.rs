@@ -1,5 +1,6 @@
-//! Making a data directory from files of another store. Until it is finished it is marked, and no server takes it; after that it is
-//! a store of its own, with an identity that says what it was made from.
+//! Creates a data directory from the files of another store. Until the restore finishes, a marker
+//! file prevents servers from opening the directory. The result is an independent store with a new
+//! identity that records its source.
 
 use std::{
     fs::{self, File},
@@ -41,23 +42,25 @@ pub struct RestoredStore {
     pub identity: String,
     /// The position of the restored data.
     pub position: Position,
-    /// The document that held the original store's API tokens, whether or not the restore kept them.
+    /// The document that held the original store's API tokens, whether or not the restore kept
+    /// them.
     pub access_document: Option<Bytes>,
 }
 
-/// A data directory in the making. Unless it is finished, what was put there goes with it.
+/// A data directory that is being restored. Dropping it before `finish` deletes the restored files.
 pub(crate) struct RestoreTarget {
     root: PathBuf,
-    /// The text of the new identity, and its id.
+    /// The contents of the new identity file, and the new store ID.
     identity: (String, String),
-    /// It was made for this, so it goes too.
+    /// Whether the restore created the directory, in which case a failed restore deletes it too.
     created_root: bool,
     finished: bool,
     _lock: lock::DirectoryLock,
 }
 
 impl RestoreTarget {
-    /// Takes a directory that is new or empty, or holds a store without a write, or what a restore that was cut short left there.
+    /// Prepares a directory for a restore. The directory must be new or empty, or contain only a
+    /// store that was never written to or the remains of an interrupted restore.
     pub(crate) fn begin<T: StorageEngine>(root: &Path) -> Result<Self, OpenError> {
         let unusable = |error: io::Error| OpenError::Unusable {
             path: root.to_owned(),
@@ -65,7 +68,8 @@ impl RestoreTarget {
         };
         data_directory::check_permissions(root, AccessPurpose::Serve)?;
         if contains_data(root).map_err(unusable)? {
-            // A process that has it open would have to be stopped first: that is the better advice.
+            // Check the lock first, because stopping the process that uses the directory is the
+            // more useful advice.
             lock::check_unlocked(root)?;
             if !is_unwritten::<T>(root) {
                 return Err(OpenError::NotEmpty(root.to_owned()));
@@ -76,7 +80,7 @@ impl RestoreTarget {
         let created_root = !root.exists();
         create_private_dir(root).map_err(unusable)?;
         let lock = lock::lock(root)?;
-        // Asked again: a server may have filled it between the two.
+        // Check again, because a server may have written data before the lock was acquired.
         if contains_data(root).map_err(unusable)? && !is_unwritten::<T>(root) {
             return Err(OpenError::NotEmpty(root.to_owned()));
         }
@@ -85,7 +89,7 @@ impl RestoreTarget {
             Self { root: root.to_owned(), identity, created_root, finished: false, _lock: lock };
         write_atomically(&root.join(RESTORING), "a restore is under way, or was cut short\n")
             .map_err(unusable)?;
-        // A store that is replaced is one until its identity is gone.
+        // The directory counts as the old store until its identity file is deleted.
         remove_if_exists(&root.join("IDENTITY")).map_err(unusable)?;
         reserve::release(root).map_err(unusable)?;
         archive_retention::remove_progress_file(root);
@@ -93,7 +97,7 @@ impl RestoreTarget {
         Ok(target)
     }
 
-    /// Makes the folder of the database, or empties it.
+    /// Creates the database directory, or empties it if it exists.
     pub(crate) fn empty_database(&self) -> io::Result<()> {
         let database = self.database();
         if database.exists() {
@@ -110,8 +114,9 @@ impl RestoreTarget {
         self.root.join(FIRST_DATABASE)
     }
 
-    /// Makes it a data directory, once all files are there and on disk, that must hold all up to an end. Gives its identity. Where root
-    /// restores into a directory of another user, the files are that user's.
+    /// Turns the target into a valid data directory and returns its identity. All files must
+    /// already be durable and contain every write up to `end`. If root restores into another user's
+    /// directory, that user becomes the owner of the files.
     pub(crate) fn finish(
         mut self,
         from: &str,
@@ -132,13 +137,14 @@ impl RestoreTarget {
     }
 }
 
-/// Whether a directory holds a store that a restore must not replace.
+/// Returns whether a directory contains a store that a restore must not replace.
 pub(crate) fn contains_store<T: StorageEngine>(root: &Path) -> bool {
     root.join("IDENTITY").exists()
         && (lock::check_unlocked(root).is_err() || !is_unwritten::<T>(root))
 }
 
-/// Whether there is anything but what a restore left that was cut short.
+/// Returns whether the directory contains anything other than the remains of an interrupted
+/// restore.
 fn contains_data(root: &Path) -> io::Result<bool> {
     Ok(root.join("IDENTITY").exists()
         || (!root.join(RESTORING).exists() && data_directory::contains_foreign_files(root)?))
@@ -149,8 +155,9 @@ impl Drop for RestoreTarget {
         if self.finished {
             return;
         }
-        // Best effort: what stays is marked, and the same restore can be run again.
-        // The identity first: a directory that has one and no database would be taken for a new one.
+        // Cleanup is best effort, because the marker file stays if anything remains and the restore
+        // can then be retried. Delete the identity first, because a directory with an identity but
+        // no database would be mistaken for a new store.
         let _ = fs::remove_file(self.root.join("IDENTITY"));
         let database_removed =
             fs::remove_dir_all(self.database()).is_ok() || !self.database().exists();

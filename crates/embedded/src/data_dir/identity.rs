@@ -1,4 +1,5 @@
-//! The file `IDENTITY` of a data directory: its format, a random id, and what the data were made from.
+//! The `IDENTITY` file of a data directory, which records the data format, a random store ID, and
+//! where the data came from.
 
 use std::{io, path::Path};
 
@@ -8,7 +9,7 @@ use kvstore_types::Revision;
 use super::current;
 use crate::log::wal::RecordId;
 
-/// The format of the data directories that a single node writes.
+/// The data format that a standalone node writes.
 pub const DATA_FORMAT: u32 = 2;
 const RESTORED_FROM: &str = "restored from ";
 const MADE_FROM: &str = "made from ";
@@ -18,15 +19,16 @@ const REVISION_FLOOR: &str = "revisions continue above ";
 const KEEPS_TOKENS: &str = "keeps tokens";
 const AT_REVISION: &str = " at revision ";
 const BOOTSTRAPPED_AT: &str = "begun at record ";
-/// The format of the directories of a cluster's nodes: the state is the same, and the log is the cluster's, in `raft/`.
+/// The data format of a cluster node. The state is stored as on a standalone node, but the log is
+/// the Raft log in `raft/`.
 const CLUSTER_FORMAT: u32 = 3;
 
-/// What orders the writes to a data directory.
+/// Determines who orders the writes to a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DirectoryOwner {
-    /// The process that has it.
+    /// A standalone node.
     Standalone,
-    /// The nodes of a cluster, of which it is one.
+    /// The cluster that this node belongs to.
     Cluster,
 }
 
@@ -48,12 +50,13 @@ pub enum TokenPolicy {
     Keep,
 }
 
-/// The stores that the data were before, by which they may go on in their archive.
+/// The earlier stores that this data descends from. It determines whether this store may continue
+/// their archive.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Lineage {
-    /// Their names in an archive.
+    /// The archive names of the earlier stores.
     pub(crate) origins: Vec<String>,
-    /// The last record that was restored from an archive, as the archive names it.
+    /// The last record that was restored from an archive, using the archive's record ID.
     pub(crate) continued: Option<RecordId>,
     /// The end of the history that a point-in-time restore deliberately left behind.
     pub(crate) abandoned: Option<RecordId>,
@@ -101,12 +104,13 @@ impl Lineage {
     }
 }
 
-/// The name in an archive of the cluster with this number.
+/// Returns the archive name of the cluster with this number.
 pub fn cluster_name(number: u32) -> String {
     format!("cluster-{number:08x}")
 }
 
-/// Checks the format, and gives the id. Without an `owner`, either format is taken.
+/// Validates the data format and returns the store ID. If `owner` is `None`, both the standalone
+/// and the cluster format are accepted.
 pub(crate) fn check_identity(
     root: &Path,
     text: &str,
@@ -119,12 +123,14 @@ pub(crate) fn check_identity(
         |reason: &str| OpenError::Unusable { path: root.to_owned(), reason: reason.to_owned() };
     match format {
         Some(CLUSTER_FORMAT) if owner == Some(DirectoryOwner::Standalone) => {
-            Err(unusable("it belongs to a node of a cluster, which is started with REPLICA_NODES"))
+            Err(unusable("it belongs to a cluster node, which must be started with REPLICA_NODES"))
         }
         Some(1 | DATA_FORMAT) if owner == Some(DirectoryOwner::Cluster) => Err(unusable(
-            "it holds the data of a single node, and REPLICA_NODES asks for one of a cluster: see `kvstore cluster init`",
+            "it contains the data of a standalone node, but REPLICA_NODES is set. To convert it, \
+             see `kvstore cluster init`",
         )),
-        // The start that converts the data raises it (`format_1.rs`).
+        // Format 1 is accepted because startup converts it and updates the format number
+        // (`format_1.rs`).
         Some(1 | DATA_FORMAT | CLUSTER_FORMAT) => {
             let id = text.lines().find_map(|line| line.strip_prefix("id "));
             id.map(|id| id.trim().to_owned()).ok_or_else(|| missing_identity_error(root))
@@ -136,7 +142,8 @@ pub(crate) fn check_identity(
     }
 }
 
-/// The identity of a node that begins a cluster with what it has: up to this record of another log.
+/// Returns the identity file of a node that bootstraps a cluster from its existing data, which ends
+/// at the given record of its previous log.
 pub(crate) fn bootstrap_identity(
     id: &str,
     RecordId { number, incarnation: run }: RecordId,
@@ -144,7 +151,7 @@ pub(crate) fn bootstrap_identity(
     format!("kvstore format {CLUSTER_FORMAT}\nid {id}\n{BOOTSTRAPPED_AT}{number} {run}\n")
 }
 
-/// The last record of the log that the data had before the cluster began with them.
+/// Returns the last log record that the data contained when a cluster was bootstrapped from it.
 pub(crate) fn bootstrap_record(text: &str) -> Option<RecordId> {
     record_after(text, BOOTSTRAPPED_AT)
 }
@@ -170,20 +177,22 @@ pub(crate) fn restored_at(text: &str) -> Option<Revision> {
     line.rsplit_once(AT_REVISION)?.1.trim().parse().ok().map(Revision)
 }
 
-/// The text of a new identity, and its id.
+/// Returns the contents of a new identity file and the new store ID.
 pub(crate) fn new_identity(owner: DirectoryOwner) -> io::Result<(String, String)> {
     let id = new_id()?;
     Ok((format!("kvstore format {}\nid {id}\n", owner.format()), id))
 }
 
-/// What to say of a directory without an identity.
+/// Returns the error for a directory that has no valid identity file.
 pub(crate) fn missing_identity_error(root: &Path) -> OpenError {
     if !current::databases(root).is_ok_and(|databases| !databases.is_empty()) {
         return OpenError::NotADataDir(root.to_owned());
     }
     OpenError::Incomplete(format!(
-        "{} is missing or garbled, and databases lie beside it. Nothing was changed. If the directory was copied, copy it again; else restore \
-         a backup, or write two lines into the file: `kvstore format {DATA_FORMAT}`, and `id` with the 32 digits after `store` in MARK",
+        "{} is missing or malformed, but the directory contains databases. Nothing was changed. \
+         If the directory was copied, copy it again. Otherwise, restore a backup or write two \
+         lines to the file: `kvstore format {DATA_FORMAT}`, and `id` followed by the 32 digits \
+         that come after `store` in MARK",
         root.join("IDENTITY").display()
     ))
 }

@@ -1,4 +1,4 @@
-//! The lock on a data directory (`flock` on its file `LOCK`): one process has the directory at a time.
+//! Ensures that only one process uses a data directory at a time, with `flock` on the `LOCK` file.
 
 use std::{
     fs::{File, OpenOptions},
@@ -11,13 +11,14 @@ use rustix::{
     fs::{FlockOperation, flock},
     io::Errno,
 };
-/// A lock on the directory, given back when this is dropped.
+/// A lock on a data directory, released on drop.
 #[derive(Debug)]
 pub(crate) struct DirectoryLock(File);
 
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
-        // Closing the handle is not enough: a process that this one has just started holds a copy of it until it runs its own program.
+        // Closing the file is not enough, because a freshly forked child process holds a duplicate
+        // of the descriptor until it calls `exec`.
         let _ = flock(&self.0, FlockOperation::Unlock);
     }
 }
@@ -35,7 +36,8 @@ pub(super) fn lock(root: &Path) -> Result<DirectoryLock, OpenError> {
     }
 }
 
-/// Says whether another process holds the lock, and changes nothing. What it returns keeps others from taking it.
+/// Fails if another process holds the lock. Does not modify the directory. The returned shared lock
+/// prevents other processes from opening the store.
 pub(super) fn check_unlocked(root: &Path) -> Result<Option<DirectoryLock>, OpenError> {
     let Ok(lock) = File::open(root.join("LOCK")) else { return Ok(None) };
     match flock(&lock, FlockOperation::NonBlockingLockShared) {
@@ -44,7 +46,8 @@ pub(super) fn check_unlocked(root: &Path) -> Result<Option<DirectoryLock>, OpenE
     }
 }
 
-/// Only `EWOULDBLOCK` means that another process holds the lock; a network file system without locks has other errors.
+/// Converts an `flock` error. Only `EWOULDBLOCK` means that another process holds the lock. A
+/// network file system that does not support locks returns other errors.
 fn lock_error(root: &Path, error: Errno) -> OpenError {
     if error == Errno::WOULDBLOCK {
         return OpenError::InUse(root.to_owned());
@@ -52,7 +55,7 @@ fn lock_error(root: &Path, error: Errno) -> OpenError {
     let error = io::Error::from(error);
     OpenError::Unusable {
         path: root.to_owned(),
-        reason: format!("its file system gives no lock on LOCK (flock): {error}"),
+        reason: format!("its file system cannot lock the LOCK file (flock): {error}"),
     }
 }
 
@@ -60,17 +63,21 @@ fn lock_error(root: &Path, error: Errno) -> OpenError {
 mod tests {
     use super::*;
 
-    /// A directory was "in use" right after it was closed, while another thread was starting a process.
+    /// A directory must be free as soon as it is closed, even if another thread is spawning a
+    /// process at that time.
     #[test]
     fn duplicated_descriptor_does_not_keep_the_lock() {
         let root = tempfile::TempDir::new().expect("a directory");
         for _ in 0..2 {
-            let held = lock(root.path()).expect("it is free");
-            assert!(matches!(lock(root.path()), Err(OpenError::InUse(_))), "it is held");
+            let held = lock(root.path()).expect("the directory should be unlocked");
+            assert!(
+                matches!(lock(root.path()), Err(OpenError::InUse(_))),
+                "the directory should be locked"
+            );
             let duplicate =
-                held.0.try_clone().expect("a copy, as a process that is being started has one");
+                held.0.try_clone().expect("a duplicate descriptor, as a forked child would have");
             drop(held);
-            drop(lock(root.path()).expect("it is free again"));
+            drop(lock(root.path()).expect("the directory should be unlocked again"));
             drop(duplicate);
         }
     }

@@ -1,4 +1,5 @@
-//! The data directory: its lock, its identity, the current database, and restoring into it. `data_directory.rs` lists its files.
+//! Manages the data directory: its lock, its identity, its current database, and restores into it.
+//! `data_directory.rs` describes the file layout.
 
 mod current;
 pub(crate) mod data_directory;
@@ -15,5 +16,5 @@ pub use self::{
     identity::{TokenPolicy, new_id},
 };
 
-/// The folder of a cluster's log in a data directory.
+/// The subdirectory of the data directory that contains the Raft log.
 pub const RAFT_DIR: &str = "raft";

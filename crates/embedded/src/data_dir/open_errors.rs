@@ -1,4 +1,4 @@
-//! Errors of files and of an engine, as the reasons for which a start is refused.
+//! Converts file and engine errors into startup errors.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use kvstore_storage::{EngineError, OpenError};
 
 use crate::disk::full_disk::is_disk_full;
 
-/// For an error that a start met while it read or replayed what is stored.
+/// Converts an error that occurred while reading or replaying stored data at startup.
 pub(crate) fn startup_error(error: EngineError) -> OpenError {
     match error {
         EngineError::Corrupt(description) => OpenError::Corrupt(description),
@@ -15,7 +15,7 @@ pub(crate) fn startup_error(error: EngineError) -> OpenError {
     }
 }
 
-/// For an error of the file that `what` names.
+/// Converts an I/O error. `description` identifies the file.
 pub(crate) fn file_error(description: impl std::fmt::Display, error: &io::Error) -> OpenError {
     let text = format!("{description}: {error}");
     if is_disk_full(error) { OpenError::DiskFull(text) } else { OpenError::Other(text) }

@@ -1,5 +1,5 @@
-//! A store without a write since it was made, as a package leaves it that starts its service at once. A restore may replace it, since it
-//! is not the only copy of anything.
+//! Detects a store that has never been written to, such as one created by a package that starts its
+//! service on installation. A restore may replace such a store because no data can be lost.
 
 use std::{fs, path::Path};
 
@@ -21,7 +21,7 @@ use crate::{
     storage_engine::StorageEngine,
 };
 
-/// What a start makes. Any other file may be the only copy of something.
+/// The files that startup creates. Any other file might hold data that exists nowhere else.
 const STARTUP_FILES: [&str; 9] = [
     "LOCK",
     "IDENTITY",
@@ -34,16 +34,19 @@ const STARTUP_FILES: [&str; 9] = [
     RESTORING,
 ];
 
-/// Whether a data directory that no server uses holds such a store. Tables, log and mark must all say so: each may have been lost by itself.
+/// Returns whether an unused data directory contains a store that was never written to. The storage
+/// engine, the log and the high-water mark must all agree, because any one of them could have been
+/// lost.
 pub(super) fn is_unwritten<T: StorageEngine>(root: &Path) -> bool {
-    // What can't be read may hold anything.
+    // A directory that cannot be read might contain data.
     check_unwritten::<T>(root).unwrap_or(false)
 }
 
 fn check_unwritten<T: StorageEngine>(root: &Path) -> Option<bool> {
     for file in fs::read_dir(root).ok()? {
         let name = file.ok()?.file_name();
-        // Checkpoints are copies of the tables, which a start removes. A volume has lost+found, which a restore leaves alone.
+        // Checkpoints only duplicate the database and are deleted at startup. `lost+found` belongs
+        // to the volume, and a restore does not touch it.
         if name != "checkpoints"
             && name != "lost+found"
             && !STARTUP_FILES.iter().any(|known| name == *known)
@@ -61,7 +64,7 @@ fn check_unwritten<T: StorageEngine>(root: &Path) -> Option<bool> {
     let high_water_mark = StoredHighWaterMark::read(root, &store, &database).ok()?;
     let opened = ReadOnlyDatabase::<T>::open(&database, &store, CHECK_MEMORY_MB).ok()?;
     let reached = opened.applied_position().ok()?;
-    // Every entry that is stored moves the revision, and nothing moves it back.
+    // Every write advances the revision, and the revision never decreases.
     let is_intact =
         opened.log.corruption().is_none() && high_water_mark.describe_missing(reached).is_none();
     Some(is_intact && reached.position.revision == Revision(0))

@@ -1,8 +1,8 @@
-//! What the file system under a directory does, as far as the store goes by it.
+//! Detects the file system capabilities that affect the store.
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 
-/// The magic numbers of `statfs(2)`.
+/// File system magic numbers from `statfs(2)`.
 const EXT4: u64 = 0xef53;
 const XFS: u64 = 0x5846_5342;
 const BTRFS: u64 = 0x9123_683e;
@@ -11,29 +11,30 @@ fn file_system_type(dir: &Path) -> Option<u64> {
     Some(rustix::fs::statfs(dir).ok()?.f_type as u64 & 0xffff_ffff)
 }
 
-/// Whether it writes a block again where it is: ext4 and XFS. Others write each block to a new place
-/// (btrfs, ZFS), or have no disk.
+/// Returns whether the file system overwrites blocks in place, as ext4 and XFS do. Other file
+/// systems are copy-on-write (Btrfs, ZFS) or are not backed by a disk.
 pub(crate) fn overwrites_in_place(dir: &Path) -> bool {
     file_system_type(dir).is_some_and(|kind| [EXT4, XFS].contains(&kind))
 }
 
-/// Whether what was preallocated stays allocated where a file ends before it: Btrfs.
+/// Returns whether preallocated space past the end of a file stays allocated, as it does on Btrfs.
 pub(crate) fn keeps_preallocated(dir: &Path) -> bool {
     file_system_type(dir) == Some(BTRFS)
 }
 
-/// Whether a file can have a second name (a hard link). FAT and exFAT have none. Leaves nothing in the directory.
+/// Returns whether the file system supports hard links, which FAT and exFAT do not. Deletes its
+/// probe files afterward.
 pub(crate) fn supports_hard_links(dir: &Path) -> bool {
     let (file, link) = (dir.join("link-probe"), dir.join("link-probe-2"));
     let is_linked = fs::write(&file, "").and_then(|()| fs::hard_link(&file, &link)).is_ok();
-    // What is there already would be a link that was made.
+    // Clean up on a best-effort basis.
     let _ = fs::remove_file(link);
     let _ = fs::remove_file(file);
     is_linked
 }
 
-/// Whether it tells the disk of freed blocks as it frees them, and lets writers wait for that: an ext4 that is mounted with `discard`.
-/// Others trim in the background.
+/// Returns whether the file system discards freed blocks synchronously, which delays writers. This
+/// is true of ext4 mounted with `discard`. Other file systems trim in the background.
 pub fn trims_synchronously(dir: &Path) -> bool {
     let Ok(metadata) = fs::metadata(dir) else { return false };
     let (major, minor) = (rustix::fs::major(metadata.dev()), rustix::fs::minor(metadata.dev()));
@@ -42,8 +43,9 @@ pub fn trims_synchronously(dir: &Path) -> bool {
             .is_ok_and(|mounts| has_discard(&mounts, &format!("{major}:{minor}")))
 }
 
-/// A line is `22 27 254:0 / /mnt rw - ext4 /dev/vda rw,discard`, by `proc_pid_mountinfo(5)`: the device is the third word, the file
-/// system's own options are the last.
+/// Parses `proc_pid_mountinfo(5)`, whose lines look like
+/// `22 27 254:0 / /mnt rw - ext4 /dev/vda rw,discard`. The third field is the device, and the last
+/// field lists the file system's options.
 fn has_discard(mounts: &str, device: &str) -> bool {
     let device_mounts = mounts.lines().filter(|line| line.split(' ').nth(2) == Some(device));
     let mut options = device_mounts

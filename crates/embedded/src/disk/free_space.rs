@@ -1,4 +1,5 @@
-//! Free disk space: asked of the system ten times a second at most, compared with the floor at every write.
+//! Monitors free disk space. The operating system is queried at most ten times per second, and
+//! every write compares the cached value with the free-space threshold.
 
 use std::{
     path::PathBuf,
@@ -10,28 +11,31 @@ use kvstore_storage::DiskShortage;
 
 use crate::{engine::WriteAvailability, log::wal::SEGMENT_BYTES};
 
-/// How long an answer of the system counts.
+/// How long a measurement is cached.
 const CACHE_DURATION: Duration = Duration::from_millis(100);
 
-/// With fewer free inodes only deletes are taken: the engine makes a new file for each table.
+/// Below this number of free inodes, only deletes are accepted, because the storage engine needs an
+/// inode for each SST file.
 const FREE_INODES_MIN: u64 = 64;
 
-/// How many bytes of old log files must be deleted so that the next log file fits above the free-space threshold. Deleting them only below
-/// the threshold would reject writes once for every new file.
+/// Returns how many bytes of old log files must be deleted so that the next log file fits above the
+/// free-space threshold. Waiting until the threshold is reached would cause rejected writes each
+/// time a new file is created.
 pub const fn bytes_to_free(threshold_bytes: u64, free_bytes: u64) -> u64 {
     threshold_bytes.saturating_add(SEGMENT_BYTES + SEGMENT_BYTES / 4).saturating_sub(free_bytes)
 }
 
-/// The disk that holds the data directory.
+/// Monitors the disk that contains the data directory.
 pub(crate) struct FreeSpaceMonitor {
     path: PathBuf,
     threshold_bytes: u64,
     started: Instant,
-    /// The last answer; before the first one, as much as could be.
+    /// The most recent measurement in bytes, or `u64::MAX` before the first one.
     free: AtomicU64,
-    /// Free inodes, likewise. File systems that make them as they are needed have no number.
+    /// The number of free inodes, or `u64::MAX` if it is unknown or the file system allocates
+    /// inodes dynamically.
     free_inodes: AtomicU64,
-    /// When `free` was asked, in milliseconds since `started`; 0 for never.
+    /// When `free` was last measured, in milliseconds since `started`, or 0 if never.
     measured_at: AtomicU64,
 }
 
@@ -75,7 +79,7 @@ impl FreeSpaceMonitor {
         let measured_at = self.measured_at.load(Ordering::Relaxed);
         let is_fresh =
             measured_at != 0 && now.saturating_sub(measured_at) < CACHE_DURATION.as_millis() as u64;
-        // Of several that find it stale, one asks.
+        // If several threads find the value stale, only one refreshes it.
         if is_fresh
             || self
                 .measured_at
@@ -95,7 +99,8 @@ impl FreeSpaceMonitor {
                 free
             }
             Err(error) => {
-                tracing::warn!(%error, path = %self.path.display(), "free disk space can't be read");
+                tracing::warn!(%error, path = %self.path.display(), "could not read the free disk \
+                    space");
                 self.free.load(Ordering::Relaxed)
             }
         }
@@ -106,11 +111,11 @@ impl FreeSpaceMonitor {
 mod tests {
     use super::*;
 
-    /// Writes that came while the first answer was still awaited were refused: the disk was taken for full.
+    /// Writes that arrive before the first measurement has completed must not be rejected.
     #[test]
     fn disk_is_not_considered_full_before_first_measurement() {
         let space = FreeSpaceMonitor::new("/".into(), 1);
-        // Another thread has begun to ask, and has no answer yet.
+        // Simulate another thread that has started the first measurement but not finished it.
         space.measured_at.store(1, Ordering::Relaxed);
         assert_eq!(space.write_availability(), WriteAvailability::Available);
     }

@@ -1,7 +1,9 @@
-//! `FullDisk`: whether the last write was refused for want of room, and the wait of a write that is in the log for it.
+//! Tracks whether the last write failed because the disk was full, and lets a write that is already
+//! logged wait for space.
 //!
-//! Free space does not tell all: quotas, inodes and what a file system needs for itself end it earlier. So what was said of the last write counts,
-//! until one succeeds.
+//! Free space alone is not a reliable signal, because quotas, inodes and file system overhead can
+//! make writes fail earlier. The disk is therefore considered full from a failed write until the
+//! next successful one.
 
 use std::{
     io,
@@ -13,25 +15,27 @@ use parking_lot::Mutex;
 
 use crate::stop_signal::StopSignal;
 
-/// Between two attempts of a write that waits.
+/// The delay between attempts to apply a write that is waiting for space.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// RocksDB looks every 5 seconds whether it can go on after a full disk, and flushes before it does.
+/// The longest time that RocksDB should need to recover from a full disk. It checks for space every
+/// 5 seconds and flushes before it resumes.
 const RECOVERY_MAX: Duration = Duration::from_secs(8);
-/// How often it is tried whether the disk has room.
+/// How often to probe the disk for free space.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Since when the disk has had room, though writes are refused.
+/// Records when the disk was last probed, and since when it has had space although writes still
+/// fail.
 struct ProbeState {
     last: Instant,
     has_space_since: Option<Instant>,
 }
 
-/// Whether the disk took the last write.
+/// Tracks whether the last write failed for lack of disk space.
 #[derive(Default)]
 pub(crate) struct FullDisk {
     is_rejecting: AtomicBool,
     is_waiting: AtomicBool,
-    /// What the system said.
+    /// The error message of the failed write.
     reason: Mutex<String>,
     signal: StopSignal,
     probes: Mutex<Option<ProbeState>>,
@@ -39,13 +43,13 @@ pub(crate) struct FullDisk {
 }
 
 impl FullDisk {
-    /// Notes that there was no room for a write.
+    /// Records that a write failed for lack of space.
     pub(crate) fn record_failure(&self, reason: &str) {
         reason.clone_into(&mut self.reason.lock());
         self.is_rejecting.store(true, Ordering::Release);
     }
 
-    /// Notes that a write succeeded.
+    /// Records that a write succeeded.
     pub(crate) fn record_success(&self) {
         if self.is_rejecting.load(Ordering::Relaxed) {
             self.is_rejecting.store(false, Ordering::Release);
@@ -53,8 +57,9 @@ impl FullDisk {
         }
     }
 
-    /// Whether the engine refuses writes though the disk has had room for so long that it would have recovered. After some errors, such as that
-    /// of a quota, RocksDB never does: it has to be opened again.
+    /// Returns whether the storage engine still rejects writes although the disk has had space for
+    /// long enough to recover. After some errors, such as an exceeded quota, RocksDB never recovers
+    /// and must be reopened.
     pub(crate) fn detect_stuck(&self, has_space: impl FnOnce() -> bool) -> bool {
         let mut probes = self.probes.lock();
         let now = Instant::now();
@@ -77,17 +82,19 @@ impl FullDisk {
         self.is_stuck.load(Ordering::Acquire)
     }
 
-    /// What the system said, if the last write was refused.
+    /// Returns the error message if the last write failed for lack of space.
     pub(crate) fn rejection_reason(&self) -> Option<String> {
         self.is_rejecting.load(Ordering::Acquire).then(|| self.reason.lock().clone())
     }
 
-    /// The same while a write that is in the log waits: until it is applied, no other can be.
+    /// Returns the error message while a logged write is waiting for space. No other write can be
+    /// applied until that write is.
     pub(crate) fn blocking_reason(&self) -> Option<String> {
         self.is_waiting.load(Ordering::Acquire).then(|| self.reason.lock().clone())
     }
 
-    /// Waits before the next attempt of a write that is in the log. `false` once the store is to stop.
+    /// Waits before the next attempt to apply a logged write. Returns `false` if the store is
+    /// shutting down.
     pub(crate) fn wait(&self, reason: &str) -> bool {
         self.record_failure(reason);
         self.is_waiting.store(true, Ordering::Release);
@@ -98,13 +105,14 @@ impl FullDisk {
         self.is_waiting.store(false, Ordering::Release);
     }
 
-    /// Ends the wait: the store is to stop.
+    /// Cancels any wait because the store is shutting down.
     pub(crate) fn stop(&self) {
         self.signal.stop();
     }
 }
 
-/// Whether an error says that there is no room: no free blocks or inodes, or a quota.
+/// Returns whether an error means that the disk is out of blocks or inodes, or that a quota is
+/// exceeded.
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

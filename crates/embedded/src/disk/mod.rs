@@ -1,4 +1,5 @@
-//! The disk below the store: free space, room that is kept for a start, what its file system does, small files.
+//! Disk utilities: free space monitoring, the space reserve, file system capabilities, and atomic
+//! writes of small files.
 
 pub(crate) mod file_system;
 pub(crate) mod free_space;

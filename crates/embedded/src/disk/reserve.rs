@@ -1,5 +1,5 @@
-//! The reserve: room on the disk, and inodes, for when there is none left. A start that meets a full disk deletes it, since it has to replay the
-//! log, and so does a write that is in the log and can't be applied.
+//! Reserves disk space and inodes for use when the disk is full. The reserve is released if startup
+//! needs the space to replay the log, or if a logged write cannot be applied.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -16,23 +16,23 @@ use super::small_files::remove_if_exists;
 use crate::limits::LOG_BYTES_MAX;
 
 pub(crate) const FILE: &str = "RESERVE";
-/// Empty files.
+/// The directory of empty files that reserve inodes.
 pub(crate) const INODES: &str = "RESERVED_INODES";
-/// Made for a moment.
+/// A temporary file used to test for free space.
 const PROBE: &str = "PROBE";
-/// What a start of a small store writes.
+/// The space that a small store needs at startup.
 pub const STARTUP_BYTES: u64 = 16 << 20;
-/// The same for a store with a log of full length. With as much room RocksDB goes on after a full disk: it wants to see its largest write buffer
-/// free.
+/// The space that a store with a full-length log needs at startup. This is also enough for RocksDB
+/// to recover from a full disk, which requires free space equal to its largest write buffer.
 pub const RUNNING_BYTES: u64 = LOG_BYTES_MAX + STARTUP_BYTES;
-/// Files that a start makes before it deletes any, about.
+/// Roughly the number of files that startup creates before it deletes any.
 const RESERVED_INODE_COUNT: u64 = 32;
 
 fn free_bytes(disk: &StatVfs) -> u64 {
     disk.f_bavail.saturating_mul(disk.f_frsize)
 }
 
-/// Makes the reserve as large as this at least. Of a smaller disk it takes half of what is free.
+/// Grows the reserve to `bytes`, but uses at most half of the free space.
 pub(crate) fn ensure(root: &Path, bytes: u64) {
     let reserved = statvfs(root).map_err(io::Error::from).and_then(|disk| {
         if disk.f_files > 0 && disk.f_favail > 2 * RESERVED_INODE_COUNT {
@@ -49,22 +49,22 @@ pub(crate) fn ensure(root: &Path, bytes: u64) {
         }
     });
     if let Err(error) = reserved {
-        // Some file systems can't keep room.
-        tracing::debug!(%error, "no room is kept for a full disk");
+        // Some file systems do not support preallocation.
+        tracing::debug!(%error, "could not reserve disk space");
     }
 }
 
-/// Whether a start would find room.
+/// Returns whether the disk has enough space for a startup.
 pub(crate) fn has_space(root: &Path) -> bool {
     let path = root.join(PROBE);
     let result = File::create(&path).and_then(|file| {
         match fallocate(&file, FallocateFlags::empty(), 0, STARTUP_BYTES) {
-            // Not every file system can tell.
+            // Assume that there is space if the file system does not support preallocation.
             Err(Errno::OPNOTSUPP) => Ok(()),
             result => Ok(result?),
         }
     });
-    // One that stays is overwritten by the next.
+    // If this fails, the next probe overwrites the file.
     let _ = fs::remove_file(path);
     result.is_ok()
 }
@@ -78,7 +78,7 @@ fn reserve_inodes(dir: &Path) -> io::Result<()> {
         .try_for_each(|number| File::create(dir.join(number.to_string())).map(drop))
 }
 
-/// Gives the room back. `false` where there was none.
+/// Deletes the reserve. Returns `false` if there was none.
 pub(crate) fn release(root: &Path) -> io::Result<bool> {
     let (file, inodes) = (root.join(FILE), root.join(INODES));
     let existed = file.exists() || inodes.exists();
@@ -89,7 +89,7 @@ pub(crate) fn release(root: &Path) -> io::Result<bool> {
     }
 }
 
-/// Gives the room back where a start will need it.
+/// Deletes the reserve if the disk is too full for a startup.
 pub(crate) fn release_if_full(root: &Path) -> io::Result<()> {
     let disk = statvfs(root)?;
     if free_bytes(&disk) >= STARTUP_BYTES
@@ -99,7 +99,7 @@ pub(crate) fn release_if_full(root: &Path) -> io::Result<()> {
     }
     if release(root)? {
         tracing::warn!(
-            "the disk is full: the room that was kept for this start is used. Free some space"
+            "the disk is full, so startup is using the reserved space. Free some disk space"
         );
     }
     Ok(())

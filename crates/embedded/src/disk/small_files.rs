@@ -1,4 +1,4 @@
-//! Small files beside the database, written as a whole or not at all.
+//! Helpers for the small metadata files in a data directory.
 
 use std::{
     fs::{self, File},
@@ -13,7 +13,7 @@ pub(crate) fn remove_if_exists(file: &Path) -> io::Result<()> {
     }
 }
 
-/// A reader finds the old contents or the new, also after a power loss.
+/// Replaces a file so that readers see either the old or the new contents, even after a power loss.
 pub fn write_atomically(path: &Path, contents: &str) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;

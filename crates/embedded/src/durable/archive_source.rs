@@ -1,6 +1,9 @@
-//! The engine as the source of an archive: its log, read as a listener does, and its checkpoints.
+//! Exposes the engine's log and checkpoints to the archiver. The log is read through the change
+//! feed, as a watcher would read it.
 //!
-//! An archive needs runs that no other history has. A single node's are random. A cluster's are terms, so they get the cluster's number.
+//! An archive needs incarnation IDs (the `run` of a record ID) that are unique across histories. A
+//! standalone node's IDs are random. A cluster uses Raft terms, so they are combined with the
+//! cluster number.
 
 use std::{io, sync::Arc};
 
@@ -29,11 +32,12 @@ use crate::{
     storage_engine::StorageEngine,
 };
 
-/// What a record takes in memory beside its heads and values, about.
+/// The approximate memory overhead of a record, excluding its headers and values.
 const RECORD_OVERHEAD_BYTES: u64 = 128;
 
 pub(super) struct EngineArchiveSource<E, T> {
-    /// Before the engine, which holds the data directory until the database is closed.
+    /// Must be dropped before `engine`, so that the data directory stays locked until the database
+    /// is closed.
     database: Arc<ArcSwap<Database<T>>>,
     feed: Arc<ChangeFeed>,
     engine: Arc<E>,
@@ -42,7 +46,8 @@ pub(super) struct EngineArchiveSource<E, T> {
     lineage: Lineage,
     bootstrap_record: Option<RecordId>,
     role: ArchiveRoleFn,
-    /// Where the last read began and ended, each with the record before it: the next one begins at either, mostly.
+    /// The log offsets at which the last read started and ended, each with the ID of the preceding
+    /// record. The next read usually starts at one of them.
     offsets: Mutex<Vec<(RecordId, LogOffset)>>,
 }
 
@@ -70,14 +75,15 @@ impl<E: Engine, T: StorageEngine> EngineArchiveSource<E, T> {
         (self.owner == DirectoryOwner::Cluster).then(|| self.feed.end().store)
     }
 
-    /// Gives ids as an archive names them.
+    /// Returns a function that maps local record IDs to the IDs used in the archive.
     fn id_mapper(&self) -> impl Fn(RecordId) -> RecordId + use<E, T> {
         let (cluster, continued) = (self.cluster(), self.lineage.continued);
         move |id| match (cluster, continued) {
             (Some(cluster), _) => {
                 RecordId { incarnation: (u64::from(cluster) << 32) ^ id.incarnation, ..id }
             }
-            // Restored tables name it as the store did that made them.
+            // The restored database identifies this record by the ID that it had in the original
+            // store.
             (None, Some(continued)) if continued.number == id.number => continued,
             (None, _) => id,
         }
@@ -177,7 +183,7 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
             }) {
                 Ok(read) => read,
                 Err(error) if records.is_empty() => return Err(error),
-                // The next call meets it again.
+                // Return the records read so far. The next call will report the error.
                 Err(_) => break,
             };
             let id = to_archive_id(record.id);
@@ -226,7 +232,7 @@ fn to_log_record(
     Record { entry_headers: heads, values, .. }: Record,
 ) -> Result<LogRecord, EngineError> {
     let position = CommitRecord::position_from_headers(&heads)?;
-    // A cluster's history gives an empty record without a position for an entry that changed no data.
+    // In a cluster, a log entry that changed no data appears as an empty record without a position.
     if position == Position::default() && CommitRecord::decode_headers(&heads)?.is_empty() {
         return Ok(LogRecord { id, position: None, headers: Bytes::new(), values });
     }

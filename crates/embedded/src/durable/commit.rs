@@ -1,4 +1,5 @@
-//! Committing records: the commit log has them applied (`Database` as a `State`), once they are durable.
+//! Commits records to a `Database`. The commit log makes each record durable and then applies it
+//! through the `State` trait.
 
 use kvstore_storage::{EngineError, Position};
 use kvstore_types::{Header, IdempotencyKey, IdempotencyRecord, Key, Revision, Timestamp, Value};
@@ -17,8 +18,8 @@ use crate::{
 };
 
 impl<T: StorageEngine> Database<T> {
-    /// Leaves out revisions: those that were given by writes that are not here, up to `lost` and perhaps after it, must not be given again
-    /// for others.
+    /// Advances the revision counter past `lost` by a margin of `revisions`. Lost writes may have
+    /// used revisions up to `lost` or slightly beyond, and those revisions must not be reused.
     pub(crate) fn skip_revisions(&self, lost: Position, revisions: u64) -> Result<(), EngineError> {
         let before = self.position();
         let revision = Revision(before.revision.max(lost.revision).0.saturating_add(revisions));
@@ -26,7 +27,7 @@ impl<T: StorageEngine> Database<T> {
         self.commit(CommitRecord { position, ..self.empty_record() })
     }
 
-    /// Sets the last stamp, also back.
+    /// Sets the timestamp of the last write, which may move it backward.
     pub(crate) fn set_stamp(
         &self,
         stamp: Timestamp,
@@ -37,7 +38,8 @@ impl<T: StorageEngine> Database<T> {
         self.commit(CommitRecord { position, meta, ..self.empty_record() })
     }
 
-    /// Deletes the access document, if there is one: the tokens of a store do not open a store that was restored from its backup.
+    /// Deletes the access document if it exists, so that a store's tokens do not grant access to a
+    /// store restored from its backup.
     pub(crate) fn delete_access_document(&self) -> Result<(), EngineError> {
         let key = Key::of_access_document();
         let Some(header) = self.stored_header(&key, ReadTier::Disk)? else { return Ok(()) };
@@ -56,9 +58,10 @@ impl<T: StorageEngine> Database<T> {
         self.commit(record)
     }
 
-    /// Has a record made durable and applied. The caller has the only right to write.
+    /// Makes a record durable and applies it. The caller must hold the write lock.
     pub(crate) fn commit(&self, record: CommitRecord) -> Result<(), EngineError> {
-        // What is in the log will be applied, at the latest by the next start. So it is asked before whether it can be.
+        // A logged record is always applied, at the next startup if not before. If the storage
+        // engine may be unhealthy, check it before logging the record.
         let needs_health_check =
             self.storage.corruption().is_some() || self.full_disk.rejection_reason().is_some();
         let healthy = if needs_health_check { self.check_health() } else { Ok(()) };
@@ -71,7 +74,8 @@ impl<T: StorageEngine> Database<T> {
         Ok(())
     }
 
-    /// Applies a record that is in the log, and shows it. It waits for `write_back`.
+    /// Applies a logged record in memory, which makes it visible to readers and queues it for
+    /// `write_back`.
     pub(crate) fn apply_logged(&self, id: RecordId, record: &CommitRecord) {
         let tip =
             Tip { position: record.position, record: id, request_bytes: record.request_bytes };
@@ -88,7 +92,8 @@ impl<T: StorageEngine> Database<T> {
         }
         drop(dirty);
         self.record_recent_changes(record);
-        // Before the keys are seen: a page that is read after one of them must have the others.
+        // Publish before the keys become visible in the cache, so that a page read after seeing one
+        // key also contains the others.
         self.publish(tip, record);
     }
 
@@ -101,7 +106,8 @@ impl<T: StorageEngine> Database<T> {
                 NewState::Deleted(revision) => *revision,
                 NewState::Expired => before,
             };
-            // Where no revision was used, one later makes sure that a header loaded before this is loaded again.
+            // If the change used no revision, record the next one, so that a header prefetched
+            // before the change is read again.
             recent.record(
                 key,
                 if revision > before {
@@ -149,9 +155,10 @@ impl<T: StorageEngine> State for Database<T> {
         if self.expects_scans() && self.try_write_back() {
             return Ok(());
         }
-        // What could not be written is served from memory, as long as there is room.
+        // Data that cannot be written back yet is served from memory, up to the limit for dirty
+        // data.
         self.write_back_later().map_err(|error| {
-            EngineError::Write(format!("a write is in the log, and could not be applied: {error}"))
+            EngineError::Write(format!("a write was logged but could not be applied: {error}"))
         })
     }
 }

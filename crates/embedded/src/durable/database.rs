@@ -1,7 +1,8 @@
-//! `Database`: one set of open tables with its log, its cache, its position and what changed in it lately. Installing a snapshot swaps all
-//! of it at once.
+//! A `Database` combines an open storage engine with its log, entry cache, position and recent
+//! changes. Installing a Raft snapshot replaces all of them atomically.
 //!
-//! The flushed tables are always the state after some record of the log; the later ones are replayed at a start.
+//! The flushed data always equals the state after some log record. Later records are replayed at
+//! startup.
 
 use std::{
     path::PathBuf,
@@ -38,17 +39,18 @@ use crate::{
     },
 };
 
-/// The folder of the log within that of its database.
+/// The name of the log directory inside the database directory.
 pub(crate) const WAL_DIR: &str = "wal";
-/// Of what waits to be written to the tables.
+/// The maximum size of the data that is waiting for write-back.
 const DIRTY_BYTES_MAX: usize = 16 << 20;
-/// After so many bytes of log it is looked at which of it is needed still.
+/// Check for obsolete log files each time this many bytes have been logged.
 const PURGE_CHECK_INTERVAL_BYTES: u64 = 16 << 20;
 
-/// Counts generations, so that what was read from one is not taken for another's.
+/// Numbers database generations, so that data read from one generation is never mistaken for data
+/// of another.
 static NEXT_GENERATION: AtomicU64 = AtomicU64::new(0);
 
-/// What outlasts the swap of one database for another.
+/// State that survives the replacement of one database by another.
 pub(crate) struct EngineContext {
     pub(crate) directory: DataDirectory,
     pub(crate) config: EmbeddedConfig,
@@ -65,35 +67,37 @@ pub(crate) struct Database<T> {
     root: PathBuf,
     change_retention: ChangeRetention,
     pub(crate) cache: EntryCache,
-    /// The last record that the tables have.
+    /// The number of the last record that was written back to the storage engine.
     pub(crate) written_back: Arc<AtomicU64>,
     pub(crate) dirty: Mutex<DirtyQueue>,
-    /// Held while what waits is written.
+    /// Held during write-back.
     pub(crate) write_back_lock: Mutex<()>,
     pub(crate) signal: Arc<WriteBackSignal>,
-    /// When keys were last read in their order.
+    /// When the last range scan happened.
     pub(crate) last_scan_at: Mutex<Option<Instant>>,
-    /// How much may wait before it is written at once.
+    /// The amount of dirty data that triggers an immediate write-back.
     pub(crate) dirty_bytes_max: usize,
     pub(crate) recent: Mutex<RecentChanges>,
     tip: RwLock<Tip>,
-    /// The stamp up to which idempotency records were forgotten since this was opened.
+    /// The timestamp up to which idempotency records have been deleted since the database was
+    /// opened.
     pub(crate) requests_deleted_until: AtomicI64,
     pub(crate) full_disk: Arc<FullDisk>,
-    /// How much had been written to the log when it was last looked at.
+    /// The total bytes written to the log at the last check for obsolete files.
     last_purge_check_bytes: AtomicU64,
-    /// Last: the tables are closed before their files go.
+    /// Must be dropped last, so that the storage engine is closed before its files are deleted.
     dir: DatabaseDir,
 }
 
-/// The folder of a database, which is removed with this once it is obsolete.
+/// A database directory, which is deleted on drop if it has been marked obsolete.
 struct DatabaseDir {
     path: PathBuf,
     is_obsolete: AtomicBool,
 }
 
 impl<T: StorageEngine> Database<T> {
-    /// `tip` is that of the tables; the log goes on where they and the records after them end.
+    /// Creates a database. `tip` is the position of the data in `storage`, and `log` contains any
+    /// later records.
     pub(crate) fn new(
         storage: T,
         path: PathBuf,
@@ -138,30 +142,32 @@ impl<T: StorageEngine> Database<T> {
         *self.tip.read()
     }
 
-    /// Where the data end.
+    /// Returns the position of the last applied record.
     pub(crate) fn applied_position(&self) -> AppliedPosition {
         let tip = self.tip.read();
         AppliedPosition { record: tip.record.number, position: tip.position }
     }
 
-    /// A record that changes nothing where it is applied next.
+    /// Returns a record that changes nothing if it is applied next.
     pub(crate) fn empty_record(&self) -> CommitRecord {
         let Tip { position, request_bytes, .. } = self.tip();
         CommitRecord { position, request_bytes, ..CommitRecord::default() }
     }
 
-    /// Moves on to the tip after a record, which must be readable already.
+    /// Advances the tip past `record`, whose changes must already be readable.
     pub(crate) fn publish(&self, tip: Tip, record: &CommitRecord) {
         let before = std::mem::replace(&mut *self.tip.write(), tip);
         if tip.position.stamp < before.position.stamp {
-            // Time was set back: idempotency records that come now have their places before those that were forgotten.
+            // The clock moved back, so new idempotency records may sort before the ones that were
+            // already deleted.
             self.requests_deleted_until.store(0, Ordering::Relaxed);
         } else if let Some(RequestChange::Evicted { stamp, .. }) = record.requests.last() {
             self.requests_deleted_until.store(stamp.as_micros(), Ordering::Relaxed);
         }
     }
 
-    /// Finds out whether background work has failed, which only a write shows. The caller has the only right to write.
+    /// Checks whether background work in the storage engine has failed, which only a write reveals.
+    /// The caller must hold the write lock.
     pub(crate) fn check_health(&self) -> Result<(), EngineError> {
         match self.storage.corruption() {
             Some(detail) => Err(EngineError::Corrupt(detail.to_owned())),
@@ -169,7 +175,7 @@ impl<T: StorageEngine> Database<T> {
         }
     }
 
-    /// Deletes obsolete log files, from time to time.
+    /// Periodically deletes obsolete log files.
     pub(crate) fn maybe_purge_log(&self) {
         let written_back = self.log.stats().written_bytes();
         if written_back
@@ -182,46 +188,49 @@ impl<T: StorageEngine> Database<T> {
         reserve::ensure(&self.root, reserve::RUNNING_BYTES);
     }
 
-    /// Deletes log files with nothing but records that are in tables: those beyond what is kept for listeners, and of the others as many as the
-    /// disk is missing bytes. Says whether there are later ones.
+    /// Deletes log files whose records have all been flushed. It deletes the files outside the
+    /// change retention limits, plus as many others as are needed to free `missing_bytes`. Returns
+    /// whether the log has files with unflushed records.
     pub(crate) fn purge_log(&self, missing_bytes: u64) -> bool {
         let flushed = self.persisted().map(|record| record.number);
-        let flushed = flushed.inspect_err(|error| tracing::warn!(%error, "log files stay: it can't be read how much of them is in tables"));
+        let flushed = flushed.inspect_err(|error| tracing::warn!(%error, "keeping all log files, because the flushed position could not be read"));
         let Ok(flushed) = flushed else { return false };
         self.log.purge(flushed, &self.change_retention, missing_bytes)
     }
 
-    /// Whether the tables refuse writes though the disk has had room for long.
+    /// Returns whether the storage engine still rejects writes although the disk has had space for
+    /// a long time.
     pub(crate) fn is_stuck(&self) -> bool {
         self.full_disk.detect_stuck(|| reserve::has_space(&self.root) && self.can_be_opened())
     }
 
-    /// Whether all files can be opened: where one can't, a start would fail, and reads would end with it.
+    /// Returns whether all database files can be opened. If one cannot, reopening would fail, and
+    /// the store would stop serving reads too.
     fn can_be_opened(&self) -> bool {
         let is_open = |file: std::fs::DirEntry| match std::fs::File::open(file.path()) {
-            // It was deleted meanwhile.
+            // The file was deleted concurrently.
             Err(error) => error.kind() == std::io::ErrorKind::NotFound,
             Ok(_) => true,
         };
         std::fs::read_dir(&self.dir.path).is_ok_and(|files| files.flatten().all(is_open))
     }
 
-    /// Notes why the tables take no writes.
+    /// Records why the storage engine rejects writes.
     ///
     /// # Errors
-    /// They never will, until they are opened again.
+    /// Fails if the storage engine cannot recover without being reopened.
     pub(crate) fn record_write_error(&self, error: &EngineError) -> Result<(), EngineError> {
         let EngineError::NoSpace(reason) = error else { return Ok(()) };
         self.full_disk.record_failure(reason);
         if self.is_stuck() {
             return Err(EngineError::Write(format!(
-                "tables could not be written ({reason}), and have to be opened again"
+                "the storage engine could not write ({reason}) and must be reopened"
             )));
         }
         Ok(())
     }
 
-    /// Finds out whether a disk that had no room for the last write has some again. The caller has the only right to write.
+    /// Clears the disk-full state if the disk has space again. The caller must hold the write lock.
     pub(crate) fn resume_if_space_available(&self) {
         if self.full_disk.rejection_reason().is_some() && self.log.has_space() {
             self.full_disk.record_success();
@@ -229,10 +238,11 @@ impl<T: StorageEngine> Database<T> {
         }
     }
 
-    /// Makes room on a full disk: the reserve goes, and log that is kept for listeners alone.
+    /// Frees space on a full disk by deleting the reserve and the log files that are retained only
+    /// for watchers.
     pub(crate) fn free_disk_space(&self) {
         if let Err(error) = reserve::release(&self.root) {
-            tracing::warn!(%error, "the room that was kept for a full disk can't be given back");
+            tracing::warn!(%error, "could not release the reserved disk space");
         }
         self.purge_log(reserve::RUNNING_BYTES);
     }
@@ -244,12 +254,12 @@ impl<T: StorageEngine> Database<T> {
         stored_meta(&self.storage, name)
     }
 
-    /// The last record that the flushed tables have.
+    /// Returns the last record that the storage engine has flushed.
     pub(crate) fn persisted(&self) -> Result<RecordId, EngineError> {
         Ok(decode_tip(self.storage.get_flushed(Table::Meta, POSITION_KEY)?.as_deref())?.record)
     }
 
-    /// Has the files removed when the last reader lets go of this generation.
+    /// Schedules the database files for deletion when the last reader releases this generation.
     pub(crate) fn remove_when_dropped(&self) {
         self.dir.is_obsolete.store(true, Ordering::Relaxed);
     }
@@ -260,12 +270,13 @@ impl Drop for DatabaseDir {
         if *self.is_obsolete.get_mut()
             && let Err(error) = std::fs::remove_dir_all(&self.path)
         {
-            tracing::warn!(path = %self.path.display(), %error, "a replaced database could not be removed; the next start will");
+            tracing::warn!(path = %self.path.display(), %error, "could not delete a replaced \
+                database; it will be deleted at the next startup");
         }
     }
 }
 
-/// The tip as of the last write to the tables.
+/// Returns the tip as of the last write to the storage engine.
 pub(crate) fn stored_tip(storage: &impl StorageEngine) -> Result<Tip, EngineError> {
     decode_tip(storage.get(Table::Meta, POSITION_KEY, None, ReadMode::Cached)?.as_deref())
 }
@@ -280,7 +291,8 @@ pub(crate) fn stored_meta(
         .map(Bytes::copy_from_slice))
 }
 
-/// Tables that were never written have no tip.
+/// Decodes a stored tip. A storage engine that was never written to has none, which yields the
+/// default.
 pub(crate) fn decode_tip(stored: Option<&[u8]>) -> Result<Tip, EngineError> {
     Ok(stored.map(Tip::decode).transpose()?.unwrap_or_default())
 }

@@ -1,7 +1,8 @@
-//! Reclaiming: expired entries and ended idempotency records are deleted by a write like any other.
+//! Reclaims expired entries and expired idempotency records by deleting them with an ordinary
+//! write.
 //!
-//! The index by expiry changes in one write with the entries that it names. So an entry is the expired one as long as the index names
-//! it, and its record, which may have to come from disk, is not read.
+//! The expiry index is updated atomically with the entries. An entry that is still in the index has
+//! therefore not been overwritten, so it can be deleted without reading its record from disk.
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
@@ -22,7 +23,8 @@ use crate::{
 };
 
 impl<T: StorageEngine> Database<T> {
-    /// Expired entries in their order. It stops early where their keys take as many bytes as a commit group may.
+    /// Returns expired entries in order of expiry. Stops early if their keys reach the size limit
+    /// of a commit group.
     pub(super) fn expired_entries(
         &self,
         after: Option<&ExpiredEntry>,
@@ -30,8 +32,8 @@ impl<T: StorageEngine> Database<T> {
         limit: usize,
     ) -> Result<Vec<ExpiredEntry>, EngineError> {
         if let Err(error) = self.write_back(WhenFull::Fail) {
-            // Then nothing can be deleted either.
-            tracing::debug!(%error, "what was written last is not in the index by expiry yet");
+            // If write-back fails, deletes would fail too, so a stale index does no harm.
+            tracing::debug!(%error, "the latest writes are not in the expiry index yet");
         }
         let lower = after.map(|after| key_after(&expiry_index_key(after))).unwrap_or_default();
         let span = Span { lower, upper: Some(first_expiry_key_after(now)), reverse: false };
@@ -48,7 +50,7 @@ impl<T: StorageEngine> Database<T> {
         Ok(expired_entries)
     }
 
-    /// When the next entry expires after this time, if one does.
+    /// Returns the earliest expiry time later than `after`, if any.
     pub(super) fn next_expiry(&self, after: Timestamp) -> Result<Option<Timestamp>, EngineError> {
         self.write_back(WhenFull::Wait)?;
         let span = Span { lower: first_expiry_key_after(after), ..Span::default() };
@@ -67,11 +69,13 @@ impl<T: StorageEngine> Database<T> {
             return Ok(ReclaimCounts::default());
         }
         if !expired_entries.is_empty() || self.request_bytes() > 0 {
-            // What the indexes name must be what is stored. Other writes wait meanwhile, so it is not done for nothing.
+            // The indexes must be up to date. Write-back blocks other writes, so it runs only if
+            // there may be something to delete.
             self.write_back(WhenFull::Fail)?;
         }
         let before = self.position();
-        // No revision is used, and the stamp stays where it is unless time went on: a caller can't tell that this ran.
+        // Reclaiming is invisible to clients, because it uses no revision and changes the timestamp
+        // only if time has advanced.
         let position = Position { stamp: before.stamp.max(proposed), ..before };
         let keys = self.deletions_for_indexed(
             expired_entries.iter().filter(|expired| expired.expires_at <= position.stamp),
@@ -86,7 +90,8 @@ impl<T: StorageEngine> Database<T> {
         Ok(counts)
     }
 
-    /// The deletes of those entries that the index still names. They are neighbours in it, so one scan finds them.
+    /// Returns deletions for the entries that are still in the expiry index. The entries are
+    /// adjacent in the index, so one scan finds them all.
     fn deletions_for_indexed<'a>(
         &self,
         expired_entries: impl Iterator<Item = &'a ExpiredEntry>,

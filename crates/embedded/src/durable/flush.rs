@@ -1,4 +1,4 @@
-//! Flushing all that was applied: before a stop, and for a checkpoint.
+//! Flushes all applied writes, before shutdown or for a checkpoint.
 
 use std::path::Path;
 
@@ -8,7 +8,8 @@ use super::{database::Database, write_back::WhenFull};
 use crate::{limits::FLUSHES_MAX, storage_engine::StorageEngine};
 
 impl<T: StorageEngine> Database<T> {
-    /// Leaves the next start nothing to replay, unless the disk is full or the tables are damaged.
+    /// Flushes everything so that the next startup has nothing to replay. Succeeds without flushing
+    /// if the disk is full or the data is corrupt.
     pub(crate) fn flush(&self) -> Result<(), EngineError> {
         if self.storage.corruption().is_some() {
             return Ok(());
@@ -19,7 +20,8 @@ impl<T: StorageEngine> Database<T> {
         }
     }
 
-    /// One flush is not always enough: RocksDB's leaves out the last write where another flush was under way.
+    /// Creates a checkpoint that contains all applied writes. This may need several flushes,
+    /// because RocksDB omits the last write from a flush if another flush was in progress.
     pub(crate) fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
         let applied = self.tip().record;
         self.write_back(WhenFull::Wait)?;
@@ -27,7 +29,7 @@ impl<T: StorageEngine> Database<T> {
         while self.persisted()?.number < applied.number {
             if flushes == FLUSHES_MAX {
                 return Err(EngineError::Write(
-                    "the last writes could not be put into tables".into(),
+                    "the latest writes could not be flushed to SST files".into(),
                 ));
             }
             self.storage.flush(true)?;

@@ -1,4 +1,4 @@
-//! Idempotency records: looked up by key, forgotten oldest first.
+//! Looks up idempotency records by key and evicts them oldest first.
 
 use std::{ops::ControlFlow, sync::atomic::Ordering};
 
@@ -20,7 +20,8 @@ use crate::{
 };
 
 impl<T: StorageEngine> Database<T> {
-    /// Writes nothing back: the committer must not wait for a full disk.
+    /// Returns the idempotency record for `key`. Does not trigger a write-back, because the
+    /// committer must not block on a full disk.
     pub(crate) fn request(
         &self,
         key: &IdempotencyKey,
@@ -35,13 +36,14 @@ impl<T: StorageEngine> Database<T> {
         Ok(stored.as_deref().map(IdempotencyRecord::decode).transpose()?)
     }
 
-    /// Records that have ended, or are too many, and the bytes that they take.
+    /// Returns deletions for the records that have expired or exceed the size limit, and their
+    /// total size.
     pub(super) fn expired_requests(
         &self,
         now: Timestamp,
     ) -> Result<(Vec<RequestChange>, u64), EngineError> {
         let (kept_bytes, mut expired, mut bytes) = (self.request_bytes(), Vec::new(), 0);
-        // Skips the tombstones of those that were forgotten before.
+        // Skip the tombstones of records that were already deleted.
         let lower = queue_key(
             Timestamp::from_micros(self.requests_deleted_until.load(Ordering::Relaxed)),
             "",

@@ -1,7 +1,8 @@
-//! `DurableEngine`: the [`Engine`] that is served, over any [`StorageEngine`]. A write is
-//! evaluated, logged, put into the entry cache, and written back to the tables later.
+//! The production [`Engine`], which works with any [`StorageEngine`]. Each write is evaluated,
+//! logged and added to the entry cache. It is written back to the storage engine later.
 //!
-//! It orders nothing: the committer does. It must not know which engine keeps the tables.
+//! The committer is responsible for ordering writes. This module must not depend on a specific
+//! storage engine.
 
 mod archive_source;
 mod commit;
@@ -61,39 +62,42 @@ use crate::{
     storage_engine::StorageEngine,
 };
 
-/// A cluster's data directory whose log is to be opened.
+/// The information needed to open the Raft log in a cluster node's data directory.
 pub struct OpenLogParams<'a> {
     pub root: &'a Path,
     pub identity: &'a str,
-    /// The state has all up to this record.
+    /// The last record that has been applied to the state.
     pub applied: RecordId,
-    /// The cluster begins with what is in the state: there is no log yet.
+    /// Whether the cluster is being bootstrapped from the existing state, so that no log exists
+    /// yet.
     pub is_bootstrap: bool,
 }
 
 pub(crate) type OpenLog<'a> =
     dyn FnMut(OpenLogParams<'_>) -> Result<Arc<dyn CommitLog>, OpenError> + 'a;
 
-/// Makes a database of the tables that a start has opened.
+/// Builds a `Database` from a newly opened storage engine.
 type BuildDatabase<'a, T> = dyn FnMut(T, &EngineContext) -> Result<Database<T>, OpenError> + 'a;
 
 pub struct DurableEngine<T: StorageEngine> {
-    // First: it ends before the data directory can be opened again.
+    // Must be dropped first, so that the thread exits before the data directory is unlocked.
     _write_back: WriteBack,
     pub(crate) database: Arc<ArcSwap<Database<T>>>,
-    /// Held by each call that writes.
+    /// Held by every call that writes.
     write_lock: Mutex<()>,
     context: EngineContext,
     space: FreeSpaceMonitor,
 }
 
 impl<T: StorageEngine> DurableEngine<T> {
-    /// Opens the data directory, or makes it. Damage in the log's tail is cut and logged, any other damage refused.
+    /// Opens or creates the data directory. A corrupt log tail is truncated and reported in the
+    /// server log. Any other corruption is an error.
     pub fn open(config: &EmbeddedConfig) -> Result<Self, OpenError> {
         Self::open_as(config, DirectoryOwner::Standalone, &mut startup::start_standalone)
     }
 
-    /// Opens the data directory of a node of a cluster, or makes it. Its log is opened by `log`.
+    /// Opens or creates the data directory of a cluster node. The `log` callback opens the Raft
+    /// log.
     pub fn open_cluster_node(
         config: &EmbeddedConfig,
         log: &mut OpenLog<'_>,
@@ -148,7 +152,8 @@ impl<T: StorageEngine> DurableEngine<T> {
             {
                 tracing::warn!(
                     reason,
-                    "the disk is full: the room that was kept for this start is used. Free some space"
+                    "the disk is full, so startup is using the reserved space. Free some disk \
+                     space"
                 );
                 open()?
             }
@@ -164,7 +169,7 @@ impl<T: StorageEngine> DurableEngine<T> {
         Ok(Self { _write_back: write_back, database, write_lock: Mutex::new(()), context, space })
     }
 
-    /// Takes the writer's lock, and waits while the tables apply backpressure.
+    /// Acquires the write lock, and then waits while the storage engine applies backpressure.
     fn lock_writer(&self) -> MutexGuard<'_, ()> {
         let writer = self.write_lock.lock();
         self.database.load().storage.wait_for_capacity();
@@ -174,7 +179,7 @@ impl<T: StorageEngine> DurableEngine<T> {
 
 impl<T: StorageEngine> Drop for DurableEngine<T> {
     fn drop(&mut self) {
-        // The thread that writes back may wait for room on the disk, and is waited for.
+        // The write-back thread is about to be joined, and it may be waiting for disk space.
         self.context.full_disk.stop();
     }
 }
@@ -341,10 +346,10 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     }
 
     fn maintain_disk(&self) -> Result<(), EngineError> {
-        // A write that is under way finds out by itself.
+        // A write that is in progress detects disk problems on its own.
         let Some(writer) = self.write_lock.try_lock() else { return Ok(()) };
         let database = self.database.load();
-        // A quota has no number that could be asked for.
+        // The free space does not reflect quotas, so after a failed write, free a fixed amount.
         let is_rejecting = self.context.full_disk.rejection_reason().is_some();
         let missing_bytes =
             if is_rejecting { reserve::RUNNING_BYTES } else { self.space.missing_bytes() };
@@ -355,7 +360,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         database.resume_if_space_available();
         if has_unflushed_log {
             drop(writer);
-            // So that more of the log can go. A failure shows at the next write.
+            // Flush so that more of the log can be deleted. If the flush fails, the next write
+            // reports it.
             let _ = database.storage.flush(false);
         }
         Ok(())
@@ -383,7 +389,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
 
     #[expect(
         clippy::cast_precision_loss,
-        reason = "gauges are floating point; bytes below 2^53 are exact"
+        reason = "gauges are floating point, and byte counts below 2^53 are exact"
     )]
     fn stats(&self) -> EngineStats {
         let database = self.database.load();

@@ -1,4 +1,5 @@
-//! Reading a database: a key, many keys, a page, and the headers that a batch will be evaluated against.
+//! The read path of a database: single keys, multiple keys, pages, and the headers that are
+//! prefetched for a write batch.
 
 use std::{
     ops::ControlFlow,
@@ -32,11 +33,11 @@ use crate::{
     },
 };
 
-/// How many records a scan examines between two looks at the clock.
+/// How many records a scan examines between deadline checks.
 const RECORDS_PER_DEADLINE_CHECK: usize = 256;
 
-/// Larger values stay out of the block cache: one would push out what hundreds of others need, and the allocator would keep its memory
-/// for the thread that read it.
+/// Larger values bypass the block cache. One such value would evict hundreds of small ones, and the
+/// allocator would keep its memory tied to the thread that read it.
 const CACHED_VALUE_BYTES_MAX: u64 = 256 << 10;
 
 fn read_mode(tier: ReadTier) -> ReadMode {
@@ -76,7 +77,8 @@ impl<T: StorageEngine> Database<T> {
                     .map(|cached| &cached.value.bytes)
             })
         };
-        // Prefetch: a byte of each cache line of a short value, so that the processor's cache misses overlap.
+        // Touch one byte in each cache line of a short value, so that the CPU's cache misses
+        // overlap.
         let touch = |bytes: &Bytes| {
             [0, 64, bytes.len().wrapping_sub(1)]
                 .iter()
@@ -86,7 +88,8 @@ impl<T: StorageEngine> Database<T> {
         values().all(show).then_some(found.len())
     }
 
-    /// A value over 4 KiB holds its share of the budget, which is taken before it is read.
+    /// Reads one entry. For a value over 4 KiB, memory is reserved from `budget` before the read
+    /// and held for as long as the value.
     pub(super) fn get(
         &self,
         key: &Key,
@@ -136,7 +139,8 @@ impl<T: StorageEngine> Database<T> {
         }
     }
 
-    /// Reads an entry whose value lies apart: record and value from one snapshot, since an overwrite removes the value.
+    /// Reads an entry whose value is stored out of line. The record and the value must come from
+    /// the same snapshot, because an overwrite deletes the old value.
     fn get_out_of_line(
         &self,
         key: &Key,
@@ -160,7 +164,7 @@ impl<T: StorageEngine> Database<T> {
         Ok(Some(entry(key, &record, Some(share.attach(value.into_parts().bytes)))))
     }
 
-    /// What is stored under a key, expired or not, without its value.
+    /// Returns the header stored for a key, even if the entry has expired.
     pub(super) fn stored_header(
         &self,
         key: &Key,
@@ -182,7 +186,8 @@ impl<T: StorageEngine> Database<T> {
             .transpose()
     }
 
-    /// The value of a key that has a header, expired or not. Its memory is the caller's matter.
+    /// Returns the value of an existing key, even if it has expired. The caller must account for
+    /// its memory.
     pub(super) fn stored_value(&self, key: &Key) -> Result<Value, EngineError> {
         let value = self.stored_entry(key, ReadTier::Disk, &Budget::default())?;
         value.ok_or_else(|| EngineError::Corrupt(format!("the value of key {key} is missing")))
@@ -194,7 +199,7 @@ impl<T: StorageEngine> Database<T> {
         tier: ReadTier,
         budget: &Budget,
     ) -> Result<Option<Value>, EngineError> {
-        // Nothing had expired then.
+        // No entry is expired at time zero.
         let entry = self.get(key, Projection::Full, Timestamp::ZERO, tier, budget)?;
         Ok(entry.and_then(|Entry { value, media_type, .. }| {
             Some(Value::from_stored(value?, media_type))
@@ -207,7 +212,8 @@ impl<T: StorageEngine> Database<T> {
         tier: ReadTier,
         budget: &Budget,
     ) -> Result<PrefetchedHeaders, EngineError> {
-        // The position comes first: a change after it may or may not be in the headers, and the committer will look.
+        // Read the position first. The headers may or may not reflect later changes, and the
+        // committer checks for those.
         let as_of = self.position().revision;
         let headers = batch
             .items()
@@ -223,8 +229,9 @@ impl<T: StorageEngine> Database<T> {
         Ok(PrefetchedHeaders { generation: self.generation, as_of, headers, values })
     }
 
-    /// Everything that was applied, what the tables lack of it, and the store time at which several entries are shown: no earlier than the last
-    /// write, which may rest on one of them having expired.
+    /// Returns a consistent view of all applied writes: a storage snapshot, the changes that have
+    /// not been written back yet, and the time at which to evaluate expiry. That time is never
+    /// earlier than the last write, because the write may depend on an entry having expired.
     fn view(
         &self,
         now: Timestamp,
@@ -273,7 +280,9 @@ impl<T: StorageEngine> Database<T> {
         Ok(allowance.attach(entries))
     }
 
-    /// Reads key by key, which is a snapshot where no write begins meanwhile. Large values are left to `get_many`.
+    /// Reads the keys one by one, which is consistent as long as no write starts concurrently.
+    /// Returns `WouldBlock` if one does or if a value is large, so that the caller falls back to
+    /// `get_many`.
     pub(super) fn get_many_from_memory(
         &self,
         keys: &[Key],
@@ -320,11 +329,12 @@ impl<T: StorageEngine> Database<T> {
 /// Why a scan stopped before the end of its range.
 enum ScanStop {
     PageFull,
-    /// It goes on without the cache: an export must not evict what others read often.
+    /// The scan continues without the block cache, so that an export does not evict frequently read
+    /// data.
     CacheLimit,
 }
 
-/// A snapshot with the way in which it is read.
+/// A storage snapshot and the mode in which to read it.
 struct ReadView<'a, T: StorageEngine> {
     storage: &'a T,
     snapshot: T::Snapshot<'a>,
@@ -336,7 +346,7 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
         self.storage.get(Table::Entries, key.as_bytes(), Some(&self.snapshot), self.mode)
     }
 
-    /// The value of a record, from wherever it lies.
+    /// Returns the value of a record, whether it is stored inline or out of line.
     fn value(
         &self,
         key: &Key,
@@ -361,7 +371,7 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
             })?;
         if stored.len() as u64 != header.value_len {
             return Err(EngineError::Corrupt(format!(
-                "the value of key {key} has {} bytes, not {}",
+                "the value of key {key} has {} bytes instead of {}",
                 stored.len(),
                 header.value_len
             )));
@@ -369,7 +379,7 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
         Ok(mapped::copy(&stored))
     }
 
-    /// The page as far as it is in the tables.
+    /// Reads a page from the storage snapshot, without the changes that have not been written back.
     fn page(
         &self,
         scan: &RangeQuery,
@@ -397,7 +407,7 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
                         return Ok(ControlFlow::Break(ScanStop::PageFull));
                     }
                     examined += 1;
-                    // The record of a key that a filter leaves out is not decoded.
+                    // Records of keys that the filter excludes are not decoded.
                     if scan.filter.is_none()
                         || std::str::from_utf8(stored_key).is_ok_and(|key| scan.selects(key))
                     {
@@ -441,7 +451,7 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
     }
 }
 
-/// What is left of a query's range after this key.
+/// Returns the part of a query's range that remains after the key `after`.
 fn remaining_span(scan: &RangeQuery, after: Option<&[u8]>) -> Span {
     let (mut lower, mut upper) = (scan.range.lower().to_vec(), scan.range.upper());
     match (after, scan.reverse) {
@@ -458,12 +468,12 @@ fn decode_stored_key(bytes: &[u8]) -> Result<Key, EngineError> {
     Key::from_stored(bytes).map_err(|error| EngineError::Corrupt(format!("a stored key: {error}")))
 }
 
-/// The last key examined, if there is one.
+/// Returns the key after which the next page starts, or `None` if no key was examined.
 fn resume_key(last: &[u8]) -> Result<Option<Key>, EngineError> {
     (!last.is_empty()).then(|| decode_stored_key(last)).transpose()
 }
 
-/// The record of a key, unless it is absent or has expired.
+/// Decodes a key's record. Returns `None` if the record is missing or has expired.
 fn decode_live_record<'a>(
     key: &Key,
     stored: Option<&'a [u8]>,

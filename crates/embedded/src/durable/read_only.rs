@@ -1,4 +1,4 @@
-//! A database opened for reading alone: nothing in its directory changes, and no other process minds.
+//! Opens a database read-only, without modifying its directory or disturbing other processes.
 
 use std::path::Path;
 
@@ -18,33 +18,34 @@ use crate::{
     storage_engine::{StorageEngine, layout::Tip},
 };
 
-/// Memory for reading one record, in MiB.
+/// The memory needed to read a single record, in MiB.
 const TIP_MEMORY_MB: u64 = 32;
 
-/// The tables, and the log that a start would replay.
+/// A read-only storage engine and the log that startup would replay.
 pub(crate) struct ReadOnlyDatabase<T> {
     pub(crate) storage: T,
     pub(crate) log: Recovery,
 }
 
 impl<T: StorageEngine> ReadOnlyDatabase<T> {
-    /// `identity`: of the store that the log must be of.
+    /// Opens the database at `path`. Its log must belong to the store with this `identity`.
     pub(crate) fn open(path: &Path, identity: &str, memory_mb: u64) -> Result<Self, OpenError> {
         let storage = T::open_read_only(path, memory_mb)?;
-        // An unreadable position is damage of its own, and says nothing about the log.
+        // An unreadable position is a separate case of corruption and does not imply that the log
+        // is corrupt.
         let applied = stored_tip(&storage).unwrap_or_default().record;
         let log = Recovery::read(&path.join(WAL_DIR), identity, applied)
             .map_err(|error| file_error("the log", &error))?;
         Ok(Self { storage, log })
     }
 
-    /// Where the contents end once the log is replayed.
+    /// Returns the position that the data reaches after the log is replayed.
     pub(crate) fn applied_position(&self) -> Result<AppliedPosition, EngineError> {
         recover::position_after_replay(stored_tip(&self.storage)?, &self.log)
     }
 }
 
-/// Where the database in this directory ends. It has no log, as in a backup.
+/// Returns the position of a database that has no log, such as a backup.
 pub(crate) fn applied_position<T: StorageEngine>(
     path: &Path,
 ) -> Result<AppliedPosition, OpenError> {
@@ -53,25 +54,28 @@ pub(crate) fn applied_position<T: StorageEngine>(
         .map_err(|error| OpenError::Corrupt(error.to_string()))
 }
 
-/// The tip of the tables in this directory, whatever a log beside them has.
+/// Returns the tip of the storage engine in this directory, ignoring any log.
 pub(crate) fn tip<T: StorageEngine>(path: &Path) -> Result<Tip, OpenError> {
     stored_tip(&T::open_read_only(path, TIP_MEMORY_MB)?)
         .map_err(|error| OpenError::Corrupt(error.to_string()))
 }
 
-/// The access document in the storage engine files in this directory, if the store has one.
+/// Returns the access document from the storage engine files in this directory, if the store has
+/// one.
 pub(crate) fn access_document<T: StorageEngine>(path: &Path) -> Result<Option<Bytes>, OpenError> {
     read_stored_value(&T::open_read_only(path, TIP_MEMORY_MB)?, &Key::of_access_document())
         .map_err(|error| OpenError::Corrupt(error.to_string()))
 }
 
-/// When the store in a data directory that no process uses was last written, if that can be read.
+/// Returns the time of the last write to a data directory that is not in use, or `None` if it
+/// cannot be read.
 pub(crate) fn last_write<T: StorageEngine>(root: &Path) -> Option<Timestamp> {
     Some(open_current::<T>(root)?.applied_position().ok()?.position.stamp)
         .filter(|stamp| *stamp != Timestamp::ZERO)
 }
 
-/// The last record of a single node that is not running, and the revision after that record.
+/// Returns the last record of a standalone node that is not running, and the revision after that
+/// record.
 pub(crate) fn last_record<T: StorageEngine>(root: &Path) -> Option<(RecordId, Revision)> {
     let database = open_current::<T>(root)?;
     Some((database.log.last().0, database.applied_position().ok()?.position.revision))

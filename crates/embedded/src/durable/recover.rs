@@ -1,4 +1,5 @@
-//! Crash recovery: the tables are brought to the end of the log, or the start is refused where acknowledged writes are missing.
+//! Crash recovery. Replays the log into the storage engine, and fails startup if acknowledged
+//! writes are missing.
 
 use std::{path::Path, sync::Arc};
 
@@ -25,16 +26,17 @@ use crate::{
     write_back::write_set::FillLevel,
 };
 
-/// A database whose log was replayed.
+/// A database whose log has been replayed.
 pub(super) struct RecoveredDatabase<T> {
     pub(super) database: Database<T>,
     pub(super) log: Arc<LocalLog>,
-    /// Whether the end of its log could not be read, and was cut off.
+    /// Whether the log had an unreadable tail that was truncated.
     pub(super) was_truncated: bool,
 }
 
-/// Replays the log onto the current tables, which must then reach the mark unless the operator accepted a loss. Nothing is cut off the log,
-/// or appended to it, before it is known to be all there.
+/// Replays the log into the storage engine. The result must reach the high-water mark, unless the
+/// operator has accepted data loss. The log is not truncated or appended to until that check has
+/// passed.
 pub(super) fn recover<T: StorageEngine>(
     storage: T,
     context: &EngineContext,
@@ -95,12 +97,13 @@ fn check_no_loss(
     }
 }
 
-/// Adds to a refusal where the missing writes may still be.
+/// Extends an error about missing writes with a hint that the archive may have them.
 fn add_archive_hint(root: &Path, error: OpenError) -> OpenError {
     match (error, archive_retention::read(root)) {
         (OpenError::Incomplete(text), Some(ArchiveProgress { location: place, .. })) => {
             OpenError::Incomplete(format!(
-                "{text}. The archive may have them: `kvstore restore {place} --data-dir NEW_DIR`"
+                "{text}. The archive may contain the missing writes. To restore it, run `kvstore \
+                 restore {place} --data-dir NEW_DIR`"
             ))
         }
         (error, _) => error,
@@ -116,7 +119,7 @@ fn replay<T: StorageEngine>(database: &Database<T>, record: Record) -> Result<()
     Ok(())
 }
 
-/// Where a state ends once its log is replayed.
+/// Returns the position that the state at `tip` reaches after `log` is replayed.
 pub(crate) fn position_after_replay(
     tip: Tip,
     log: &Recovery,
@@ -131,9 +134,12 @@ fn log_truncation(log: &Recovery, quarantined: &Path, last: Position) {
     let Some(corruption) = log.corruption() else { return };
     let (quarantined, last_revision) = (quarantined.display(), last.revision.0);
     if corruption.has_later_records {
-        tracing::error!(%corruption, %quarantined, last_revision, "the log was cut where it was damaged, as the operator accepted; the rest is set aside");
+        tracing::error!(%corruption, %quarantined, last_revision, "truncated the log at the \
+            corrupt record because data loss was accepted; the rest of the log has been \
+            quarantined");
     } else {
         tracing::warn!(%corruption, %quarantined, last_revision,
-            "the log ended in a write that was cut off, as a crash leaves it before it is acknowledged; it is set aside");
+            "the log ended in a torn write, which is expected after a crash during an \
+             unacknowledged write; the torn write has been quarantined");
     }
 }

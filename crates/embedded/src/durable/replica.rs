@@ -1,4 +1,5 @@
-//! The engine as a replica: its records come from the log of a cluster, and its contents may come from another node.
+//! Lets the engine act as a replica, which applies records from the Raft log and can install a
+//! snapshot from another node.
 
 use std::{path::Path, sync::Arc};
 
@@ -26,7 +27,8 @@ impl<T: StorageEngine> DurableEngine<T> {
         self.context.directory.identity()
     }
 
-    /// Has a cluster begin with these data, under an id, once they are opened again. `origin`: their name in an archive until now.
+    /// Prepares the data to bootstrap a cluster under `id` the next time it is opened. `origin` is
+    /// the store's archive name up to now.
     pub fn bootstrap_cluster(&self, id: &str, origin: &str) -> Result<(), EngineError> {
         let database = self.database.load();
         database.write_back(WhenFull::Fail)?;

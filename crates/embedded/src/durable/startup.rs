@@ -1,4 +1,5 @@
-//! The start of a single node: it recovers the current database, refuses it where acknowledged writes are missing, and begins to mark new ones.
+//! Startup of a standalone node. Recovers the current database, fails if acknowledged writes are
+//! missing, and starts maintaining the high-water mark.
 
 use kvstore_storage::{OpenError, Position};
 
@@ -26,7 +27,8 @@ pub(super) fn start_standalone<T: StorageEngine>(
     {
         tracing::warn!(
             reason,
-            "no mark says how far acknowledged writes go, so it can't be told whether any are missing"
+            "there is no valid high-water mark, so startup cannot check whether acknowledged \
+             writes are missing"
         );
     }
     let (high_water_mark, accepts_loss) = (high_water_mark.ok(), mark::accepts_loss(root));
@@ -39,7 +41,7 @@ pub(super) fn start_standalone<T: StorageEngine>(
         path: root.to_owned(),
         reason: error.to_string(),
     };
-    // What crashes left is removed once the data were found sound.
+    // Delete leftovers from crashes only after the data is known to be intact.
     directory.mark_opened().map_err(unusable)?;
     let applied = database.applied_position();
     let lost = high_water_mark.and_then(|high_water_mark| high_water_mark.lost_until(applied));
@@ -47,7 +49,8 @@ pub(super) fn start_standalone<T: StorageEngine>(
         tracing::error!(
             last_acknowledged = lost.revision.0,
             last_revision = applied.position.revision.0,
-            "acknowledged writes are missing, and the start goes on without them, as it was told to"
+            "acknowledged writes are missing; starting without them because data loss was \
+             accepted"
         );
     }
     let floor = directory.lineage().revision_floor;
@@ -56,12 +59,12 @@ pub(super) fn start_standalone<T: StorageEngine>(
         .is_some_and(|at| (at.0 > 0 || floor.is_some()) && at == applied.position.revision);
     let skipped = match lost {
         Some(lost) => Some((lost, RESTORED_REVISIONS_SKIPPED)),
-        // The mark may be older than what was lost.
+        // The lost writes may extend past the high-water mark.
         None if accepts_loss || is_restored => Some((
             Position { revision: floor.unwrap_or_default(), ..Position::default() },
             RESTORED_REVISIONS_SKIPPED,
         )),
-        // What looks like a write that was cut off may have been acknowledged, and damaged since.
+        // What looks like a torn write may be an acknowledged write that was corrupted later.
         None => was_cut.then_some((Position::default(), TRUNCATED_REVISIONS_SKIPPED)),
     };
     if let Some((lost, revisions)) = skipped {
@@ -71,10 +74,10 @@ pub(super) fn start_standalone<T: StorageEngine>(
         database.delete_access_document().map_err(startup_error)?;
     }
     if accepts_loss {
-        // It counts for one start, so it goes before anything is served.
+        // The acceptance is valid for one startup only, so delete it before serving requests.
         mark::clear_accepted_loss(root).map_err(unusable)?;
     }
-    // Data can be served without a mark.
+    // A failure to write the high-water mark does not prevent serving the data.
     match HighWaterMark::create(root, directory.identity(), &path, database.applied_position()) {
         Ok(mark) => log.set_high_water_mark(mark),
         Err(error) => mark::log_write_failure(&error),

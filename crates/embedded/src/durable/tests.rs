@@ -1,4 +1,4 @@
-//! The engine while its log is held, as during a sync that takes long.
+//! Tests the engine under concurrency, for example while a slow sync holds the log lock.
 
 mod blocked_write_back;
 mod install;
@@ -12,7 +12,8 @@ use std::{
 use super::*;
 use crate::{replica::Replica as _, rocksdb::RocksEngine};
 
-/// A health check waited for a sync of the log, on an async worker, and with it all other requests.
+/// Health checks run on an async worker, so waiting for a log sync would block all other requests
+/// on that worker.
 #[test]
 fn health_queries_do_not_wait_for_log_sync() {
     let dir = tempfile::TempDir::new().expect("a directory");
@@ -31,18 +32,19 @@ fn health_queries_do_not_wait_for_log_sync() {
             shared_engine.stats(),
             feed,
         );
-        reply.send(results.0.is_some()).expect("somebody waits");
+        reply.send(results.0.is_some()).expect("the test should still be waiting");
     };
     let (mut query, mut received, mut query_thread) = (Some(query), None, None);
     database.log.during_sync(&mut || {
         query_thread = query.take().map(std::thread::spawn);
         received = Some(receiver.recv_timeout(Duration::from_secs(30)));
     });
-    query_thread.expect("a thread").join().expect("it ends");
-    assert_eq!(received, Some(Ok(true)), "it waited for the log");
+    query_thread.expect("a thread").join().expect("the thread should finish");
+    assert_eq!(received, Some(Ok(true)), "the health queries should not wait for the log");
 }
 
-/// RocksDB gave a copy without the last write, where another copy was being made.
+/// A RocksDB checkpoint can miss the last write if another checkpoint is being created at the same
+/// time.
 #[test]
 fn concurrent_checkpoints_contain_all_applied_writes() {
     let dir = tempfile::TempDir::new().expect("a directory");
@@ -56,16 +58,18 @@ fn concurrent_checkpoints_contain_all_applied_writes() {
                     let applied = {
                         let _guard = applying.lock();
                         let next = RecordId { number: engine.applied().number + 1, incarnation: 1 };
-                        engine.apply_next(next, &engine.noop_record()).expect("it is applied");
+                        engine
+                            .apply_next(next, &engine.noop_record())
+                            .expect("the record should be applied");
                         next
                     };
                     let checkpoint = dir.join(format!("copy-{thread}-{checkpoint}"));
-                    engine.checkpoint(&checkpoint).expect("a copy");
+                    engine.checkpoint(&checkpoint).expect("a checkpoint");
                     let (found, _) =
-                        engine.inspect_snapshot(&checkpoint, "").expect("a whole copy");
+                        engine.inspect_snapshot(&checkpoint, "").expect("a complete checkpoint");
                     assert!(
                         found.number >= applied.number,
-                        "it ends at {found:?}, and {applied:?} was there"
+                        "the checkpoint ends at {found:?}, but {applied:?} had been applied"
                     );
                 }
             });

@@ -1,4 +1,5 @@
-//! Verification of a checkpoint: every row of its tables is read, so that the engine compares its checksums. It does not know what rows mean.
+//! Verifies a checkpoint by reading every row, which makes the storage engine check its checksums.
+//! The rows are not interpreted.
 
 use std::{ops::ControlFlow, path::Path};
 
@@ -7,14 +8,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::storage_engine::{ReadMode, Span, StorageEngine, Table};
 
-/// It runs beside a serving node, and caches next to nothing.
+/// Verification runs while the node serves requests, so it uses very little cache.
 const MEMORY_MB: u64 = 32;
 
-/// Reads the database in a directory to its end. Nothing in the directory changes.
+/// Reads the entire database in a directory without modifying it.
 ///
 /// # Errors
-/// [`EngineError::Corrupt`] for wrong bytes; [`EngineError::Read`] where it can't be read, or is
-/// cancelled.
+/// Returns [`EngineError::Corrupt`] if the data is corrupt, and [`EngineError::Read`] if it cannot
+/// be read or the check is canceled.
 pub(super) fn verify<T: StorageEngine>(
     path: &Path,
     cancel: &CancellationToken,
@@ -25,7 +26,7 @@ pub(super) fn verify<T: StorageEngine>(
     })?;
     let visit = |_: &[u8], _: &[u8]| {
         if cancel.is_cancelled() {
-            Err(EngineError::Read("the check was cancelled".into()))
+            Err(EngineError::Read("the check was canceled".into()))
         } else {
             Ok(ControlFlow::<()>::Continue(()))
         }

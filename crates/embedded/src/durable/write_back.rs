@@ -1,8 +1,11 @@
-//! Write-back: what is durable in the log is served from the entry cache, and written to the tables a moment later, many records at once.
+//! Write-back. Once a write is durable in the log, it is served from the entry cache. Shortly
+//! afterward it is written to the storage engine, together with many other records.
 //!
-//! Pages and reads of several keys need all of it in the tables. So such a reader has it written first, and for a while after that each
-//! record is written as it comes: pages are as fast as without write-back. Where the tables take no writes, as on a full disk or after
-//! damage, readers get an overlay of what they lack.
+//! Range scans and multi-key reads need all data to be in the storage engine, so they trigger a
+//! write-back first. For a short time after such a read, each record is written through
+//! immediately, which keeps scans as fast as they would be without write-back. If the storage
+//! engine rejects writes, for example because of a full disk or corruption, readers get an overlay
+//! of the dirty data instead.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -23,26 +26,27 @@ use crate::{
     },
 };
 
-/// For how long after a page the next ones are expected.
+/// How long after a scan further scans are expected.
 const SCAN_WINDOW: Duration = Duration::from_millis(500);
 
-/// How long a reader waits for a write that is under way.
+/// How long a reader waits for a write-back that is in progress.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Of the thread that writes back, above that of the others.
+/// How much the write-back thread raises its nice value.
 const NICENESS: i32 = 5;
 
-/// What to do with records that a full disk has no room for.
+/// What write-back does if the disk is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WhenFull {
-    /// Wait until the tables take writes again.
+    /// Wait until the storage engine accepts writes again.
     Wait,
-    /// Fail: the write-back thread does the waiting, or a start makes room and begins again.
+    /// Return an error. Either the write-back thread waits instead, or startup frees space and
+    /// retries.
     Fail,
 }
 
 impl<T: StorageEngine> Database<T> {
-    /// Writes all to the tables that they lack.
+    /// Writes all dirty data to the storage engine.
     pub(crate) fn write_back(&self, when_full: WhenFull) -> Result<(), EngineError> {
         let until = self.tip().record.number;
         while self.written_back.load(Ordering::Acquire) < until {
@@ -51,14 +55,16 @@ impl<T: StorageEngine> Database<T> {
         Ok(())
     }
 
-    /// The same without a wait for a full disk. `false` where the tables still lack something.
+    /// Like [`Self::write_back`], but does not wait on a full disk. Returns `false` if dirty data
+    /// remains.
     pub(crate) fn try_write_back(&self) -> bool {
         self.storage.corruption().is_none()
             && self.full_disk.blocking_reason().is_none()
             && self.write_back(WhenFull::Fail).is_ok()
     }
 
-    /// Has the thread write what waits, and lets it get on where it is behind.
+    /// Wakes the write-back thread. If that thread has fallen behind, first finishes the pending
+    /// write set, which applies backpressure.
     pub(crate) fn write_back_later(&self) -> Result<(), EngineError> {
         let fill = self.dirty.lock().fill_level(self.dirty_bytes_max);
         if fill == FillLevel::Behind {
@@ -78,7 +84,9 @@ impl<T: StorageEngine> Database<T> {
             WhenFull::Fail => self.write_back_lock.try_lock_for(LOCK_TIMEOUT),
         };
         let Some(_guard) = guard else {
-            return Err(EngineError::NoSpace("earlier writes still wait to be applied".into()));
+            return Err(EngineError::NoSpace(
+                "earlier writes are still waiting to be applied".into(),
+            ));
         };
         let Some(dirty) = choose(&mut self.dirty.lock()) else { return Ok(()) };
         self.put_dirty(&dirty, when_full)?;
@@ -90,7 +98,8 @@ impl<T: StorageEngine> Database<T> {
         Ok(())
     }
 
-    /// The tables may refuse what is in the log: a flush that began meanwhile may have met a full disk.
+    /// Writes a set of dirty data. The storage engine can reject data that is already logged,
+    /// because a concurrent flush may have run out of disk space.
     fn put_dirty(&self, dirty: &WriteSet, when_full: WhenFull) -> Result<(), EngineError> {
         let mut is_waiting = false;
         loop {
@@ -108,16 +117,20 @@ impl<T: StorageEngine> Database<T> {
                 self.free_disk_space();
                 tracing::error!(
                     reason,
-                    "a write is in the log, and waits for room on the disk; until it is applied, others are refused"
+                    "a logged write is waiting for disk space; other writes are rejected until it \
+                     has been applied"
                 );
             }
             if !self.full_disk.wait(&reason) || self.is_stuck() {
-                return Err(EngineError::NoSpace(format!("{reason}; the next start applies it")));
+                return Err(EngineError::NoSpace(format!(
+                    "{reason}; the write will be applied at the next startup"
+                )));
             }
         }
     }
 
-    /// A snapshot of all that was applied, and what the tables lack of it where they take no writes.
+    /// Returns a snapshot of all applied writes. If the storage engine rejects writes, the overlay
+    /// contains the dirty data that the snapshot lacks.
     pub(crate) fn snapshot(
         &self,
         tier: ReadTier,
@@ -132,7 +145,8 @@ impl<T: StorageEngine> Database<T> {
         if self.try_write_back() {
             return Ok((self.storage.snapshot(), Overlay::new()));
         }
-        // Nothing can be written and forgotten between the two.
+        // Holding the lock prevents data from leaving the dirty queue between taking the snapshot
+        // and building the overlay.
         let dirty = self.dirty.lock();
         Ok((self.storage.snapshot(), dirty.overlay()))
     }
@@ -154,7 +168,7 @@ impl WriteBack {
     ) -> std::io::Result<Self> {
         let (database, thread_signal) = (Arc::clone(database), Arc::clone(signal));
         let work = move || {
-            // Requests come first. Where it falls behind, writers lend a hand.
+            // Requests have priority. If this thread falls behind, writers do some of its work.
             let _ = rustix::process::nice(NICENESS);
             let mut is_logged = false;
             while thread_signal.wait() {
@@ -162,7 +176,8 @@ impl WriteBack {
                 if let Err(error) = &written
                     && !is_logged
                 {
-                    tracing::warn!(%error, "writes that are in the log could not be put into tables; they are served from memory");
+                    tracing::warn!(%error, "logged writes could not be written to the storage \
+                        engine, so they are served from memory");
                 }
                 is_logged = written.is_err();
             }
@@ -176,7 +191,7 @@ impl Drop for WriteBack {
     fn drop(&mut self) {
         self.signal.stop();
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the write-back panicked");
+            tracing::error!("the write-back thread panicked");
         }
     }
 }

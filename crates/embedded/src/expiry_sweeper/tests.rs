@@ -1,4 +1,4 @@
-//! The expiry sweeper's work step by step, on a machine whose clock is set by the test.
+//! Tests the expiry sweeper step by step with a simulated clock.
 
 use kvstore_storage::MemoryPlan;
 use kvstore_types::{
@@ -17,7 +17,7 @@ use crate::{
 const START: Timestamp = Timestamp::from_micros(1_795_000_000_000_000);
 const HOUR: i64 = 3_600;
 
-/// A store between a start and a stop, without the thread that keeps its house.
+/// A running store whose sweeper is driven by the test instead of a thread.
 struct SweeperHarness<E> {
     engine: Arc<E>,
     time: Arc<StoreClock>,
@@ -28,7 +28,7 @@ struct SweeperHarness<E> {
 impl<E: Engine> SweeperHarness<E> {
     fn open(engine: &Arc<E>, clock: &Arc<SimulatedClock>) -> Self {
         let (time, discipline) =
-            StoreClock::start(&**engine, clock.clone()).expect("what is known of the clock");
+            StoreClock::start(&**engine, clock.clone()).expect("the saved clock state");
         let time = Arc::new(time);
         let committer =
             Arc::new(Committer::start(Arc::clone(engine), Arc::clone(&time)).expect("a thread"));
@@ -58,10 +58,10 @@ impl<E: Engine> SweeperHarness<E> {
     }
 
     fn sweep(&mut self) {
-        self.sweeper.run_maintenance(Duration::ZERO).expect("the store is there");
+        self.sweeper.run_maintenance(Duration::ZERO).expect("the store should be running");
     }
 
-    /// Entries that can expire and are stored still.
+    /// Returns the number of stored entries that have a TTL.
     fn stored(&self) -> usize {
         self.engine
             .expired_entries(None, START.plus_seconds(1_000_000_000), usize::MAX)
@@ -74,7 +74,7 @@ fn one(key: &str) -> impl Iterator<Item = String> {
     std::iter::once(key.to_owned())
 }
 
-/// They were deleted within a second of such a start. At the next, with the right clock, nothing expired for as long as the clock had been ahead.
+/// A wrong clock at one startup must not delete entries or stop expiry after the next startup.
 #[tokio::test]
 async fn clock_that_is_ahead_at_startup_deletes_nothing() {
     let engine = Arc::new(MemoryEngine::default());
@@ -85,25 +85,25 @@ async fn clock_that_is_ahead_at_startup_deletes_nothing() {
     harness.put(one("short"), 1).await;
     ahead.advance(60);
     harness.sweep();
-    assert!(!harness.is_visible("session"), "by this clock it has expired");
-    assert_eq!(harness.stored(), 1, "what was written by this clock goes by it");
+    assert!(!harness.is_visible("session"), "the entry has expired according to this clock");
+    assert_eq!(harness.stored(), 1, "an entry written under this clock should be deleted by it");
 
     let correct = SimulatedClock::at(START.plus_seconds(120));
     let mut harness = SweeperHarness::open(&engine, &correct);
-    assert!(harness.is_visible("session"), "it has eight minutes left");
+    assert!(harness.is_visible("session"), "the entry has eight minutes left");
     harness.put(one("short"), 5).await;
     correct.advance(6);
-    assert!(!harness.is_visible("short"), "time does not stand still");
+    assert!(!harness.is_visible("short"), "the store clock should keep running");
     correct.advance(600);
     harness.sweep();
     assert_eq!(
         (harness.is_visible("session"), harness.stored()),
         (false, 0),
-        "and it ends at its time"
+        "the entry should expire on time"
     );
 }
 
-/// A hardware clock in local time is taken for UTC until the network is there.
+/// This happens when a hardware clock in local time is read as UTC until the network comes up.
 #[tokio::test]
 async fn clock_correction_after_startup_restores_hidden_entries() {
     let engine = Arc::new(MemoryEngine::default());
@@ -141,7 +141,7 @@ fn rocks(dir: &std::path::Path) -> Arc<RocksEngine> {
     Arc::new(RocksEngine::open(&config).expect("a new store"))
 }
 
-/// A thousand went in a second, however many came.
+/// A fixed deletion rate would fall behind under a heavy write load.
 #[tokio::test]
 async fn sweeper_keeps_up_with_the_write_rate() {
     const BATCH_SIZE: usize = 2_000;
@@ -151,16 +151,16 @@ async fn sweeper_keeps_up_with_the_write_rate() {
     for round in 0..10 {
         harness.put((0..BATCH_SIZE).map(|number| format!("{round}-{number}")), 1).await;
         clock.advance(2);
-        harness.sweeper.reclaim().expect("the store is there").expect("a turn");
+        harness.sweeper.reclaim().expect("the store should be running").expect("a sweep");
         assert_eq!(
             harness.stored(),
             0,
-            "one turn in round {round} removes what came since the turn before"
+            "one pass in round {round} should delete everything written since the previous pass"
         );
     }
 }
 
-/// Each search for expired entries went through all that had been deleted before.
+/// A search for expired entries must not scan the tombstones left by earlier deletions.
 #[tokio::test]
 async fn search_does_not_revisit_deleted_entries() {
     let dir = tempfile::TempDir::new().expect("a directory");
@@ -183,7 +183,7 @@ async fn search_does_not_revisit_deleted_entries() {
     assert_eq!(deletes_skipped_by(search), 0);
 }
 
-/// Such pages kept an async worker for up to 100 ms each, and all other requests on it waited.
+/// Such a page can take up to 100 ms, which would block all other requests on the worker.
 #[tokio::test]
 async fn page_over_many_expired_entries_is_not_read_on_async_worker() {
     let dir = tempfile::TempDir::new().expect("a directory");

@@ -1,9 +1,8 @@
-//! `ArchiveRetention`: the part of the log that stays on disk because the archive lacks it, and the
-//! limits of that.
+//! Retains log records on disk until they have been archived, within size limits.
 //!
-//! The file `ARCHIVE` has the last archived record and the place: a start purges the log before it
-//! could ask the storage. It may be behind the archive, never ahead. This module must not know what
-//! a place is.
+//! The `ARCHIVE` file stores the archive location and the last archived record, because startup
+//! purges the log before it can contact the archive. The file may lag behind the archive but is
+//! never ahead of it. This module treats the location as an opaque string.
 
 use std::{
     fs, io,
@@ -28,20 +27,20 @@ const FORMAT: &str = "kvstore archive 1\n";
 pub(crate) struct ArchiveRetention {
     file: PathBuf,
     progress: Mutex<Option<ArchiveProgress>>,
-    /// Later records are held.
+    /// Records after this one are retained.
     after: AtomicU64,
     bytes_max: u64,
     space: FreeSpaceMonitor,
 }
 
-/// What the file says.
+/// The contents of the `ARCHIVE` file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ArchiveProgress {
     pub(crate) location: String,
     pub(crate) archived: Option<RecordId>,
 }
 
-/// What is held at one moment.
+/// A snapshot of the current retention state.
 #[derive(Debug, Clone, Copy)]
 pub struct RetainedLog {
     pub after: u64,
@@ -49,16 +48,18 @@ pub struct RetainedLog {
 }
 
 impl RetainedLog {
-    /// Whether a file is held that ends with this record, and is followed by so many bytes.
-    /// `available_bytes`: how large the log could be before the disk is down to its floor. The
-    /// other half of that is left to the tables.
+    /// Returns whether to retain a log file that ends with record `last` and is followed by
+    /// `later_bytes` of log. `available_bytes` is the size to which the log could grow before
+    /// reaching the free-space threshold. The log may use half of that, which leaves the other half
+    /// for the storage engine.
     pub fn retains(self, last: u64, later_bytes: u64, available_bytes: u64) -> bool {
         last > self.after && later_bytes < self.bytes_max.min(available_bytes / 2)
     }
 }
 
 impl ArchiveRetention {
-    /// The hold of a store with an archive. Without a readable note it is on the whole log.
+    /// Returns `None` if the store has no archive. If the `ARCHIVE` file is missing or unreadable,
+    /// the entire log is retained.
     pub(crate) fn open(config: &EmbeddedConfig) -> Option<Self> {
         let (bytes_max, file) = (config.archive_retention_bytes?, config.data_dir.join(FILE));
         let progress = read(&config.data_dir);
@@ -92,7 +93,8 @@ impl ArchiveRetention {
         RetainedLog { after: self.after.load(Ordering::Relaxed), bytes_max: self.bytes_max }
     }
 
-    /// The last record of a single node's log that may be purged, on a disk that is missing so many bytes.
+    /// Returns the last record of a standalone node's log that may be purged, given that
+    /// `missing_bytes` of disk space must be freed.
     pub(crate) fn purgeable_until(&self, segments: &[ClosedSegment], missing_bytes: u64) -> u64 {
         let (retained, all_bytes) =
             (self.retained(), segments.iter().map(|segment| segment.bytes).sum::<u64>());
@@ -116,13 +118,14 @@ impl ArchiveRetention {
     }
 }
 
-/// Removes the note of a store that was opened without an archive, so that the next start with one asks the storage.
+/// Deletes the `ARCHIVE` file of a store that was opened without an archive, so that the next
+/// startup with an archive queries the archive itself.
 pub(crate) fn remove_progress_file(root: &Path) {
-    // One that stays holds nothing meanwhile.
+    // A leftover file has no effect while archiving is disabled.
     let _ = remove_if_exists(&root.join(FILE));
 }
 
-/// The note in a data directory, if there is a readable one.
+/// Reads the `ARCHIVE` file. Returns `None` if it is missing or unreadable.
 pub(crate) fn read(root: &Path) -> Option<ArchiveProgress> {
     let text = fs::read_to_string(root.join(FILE)).ok()?;
     let (record, location) = text

@@ -1,8 +1,9 @@
-//! `ChangeFeed`: what listeners read of the log, each from a place of its own.
+//! The change feed, which lets each watcher read the log from its own cursor.
 //!
-//! There is no queue of changes for a listener: its cursor says up to where it has read. Those who keep up are served from memory
-//! (`latest.rs`), others from the log's files. Who has read everything is woken by a change that it waits for, and told then which records
-//! are for it (`waiters.rs`). Only what is applied is shown, and batches whole.
+//! There are no per-watcher queues, because the cursor records how far a watcher has read. Watchers
+//! that keep up are served from memory (`latest.rs`), and the others from the log files. A watcher
+//! that has read everything sleeps until a matching change arrives, and then learns which records
+//! match (`waiters.rs`). The feed contains only applied changes and never splits a batch.
 
 mod applied;
 pub(crate) mod history;
@@ -42,7 +43,7 @@ use crate::{
     mutant,
 };
 
-/// The changes of one log.
+/// The change feed of one log.
 pub struct ChangeFeed {
     budget: Budget,
     history: Arc<dyn History>,
@@ -50,50 +51,52 @@ pub struct ChangeFeed {
     opened_at: RecordId,
 }
 
-/// The records of a history that are known to be applied.
+/// The range of records that are known to be applied.
 pub(crate) struct ReadableRange {
     pub(crate) after: u64,
     pub(crate) end: FeedCursor,
 }
 
-/// The end of what is applied.
+/// The state at the end of the applied log.
 struct FeedTail {
     end: FeedCursor,
-    /// The last record that came with a copy. What the log has up to there may never have been committed.
+    /// The last record covered by an installed Raft snapshot. Local log entries up to this point
+    /// may never have been committed.
     snapshot_record: u64,
     latest: LatestRecords,
     waiters: FeedWaiters,
 }
 
-/// A listener that has read everything. It is forgotten once this is dropped.
+/// The registration of a watcher that has read everything. Dropping it unregisters the watcher.
 pub(crate) struct WatchRegistration {
     feed: Arc<ChangeFeed>,
     prefix: Box<str>,
     id: u64,
-    /// The end when the wait began.
+    /// The end of the feed when the wait began.
     since: FeedCursor,
     woken: oneshot::Receiver<Wakeup>,
 }
 
 impl WatchRegistration {
-    /// Waits until there is something for it. After the deadline, or where there will be nothing any more, the place up to which there was
-    /// nothing is the error.
+    /// Waits for a matching change. If the deadline passes or the feed closes, returns `Err` with
+    /// the cursor up to which nothing matched.
     pub(crate) async fn wait_until(
         &mut self,
         deadline: tokio::time::Instant,
     ) -> Result<Wakeup, FeedCursor> {
         if let Ok(woken) = tokio::time::timeout_at(deadline, &mut self.woken).await {
-            // A closed feed wakes no listener, and may still be given records.
+            // A closed feed may still receive records without waking anyone, so the cursor must not
+            // advance.
             return woken.map_err(|_| self.since);
         }
-        // Nobody wakes it while the tail is held.
+        // The watcher cannot be woken while this lock is held.
         let tail = self.feed.tail.read();
         self.woken.try_recv().map_err(|error| {
             if error == oneshot::error::TryRecvError::Empty { tail.end } else { self.since }
         })
     }
 
-    /// What there is for it, once it was woken.
+    /// Returns the positions of the matching records after the watcher has been woken.
     pub(crate) fn matches(self) -> MatchingRecords {
         let tail = self.feed.tail.read();
         tail.waiters.matches(&self.prefix, self.id, tail.end).unwrap_or_default()
@@ -107,7 +110,7 @@ impl Drop for WatchRegistration {
 }
 
 impl ChangeFeed {
-    /// The feed of a write-ahead log whose records are all applied.
+    /// Creates the feed for a write-ahead log whose records have all been applied.
     pub(crate) fn from_wal(
         identity: &str,
         database: &Path,
@@ -115,7 +118,7 @@ impl ChangeFeed {
         budget: Budget,
     ) -> Self {
         let (last, LogOffset { segment, offset }) = (log.last(), log.end());
-        // An import replaces the database of a store, and with it the history.
+        // Include the database name, because replacing a store's database starts a new history.
         let name = database.file_name().unwrap_or_default().as_encoded_bytes();
         let store = crc32c::crc32c_append(crc32c::crc32c(identity.as_bytes()), name);
         let end = FeedCursor {
@@ -128,7 +131,7 @@ impl ChangeFeed {
         Self::new(Arc::new(log.reader()), end, budget)
     }
 
-    /// The feed of a history that is applied up to `end`.
+    /// Creates the feed for a log that has been applied up to `end`.
     pub fn new(history: Arc<dyn History>, end: FeedCursor, budget: Budget) -> Self {
         let tail = FeedTail {
             end,
@@ -144,9 +147,9 @@ impl ChangeFeed {
         }
     }
 
-    /// Shows a record, once it is applied.
+    /// Publishes a record that has been applied.
     pub fn publish(&self, id: RecordId, changes: &CommitRecord, next: LogOffset) {
-        // One thread writes, so the end stays where it is meanwhile.
+        // Only one thread publishes, so the end cannot move between the two lock acquisitions.
         let (before, is_wanted, record_bytes_max) = {
             let tail = self.tail.read();
             (
@@ -170,23 +173,24 @@ impl ChangeFeed {
         tail.waiters.wake(changes.keys.iter().map(|change| change.key.as_str()), before);
     }
 
-    /// The place after all that is applied.
+    /// Returns the cursor after the last applied record.
     pub fn end(&self) -> FeedCursor {
         self.tail.read().end
     }
 
-    /// The last record when the log was opened.
+    /// Returns the record that was last in the log when it was opened.
     pub(crate) const fn opened_at(&self) -> RecordId {
         self.opened_at
     }
 
-    /// The log itself, for a reader of whole records.
+    /// Returns the underlying log and its readable range, for callers that read entire records.
     pub(crate) fn history(&self) -> (&dyn History, ReadableRange) {
         let tail = self.tail.read();
         (&*self.history, ReadableRange { after: tail.snapshot_record, end: tail.end })
     }
 
-    /// Goes on after a copy from another node. The changes in between are unknown: every earlier cursor ends, also that of a waiting listener.
+    /// Restarts the feed after a Raft snapshot was installed. The changes that the snapshot covers
+    /// are unknown, so all earlier cursors become invalid, including those of waiting watchers.
     pub fn restart(&self, id: RecordId) {
         let mut tail = self.tail.write();
         if !mutant::is("listeners-sleep-through-a-copy") {
@@ -203,17 +207,18 @@ impl ChangeFeed {
         self.tail.write().snapshot_record = record;
     }
 
-    /// Has cursors carry what tells this history from others, once that is known.
+    /// Sets the store ID that cursors carry to identify this history.
     pub fn set_store_id(&self, store: u32) {
         self.tail.write().end.store = store;
     }
 
-    /// Lets those who wait go: there will be nothing new.
+    /// Releases all waiting watchers because the feed is shutting down.
     pub fn close(&self) {
         self.tail.write().waiters.close();
     }
 
-    /// Lets a listener wait that has read up to its place. `None` where there is more to read.
+    /// Registers a watcher that has read everything. Returns `None` if there are records after its
+    /// cursor.
     pub(crate) fn wait(self: &Arc<Self>, query: &FeedQuery) -> Option<WatchRegistration> {
         let mut tail = self.tail.write();
         if tail.end.record != query.after.record {
@@ -229,10 +234,12 @@ impl ChangeFeed {
         })
     }
 
-    /// CommitRecord after a place. What was found before spares looking for them.
+    /// Reads the changes after the query's cursor. `matches` lets the read skip records that are
+    /// known not to match.
     ///
     /// # Errors
-    /// [`EngineError::Purged`] where the place is not in the log any more, or never was; a read failed, or would block.
+    /// Returns [`EngineError::Purged`] if the cursor is no longer in the log or never was. Also
+    /// fails if a read fails or would block.
     pub fn read(
         &self,
         query: &FeedQuery,
@@ -279,7 +286,7 @@ impl ChangeFeed {
                 continue;
             }
             next = match page.add_record(&next, self.latest(next.record + 1)) {
-                // What was read before is an answer.
+                // Return the events that were already read.
                 Err(EngineError::WouldBlock | EngineError::OutOfMemory)
                     if !page.events.is_empty() =>
                 {
@@ -288,7 +295,8 @@ impl ChangeFeed {
                 result => result?,
             };
         }
-        // The same place, also where the log goes on in another file.
+        // Use the canonical end cursor, which differs from `next` if the log continues in a new
+        // file.
         let next = if next.record == end.record { end } else { next };
         Ok(Reserved {
             value: FeedPage { events: page.events, next },
@@ -296,10 +304,11 @@ impl ChangeFeed {
         })
     }
 
-    /// A record that is kept in memory.
+    /// Returns a record if it is cached in memory.
     fn latest(&self, number: u64) -> Option<Arc<AppliedRecord>> {
         let tail = self.tail.read();
-        // To say it each time would have all readers take turns.
+        // Renew only occasionally, because renewing takes the write lock and would serialize all
+        // readers.
         let is_wanted = tail.latest.are_wanted(true);
         let latest = tail.latest.get(number);
         drop(tail);

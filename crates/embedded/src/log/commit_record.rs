@@ -1,7 +1,9 @@
-//! `CommitRecord`: what a commit group did. The log keeps it, and a state applies it.
+//! A `CommitRecord` describes the effects of a commit group. It is stored in the log and applied to
+//! the state.
 //!
-//! It holds effects and no requests, so nothing is decided when it is applied: no condition, no clock, no limit, no read. Replay is fast,
-//! and two versions of the program can't come to different states.
+//! The record contains effects instead of requests, so applying it involves no conditions, clocks,
+//! limits or reads. This makes replay fast and guarantees that different versions of the program
+//! reach the same state.
 
 mod codec;
 #[cfg(test)]
@@ -12,49 +14,51 @@ use kvstore_types::{Header, IdempotencyKey, IdempotencyRecord, Key, Revision, Ti
 
 pub(crate) use self::codec::add_values;
 
-/// Larger values are stored out of line, apart from their entries. It is a part of the format: an entry is deleted with the value that lies
-/// where this says.
+/// Values larger than this are stored out of line, separately from their entries. This limit is
+/// part of the storage format, because deletes use it to locate the value.
 pub(crate) const INLINE_BYTES_MAX: u64 = 4 << 10;
 
-/// Whether a value of this length is stored out of line.
+/// Returns whether a value of this length is stored out of line.
 pub(crate) const fn is_out_of_line(value_len: u64) -> bool {
     value_len > INLINE_BYTES_MAX
 }
 
-/// The bytes that an idempotency record takes, with its place in the queue by age: both keys have a byte before them, one has a stamp.
+/// Returns the stored size of an idempotency record and its entry in the eviction queue. Both keys
+/// have a one-byte prefix, and the queue key also has an eight-byte timestamp.
 pub(crate) fn request_bytes(key: &str, record_len: usize) -> u32 {
     u32::try_from(2 * key.len() + 10 + record_len).unwrap_or(u32::MAX)
 }
 
-/// What a group of writes did.
+/// The effects of a commit group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CommitRecord {
-    /// Where the store stands after it.
+    /// The position of the store after this record.
     pub position: Position,
-    /// The bytes that all idempotency records take after it.
+    /// The total size of all idempotency records after this record.
     pub request_bytes: u64,
-    /// Batches one after the other; a key that several of them changed is there as often.
+    /// The key changes in batch order. A key appears once for each batch that changed it.
     pub keys: Vec<KeyChange>,
     pub requests: Vec<RequestChange>,
-    /// Values that are kept beside the data, by their names.
+    /// Named metadata values to store.
     pub meta: Vec<(String, Vec<u8>)>,
 }
 
-/// What became of a key.
+/// A change to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyChange {
     pub key: Key,
-    /// What was stored under it, also if it had expired: its value and its place in the index by expiry must go.
+    /// The previous entry, even if it had expired, so that its value and its expiry index entry can
+    /// be deleted.
     pub before: Option<PreviousEntry>,
     pub after: NewState,
 }
 
-/// As much of an entry as finds all that is stored of it.
+/// The fields of an entry that are needed to locate all of its stored data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PreviousEntry {
     pub(crate) revision: Revision,
     pub(crate) expires_at: Option<Timestamp>,
-    /// Whether its value lies apart from its record.
+    /// Whether the value is stored separately from the entry's record.
     pub(crate) is_out_of_line: bool,
 }
 
@@ -62,23 +66,24 @@ pub struct PreviousEntry {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NewState {
     Put(Header, Value),
-    /// Deleted by the batch of this revision.
+    /// Deleted by the batch with this revision.
     Deleted(Revision),
-    /// Removed once it had expired: no batch did it.
+    /// Deleted by the expiry sweeper instead of a batch.
     Expired,
 }
 
-/// What became of an idempotency record.
+/// A change to an idempotency record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestChange {
-    /// It is kept, in place of one that had ended.
+    /// The record is stored. `replaced` is the timestamp of the expired record that it replaces, if
+    /// any.
     Inserted { key: IdempotencyKey, record: IdempotencyRecord, replaced: Option<Timestamp> },
-    /// It is gone: its time was over, or there were too many.
+    /// The record is deleted because it expired or the size limit was exceeded.
     Evicted { key: IdempotencyKey, stamp: Timestamp },
 }
 
 impl CommitRecord {
-    /// When the first of the entries that it puts expires, if one does.
+    /// Returns the earliest expiry time among the entries that this record writes.
     pub fn first_expiry(&self) -> Option<Timestamp> {
         let expiry = |change: &KeyChange| {
             if let NewState::Put(header, _) = &change.after { header.expires_at } else { None }
@@ -86,7 +91,7 @@ impl CommitRecord {
         self.keys.iter().filter_map(expiry).min()
     }
 
-    /// Whether nothing but the position is told.
+    /// Returns whether the record changes nothing except the position.
     pub(crate) const fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.requests.is_empty() && self.meta.is_empty()
     }

@@ -1,4 +1,4 @@
-//! `LocalLog`: the commit log of a single node, which is its write-ahead log.
+//! The commit log of a standalone node, backed by its write-ahead log.
 
 use std::sync::{Arc, OnceLock};
 
@@ -19,11 +19,11 @@ use crate::{config::ChangeRetention, state::State};
 
 /// The log of one database.
 pub(crate) struct LocalLog {
-    /// Held while a record is synced, so nothing that an async worker calls may take it.
+    /// Held during a sync, so code that runs on an async worker must never acquire it.
     wal: Mutex<WriteAheadLog>,
     stats: Arc<LogStats>,
     feed: Arc<ChangeFeed>,
-    /// Set once what was recovered is served.
+    /// Set when recovery is complete.
     mark: OnceLock<HighWaterMark>,
     archive: Option<Arc<ArchiveRetention>>,
 }
@@ -43,9 +43,9 @@ impl LocalLog {
         }
     }
 
-    /// Notes from now on how far acknowledged writes go.
+    /// Starts recording acknowledged writes in the high-water mark.
     pub(crate) fn set_high_water_mark(&self, mark: HighWaterMark) {
-        // It is done once.
+        // This method is called only once, so `set` cannot fail.
         let _ = self.mark.set(mark);
     }
 

@@ -1,12 +1,12 @@
-//! `CommitLog`: makes what a commit group did durable, in the one order in which every state applies it.
+//! The [`CommitLog`] trait makes the result of each commit group durable and defines the order in
+//! which records are applied.
 //!
-//! ```text
-//! commit/  evaluates a group against a State: a CommitRecord
-//!   -> log/    the record becomes durable, is applied to the State, and is shown to listeners (change_feed.rs)
-//!     -> State   (state.rs) <- durable/
-//! ```
+//! 1. `commit/` evaluates a group against a `State` and produces a `CommitRecord`.
+//! 2. The commit log makes the record durable and applies it to the `State` (`state.rs`), which
+//!    `durable/` implements.
+//! 3. The change feed (`change_feed.rs`) publishes the record to watchers.
 //!
-//! On one node the order is that of its write-ahead log (`local.rs`).
+//! On a standalone node, the commit log is the write-ahead log (`local.rs`).
 
 pub(crate) mod archive_retention;
 pub(crate) mod change_feed;
@@ -21,35 +21,38 @@ use kvstore_storage::EngineError;
 use self::{change_feed::ChangeFeed, commit_record::CommitRecord, wal::LogStats};
 use crate::{config::ChangeRetention, state::State};
 
-/// Orders records, and has them applied.
+/// Orders commit records, makes them durable and applies them.
 pub trait CommitLog: Send + Sync {
-    /// Returns once the record is durable and applied, so that readers see it. One thread calls it at a time.
+    /// Returns once the record is durable and visible to readers. Only one thread at a time may
+    /// call this.
     ///
     /// # Errors
-    /// [`EngineError::Write`]: whether the record will be applied is unknown, and nothing may be committed after it. After any other error it
-    /// never will be.
+    /// After [`EngineError::Write`], it is unknown whether the record will be applied, and nothing
+    /// more may be committed. After any other error, the record will never be applied.
     fn commit(&self, record: CommitRecord, state: &dyn State) -> Result<(), EngineError>;
 
-    /// Whether a group that changed nothing is a record all the same: where other nodes read too, they must not see what it rests on any later
-    /// than who was told of it.
+    /// Returns whether a group that changed nothing must still be logged. A cluster needs this so
+    /// that reads on other nodes never see an older state or time than the one on which a reported
+    /// rejection was based.
     fn logs_rejections(&self) -> bool {
         false
     }
 
-    /// What listeners read of it.
+    /// Returns the change feed of this log.
     fn change_feed(&self) -> &Arc<ChangeFeed>;
 
-    /// Its figures, without a wait for an append.
+    /// Returns the log's statistics without waiting for an append.
     fn stats(&self) -> &LogStats;
 
-    /// Deletes files with nothing but records up to `persisted`: those beyond what is kept for listeners, and of the others as many as the
-    /// disk is missing bytes. Returns whether later records are left.
+    /// Deletes files that contain only records up to `persisted`. It deletes the files outside the
+    /// `retention` limits, plus as many others as are needed to free `missing_bytes`. Returns
+    /// whether the log has records after `persisted`.
     fn purge(&self, persisted: u64, retention: &ChangeRetention, missing_bytes: u64) -> bool;
 
-    /// Whether the disk has room for a small record.
+    /// Returns whether the disk has space for a small record.
     fn has_space(&self) -> bool;
 
-    /// Does something as if a record were synced meanwhile.
+    /// Runs `action` while holding the lock that a sync holds.
     #[cfg(test)]
     fn during_sync(&self, action: &mut dyn FnMut());
 }

@@ -1,4 +1,4 @@
-//! `MemoryContents`: all that a memory engine holds, and what each operation does to it.
+//! The data of a memory engine and the operations on it.
 
 use std::{collections::BTreeMap, convert::Infallible, ops::Bound};
 
@@ -46,7 +46,8 @@ impl MemoryContents {
         self.position = Position { revision, stamp };
         for change in changes {
             match change.after {
-                // Copied: what was sent holds its share of the budget.
+                // Copy the value, because the request's buffer holds a reservation in the memory
+                // budget.
                 Some((header, value)) => {
                     let value = Value::from_stored(
                         Bytes::copy_from_slice(&value.bytes),
@@ -88,7 +89,8 @@ impl MemoryContents {
         }
     }
 
-    /// Examines records in order until the page is full. A full page has a `next` only if another record follows in the range.
+    /// Examines records in order until the page is full. A full page has a `next` only if another
+    /// record follows in the range.
     fn page<'a>(
         &self,
         span: impl Iterator<Item = (&'a Key, &'a (Header, Value))>,

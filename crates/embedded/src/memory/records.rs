@@ -1,4 +1,5 @@
-//! Idempotency records in memory: kept for 24 hours of store time and up to a sum of bytes; the oldest go first.
+//! In-memory idempotency records. They are kept for 24 hours on the store clock, and the oldest are
+//! evicted if their total size exceeds a limit.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use kvstore_types::{IdempotencyKey, IdempotencyRecord, Timestamp};
 #[derive(Debug)]
 pub(super) struct IdempotencyRecords {
     by_key: BTreeMap<IdempotencyKey, IdempotencyRecord>,
-    /// Keys in the order of their stamps, with the bytes each takes. A stamp belongs to one batch, so it names one record.
+    /// The keys and their sizes, ordered by timestamp. Timestamps are unique because each batch
+    /// gets a different one.
     by_age: BTreeMap<Timestamp, (IdempotencyKey, u64)>,
     bytes: u64,
     bytes_max: u64,
@@ -33,7 +35,8 @@ impl IdempotencyRecords {
         self.bytes
     }
 
-    /// Keeps a record in place of the one that the key may have had, and lets the oldest go while the sum is over its limit.
+    /// Inserts a record, replacing any record with the same key. Evicts the oldest records while
+    /// the total size exceeds the limit.
     pub(super) fn insert(&mut self, key: IdempotencyKey, record: IdempotencyRecord) {
         self.remove(&key);
         let bytes = (key.as_str().len() + record.encode().len()) as u64;
@@ -48,7 +51,7 @@ impl IdempotencyRecords {
         }
     }
 
-    /// Removes what no longer counts at this store time, and says how many records that were.
+    /// Removes the records that have expired at `now`, and returns their number.
     pub(super) fn remove_expired(&mut self, now: Timestamp) -> usize {
         let expired: Vec<_> = self
             .by_key

@@ -1,4 +1,5 @@
-//! What only the memory engine's own tests can see: the sum of its idempotency records.
+//! Tests the size accounting of idempotency records, which is not visible outside the memory
+//! engine.
 
 use std::sync::Arc;
 
@@ -40,9 +41,18 @@ fn oldest_records_are_evicted_when_size_limit_is_exceeded() {
         assert!(!is_replay(&apply(&engine, put("a", Some(key)), 10 + at as i64)), "{key} is new");
     }
     assert_eq!(engine.contents.read().records.bytes(), bytes_of_one * 2, "two records fit");
-    assert!(is_replay(&apply(&engine, put("a", Some("third")), 20)), "the newest is kept");
-    assert!(is_replay(&apply(&engine, put("a", Some("secnd")), 21)), "the one before it is kept");
-    assert!(!is_replay(&apply(&engine, put("a", Some("first")), 22)), "the oldest went");
+    assert!(
+        is_replay(&apply(&engine, put("a", Some("third")), 20)),
+        "the newest record should be kept"
+    );
+    assert!(
+        is_replay(&apply(&engine, put("a", Some("secnd")), 21)),
+        "the second newest record should be kept"
+    );
+    assert!(
+        !is_replay(&apply(&engine, put("a", Some("first")), 22)),
+        "the oldest record should be evicted"
+    );
 }
 
 #[test]
@@ -56,9 +66,13 @@ fn reclaim_removes_only_expired_records() {
         .reclaim(&[], Timestamp::from_micros(day + 1), Timestamp::from_micros(day + 1))
         .unwrap();
     assert_eq!(reclaimed, ReclaimCounts { entries: 0, requests: 1 });
-    assert_eq!(engine.contents.read().records.bytes(), before / 2, "one of two equal records went");
+    assert_eq!(
+        engine.contents.read().records.bytes(),
+        before / 2,
+        "one of two equally sized records should be removed"
+    );
     assert!(
         is_replay(&apply(&engine, put("a", Some("new")), day + 2)),
-        "the newer record still counts"
+        "the newer record should still be valid"
     );
 }

@@ -1,8 +1,11 @@
-//! Backpressure: a write waits while write buffers take more than their share of the memory, and for a moment where compaction is behind.
+//! Backpressure for RocksDB. A write waits while the write buffers exceed their memory budget, and
+//! is delayed briefly if compaction has fallen behind.
 //!
-//! RocksDB can do both by itself. With `allow_stall` it waits for memory and flushes nothing, so where several column families hold it, each below
-//! its own limit, nothing ends that wait (facebook/rocksdb#11780). And where tables wait to be merged, it slows writers down without a limit, and
-//! lets flushes wait. So its own triggers are out of reach (`options.rs`), and no wait here is longer than a client should wait for its answer.
+//! RocksDB's built-in mechanisms are unsuitable. With `allow_stall`, it waits for memory without
+//! triggering a flush, so it can hang if several column families each stay below their own limit
+//! (facebook/rocksdb#11780). When compaction is behind, it slows writers without bound and delays
+//! flushes. `options.rs` therefore sets RocksDB's triggers too high to be reached, and every wait
+//! in this module is short enough for a client to tolerate.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -14,17 +17,19 @@ use rocksdb::{DB, WriteBatch, WriteBufferManager};
 use super::{column_families::COLUMN_FAMILIES, options::without_wal};
 
 const PAUSE: Duration = Duration::from_millis(1);
-/// After so many pauses the write goes on: RocksDB has a limit for each family, and memory that is late is better than no writes.
+/// After this many pauses the write proceeds anyway. RocksDB still limits each column family, and
+/// exceeding the budget briefly is better than blocking all writes.
 const PAUSES_MAX: u32 = 1_000;
 
-/// Waits until the write buffers have room, or nothing can be written.
+/// Waits until the write buffers have free capacity, a write fails, or the wait times out.
 #[expect(
     clippy::disallowed_methods,
-    reason = "it is a wait for a condition with a deadline, and RocksDB tells nobody when the condition holds"
+    reason = "this polls with a deadline, because RocksDB provides no notification"
 )]
 pub(crate) fn wait_for_capacity(buffers: &WriteBufferManager, db: &DB) {
     for _ in 0..PAUSES_MAX {
-        // With each write RocksDB looks whether a flush is due. An error is told to the write that follows.
+        // An empty write makes RocksDB check whether a flush is due. If it fails, the next real
+        // write reports the error.
         if buffers.get_usage() < buffers.get_buffer_size()
             || db.write_opt(WriteBatch::default(), &without_wal()).is_err()
         {
@@ -34,20 +39,20 @@ pub(crate) fn wait_for_capacity(buffers: &WriteBufferManager, db: &DB) {
     }
 }
 
-/// Tables at level 0 up to which writes are not held back.
+/// Writes are not throttled up to this number of level 0 SST files.
 const LEVEL_0_FILES_MAX: u64 = 32;
-/// With so many tables more, writes are held back to half of the rate.
+/// The allowed write rate halves for every this many additional files.
 const FILES_PER_HALVING: u64 = 4;
-/// The rate with one table more than that.
+/// The allowed write rate when throttling starts.
 const BYTES_PER_SECOND: u64 = 64 << 20;
 const DELAY_MAX: Duration = Duration::from_millis(600);
-/// It is looked at the tables after so many bytes.
+/// The number of level 0 files is checked each time this many bytes have been written.
 const CHECK_INTERVAL_BYTES: u64 = 256 << 10;
 
-/// Holds writes back to the rate at which compaction takes tables off level 0.
+/// Throttles writes to the rate at which compaction drains level 0.
 #[derive(Default)]
 pub(crate) struct CompactionDebt {
-    /// Written since it was last looked.
+    /// The bytes written since the last check.
     bytes: AtomicU64,
     waited_us: AtomicU64,
 }
@@ -57,8 +62,9 @@ impl CompactionDebt {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Waits for as long as compaction needs for what was written, about, where it is behind.
-    #[expect(clippy::disallowed_methods, reason = "a rate is held by waiting")]
+    /// If compaction is behind, sleeps for roughly the time that it needs to process the recent
+    /// writes.
+    #[expect(clippy::disallowed_methods, reason = "throttling requires sleeping")]
     pub(crate) fn wait(&self, db: &DB) {
         let bytes = self.bytes.load(Ordering::Relaxed);
         if bytes >= CHECK_INTERVAL_BYTES {
@@ -70,7 +76,7 @@ impl CompactionDebt {
         }
     }
 
-    /// For how long writes were held back, in microseconds.
+    /// Returns the total time that writes were throttled, in microseconds.
     pub(crate) fn waited_us(&self) -> u64 {
         self.waited_us.load(Ordering::Relaxed)
     }
@@ -110,7 +116,7 @@ mod tests {
         assert_eq!(delay(8 << 20, 1_000_000), DELAY_MAX);
         assert!(
             delay(1_000, LEVEL_0_FILES_MAX + 17) < Duration::from_millis(1),
-            "small writes make no tables"
+            "small writes should barely be delayed"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! RocksDB's column families: one for each table.
+//! The RocksDB column families, one for each [`Table`].
 
 use kvstore_storage::EngineError;
 use rocksdb::{ColumnFamily, DB, FlushOptions};
@@ -13,10 +13,10 @@ pub(super) const REQUESTS: &str = "requests";
 pub(super) const META: &str = "meta";
 pub(super) const COLUMN_FAMILIES: [&str; 5] = [ENTRIES, VALUES, EXPIRY, REQUESTS, META];
 
-/// The property with the size of all files of large values.
+/// The property that holds the total size of all blob files.
 pub(super) const BLOB_BYTES: &str = "rocksdb.total-blob-file-size";
 
-/// One of five things, in the order of [`FAMILIES`].
+/// Selects the element for `table` from an array that is ordered like [`COLUMN_FAMILIES`].
 pub(super) const fn select_for_table<T: Copy>(
     table: Table,
     [entries, values, expiry, requests, meta]: [T; 5],
@@ -44,14 +44,14 @@ pub(super) fn column_families(db: &DB) -> Result<[&ColumnFamily; 5], EngineError
     Ok([entries?, values?, expiry?, requests?, meta?])
 }
 
-/// Flushes all families at once: files that hold a part of a write would never be whole again.
+/// Flushes all column families atomically, because a partially flushed write could not be repaired.
 pub(super) fn flush(db: &DB, wait: bool) -> Result<(), EngineError> {
     let mut options = FlushOptions::default();
     options.set_wait(wait);
     db.flush_cfs_opt(&column_families(db)?.each_ref(), &options).map_err(write_error)
 }
 
-/// A numeric property of a column family; 0 where RocksDB gives none.
+/// Returns a numeric property of a column family, or 0 if it is unavailable.
 pub(super) fn property(db: &DB, column_family: &str, name: &str) -> u64 {
     db.cf_handle(column_family)
         .and_then(|column_family| db.property_int_value_cf(column_family, name).ok()?)

@@ -1,4 +1,5 @@
-//! Failures of RocksDB's background work: once a flush or a compaction has failed, RocksDB refuses every write and goes on reading.
+//! Tracks failures of RocksDB's background work. After a flush or compaction has failed, RocksDB
+//! rejects all writes but still serves reads.
 
 use std::{fmt::Display, sync::OnceLock};
 
@@ -7,7 +8,8 @@ use rocksdb::Error;
 
 use super::errors::disk_full_reason;
 
-/// Errors of the system that pass and tell nothing of the data, beside those of a full disk.
+/// Operating system errors, other than a full disk, that are transient and do not indicate
+/// corruption.
 const TRANSIENT_ERRORS: [&str; 5] = [
     "Too many open files",
     "Cannot allocate memory",
@@ -16,30 +18,30 @@ const TRANSIENT_ERRORS: [&str; 5] = [
     "Permission denied",
 ];
 
-/// What was found damaged, once something was: from then on nothing is written.
+/// Records the first corruption that is found. The store is read-only from then on.
 #[derive(Default)]
 pub(crate) struct CorruptionState(OnceLock<String>);
 
 impl CorruptionState {
-    /// What is damaged, in a few words.
+    /// Returns a short description of the corrupt data, if any has been found.
     pub(crate) fn description(&self) -> Option<&str> {
         self.0.get().map(String::as_str)
     }
 
-    /// Notes what RocksDB found damaged, and logs it.
+    /// Records and logs corruption that RocksDB reported.
     pub(crate) fn record(&self, error: &impl Display) {
         let error = error.to_string();
         let description = data_file_in_error(&error)
-            .map_or_else(|| "the data".to_owned(), |file| format!("the table {file}"));
+            .map_or_else(|| "the data".to_owned(), |file| format!("the file {file}"));
         if self.0.set(description).is_ok() {
             tracing::error!(
                 error,
-                "damage was found in the stored data, which is only read from now on"
+                "found corruption in the stored data; the store is now read-only"
             );
         }
     }
 
-    /// What RocksDB says of a write that it does not take.
+    /// Converts the error from a write that RocksDB rejected.
     pub(crate) fn write_error(&self, error: &Error) -> EngineError {
         let text = error.to_string();
         if let Some(reason) = disk_full_reason(&text)
@@ -52,7 +54,7 @@ impl CorruptionState {
     }
 }
 
-/// The name of the file with data that an error speaks of.
+/// Returns the name of the SST or blob file that an error message mentions.
 pub(crate) fn data_file_in_error(error: &str) -> Option<&str> {
     [".sst", ".blob"].iter().find_map(|extension| {
         let (before, _) = error.split_once(extension)?;
@@ -67,7 +69,8 @@ mod tests {
 
     #[test]
     fn extracts_data_file_name_from_error() {
-        let flipped = "Corruption: block checksum mismatch: stored = 1, computed = 2, type = 4  in /data/db-000001/000012.sst offset 0 size 4046";
+        let flipped = "Corruption: block checksum mismatch: stored = 1, computed = 2, type = 4  \
+            in /data/db-000001/000012.sst offset 0 size 4046";
         assert_eq!(data_file_in_error(flipped), Some("000012.sst"));
         assert_eq!(
             data_file_in_error("Corruption: checksum mismatch in /data/db-000001/000014.blob"),

@@ -1,6 +1,8 @@
-//! RocksDB's errors in the store's terms. Failures of background work are in `corruption.rs`.
+//! Converts RocksDB errors into the store's error types. `corruption.rs` handles failures of
+//! background work.
 //!
-//! Damage is what was read and is wrong, and what RocksDB's own lists name and is not there.
+//! An error counts as corruption if invalid data was read, or if a file listed in RocksDB's
+//! manifest is missing.
 
 use kvstore_storage::{EngineError, OpenError};
 use rocksdb::{Error, ErrorKind};
@@ -17,7 +19,7 @@ pub(crate) fn is_corruption(error: &Error) -> bool {
     error.kind() == ErrorKind::Corruption || error.as_ref().contains("No such file or directory")
 }
 
-/// What the system said of a disk without room, if that is the error.
+/// Returns the operating system's message if `error` was caused by a full disk.
 pub(crate) fn disk_full_reason(error: &str) -> Option<&'static str> {
     ["No space left on device", "Disk quota exceeded"].into_iter().find(|text| error.contains(text))
 }

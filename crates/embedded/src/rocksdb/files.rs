@@ -1,4 +1,4 @@
-//! Missing files of a database, which RocksDB would notice too late or not at all.
+//! Detects missing database files, which RocksDB would notice too late or not at all.
 
 use std::{fs, io, path::Path};
 
@@ -6,7 +6,8 @@ use kvstore_storage::{OpenError, permissions};
 
 use crate::data_dir::open_errors::file_error;
 
-/// Refuses a directory without a database. RocksDB would make an empty one there, and delete the tables that the empty one does not know.
+/// Fails if the directory lacks its `CURRENT` file or manifest. RocksDB would otherwise create an
+/// empty database and delete the existing SST files.
 pub(super) fn check_manifest_exists(database: &Path) -> Result<(), OpenError> {
     let to_open_error = |file: &Path, error: &io::Error| match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => {
@@ -21,7 +22,8 @@ pub(super) fn check_manifest_exists(database: &Path) -> Result<(), OpenError> {
     fs::metadata(&manifest).map(drop).map_err(|error| to_open_error(&manifest, &error))
 }
 
-/// Whether tables or log files lie in a directory. A database that was never finished has none.
+/// Returns whether a directory contains SST, blob or log files. A database whose creation never
+/// finished has none.
 pub(super) fn contains_data_files(database: &Path) -> io::Result<bool> {
     let files = match fs::read_dir(database) {
         Ok(files) => files.map(|file| Ok(file?.path())).collect::<io::Result<Vec<_>>>()?,
@@ -35,7 +37,8 @@ pub(super) fn contains_data_files(database: &Path) -> io::Result<bool> {
     }))
 }
 
-/// Refuses a database whose files of large values have fewer bytes than `expected` gives. RocksDB opens them only at the first read.
+/// Fails if the blob files are smaller in total than `expected`. RocksDB would not notice until the
+/// first read, because it opens them lazily.
 pub(super) fn check_blob_files(
     path: &Path,
     expected: impl FnOnce() -> u64,
@@ -46,7 +49,7 @@ pub(super) fn check_blob_files(
         let file = file.map_err(unreadable)?;
         if file.path().extension().is_some_and(|extension| extension == "blob") {
             found += match file.metadata() {
-                // RocksDB deletes obsolete files meanwhile.
+                // RocksDB may delete obsolete files concurrently.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
                 file => file.map_err(unreadable)?.len(),
             };
@@ -55,7 +58,7 @@ pub(super) fn check_blob_files(
     match expected().saturating_sub(found) {
         0 => Ok(()),
         missing => Err(OpenError::Corrupt(format!(
-            "{missing} bytes of the files with large values (*.blob) are missing in {}",
+            "{missing} bytes of blob files (*.blob), which store large values, are missing in {}",
             path.display()
         ))),
     }

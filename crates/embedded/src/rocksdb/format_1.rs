@@ -1,14 +1,15 @@
-//! Migration of databases of format 1 to format 2, by the start that first opens them.
+//! Migrates a database from data format 1 to format 2 when it is first opened.
 //!
-//! In format 1 RocksDB has a log of its own, which it replays and drops as it opens the database. Entries and idempotency records are
-//! the same in both formats. What differs is the index by expiry and the queue of idempotency records, where values may be empty, and the
-//! position.
+//! Format 1 uses RocksDB's own write-ahead log, which RocksDB replays and deletes when it opens the
+//! database. Entries and idempotency records are identical in both formats. The position record
+//! differs, and in format 1 the expiry index and the idempotency queue may have empty values.
 //!
-//! RocksDB's recovery leaves out whatever follows damage in its log, without an error. So the log is read here first, and a start is
-//! refused where whole records follow those that RocksDB recovers. Until then nothing is changed on disk.
+//! RocksDB's recovery silently drops everything after corruption in its log. This module therefore
+//! reads the log first, and fails startup if complete records follow the ones that RocksDB
+//! recovers. Nothing on disk is changed before that check.
 //!
-//! The position is written last, and its format says whether there is anything to do. So a migration that was cut short is done again,
-//! and the same code opens backups.
+//! The position record is written last, and its format indicates whether a migration is needed. An
+//! interrupted migration is therefore repeated, and the same code handles restored backups.
 
 mod log;
 #[cfg(test)]
@@ -53,22 +54,22 @@ use crate::{
 
 const BATCH_BYTES: usize = 1 << 20;
 
-/// What RocksDB's log holds beside the writes that are recovered from it.
+/// The parts of RocksDB's log that recovery does not replay.
 #[derive(Default)]
 pub(crate) struct LogRemainder {
-    /// Which acknowledged writes are missing, if any are.
+    /// Describes the acknowledged writes that are missing, if any.
     pub(crate) missing: Option<String>,
-    /// Writes that a crash cut off.
+    /// Torn writes left by a crash.
     pub(crate) torn: Vec<TornTail>,
 }
 
-/// The end of a log file that is not replayed.
+/// The tail of a log file that is not replayed.
 pub(crate) struct TornTail {
     pub(crate) file: PathBuf,
     pub(crate) from: u64,
 }
 
-/// Compares the log and the mark of a database with the last sequence number that was recovered.
+/// Compares a database's log and high-water mark with the last recovered sequence number.
 pub(crate) fn inspect_logs(
     database: &Path,
     store: &str,
@@ -79,14 +80,16 @@ pub(crate) fn inspect_logs(
         .filter(|acknowledged| *acknowledged > recovered)
     {
         found.missing = Some(format!(
-            "writes up to number {acknowledged} were acknowledged, and the data end at number {recovered}"
+            "writes up to number {acknowledged} were acknowledged, but the data ends at number \
+             {recovered}"
         ));
     }
     for file in log::files(database)? {
         let log::LogFileSummary { last, end, written_until } = log::read(&file, recovered)?;
         if last > recovered {
             let message = format!(
-                "{} has whole records up to number {last}, and the log is damaged after number {recovered}",
+                "{} has complete records up to number {last}, but the log is corrupt after number \
+                 {recovered}",
                 file.display()
             );
             found.missing.get_or_insert(message);
@@ -98,7 +101,8 @@ pub(crate) fn inspect_logs(
     Ok(found)
 }
 
-/// Checks the log of a database before RocksDB replays and drops it, if it has one. After that, earlier versions refuse the directory.
+/// Checks a database's RocksDB log, if it has one, before RocksDB replays and deletes it. Then
+/// upgrades the format number, so that older versions reject the directory.
 pub(crate) fn prepare(
     database: &Path,
     directory: &DataDirectory,
@@ -116,19 +120,22 @@ pub(crate) fn prepare(
     }
     if accepts_loss {
         let quarantined = log_quarantine_dir(directory, database);
-        // Also where no log file is left: it tells the migration that writes are missing.
+        // Create the directory even if no log files remain, because it tells the migration that
+        // writes are missing.
         create_private_dir(&quarantined).map_err(unusable)?;
         for file in &files {
             quarantine_tail(file, 0, &quarantined).map_err(unusable)?;
         }
-        tracing::error!(kept = %quarantined.display(), "the log was cut where it was damaged, as the operator accepted; a copy of all of it is set aside");
+        tracing::error!(kept = %quarantined.display(), "truncated the log at the corrupt record \
+            because data loss was accepted; a copy of the entire log has been quarantined");
     } else if database.join("CURRENT").exists() {
         for TornTail { file, from } in check(database, directory, resources, files)? {
             let quarantined =
                 quarantine_tail(&file, from, &log_quarantine_dir(directory, database))
                     .map_err(unusable)?;
             tracing::warn!(file = %file.display(), offset = from, kept = %quarantined.display(),
-                "the log ended in a write that was cut off, as a crash leaves it before it is acknowledged; it is set aside");
+                "the log ended in a torn write, which is expected after a crash during an \
+                 unacknowledged write; the torn write has been quarantined");
         }
     }
     if upgraded != identity {
@@ -137,7 +144,7 @@ pub(crate) fn prepare(
     if accepts_loss { untrack_missing_logs(database, resources) } else { Ok(()) }
 }
 
-/// An identity with the present format.
+/// Returns the identity file with its format number upgraded from 1 to the current format.
 fn upgrade_identity(identity: &str) -> String {
     let is_format_1_line = |line: &str| {
         line.strip_prefix("kvstore format ").is_some_and(|format| format.trim() == "1")
@@ -156,7 +163,8 @@ fn upgrade_identity(identity: &str) -> String {
     }
 }
 
-/// Refuses a database where acknowledged writes are missing. Gives what a replay leaves out.
+/// Fails if acknowledged writes are missing. Otherwise returns the torn tails that replay will
+/// skip.
 fn check(
     database: &Path,
     directory: &DataDirectory,
@@ -165,8 +173,9 @@ fn check(
 ) -> Result<Vec<TornTail>, OpenError> {
     let missing_writes_error = |detail: &str| {
         Err(OpenError::Incomplete(format!(
-            "acknowledged writes are missing from {}: {detail}. Nothing was changed. If its *.log files were deleted, emptied or replaced, put \
-             them back; else restore a backup. To serve without the missing writes, make an empty file {} and start again",
+            "acknowledged writes are missing from {}: {detail}. Nothing was changed. If its *.log \
+             files were deleted, emptied or replaced, put the originals back. Otherwise, restore \
+             a backup. To start without the missing writes, create the empty file {} and restart",
             database.display(),
             directory.root().join(ACCEPT_LOSS_FILE).display()
         )))
@@ -178,14 +187,15 @@ fn check(
         false,
     ) {
         Ok(db) => db.latest_sequence_number(),
-        // What it recovers can't be told. The data will only be read.
+        // With a corrupt SST file, it is unknown what RocksDB recovers, so preserve all logs. The
+        // store will be read-only.
         Err(error)
             if error.kind() == ErrorKind::Corruption
                 && data_file_in_error(error.as_ref()).is_some() =>
         {
             return Ok(files.into_iter().map(|file| TornTail { file, from: 0 }).collect());
         }
-        // RocksDB notes which log files it needs, and how long they are.
+        // RocksDB's manifest tracks the required log files and their lengths.
         Err(error) if error.kind() == ErrorKind::Corruption && error.as_ref().contains("WAL") => {
             return missing_writes_error(error.as_ref());
         }
@@ -197,27 +207,29 @@ fn check(
     found.missing.map_or(Ok(found.torn), |missing| missing_writes_error(&missing))
 }
 
-/// Opens and closes a database without a look at its notes of log files: after that it needs none of them.
+/// Opens and closes a database without verifying the log files tracked in its manifest. Afterward,
+/// the database no longer requires those files.
 fn untrack_missing_logs(database: &Path, resources: &SharedResources) -> Result<(), OpenError> {
     let mut options = resources.options.clone();
     options.set_track_and_verify_wals_in_manifest(false);
     match DB::open_cf_descriptors(&options, database, resources.column_family_descriptors()) {
-        // The opening that follows knows what to do with a damaged table.
+        // A corrupt SST file is handled when the database is opened normally.
         Err(error) if data_file_in_error(error.as_ref()).is_none() => Err(open_error(error)),
         _ => Ok(()),
     }
 }
 
-/// Where parts of the log are kept that are not replayed.
+/// Returns the quarantine directory for the parts of the log that are not replayed.
 fn log_quarantine_dir(directory: &DataDirectory, database: &Path) -> PathBuf {
     directory.quarantine_dir().join(database.file_name().unwrap_or_default())
 }
 
-/// Copies the end of a log file.
+/// Copies the tail of a log file to the directory `to`.
 fn quarantine_tail(file: &Path, from: u64, to: &Path) -> io::Result<PathBuf> {
     create_private_dir(to)?;
     let name = file.file_name().unwrap_or_default().to_string_lossy();
-    // One of this name is from a start that was cut short, and has the same contents or fewer.
+    // An existing file with this name comes from an interrupted startup and holds at most the same
+    // data, so it is safe to overwrite.
     let quarantined = to.join(format!("{name}-from-{from}"));
     let (mut source, mut copy) = (File::open(file)?, File::create(&quarantined)?);
     source.seek(SeekFrom::Start(from))?;
@@ -229,7 +241,7 @@ fn quarantine_tail(file: &Path, from: u64, to: &Path) -> io::Result<PathBuf> {
     Ok(quarantined)
 }
 
-/// Whether a database has format 1.
+/// Returns whether a database uses format 1.
 pub(crate) fn is_format_1(db: &DB) -> Result<bool, EngineError> {
     Ok(db
         .get_cf(column_family(db, META)?, POSITION_KEY)
@@ -237,7 +249,8 @@ pub(crate) fn is_format_1(db: &DB) -> Result<bool, EngineError> {
         .is_some_and(|position| Tip::is_format_1(&position)))
 }
 
-/// Brings a database to format 2. One that has it already is left as it is, and so is one with a damaged table: its data are only read.
+/// Migrates a database to format 2. Does nothing if it already has that format, or if it has a
+/// corrupt SST file and is therefore read-only.
 pub(crate) fn convert(
     db: &DB,
     path: &Path,
@@ -245,7 +258,7 @@ pub(crate) fn convert(
     resources: &SharedResources,
     corruption: &CorruptionState,
 ) -> Result<(), OpenError> {
-    // A position that can't be read is an error of whoever needs it next.
+    // If the position is unreadable, the next code that needs it reports the error.
     if corruption.description().is_some() || !is_format_1(db).unwrap_or_default() {
         return Ok(());
     }
@@ -275,30 +288,33 @@ impl Migration<'_> {
         )?;
         tracing::info!(
             last_revision = tip.position.revision.0,
-            "the data have format 1 and are converted to format {DATA_FORMAT}; the only way back is a backup from before"
+            "converting the data from format 1 to format {DATA_FORMAT}; to downgrade later, you \
+             will need a backup from before the conversion"
         );
         self.migrate_expiry_index()?;
         tip.request_bytes = self.requests()?;
         if has_lost_writes {
-            // The revisions of writes that are missing must not be given again.
+            // The revisions of the missing writes must not be reused.
             tip.position.revision.0 =
                 tip.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
         }
         let mut write = WriteBatch::default();
         write.put_cf(column_family(self.db, META)?, POSITION_KEY, tip.encode());
         self.put(&mut write)?;
-        // All families together: the position is in tables only if all that was written before it is.
+        // The flush is atomic, so the position becomes durable only together with all earlier
+        // writes.
         flush(self.db, true)
     }
 
-    /// Writes for each entry that expires where its value lies.
+    /// Adds the value's placement to the index record of each entry that has a TTL.
     fn migrate_expiry_index(&self) -> Result<(), EngineError> {
         let expiry = column_family(self.db, EXPIRY)?;
         if self.records(EXPIRY, IteratorMode::Start)?.next().is_none() {
             return Ok(());
         }
         let mut write = WriteBatch::default();
-        // In the order of the entries: a look-up for each record of the index would read them from all over the disk.
+        // Iterate in entry order, because looking up the entry for each index record would cause
+        // random disk reads.
         for entry in self.records(ENTRIES, IteratorMode::Start)? {
             let (key, stored) = entry?;
             let header = EntryRecord::decode(&stored)?.header;
@@ -316,7 +332,7 @@ impl Migration<'_> {
         self.put(&mut write)
     }
 
-    /// Writes for each idempotency record in the queue how many bytes it takes. Gives their sum.
+    /// Adds each idempotency record's size to its queue entry, and returns the total size.
     fn requests(&self) -> Result<u64, EngineError> {
         let requests = column_family(self.db, REQUESTS)?;
         let (mut write, mut bytes) = (WriteBatch::default(), 0);
@@ -336,7 +352,8 @@ impl Migration<'_> {
                     bytes += u64::from(size);
                     write.put_cf(requests, &queued, size.to_le_bytes());
                 }
-                // The key was used again after its record had ended, and is queued a second time for the later one.
+                // This queue entry is stale, because the key was reused after its record expired
+                // and has a later queue entry.
                 _ => write.delete_cf(requests, &queued),
             }
             self.put_if_large(&mut write)?;
@@ -357,7 +374,8 @@ impl Migration<'_> {
         Ok(records.map(|record| record.map_err(|error| self.read_error(error))))
     }
 
-    /// Notes a damaged table: the data are served without a migration then, and only read.
+    /// Records any corruption before converting the error. A corrupt database is served read-only
+    /// without being migrated.
     fn read_error(&self, error: rocksdb::Error) -> EngineError {
         if error.kind() == ErrorKind::Corruption {
             self.corruption.record(&error);

@@ -1,5 +1,5 @@
-//! RocksDB as the store's [`StorageEngine`](crate::StorageEngine), the check of its files, and the
-//! conversion of format 1. No other folder names the crate.
+//! The RocksDB implementation of [`StorageEngine`](crate::StorageEngine), the integrity check for
+//! its files, and the migration from data format 1. No other module uses the `rocksdb` crate.
 
 mod backpressure;
 mod check;

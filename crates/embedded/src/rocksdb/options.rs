@@ -1,7 +1,9 @@
-//! RocksDB's settings, and what every generation shares: the block cache, the write buffers' manager, statistics.
+//! RocksDB's settings, and the resources that all database generations share: the block cache, the
+//! write buffer manager and the statistics.
 //!
-//! Compaction gives way to writes: its threads have the lowest priority, it goes around the page cache (`O_DIRECT`), and it writes in
-//! small pieces, since a sync of the log waits for the piece that is under way. The price: a table that was just written is read from disk.
+//! Compaction is configured to yield to client writes. Its threads have the lowest priority, it
+//! bypasses the page cache (`O_DIRECT`), and it writes in small chunks because a log sync has to
+//! wait for the current chunk. The cost is that a newly written SST file must be read from disk.
 
 use std::path::Path;
 
@@ -15,39 +17,42 @@ use rustix::fs::{Mode, OFlags};
 use super::column_families::{COLUMN_FAMILIES, ENTRIES, VALUES};
 use crate::disk::file_system::keeps_preallocated;
 
-/// Each start makes a manifest. On a nearly full disk the default of 4 MiB takes all that is left, and the next file fails.
+/// Each startup creates a manifest. On a nearly full disk, the default preallocation of 4 MiB would
+/// use all remaining space and make the next file creation fail.
 const MANIFEST_PREALLOCATED_BYTES: usize = 64 << 10;
-/// Larger values lie in files of their own (BlobDB), which tables point into.
+/// Larger values are stored in separate blob files (BlobDB), which the SST files reference.
 const BLOB_BYTES_MIN: u64 = 64 << 10;
-/// The share of these files, the oldest first, that compaction copies what is in use out of.
+/// The oldest fraction of blob files from which compaction relocates live values.
 const BLOB_FILES_COLLECTED: f64 = 0.75;
-/// Once more than this share of them is garbage, they are compacted for that alone.
+/// If more than this fraction of those files is garbage, a compaction is forced.
 const BLOB_GARBAGE_MAX: f64 = 0.3;
-/// Never reached.
+/// A level 0 file count that is never reached, which disables RocksDB's own write stalls.
 const LEVEL_0_FILES_UNLIMITED: i32 = 1 << 20;
-/// Compaction and flushes together write no faster than this: a burst of them must not starve the log's syncs.
+/// The combined rate limit for compactions and flushes, so that a burst of them cannot starve log
+/// syncs.
 const BACKGROUND_WRITE_BYTES_PER_SECOND: i64 = 128 << 20;
 
-/// Write buffers look for the place of a key from that of the last one with the same first byte, and not from their beginning: a group is
-/// written in the order of its keys.
+/// Makes the memtable start each insert search at the previous key with the same first byte. This
+/// is faster because write-back inserts keys in sorted order.
 const INSERT_HINT: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.1";
 
-/// What all generations of one engine share, so that swapping one for another does not double the memory.
+/// The resources that all generations of one engine share, so that replacing a database does not
+/// double memory use.
 pub(crate) struct SharedResources {
     pub(crate) cache: Cache,
     plan: MemoryPlan,
     pub(crate) write_buffers: WriteBufferManager,
-    /// The database-wide options; also the handle by which statistics are read.
+    /// The database-wide options, which also provide access to the statistics.
     pub(crate) options: Options,
-    /// What the options of all column families begin with.
+    /// The base options for all column families.
     column_family_options: Options,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SstFileOptions {
-    /// Written around the page cache (`O_DIRECT`).
+    /// Whether SST files can be written with `O_DIRECT`, bypassing the page cache.
     use_direct_io: bool,
-    /// What was preallocated and not written is never given back.
+    /// Whether the file system never frees unused preallocated space.
     keep_preallocated: bool,
 }
 
@@ -58,7 +63,8 @@ impl SstFileOptions {
                 .is_ok();
         if !use_direct_io {
             tracing::warn!(
-                "the file system takes no direct writes (O_DIRECT): writes wait longer while tables are compacted"
+                "the file system does not support direct I/O (O_DIRECT), so writes will be slower \
+                 during compaction"
             );
         }
         Self { use_direct_io, keep_preallocated: keeps_preallocated(root) }
@@ -68,11 +74,11 @@ impl SstFileOptions {
 impl SharedResources {
     pub(crate) fn new(plan: MemoryPlan, files: SstFileOptions) -> Result<Self, rocksdb::Error> {
         let mut env = Env::new()?;
-        // Compaction takes the processor's idle time: requests come first. Flushes keep their priority, since
-        // writes wait for them once the buffers are full.
+        // Run compaction at the lowest CPU priority, so that requests come first. Flushes keep
+        // their priority, because writes wait for them once the buffers are full.
         env.lower_thread_pool_cpu_priority();
         let cache = block_cache(plan.block_cache);
-        // Not to stall writes by itself: see `backpressure.rs`.
+        // Disable the manager's own write stalls (see `backpressure.rs`).
         let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
             bytes(plan.write_buffers),
             false,
@@ -81,7 +87,8 @@ impl SharedResources {
         let column_family_options = Options::default().get_options_from_string(INSERT_HINT)?;
         let mut options = Options::default();
         if files.keep_preallocated {
-            // First of all: what these options hold would not live as long as the new ones.
+            // This must come before the other settings, because the new options would outlive the
+            // objects that the old ones own.
             options = options.get_options_from_string("allow_fallocate=false")?;
         }
         options.set_env(&env);
@@ -89,24 +96,28 @@ impl SharedResources {
         options.set_manifest_preallocation_size(MANIFEST_PREALLOCATED_BYTES);
         options.create_missing_column_families(true);
         options.set_write_buffer_manager(&write_buffers);
-        // There is no log of RocksDB's own, so tables of all families must tell of the same writes.
+        // RocksDB's own log is disabled, so all column families must be flushed up to the same
+        // write.
         options.set_atomic_flush(true);
         options.set_paranoid_checks(true);
-        // For databases of format 1: one that was written with this can't be opened for reading without it.
+        // Format 1 databases were written with this option and cannot be opened read-only without
+        // it.
         options.set_track_and_verify_wals_in_manifest(true);
-        // One thread writes.
+        // Only one thread writes.
         options.set_allow_concurrent_memtable_write(false);
         options.set_enable_write_thread_adaptive_yield(false);
         options.set_max_background_jobs(2);
-        // Not auto-tuned: that begins at a twentieth of the rate, and a flush held back by it stops all writes.
+        // Do not auto-tune the limit, because auto-tuning starts at a twentieth of the rate, and a
+        // throttled flush blocks all writes.
         options.set_ratelimiter(BACKGROUND_WRITE_BYTES_PER_SECOND, 10_000, 10);
         options.set_bytes_per_sync(1 << 20);
-        // Written through the page cache, what a compaction writes is copied and then written back at full priority, and a sync of
-        // the log waits for it.
+        // Through the page cache, compaction output would be copied and then written back at full
+        // priority, which delays log syncs.
         options.set_use_direct_io_for_flush_and_compaction(files.use_direct_io);
-        // Tables are written in pieces of this size, and a sync of the log waits for the piece that is under way.
+        // SST files are written in chunks of this size, and a log sync has to wait for the current
+        // chunk.
         options.set_writable_file_max_buffer_size(256 << 10);
-        // Each table that is merged has a buffer of this size, and there may be dozens.
+        // Each compaction input file gets a buffer of this size, and there may be dozens of them.
         options.set_compaction_readahead_size(256 << 10);
         options.set_avoid_unnecessary_blocking_io(true);
         options.set_log_level(LogLevel::Warn);
@@ -117,7 +128,7 @@ impl SharedResources {
         Ok(Self { cache, plan, write_buffers, options, column_family_options })
     }
 
-    /// Options by which a table that can't be opened is an error of the reads that need it, and of no others.
+    /// Returns options under which a corrupt SST file fails only the reads that need it.
     pub(crate) fn lenient(&self) -> Options {
         let mut options = self.options.clone();
         options.set_paranoid_checks(false);
@@ -134,12 +145,14 @@ impl SharedResources {
     fn column_family_options(&self, name: &str) -> Options {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(&self.cache);
-        // Filters and indexes are charged to the cache too: there is one budget.
+        // Charge filters and indexes to the cache too, so that one budget covers everything.
         table.set_cache_index_and_filter_blocks(true);
         table.set_cache_index_and_filter_blocks_with_high_priority(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-        // In parts of a block's size, which come and go one by one; level 0 and the lists of parts stay in the cache. Whole, those of a table take a megabyte, and where memory does
-        // not hold those of all tables, which may be far larger than it, nearly every read would read and unpack such a megabyte.
+        // Partition indexes and filters into block-sized pieces that are cached individually. Level
+        // 0 and the top-level indexes stay pinned. Unpartitioned, they take about a megabyte per
+        // SST file, and if they did not all fit in memory, nearly every read would load and
+        // decompress that megabyte.
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         table.set_partition_filters(true);
         table.set_bloom_filter(10.0, false);
@@ -150,23 +163,26 @@ impl SharedResources {
         options.set_block_based_table_factory(&table);
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_bottommost_compression_type(DBCompressionType::Zstd);
-        // Four buffers of the main family fill the write buffers' share.
+        // Four write buffers of the main column family fill the write buffer budget.
         let buffer = (self.plan.write_buffers / 4).clamp(4 << 20, 64 << 20);
         options.set_write_buffer_size(bytes(if name == ENTRIES {
             buffer
         } else {
             buffer.min(16 << 20)
         }));
-        // Writes go on into another buffer while some are being flushed. Their manager bounds the memory of all.
+        // Writes continue in another buffer while earlier ones are being flushed. The write buffer
+        // manager bounds the total memory.
         options.set_max_write_buffer_number(6);
-        // With few threads for compaction, tables wait at level 0 for a while. `backpressure.rs` holds writers back for that: RocksDB has no
-        // limit for how long, and lets flushes wait too.
+        // With few compaction threads, files accumulate at level 0. `backpressure.rs` throttles
+        // writers instead of RocksDB, whose stalls have no time limit and also delay flushes.
         options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_UNLIMITED);
         options.set_level_zero_stop_writes_trigger(LEVEL_0_FILES_UNLIMITED);
-        // Tables with many deletes are compacted soon: pages, and the search for what has expired, must pass over them.
+        // Compact files with many tombstones early, because range scans and the expiry sweeper must
+        // skip over them.
         options.add_compact_on_deletion_collector_factory(16 << 10, 8 << 10, 0.5);
         if name == VALUES {
-            // Merging tables takes a block of each into memory, and there may be dozens: 16 MiB each, if such values lay in them.
+            // Compaction holds one block of each input file in memory, and there may be dozens of
+            // files. Without blob files, each block could be 16 MiB.
             options.set_enable_blob_files(true);
             options.set_min_blob_size(BLOB_BYTES_MIN);
             options.set_blob_compression_type(DBCompressionType::Lz4);
@@ -182,15 +198,16 @@ impl SharedResources {
     }
 }
 
-/// For writes to a database without a log of RocksDB's own.
+/// Returns write options that disable RocksDB's own log.
 pub(crate) fn without_wal() -> WriteOptions {
     let mut options = WriteOptions::default();
     options.disable_wal(true);
     options
 }
 
-/// A shard evicts by itself, however empty the others are. Left to itself RocksDB makes shards as small as half a megabyte, which
-/// two of its reservations for write buffers fill.
+/// Creates a block cache with large shards, because each shard evicts independently even if others
+/// are empty. By default, RocksDB creates shards as small as half a megabyte, which just two of its
+/// write buffer reservations fill.
 fn block_cache(capacity: u64) -> Cache {
     const SHARD_BYTES_MIN: u64 = 8 << 20;
     const SHARD_BITS_MAX: u32 = 6;

@@ -1,11 +1,12 @@
-//! RocksDB's metrics. Their names, with `kvstore_` before them, are what an operator sees.
+//! Collects RocksDB's metrics. They are exported under these names with the prefix `kvstore_`.
 
 use rocksdb::{DB, statistics::Ticker};
 
 use super::{column_families::property_sum, options::SharedResources};
 use crate::engine::EngineStats;
 
-/// A gauge that RocksDB keeps per column family, and its name here.
+/// Metric names and the RocksDB properties that are summed over all column families to compute
+/// them.
 const SUMMED_PROPERTIES: [(&str, &str); 4] = [
     ("engine_memtable_bytes", "rocksdb.cur-size-all-mem-tables"),
     ("engine_table_files_bytes", "rocksdb.total-sst-files-size"),
@@ -22,7 +23,7 @@ const TICKERS: [(&str, Ticker); 4] = [
 
 #[expect(
     clippy::cast_precision_loss,
-    reason = "gauges are floating point; bytes below 2^53 are exact"
+    reason = "gauges are floating point, and byte counts below 2^53 are exact"
 )]
 pub(super) fn collect(db: &DB, resources: &SharedResources, throttled_us: u64) -> EngineStats {
     let mut stats: EngineStats = SUMMED_PROPERTIES
@@ -51,7 +52,7 @@ pub(super) fn collect(db: &DB, resources: &SharedResources, throttled_us: u64) -
     stats
 }
 
-/// How many tombstones the reads of this thread pass over during `read`.
+/// Returns how many tombstones this thread skips while running `read`.
 #[cfg(test)]
 pub(crate) fn deletes_skipped_by(read: impl FnOnce()) -> u64 {
     use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};

@@ -1,5 +1,5 @@
-//! `RocksStorage`: the tables as column families of RocksDB, without RocksDB's own log. All
-//! families are flushed together.
+//! The RocksDB storage engine. Each table is a column family, RocksDB's own log is disabled, and
+//! all column families are flushed atomically.
 
 use std::{ops::ControlFlow, path::Path, sync::Arc};
 
@@ -32,7 +32,7 @@ use crate::{
     write_back::write_set::WriteSet,
 };
 
-/// The engine that is served.
+/// The production engine.
 pub type RocksEngine = DurableEngine<RocksStorage>;
 
 pub struct RocksStorage {
@@ -44,7 +44,8 @@ pub struct RocksStorage {
 }
 
 impl RocksStorage {
-    /// A single node goes on writing beside a block that can't be read. A member of a cluster leaves that to nodes that are whole.
+    /// Converts a read error. A standalone node keeps accepting writes despite an unreadable block.
+    /// A cluster member records the corruption and leaves writes to the healthy nodes.
     fn read_error(&self, error: Error) -> EngineError {
         if self.owner == DirectoryOwner::Cluster && is_corruption(&error) {
             self.corruption.record(&error);
@@ -76,7 +77,7 @@ impl StorageEngine for RocksStorage {
                     .map_err(open_error)?,
             ),
         };
-        // Clusters and archives came after format 1.
+        // Cluster nodes and archive restores never use format 1, which predates them.
         let may_have_format_1 =
             directory.owner() == DirectoryOwner::Standalone && !directory.is_restoring();
         if may_have_format_1 {
@@ -170,7 +171,7 @@ impl StorageEngine for RocksStorage {
             }
             if reverse { cursor.prev() } else { cursor.next() }
         }
-        // The end of the span, or a failed read.
+        // Iteration stopped either at the end of the span or because a read failed.
         cursor.status().map(|()| None).map_err(|error| self.read_error(error))
     }
 
@@ -243,7 +244,7 @@ fn read_options(snapshot: Option<&Snapshot<'_>>, mode: ReadMode) -> ReadOptions 
     match mode {
         ReadMode::MemoryOnly => {
             options.set_read_tier(ReadTier::BlockCache);
-            // Tombstones take time too.
+            // Skipping tombstones also takes time, so limit it.
             options.set_max_skippable_internal_keys(SCAN_CACHED_RECORDS_MAX as u64);
         }
         ReadMode::Cached => {}
@@ -255,7 +256,8 @@ fn read_options(snapshot: Option<&Snapshot<'_>>, mode: ReadMode) -> ReadOptions 
     options
 }
 
-/// Opens a database; one with a damaged table so that all others can be read.
+/// Opens a database. If an SST file is corrupt, reopens the database leniently so that the other
+/// files remain readable.
 fn open_db(
     path: &Path,
     resources: &SharedResources,
@@ -282,7 +284,7 @@ fn open_db(
     .map_err(open_error)?;
     check_blob_files(path, || property(&db, VALUES, BLOB_BYTES))?;
     if let Some(entries) = db.cf_handle(ENTRIES) {
-        // Tombstones in memory slow pages down until they are flushed, and compacted away.
+        // Tombstones in the memtable slow down scans until they are flushed and compacted away.
         db.set_options_cf(entries, &[("memtable_op_scan_flush_trigger", "10000")])
             .map_err(open_error)?;
     }

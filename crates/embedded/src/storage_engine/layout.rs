@@ -1,14 +1,16 @@
-//! The layout of data in the tables: their keys, and the records with their format bytes. It is the same for every engine.
+//! The layout of keys and records in the storage engine, which is the same for every engine.
 //!
 //! | table | key | value |
 //! |---|---|---|
-//! | `entries` | the key | an entry's record |
-//! | `values` | key, 0, revision | a value too large to lie in its record |
-//! | `expiry` | expiry time, revision, key | where the value lies |
-//! | `requests` | `k` + idempotency key; `q` + stamp + idempotency key | a request's record; the bytes that both take |
-//! | `meta` | a name | the position with the last record of the log; the clock's and the cluster's state |
+//! | `entries` | key | entry record |
+//! | `values` | key, 0, revision | out-of-line value |
+//! | `expiry` | expiry time, revision, key | whether the value is inline |
+//! | `requests` | `k`, idempotency key | idempotency record |
+//! | `requests` | `q`, timestamp, idempotency key | size of the record and this queue entry |
+//! | `meta` | name | applied position, clock state or cluster state |
 //!
-//! Numbers in keys are big-endian, so that byte order is their order. Keys hold no zero byte, so `key, 0` is no prefix of another.
+//! Numbers in keys are big-endian, so they sort in numeric order. Keys never contain a zero byte,
+//! so `key, 0` is never a prefix of another key.
 
 use kvstore_storage::Position;
 use kvstore_types::{
@@ -18,31 +20,32 @@ use kvstore_types::{
 
 use crate::log::{commit_record::is_out_of_line, wal::RecordId};
 
-/// The tables of a database. What they hold is not the engine's concern.
+/// The tables of a database. A storage engine needs to know only their access patterns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Table {
-    /// Read by key, and scanned in both directions. Values have 4 KiB or so at most.
+    /// Read by key and scanned in both directions. Values are at most about 4 KiB.
     Entries,
-    /// Read by key. Values may have many MiB.
+    /// Read by key. Values can be many MiB.
     Values,
-    /// Scanned from the front, and deleted there.
+    /// Scanned and deleted from the front.
     Expiry,
-    /// Read by key, mostly one that is absent, and scanned.
+    /// Scanned, and read by key. Most lookups are for missing keys.
     Requests,
     /// A few small rows, one of which changes with each write.
     Meta,
 }
 
-/// The key in `meta` under which the position lies.
+/// The key in the `meta` table that stores the position.
 pub(crate) const POSITION_KEY: &[u8] = b"position";
-/// What precedes all other names in `meta`.
+/// The prefix of all other keys in the `meta` table.
 pub(crate) const META_PREFIX: &str = "group:";
 
 const RECORD_FORMAT: u8 = 1;
-/// The same with a media type behind the header: its length in a byte, and its text.
+/// Like [`RECORD_FORMAT`], but the header is followed by a media type with a one-byte length
+/// prefix.
 const TYPED_RECORD_FORMAT: u8 = 2;
 const POSITION_FORMAT: u8 = 2;
-/// Three numbers of eight bytes each, and no record of the log.
+/// The position in format 1: three eight-byte numbers and no log record ID.
 const FIRST_POSITION_FORMAT: u8 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,12 +60,12 @@ impl Placement {
     }
 }
 
-/// An entry's record, decoded. The value borrows from the stored bytes.
+/// A decoded entry record, which borrows from the stored bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EntryRecord<'a> {
     pub(crate) header: Header,
     media_type: Option<&'a str>,
-    /// The value, if it lies in the record.
+    /// The value, if it is stored inline.
     pub(crate) inline: Option<&'a [u8]>,
 }
 
@@ -77,7 +80,7 @@ impl<'a> EntryRecord<'a> {
         ]);
         header.encode(out);
         if let Some(media_type) = media_type {
-            // It has at most 255 characters of a byte each.
+            // A media type has at most 255 single-byte characters.
             out.push(media_type.as_str().len() as u8);
             out.extend_from_slice(media_type.as_str().as_bytes());
         }
@@ -86,7 +89,7 @@ impl<'a> EntryRecord<'a> {
         }
     }
 
-    /// What the value is, if it has a type.
+    /// Returns the media type of the value, if it has one.
     pub(crate) fn media_type(&self) -> Option<MediaType> {
         self.media_type.and_then(|text| MediaType::new(text).ok())
     }
@@ -121,16 +124,16 @@ fn take_media_type<'a>(rest: &mut &'a [u8]) -> Result<&'a str, DecodeError> {
     std::str::from_utf8(text).map_err(|_| DecodeError::OutOfRange)
 }
 
-/// Before the key of a request's record.
+/// The key prefix of an idempotency record.
 pub(crate) const RECORD_PREFIX: u8 = b'k';
-/// Before its place in the queue by age.
+/// The key prefix of an entry in the idempotency eviction queue.
 pub(crate) const QUEUE_PREFIX: u8 = b'q';
 
 pub(crate) fn meta_key(name: &str) -> Vec<u8> {
     [META_PREFIX, name].concat().into_bytes()
 }
 
-/// The first key after this one.
+/// Returns the smallest key that sorts after `key`.
 pub(crate) fn key_after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
@@ -143,18 +146,18 @@ pub(crate) fn queue_key(stamp: Timestamp, key: &str) -> Vec<u8> {
     [&[QUEUE_PREFIX], &stamp.as_micros().to_be_bytes()[..], key.as_bytes()].concat()
 }
 
-/// The stamp and the idempotency key of an entry in the queue, less its first byte.
+/// Parses the timestamp and idempotency key from a queue key without its prefix byte.
 pub(crate) fn parse_queue_key(rest: &[u8]) -> Option<(Timestamp, &str)> {
     let (stamp, key) = rest.split_first_chunk::<8>()?;
     Some((Timestamp::from_micros(i64::from_be_bytes(*stamp)), std::str::from_utf8(key).ok()?))
 }
 
-/// The key of a value that lies apart.
+/// Returns the storage key of an out-of-line value.
 pub(crate) fn value_key(key: &Key, revision: Revision) -> Vec<u8> {
     [key.as_bytes(), &[0], &revision.0.to_be_bytes()].concat()
 }
 
-/// The key and the revision of a value that lies apart.
+/// Parses the entry key and revision from the storage key of an out-of-line value.
 pub(crate) fn parse_value_key(bytes: &[u8]) -> Result<(Key, Revision), DecodeError> {
     let (rest, revision) = bytes.split_last_chunk::<8>().ok_or(DecodeError::Truncated)?;
     let key = rest.strip_suffix(&[0]).ok_or(DecodeError::OutOfRange)?;
@@ -162,17 +165,18 @@ pub(crate) fn parse_value_key(bytes: &[u8]) -> Result<(Key, Revision), DecodeErr
     Ok((key, Revision(u64::from_be_bytes(*revision))))
 }
 
-/// The key of an entry in the index by expiry.
+/// Returns an entry's key in the expiry index.
 pub(crate) fn expiry_key(key: &Key, revision: Revision, expires_at: Timestamp) -> Vec<u8> {
     [&expires_at.as_micros().to_be_bytes(), &revision.0.to_be_bytes(), key.as_bytes()].concat()
 }
 
-/// The bound in that index between what has expired at this time and what has not.
+/// Returns the index key that separates entries that have expired at `time` from those that have
+/// not.
 pub(crate) fn first_expiry_key_after(time: Timestamp) -> Vec<u8> {
     time.next().as_micros().to_be_bytes().to_vec()
 }
 
-/// The expiry time, revision and key of an entry in the index by expiry.
+/// Parses the expiry time, revision and entry key from an expiry index key.
 pub(crate) fn parse_expiry_key(bytes: &[u8]) -> Result<(Timestamp, Revision, Key), DecodeError> {
     let (time, rest) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
     let (revision, key) = rest.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
@@ -184,7 +188,7 @@ pub(crate) fn parse_expiry_key(bytes: &[u8]) -> Result<(Timestamp, Revision, Key
     ))
 }
 
-/// What the index by expiry tells of an entry.
+/// Encodes the value of an expiry index record.
 pub(crate) const fn encode_expiry(placement: Placement) -> [u8; 1] {
     [placement as u8]
 }
@@ -198,11 +202,11 @@ pub(crate) const fn decode_expiry(bytes: &[u8]) -> Result<Placement, DecodeError
     }
 }
 
-/// How far a state has got.
+/// The position up to which a state has applied the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Tip {
     pub(crate) position: Position,
-    /// The last record of the log that was applied.
+    /// The last applied log record.
     pub(crate) record: RecordId,
     pub(crate) request_bytes: u64,
 }
@@ -266,7 +270,7 @@ mod tests {
         }
     }
 
-    /// Bytes as they were written once: they must stay readable.
+    /// Existing databases contain these exact bytes, so they must remain readable.
     #[test]
     fn original_record_format_is_stable() {
         let stored = [
@@ -295,7 +299,7 @@ mod tests {
         for end in 0..written.len() {
             assert!(
                 EntryRecord::decode(&written[..end]).is_err(),
-                "a record cut to {end} bytes was read"
+                "a record truncated to {end} bytes was accepted"
             );
         }
     }
@@ -319,7 +323,7 @@ mod tests {
         for end in 0..written.len() {
             assert!(
                 EntryRecord::decode(&written[..end]).is_err(),
-                "a record cut to {end} bytes was read"
+                "a record truncated to {end} bytes was accepted"
             );
         }
         written[0] = 9;

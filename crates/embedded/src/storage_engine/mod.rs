@@ -1,15 +1,16 @@
-//! `StorageEngine`: the one trait that a storage engine implements. It keeps five sorted maps of
-//! bytes in a directory, and knows nothing of what the bytes mean (`layout.rs`).
+//! [`StorageEngine`] is the only trait that a storage engine must implement. An engine stores five
+//! sorted byte maps, called tables, in a directory, and does not interpret their contents (see
+//! `layout.rs`).
 //!
-//! Everything else comes from `durable/`, for any engine: the directory's lock and identity, the
+//! `durable/` provides everything else for any engine: the directory lock and identity, the
 //! write-ahead log and its replay, the entry cache and write-back, expiry, idempotency, the change
-//! feed, backups and a cluster's snapshots. So an engine needs no log and no sync per write. It
-//! must keep one promise: **after a crash it holds the state after some whole
-//! [`write`](StorageEngine::write)**, no earlier than what
-//! [`get_flushed`](StorageEngine::get_flushed) showed.
+//! feed, backups and Raft snapshots. An engine therefore needs no log and no sync per write. It
+//! must provide one guarantee: **after a crash, it contains the state after some complete
+//! [`write`](StorageEngine::write)**, and that state is no older than the one that
+//! [`get_flushed`](StorageEngine::get_flushed) last returned.
 //!
-//! `tests/it/btree_storage.rs` is a complete small engine, and runs the conformance suite;
-//! `rocksdb/tables.rs` is the one that is served.
+//! `rocksdb/storage.rs` is the production engine. `tests/it/btree_storage.rs` is a small but
+//! complete example that passes the conformance suite.
 
 pub(crate) mod layout;
 
@@ -29,20 +30,22 @@ use crate::{
 /// How a read uses the disk and the engine's cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadMode {
-    /// On an async worker: [`EngineError::WouldBlock`] in place of a wait for the disk. That answer is always allowed.
+    /// For reads on an async worker. The engine returns [`EngineError::WouldBlock`] instead of
+    /// waiting for the disk, and may always choose to return it.
     MemoryOnly,
-    /// It may block, and what it reads is worth caching.
+    /// The read may block and should populate the cache.
     Cached,
-    /// It may block, and must not evict what others read: a long scan, or a large value.
+    /// The read may block and must not evict cached data. This is used for long scans and large
+    /// values.
     Uncached,
 }
 
-/// The keys of a scan, in byte order.
+/// The key range and direction of a scan. Keys are compared as bytes.
 #[derive(Debug, Default)]
 pub struct Span {
-    /// Inclusive.
+    /// The inclusive lower bound.
     pub lower: Vec<u8>,
-    /// Exclusive. It may be at or before `lower`: see [`Span::is_empty`].
+    /// The exclusive upper bound. It may be less than or equal to `lower` (see [`Span::is_empty`]).
     pub upper: Option<Vec<u8>>,
     pub reverse: bool,
 }
@@ -54,19 +57,23 @@ impl Span {
     }
 }
 
-/// The sorted tables of one database. Calls block, and come from many threads at once.
+/// The sorted tables of one database. Methods may block and are called concurrently from many
+/// threads.
 ///
-/// A read that finds wrong bytes is [`EngineError::Damaged`], never an absent key.
+/// A read that finds corrupt data must return [`EngineError::Corrupt`] instead of reporting a
+/// missing key.
 pub trait StorageEngine: Sized + Send + Sync + 'static {
-    /// All tables as of one moment.
+    /// A consistent point-in-time view of all tables.
     type Snapshot<'a>;
     /// A stored value, which may borrow from the engine's cache.
     type Value<'a>: Deref<Target = [u8]>;
 
-    /// Opens the database at `path`, within `config.memory.block_cache`. It may make one only where [`DataDirectory::is_new`]: elsewhere
-    /// missing files are damage. The subfolder `wal/` is not the engine's.
+    /// Opens the database at `path`, with a cache of at most `config.memory.block_cache`. The
+    /// engine may create a database only if [`DataDirectory::is_new`] returns `true`. Otherwise,
+    /// missing files are corruption. The engine must not touch the `wal/` subdirectory.
     ///
-    /// With a `predecessor`, `path` is a checkpoint that is to replace that database; both are open for a while, and should share caches.
+    /// If `predecessor` is set, `path` is a checkpoint that will replace that database. Both are
+    /// open for a while, so they should share their caches.
     fn open(
         path: &Path,
         directory: &DataDirectory,
@@ -77,10 +84,10 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
     /// Opens a database or a checkpoint without changing any of its files.
     fn open_read_only(path: &Path, memory_mb: u64) -> Result<Self, OpenError>;
 
-    /// Takes a snapshot. Each page does, so it has to be cheap.
+    /// Creates a snapshot. This must be cheap, because every page read creates one.
     fn snapshot(&self) -> Self::Snapshot<'_>;
 
-    /// Reads a key from a snapshot, or as of the last write.
+    /// Reads a key from `snapshot`, or from the latest state if there is no snapshot.
     fn get(
         &self,
         table: Table,
@@ -89,7 +96,8 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
         mode: ReadMode,
     ) -> Result<Option<Self::Value<'_>>, EngineError>;
 
-    /// Gives `visit` each key and value of a span, until it breaks. Returns what it broke with.
+    /// Calls `visit` for each key and value in `span` until it returns `Break`, and returns the
+    /// break value.
     fn scan<B>(
         &self,
         table: Table,
@@ -99,39 +107,46 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
         visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<B>, EngineError>,
     ) -> Result<Option<B>, EngineError>;
 
-    /// Applies [the rows](WriteSet::for_each_row) in their order, atomically across tables. An empty set asks whether writes are taken.
+    /// Applies [the rows](WriteSet::for_each_row) in order, atomically across all tables. An empty
+    /// set tests whether the engine accepts writes.
     ///
     /// # Errors
-    /// [`EngineError::NoSpace`] for what may pass, such as a full disk: the same set is written again later.
+    /// Returns [`EngineError::NoSpace`] for a transient failure, such as a full disk. The caller
+    /// then retries the same set later.
     fn write(&self, changes: &WriteSet) -> Result<(), EngineError>;
 
-    /// Makes all earlier writes durable; without `waits` it only has to begin. The engine also flushes by itself as writes pile up, since
-    /// the log is kept from the last flushed write on.
+    /// Makes all earlier writes durable. If `wait` is false, it only has to start the flush. The
+    /// engine must also flush automatically as writes accumulate, because the log is retained from
+    /// the last flushed write onward.
     fn flush(&self, wait: bool) -> Result<(), EngineError>;
 
-    /// Reads a key as a crash at this moment would leave it.
+    /// Reads a key from the flushed state, which is the state that would survive a crash.
     fn get_flushed(&self, table: Table, key: &[u8])
     -> Result<Option<Self::Value<'_>>, EngineError>;
 
-    /// Writes a database with all flushed writes into a new directory, as plain files without subfolders. Fails where `path` exists.
+    /// Writes a database that contains all flushed writes to a new directory, using only regular
+    /// files and no subdirectories. Fails if `path` exists.
     fn checkpoint(&self, path: &Path) -> Result<(), EngineError>;
 
-    /// Bytes of its files, about. It must not block.
+    /// Returns the approximate size of the engine's files. Must not block.
     fn used_bytes(&self) -> u64;
 
-    /// Backpressure: delays the next commit, for a second or two at most, while background work is behind.
+    /// Applies backpressure by delaying the next commit, for a second or two at most, while
+    /// background work is behind.
     fn wait_for_capacity(&self) {}
 
-    /// What background work found damaged, in a few words. From then on the store only reads.
+    /// Returns a short description of any corruption that background work found. The store is then
+    /// read-only.
     fn corruption(&self) -> Option<&str> {
         None
     }
 
-    /// Has [`damage`](StorageEngine::damage) report what a read of its checkpoint found, where the
-    /// two share their files.
+    /// Records corruption that was found in a checkpoint, so that
+    /// [`corruption`](StorageEngine::corruption) reports it. This applies to engines whose
+    /// checkpoints share files with the database.
     fn record_corruption(&self, _error: &str) {}
 
-    /// Metrics of its own, named without `kvstore_`.
+    /// Returns engine-specific metrics, named without the `kvstore_` prefix.
     fn stats(&self) -> EngineStats {
         EngineStats::new()
     }

@@ -1,4 +1,4 @@
-//! What callers see while an engine does not return from a write, as over a disk that stands still.
+//! Tests what callers observe while a write is stuck in the engine, as on a stalled disk.
 
 use kvstore_storage::{ManualClock, StoreState};
 use kvstore_types::{Header, Item, Mutation, Timestamp};
@@ -11,7 +11,7 @@ use crate::{
     slow_disk::{SlowDisk, wait_for_group_start},
 };
 
-/// A store whose disk stands still.
+/// A store whose disk can be stalled.
 struct StalledStore {
     store: Arc<EmbeddedStore<SlowDisk>>,
     disk: Arc<Mutex<()>>,
@@ -26,7 +26,7 @@ impl StalledStore {
         Self { store: EmbeddedStore::start(engine, clock, None).expect("threads"), disk, started }
     }
 
-    /// Begins a write, and returns once the engine has it.
+    /// Starts a write and returns once it has reached the engine.
     async fn start_write(
         &self,
         batch: &Arc<WriteBatch>,
@@ -37,7 +37,7 @@ impl StalledStore {
         write
     }
 
-    /// What the watchdog does in the time after which a write should have ended.
+    /// Simulates the watchdog's checks until the stall threshold has passed.
     fn run_watchdog(&self) {
         let mut detector = StallDetector::default();
         (0..=WRITE_STALL_SECONDS)
@@ -54,42 +54,46 @@ fn put() -> Arc<WriteBatch> {
     Arc::new(WriteBatch::one(Item { key: key(), mutation, condition: None }, None))
 }
 
-/// All writes hung for ever, and the node said that it was ready.
+/// The node must not report that it is ready while all writes hang.
 #[tokio::test]
 async fn stalled_write_is_reported_and_store_recovers_when_it_finishes() {
     let harness = StalledStore::new();
     let disk = harness.disk.lock().await;
     let stuck = harness.start_write(&put()).await;
-    assert_eq!(harness.store.status().state, StoreState::Ready, "it has just begun");
+    assert_eq!(harness.store.status().state, StoreState::Ready, "the write has only just started");
     harness.run_watchdog();
     let status = harness.store.status();
     assert_eq!(status.state, StoreState::Stalled);
-    assert!(status.problem.is_some_and(|problem| problem.contains("disk")), "it says what to do");
-    let rejected = harness.store.write(put()).await.expect_err("others would wait as well");
+    assert!(
+        status.problem.is_some_and(|problem| problem.contains("disk")),
+        "the problem should mention the disk"
+    );
+    let rejected =
+        harness.store.write(put()).await.expect_err("new writes should be rejected during a stall");
     assert!(rejected.is_not_applied() && rejected.is_retryable(), "{rejected}");
-    harness.store.probe().await.expect("reads go on");
+    harness.store.probe().await.expect("reads should still work");
     assert!(
         harness
             .store
             .read(&key(), Projection::Full, Consistency::Linearizable)
             .await
-            .expect("reads go on")
+            .expect("reads should still work")
             .is_none()
     );
     drop(disk);
     timeout(Duration::from_secs(60), stuck)
         .await
-        .expect("it ends")
+        .expect("the write should finish")
         .expect("no panic")
-        .expect("it was applied");
-    // The answer is there a moment before the committer has put it behind itself.
+        .expect("the write should be applied");
+    // The response arrives slightly before the committer marks the job as finished.
     let recovery = async {
         while harness.store.status().state != StoreState::Ready {
             kvstore_testkit::pause().await;
         }
     };
-    timeout(Duration::from_secs(60), recovery).await.expect("it heals");
-    harness.store.write(put()).await.expect("writes are taken again");
+    timeout(Duration::from_secs(60), recovery).await.expect("the store should recover");
+    harness.store.write(put()).await.expect("writes should be accepted again");
 }
 
 #[tokio::test]
@@ -98,15 +102,16 @@ async fn stalled_write_does_not_block_shutdown() {
     let disk = harness.disk.lock().await;
     let stuck = harness.start_write(&put()).await;
     harness.run_watchdog();
-    let stopped =
-        timeout(Duration::from_secs(60), harness.store.shutdown()).await.expect("the stop ends");
+    let stopped = timeout(Duration::from_secs(60), harness.store.shutdown())
+        .await
+        .expect("shutdown should finish");
     assert!(matches!(stopped, Err(StoreError::Unknown(_))), "{stopped:?}");
     stuck.abort();
     drop(harness.store);
     drop(disk);
 }
 
-/// While a disk stood still, writes that had been given up stayed queued with their bodies.
+/// Canceled writes must not keep their bodies in the queue during a disk stall.
 #[tokio::test]
 async fn canceled_write_is_freed_during_a_disk_stall() {
     let harness = StalledStore::new();
@@ -115,13 +120,13 @@ async fn canceled_write_is_freed_during_a_disk_stall() {
     let batch = put();
     let mut waiting = Box::pin(harness.store.write(Arc::clone(&batch)));
     assert!(futures_util::poll!(&mut waiting).is_pending());
-    assert!(Arc::strong_count(&batch) > 1, "it is queued");
+    assert!(Arc::strong_count(&batch) > 1, "the batch should be queued");
     drop(waiting);
-    assert_eq!(Arc::strong_count(&batch), 1, "nobody waits for it, and the queue still holds it");
+    assert_eq!(Arc::strong_count(&batch), 1, "the queue should release a canceled batch");
     drop(disk);
     let header: Header = match timeout(Duration::from_secs(60), stuck)
         .await
-        .expect("it ends")
+        .expect("the write should finish")
         .expect("no panic")
         .expect("applied")
     {
@@ -130,5 +135,5 @@ async fn canceled_write_is_freed_during_a_disk_stall() {
         }
         other => panic!("{other:?}"),
     };
-    assert_eq!(header.version, 1, "what was given up is not applied");
+    assert_eq!(header.version, 1, "the canceled write should not be applied");
 }

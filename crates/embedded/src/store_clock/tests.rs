@@ -1,4 +1,4 @@
-//! Store time by itself, and between the writes and the reads of a store whose disk is slow.
+//! Tests the store clock in isolation and in a store with a slow disk.
 
 use kvstore_storage::{ManualClock, Store};
 use kvstore_types::{
@@ -19,25 +19,29 @@ fn clock_is_frozen_during_a_commit_group() {
     let time = StoreClock::new(clock.clone(), Timestamp::ZERO);
     assert_eq!(time.begin_group(), START);
     clock.set(START.plus_seconds(5));
-    assert_eq!(time.now(), START, "for readers it stands");
+    assert_eq!(time.now(), START, "the clock should be frozen for readers");
     time.end_group(START);
-    assert_eq!(time.now(), START.plus_seconds(5), "and goes on after");
+    assert_eq!(time.now(), START.plus_seconds(5), "the clock should resume after the group");
 }
 
 #[test]
 fn clock_is_monotonic_and_stays_ahead_of_assigned_timestamps() {
     let clock = Arc::new(ManualClock::at(START));
     let time = StoreClock::new(clock.clone(), START.plus_seconds(1));
-    assert_eq!(time.now(), START.plus_seconds(1).next(), "a clock behind the last stamp");
+    assert_eq!(
+        time.now(),
+        START.plus_seconds(1).next(),
+        "the system clock is behind the last timestamp"
+    );
     clock.set(START.plus_seconds(2));
     assert_eq!(time.now(), START.plus_seconds(2));
     clock.set(START);
-    assert_eq!(time.begin_group(), START.plus_seconds(2), "a clock that went back");
+    assert_eq!(time.begin_group(), START.plus_seconds(2), "the system clock moved back");
     time.end_group(START.plus_seconds(3));
     assert_eq!(
         time.now(),
         START.plus_seconds(3).next(),
-        "a group whose stamps ran ahead of the clock"
+        "the group's timestamps ran ahead of the system clock"
     );
     time.advance_to(START.plus_seconds(4));
     assert_eq!(time.now(), START.plus_seconds(4));
@@ -48,7 +52,7 @@ fn lease(key: &Key, condition: Condition) -> Arc<WriteBatch> {
     Arc::new(WriteBatch::one(Item { key: key.clone(), mutation, condition: Some(condition) }, None))
 }
 
-/// A reader was told that a lease had ended, and a renewal that was on its way to the disk was then answered with version 2.
+/// A reader must not see a lease expire while a successful renewal is waiting for the disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_observed_as_expired_is_never_renewed() {
     let clock = Arc::new(ManualClock::at(START));
@@ -68,7 +72,7 @@ async fn lease_observed_as_expired_is_never_renewed() {
     let Outcome::Applied(acquired) =
         store.write(lease(&key, Condition::Absent)).await.expect("a write")
     else {
-        panic!("the lease is free")
+        panic!("the lease should be free")
     };
     wait_for_group_start(&started).await;
 
@@ -83,11 +87,8 @@ async fn lease_observed_as_expired_is_never_renewed() {
     let seen_held = is_held(&store).await;
     drop(stall);
     let renewed = matches!(renewal.await.expect("a task").expect("a write"), Outcome::Applied(_));
-    assert!(
-        !renewed || seen_held,
-        "a reader was told that the lease had ended, and then it was renewed"
-    );
-    assert!(renewed, "it was renewed in time");
+    assert!(!renewed || seen_held, "a reader saw the lease expire, and then it was renewed");
+    assert!(renewed, "the renewal started in time and should succeed");
     clock.set(START.plus_seconds(25));
-    assert!(!is_held(&store).await, "time goes on once the group is on disk");
+    assert!(!is_held(&store).await, "the clock should resume once the group is durable");
 }

@@ -1,14 +1,17 @@
-//! The entry cache, which takes writes first (write-back). It is exact: a hit is never older than what any reader was told before.
+//! The write-back entry cache. It is strongly consistent: a hit is never older than a value that
+//! any reader has already seen.
 //!
-//! A write that is durable is put in here, and into the engine later, with many others. Until then its entries are pinned: none of them
-//! makes room for another. What one record of the log changed is seen all at once, when the write ends.
-//! A write counts as a use: it takes the place of what is there, so that keys which are written once do not drive out those that are
-//! written all the time.
+//! A durable write enters this cache first and is written to the storage engine later in a batch.
+//! Until then, its entries are pinned and cannot be evicted. All changes of one log record become
+//! visible atomically when the write ends. A write replaces the cached entry in place and counts as
+//! an access, so keys that are written once do not evict keys that are written frequently.
 //!
-//! Keys are spread over stripes. A fill takes a ticket, then looks here again, and reads the engine after that; it is refused if a key of
-//! the stripe was written since. So nothing that was read before a write can take its place. (The tickets are ours rather than the cache
-//! library's placeholders, so that exactness does not rest on that library's internals, and loom can run the very code.) After the lease
-//! tokens of "Scaling Memcache at Facebook" (NSDI 2013).
+//! A cache fill must never overwrite a newer write with stale data. Keys are therefore hashed into
+//! stripes, each with a write counter. On a miss, a reader gets a ticket with the current count,
+//! checks the cache again, and then reads from the storage engine. The fill is rejected if any key
+//! in the stripe was written after the ticket was issued. This follows the lease tokens in "Scaling
+//! Memcache at Facebook" (NSDI 2013). The cache library's placeholders are not used, so that
+//! correctness does not depend on its internals and loom can test the real code.
 
 use std::{
     hash::BuildHasher,
@@ -26,9 +29,9 @@ use quick_cache::{Lifecycle, Weighter, sync::Cache};
 
 use crate::{engine::ReadTier, mapped};
 
-/// Larger values are not worth their room.
+/// Larger values are not worth caching.
 const VALUE_BYTES_MAX: usize = 64 << 10;
-/// What an entry takes beside its key and value, about.
+/// The approximate memory overhead of an entry, excluding its key and value.
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
 const STRIPES: usize = 1_024;
 
@@ -40,9 +43,10 @@ pub(crate) struct CachedEntry {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyState {
-    /// The record of the log that changed it; 0 for what was read from the engine.
+    /// The log record that last changed the key, or 0 if the entry was read from the storage
+    /// engine.
     record: u64,
-    /// `None`: there is no entry.
+    /// `None` if the key does not exist.
     pub(crate) entry: Option<CachedEntry>,
 }
 
@@ -52,7 +56,8 @@ impl KeyState {
         Self { record: 0, entry: entry.map(|(header, value)| CachedEntry { header, value }) }
     }
 
-    /// Whether it is to leave the cache once the engine has it.
+    /// Returns whether to evict this state once it has been written back, which applies to deletes
+    /// and large values.
     pub(crate) fn is_transient(&self) -> bool {
         self.entry.as_ref().is_none_or(|cached| cached.value.len() > VALUE_BYTES_MAX)
     }
@@ -60,7 +65,7 @@ impl KeyState {
 
 pub(crate) enum Lookup {
     Hit(Arc<KeyState>),
-    /// With the right to fill in what the tables have.
+    /// The ticket allows the caller to fill the cache from the storage engine.
     Miss(FillTicket),
 }
 
@@ -69,14 +74,15 @@ struct ByteWeighter;
 
 impl Weighter<Key, Arc<KeyState>> for ByteWeighter {
     fn weight(&self, key: &Key, state: &Arc<KeyState>) -> u64 {
-        // Large values leave again at once. They must not drive out all others before.
+        // Cap the weight of large values. They are evicted right after write-back and must not push
+        // out everything else before then.
         let value =
             state.entry.as_ref().map_or(0, |cached| cached.value.len().min(VALUE_BYTES_MAX));
         (key.as_bytes().len() + value) as u64 + ENTRY_OVERHEAD_BYTES
     }
 }
 
-/// Pins what the engine does not have yet.
+/// Pins entries that have not been written back yet.
 #[derive(Debug, Clone)]
 struct PinPolicy(Arc<AtomicU64>);
 
@@ -92,20 +98,21 @@ pub(crate) struct EntryCache {
     entries: Cache<Key, Arc<KeyState>, ByteWeighter, RandomState, PinPolicy>,
     gate: FillGate<Mutex<u64>>,
     hasher: RandomState,
-    /// Held by a write until all that it changed can be seen.
+    /// Held by a write until all of its changes are visible.
     write_lock: Mutex<()>,
-    /// The last record whose changes can be seen.
+    /// The last record whose changes are visible.
     visible: AtomicU64,
-    /// The last record whose write has begun.
+    /// The last record whose write has started.
     started: AtomicU64,
     hits: metrics::Counter,
     misses: metrics::Counter,
 }
 
 impl EntryCache {
-    /// `written` is the last record that the engine has, and goes on with it.
+    /// Creates a cache. `written` tracks the last record that has been written back to the storage
+    /// engine.
     pub(crate) fn new(capacity_bytes: u64, written: Arc<AtomicU64>) -> Self {
-        // An entry of a hundred bytes is what the estimate is for; it only sizes the first tables.
+        // This estimate only determines the initial size of the hash tables.
         let items = usize::try_from(capacity_bytes / 1_024).unwrap_or(1);
         Self {
             visible: AtomicU64::new(written.load(Ordering::Acquire)),
@@ -125,10 +132,10 @@ impl EntryCache {
         }
     }
 
-    /// Looks a key up.
+    /// Looks up a key.
     ///
     /// # Errors
-    /// [`EngineError::WouldBlock`]: this tier does not tell.
+    /// Returns [`EngineError::WouldBlock`] if the lookup cannot be completed within `tier`.
     pub(crate) fn find(&self, key: &Key, tier: ReadTier) -> Result<Lookup, EngineError> {
         let mut ticket = None;
         loop {
@@ -137,15 +144,16 @@ impl EntryCache {
                     self.hits.increment(1);
                     return Ok(Lookup::Hit(state));
                 }
-                // Others that were changed with it may not be here yet.
+                // Wait for the write to finish, because its other keys may not be in the cache yet.
                 Some(_) if tier == ReadTier::Disk => drop(self.write_lock.lock()),
                 Some(_) => return Err(EngineError::WouldBlock),
                 None if tier == ReadTier::Cache => {
-                    // Not counted elsewhere, since one read may ask at several tiers.
+                    // Count misses only at this tier, because one read may try several tiers.
                     self.misses.increment(1);
                     return Err(EngineError::WouldBlock);
                 }
-                // The ticket comes before the look after which the engine is read: a write in between is found here, or refuses the fill.
+                // Get the ticket and then check the cache again. A concurrent write is then either
+                // found here or invalidates the ticket.
                 None => match ticket.take() {
                     Some(ticket) => return Ok(Lookup::Miss(ticket)),
                     None => ticket = Some(self.gate.ticket(self.stripe(key))),
@@ -154,7 +162,8 @@ impl EntryCache {
         }
     }
 
-    /// Looks keys up, as far as the first one that is not known, or has a value of more than `value_bytes_max`.
+    /// Looks up keys in order, and stops at the first one that is not cached or whose value exceeds
+    /// `value_bytes_max`.
     pub(crate) fn find_all(&self, keys: &[&str], value_bytes_max: usize) -> Vec<Arc<KeyState>> {
         let is_small = |state: &KeyState| {
             state.entry.as_ref().is_none_or(|cached| cached.value.len() <= value_bytes_max)
@@ -170,12 +179,14 @@ impl EntryCache {
         found
     }
 
-    /// The header alone, without counting as a use. It may be of a write that is under way.
+    /// Returns a key's header without counting as an access. The header may belong to a write that
+    /// is still in progress.
     pub(crate) fn peek_header(&self, key: &Key) -> Option<Option<Header>> {
         self.entries.peek(key).map(|state| state.entry.as_ref().map(|cached| cached.header))
     }
 
-    /// Puts in what was read, unless the key may have been written since the ticket.
+    /// Caches a value read from the storage engine, unless the key may have been written since the
+    /// ticket was issued.
     pub(crate) fn fill(&self, ticket: &FillTicket, key: &Key, header: Header, value: &Value) {
         if value.len() <= VALUE_BYTES_MAX {
             let state =
@@ -184,33 +195,35 @@ impl EntryCache {
         }
     }
 
-    /// Begins to put in what a record changed. All of it can be seen once the write is dropped.
+    /// Starts adding the changes of a record. They become visible together when the returned guard
+    /// is dropped.
     pub(crate) fn begin_write(&self, record: u64) -> CacheWrite<'_> {
         let guard = self.write_lock.lock();
         self.started.store(record, Ordering::SeqCst);
         CacheWrite { cache: self, record, _guard: guard }
     }
 
-    /// A sequence lock: gives the result of a read only where no write was under way at any time of it.
+    /// Runs `read` under a sequence lock. Returns `None` if any write overlapped it.
     pub(crate) fn between_writes<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
         let visible = self.visible.load(Ordering::Acquire);
         let is_idle = || self.started.load(Ordering::SeqCst) == visible;
         is_idle().then(read).filter(|_| is_idle())
     }
 
-    /// Lets go of what the engine has now and is not worth its room.
+    /// Evicts a state that has been written back and is not worth caching, unless the key has
+    /// changed again.
     pub(crate) fn release(&self, key: &Key, transient: &Arc<KeyState>) {
         drop(self.entries.remove_if(key, |state| Arc::ptr_eq(state, transient)));
     }
 
-    /// Bytes that the entries take, about.
+    /// Returns the approximate size of the cached entries in bytes.
     pub(crate) fn weight(&self) -> u64 {
         self.entries.weight()
     }
 
     #[expect(
         clippy::cast_possible_truncation,
-        reason = "the low bits are what a stripe is chosen by"
+        reason = "only the low bits are needed to choose a stripe"
     )]
     fn stripe(&self, key: &Key) -> usize {
         self.hasher.hash_one(key) as usize % STRIPES
@@ -224,10 +237,11 @@ pub(crate) struct CacheWrite<'a> {
 }
 
 impl CacheWrite<'_> {
-    /// Puts in what a key has now.
+    /// Stores the new state of a key.
     pub(crate) fn put(&self, key: &Key, entry: Option<(Header, &Value)>) -> Arc<KeyState> {
         let entry = entry.map(|(header, value)| {
-            // Copied: the bytes of a request keep its whole body alive, and its share of the memory budget.
+            // Copy the value, because a slice of the request would keep the entire body and its
+            // memory reservation alive.
             CachedEntry {
                 header,
                 value: Value::from_stored(mapped::copy(&value.bytes), value.media_type.clone()),
@@ -247,7 +261,7 @@ impl Drop for CacheWrite<'_> {
     }
 }
 
-/// A mutual exclusion over a stripe's count of writes, so that a model checker's can stand in for the real one.
+/// A lock around a stripe's write counter. It is a trait so that tests can substitute loom's mutex.
 trait StripeLock {
     fn new() -> Self;
     fn with<R>(&self, action: impl FnOnce(&mut u64) -> R) -> R;
@@ -263,14 +277,14 @@ impl StripeLock for Mutex<u64> {
     }
 }
 
-/// The right to fill, as of a moment.
+/// Permission to fill the cache, valid until the next write to the stripe.
 #[derive(Debug)]
 pub(crate) struct FillTicket {
     stripe: usize,
     writes: u64,
 }
 
-/// Decides which fills may go in. The cache's own changes run inside its locks.
+/// Rejects stale fills. All cache insertions run under its stripe locks.
 struct FillGate<L> {
     stripes: Box<[L]>,
 }

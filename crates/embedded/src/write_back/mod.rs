@@ -1,4 +1,5 @@
-//! The write-back cache: entries in memory, and the queue of changes that the log has and the tables lack.
+//! The write-back cache, which consists of the entry cache and a queue of changes that are logged
+//! but not yet written to the storage engine.
 
 pub(crate) mod entry_cache;
 pub(crate) mod overlay;

@@ -1,4 +1,4 @@
-//! Reading while the tables take no writes: the changes that wait are laid over what they give.
+//! Merges dirty data into read results while the storage engine rejects writes.
 
 use kvstore_types::{
     Entry, Key, Page, Projection, RangeQuery, Timestamp, limits::PAGE_ENTRIES_MAX,
@@ -6,7 +6,7 @@ use kvstore_types::{
 
 use super::{entry_cache::KeyState, write_set::Overlay};
 
-/// The entry of a key that was changed, unless it is absent or has expired.
+/// Returns the entry for a dirty key, or `None` if it was deleted or has expired.
 pub(crate) fn live_entry(
     key: &Key,
     state: &KeyState,
@@ -23,7 +23,7 @@ pub(crate) fn live_entry(
     })
 }
 
-/// Puts into a page what its keys have now.
+/// Updates a page with the dirty changes in its key range.
 pub(crate) fn merge_into_page(
     page: &mut Page,
     latest: &Overlay,
@@ -32,7 +32,7 @@ pub(crate) fn merge_into_page(
 ) {
     let is_before = |one: &Key, other: &Key| if scan.reverse { one > other } else { one < other };
     let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
-    // In the order of the scan, so that it ends where the page does.
+    // Iterate in scan order, so that the loop can stop at the end of the page.
     let changes: Box<dyn Iterator<Item = _>> =
         if scan.reverse { Box::new(latest.iter().rev()) } else { Box::new(latest.iter()) };
     for (key, state) in changes {

@@ -1,4 +1,5 @@
-//! The rows of a write set: what brings the tables to the state after its last record. Nothing is read or decided here.
+//! Converts a write set into the rows that bring the storage engine to the state after the set's
+//! last record. This involves no reads or conditions.
 
 use super::{entry_cache::CachedEntry, write_set::WriteSet};
 use crate::{
@@ -10,10 +11,11 @@ use crate::{
 };
 
 impl WriteSet {
-    /// Gives `row` each table, key and value to write; no value means a delete. A key may come twice: the later row counts.
+    /// Calls `row` with each table, key and value to write. A value of `None` is a delete. If a key
+    /// appears twice, the later row wins.
     pub fn for_each_row(&self, mut row: impl FnMut(Table, &[u8], Option<&[u8]>)) {
         let mut encoded = Vec::new();
-        // In key order: an engine then finds the place of a key from that of the one before.
+        // Write in key order, so that the engine can start each search at the previous key.
         for (first, last) in self.by_key() {
             let key = &last.key;
             if let Some(PreviousEntry { revision, expires_at, is_out_of_line }) = first.before {

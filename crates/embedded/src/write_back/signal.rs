@@ -1,13 +1,13 @@
-//! `WriteBackSignal`: has the thread that writes back begin, and end.
+//! Wakes and stops the write-back thread.
 
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-/// How long a record waits for others, at most.
+/// The maximum time that a record waits to be batched with others.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
 
-/// Tells the thread that something waits.
+/// Notifies the write-back thread that there is dirty data.
 #[derive(Default)]
 pub(crate) struct WriteBackSignal {
     state: Mutex<SignalState>,
@@ -22,7 +22,7 @@ struct SignalState {
 }
 
 impl WriteBackSignal {
-    /// Something waits to be written, and perhaps for nothing else.
+    /// Reports dirty data. If `is_urgent` is set, write-back starts without waiting for more.
     pub(crate) fn notify(&self, is_urgent: bool) {
         let mut state = self.state.lock();
         let should_wake = !state.is_due || (is_urgent && !state.is_urgent);
@@ -39,7 +39,8 @@ impl WriteBackSignal {
         self.changed.notify_all();
     }
 
-    /// Waits until something is due, and then for more. `false` once the thread is to end.
+    /// Waits for dirty data, and then briefly for more to batch with it. Returns `false` if the
+    /// thread should exit.
     pub(crate) fn wait(&self) -> bool {
         let mut state = self.state.lock();
         self.changed.wait_while(&mut state, |state| !state.is_due && !state.is_stopping);

@@ -1,4 +1,5 @@
-//! `WriteSet`: changes that the log has and the tables lack, and their queue. A key that changed several times in a set is written once.
+//! Changes that are logged but not yet written to the storage engine, and the queue that holds
+//! them. A key that changes several times within one `WriteSet` is written only once.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,41 +12,42 @@ use crate::{
     storage_engine::layout::Tip,
 };
 
-/// What a change takes beside its key and value, about.
+/// The approximate memory overhead of a change, excluding its key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 200;
 
-/// What keys have now, by their order.
+/// The latest state of each dirty key, in key order.
 pub(crate) type Overlay = BTreeMap<Key, Arc<KeyState>>;
 
-/// What records of the log changed, one after the other.
+/// The changes of a sequence of log records.
 #[derive(Default)]
 pub struct WriteSet {
-    /// In the order of the records.
+    /// In log order.
     keys: Vec<DirtyKey>,
     pub(super) requests: Vec<RequestChange>,
     /// The index in `requests` of the last change of each key.
     last_requests: HashMap<IdempotencyKey, usize>,
     pub(super) meta: Vec<(String, Vec<u8>)>,
-    /// The state after them; `None` for an empty set.
+    /// The tip after the last record, or `None` if the set is empty.
     pub(crate) tip: Option<Tip>,
     bytes: usize,
 }
 
 pub(crate) struct DirtyKey {
     pub(crate) key: Key,
-    /// What the tables have of it, if this is its first change.
+    /// The previous entry. For a key's first change in the set, this is what the storage engine
+    /// contains.
     pub(crate) before: Option<PreviousEntry>,
     pub(crate) state: Arc<KeyState>,
 }
 
 impl WriteSet {
-    /// The memory that it takes, about; its rows take less.
+    /// Returns the approximate memory size of the set, which is larger than its encoded rows.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Adds what a record changed beside the keys.
+    /// Adds everything in a record except its key changes.
     pub(crate) fn add_record(&mut self, record: &CommitRecord, tip: Tip) {
         self.keys.reserve(record.keys.len());
         for change in &record.requests {
@@ -71,9 +73,10 @@ impl WriteSet {
         self.keys.push(DirtyKey { key: key.clone(), before: *before, state });
     }
 
-    /// The first and the last change of each key, in the order of the keys.
+    /// Returns the first and last change of each key, in key order.
     pub(crate) fn by_key(&self) -> Vec<(&DirtyKey, &DirtyKey)> {
-        // Keys often begin alike. Mostly the eight bytes behind that tell them apart, and comparing numbers follows no pointer.
+        // Keys often share a prefix, and the next eight bytes usually distinguish them. Comparing
+        // those bytes as integers avoids following pointers.
         let common = self.common_prefix_len();
         let mut changes: Vec<_> = self
             .keys
@@ -93,7 +96,7 @@ impl WriteSet {
             .collect()
     }
 
-    /// Keys with what need not stay in memory once it is written.
+    /// Returns the keys and states to evict from the cache after write-back.
     pub(crate) fn transient(&self) -> impl Iterator<Item = (&Key, &Arc<KeyState>)> {
         self.keys
             .iter()
@@ -117,13 +120,13 @@ impl WriteSet {
 pub(crate) enum FillLevel {
     BelowLimit,
     Full,
-    /// As much waits again as is being written.
+    /// The next set is full while the previous set is still being written.
     Behind,
 }
 
 #[derive(Default)]
 pub(crate) struct DirtyQueue {
-    /// What a write that is under way, or failed, has taken.
+    /// The set that is being written, or whose write failed.
     in_flight: Option<Arc<WriteSet>>,
     pub(crate) next: WriteSet,
 }
@@ -137,12 +140,12 @@ impl DirtyQueue {
         }
     }
 
-    /// What is being written, or could not be.
+    /// Returns the set that is being written or whose write failed, if any.
     pub(crate) fn in_flight(&mut self) -> Option<Arc<WriteSet>> {
         self.in_flight.clone()
     }
 
-    /// What is to be written next. It stays here until `written`.
+    /// Returns the next set to write. It stays in the queue until `mark_written` is called.
     pub(crate) fn take(&mut self) -> Option<Arc<WriteSet>> {
         if self.in_flight.is_none() && self.next.tip.is_some() {
             self.in_flight = Some(Arc::new(std::mem::take(&mut self.next)));
@@ -150,12 +153,12 @@ impl DirtyQueue {
         self.in_flight.clone()
     }
 
-    /// What was taken is in the tables.
+    /// Removes the in-flight set after it has been written to the storage engine.
     pub(crate) fn mark_written(&mut self) {
         self.in_flight = None;
     }
 
-    /// The present state of the keys that changed.
+    /// Returns the latest state of all dirty keys.
     pub(crate) fn overlay(&self) -> Overlay {
         let mut overlay = Overlay::new();
         overlay.extend(
@@ -166,7 +169,7 @@ impl DirtyQueue {
         overlay
     }
 
-    /// The last value that was stored under a name.
+    /// Returns the latest dirty metadata value with this name.
     pub(crate) fn meta(&self, name: &str) -> Option<&[u8]> {
         self.sets()
             .flat_map(|set| &set.meta)
@@ -178,13 +181,14 @@ impl DirtyQueue {
         self.sets().rev().find_map(|set| set.requests.get(*set.last_requests.get(key)?))
     }
 
-    /// Oldest first.
+    /// Returns the write sets, oldest first.
     fn sets(&self) -> impl DoubleEndedIterator<Item = &WriteSet> {
         self.in_flight.as_deref().into_iter().chain([&self.next])
     }
 }
 
-/// The eight bytes of a key from a place on, as a number that sorts as they do. Behind the key's end are zeros.
+/// Returns eight bytes of `key` from `offset` as an integer with the same sort order. Bytes past
+/// the end of the key count as zeros.
 fn sort_prefix(key: &[u8], offset: usize) -> u64 {
     let mut bytes = [0; 8];
     bytes.iter_mut().zip(key.iter().skip(offset)).for_each(|(to, from)| *to = *from);
@@ -231,7 +235,7 @@ mod tests {
             assert_eq!(
                 found.iter().map(|(_, last)| last.key.clone()).collect::<Vec<_>>(),
                 sorted,
-                "keys behind {prefix:?}"
+                "keys with prefix {prefix:?}"
             );
             let changes_of = |name: &str| {
                 found.iter().find(|(first, _)| first.key.as_str() == format!("{prefix}{name}"))

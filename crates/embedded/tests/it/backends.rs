@@ -1,4 +1,4 @@
-//! The conformance suite on every backend of this crate.
+//! Runs the conformance suite on every backend in this crate.
 
 use kvstore_conformance::{
     EAGER_RECLAIM_INTERVAL, PERSISTENCE_CLAUSES, assert_passed, engine, run_suite,
@@ -13,7 +13,7 @@ fn memory_conforms() {
     assert_eq!(
         unproven_store_clauses(&report),
         PERSISTENCE_CLAUSES,
-        "clauses that no passed case cites"
+        "clauses not covered by any passing case"
     );
 }
 
@@ -28,12 +28,12 @@ fn embedded_conforms() {
     assert_eq!(
         unproven_store_clauses(&report),
         Vec::<&str>::new(),
-        "clauses that no passed case cites"
+        "clauses not covered by any passing case"
     );
     let skipped: Vec<_> = report.skipped().collect();
     assert!(
         skipped.iter().all(|(_, why)| *why == "one node owns the data"),
-        "the embedded store skips only what needs two nodes: {skipped:?}"
+        "the embedded store may skip only cases that need two nodes: {skipped:?}"
     );
 }
 
@@ -46,14 +46,14 @@ fn embedded_conforms_while_it_reclaims_eagerly() {
 fn the_memory_engine_conforms() {
     let report =
         assert_passed(engine::run_all(&|| TestEngineFixture::fixture(EngineKind::InMemory)));
-    // It has no files to make a checkpoint of (E3).
+    // Clause E3 does not apply, because the memory engine has no files to checkpoint.
     for clause in ["E1", "E2"] {
-        assert!(!report.unproven().contains(&clause), "{clause} is proven");
+        assert!(!report.unproven().contains(&clause), "{clause} should be covered");
     }
 }
 
 #[test]
 fn the_rocks_engine_conforms() {
     let report = assert_passed(engine::run_all(&|| TestEngineFixture::fixture(EngineKind::Rocks)));
-    assert_eq!(report.counts().2, 0, "skipped cases: the rocks engine can run all");
+    assert_eq!(report.counts().2, 0, "the RocksDB engine should skip no cases");
 }

@@ -1,5 +1,5 @@
-//! The smallest storage engine: one `BTreeMap` that is flushed into one file. It shows what
-//! [`StorageEngine`] asks for, and that nothing else is needed.
+//! A minimal storage engine that flushes one `BTreeMap` to one file. It shows that implementing
+//! [`StorageEngine`] is enough to pass the conformance suite.
 
 use std::{
     collections::BTreeMap,
@@ -28,18 +28,18 @@ fn minimal_storage_engine_conforms() {
     assert_eq!(
         unproven_store_clauses(&report),
         Vec::<&str>::new(),
-        "clauses that no passed case cites"
+        "clauses not covered by any passing case"
     );
 }
 
 const FILE: &str = "ROWS";
 
-/// Keys begin with the number of their table.
+/// Each key starts with the number of its table.
 type Rows = Arc<BTreeMap<Vec<u8>, Bytes>>;
 
 struct BTreeStorage {
     path: PathBuf,
-    /// Copied on write while a snapshot holds them.
+    /// Copied on write if a snapshot still references the map.
     rows: Mutex<Rows>,
     flushed: Mutex<Rows>,
 }

@@ -1,4 +1,4 @@
-//! What the embedded store alone does with its changes: it keeps them for a while.
+//! Tests change feed behavior that is specific to the embedded store, such as retention.
 
 use std::{fs, sync::Arc, time::Duration};
 
@@ -40,7 +40,7 @@ async fn purged_foreign_or_future_cursor_is_rejected() {
     let config = EmbeddedConfig { change_retention: retention, ..config(dir.path(), None) };
     let store = open_embedded(&config, Arc::new(ManualClock::at(START))).expect("a store");
     let start = store.changes_end().expect("a feed");
-    // Somebody listens, so the record stays in memory too.
+    // An active watcher causes the record to be cached in memory too.
     assert_eq!(count(&*store, start).await, 0);
     put(&*store).await;
     let end = store.changes_end().expect("a feed");
@@ -66,14 +66,14 @@ async fn purged_foreign_or_future_cursor_is_rejected() {
     assert_eq!(count(&*store, start).await, 1);
     store.shutdown().await.expect("closed");
     drop(store);
-    // The next start deletes what nobody needs.
+    // The next startup deletes obsolete log files.
     let store = open_embedded(&config, Arc::new(ManualClock::at(START))).expect("a store");
     let purged = async {
         while fs::read_dir(dir.path().join("db-000001/wal")).expect("a log").count() > 1 {
             kvstore_testkit::pause().await;
         }
     };
-    tokio::time::timeout(TIMEOUT, purged).await.expect("old files are deleted");
+    tokio::time::timeout(TIMEOUT, purged).await.expect("old files should be deleted");
     assert!(matches!(
         store.read_changes(after(start), Duration::ZERO).await,
         Err(StoreError::Purged)
@@ -83,7 +83,7 @@ async fn purged_foreign_or_future_cursor_is_rejected() {
     assert!(matches!(memory.changes_end(), Err(StoreError::NotSupported(_))));
 }
 
-/// Listeners take turns, and are told then which of the records that came meanwhile are for them.
+/// Wakeups are staggered, and each watcher then learns which of the new records match its prefix.
 #[tokio::test(flavor = "multi_thread")]
 async fn rate_limited_watchers_get_every_change_exactly_once() {
     const CHANGES: usize = 60;
@@ -100,7 +100,7 @@ async fn rate_limited_watchers_get_every_change_exactly_once() {
                     let query =
                         FeedQuery { prefix: prefix.as_str().into(), limit: 5, ..after(cursor) };
                     let page = match store.read_changes(query, TIMEOUT).await {
-                        // There is no memory for it yet; a service asks again too.
+                        // The memory budget is exhausted, so retry as the service layer would.
                         Err(StoreError::Rejected(rejection))
                             if rejection.class == RejectionClass::Overloaded =>
                         {
@@ -125,7 +125,7 @@ async fn rate_limited_watchers_get_every_change_exactly_once() {
         let store = Arc::clone(&store);
         tokio::spawn(async move {
             for change in 0..CHANGES {
-                // Some records are too large to be kept in memory.
+                // Some records are too large to be cached.
                 let length = if change % 25 == 7 { 70_000 } else { 10 };
                 put_at(&*store, &format!("{number:02}/{change}"), vec![b'x'; length].into()).await;
             }

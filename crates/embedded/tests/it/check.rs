@@ -1,4 +1,5 @@
-//! The check of stored data: nothing is found in what the store wrote, and each deliberate damage is found and named.
+//! Tests the integrity check. It must report nothing for an intact store, and must identify each
+//! deliberate corruption.
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
@@ -48,13 +49,13 @@ fn check(dir: &Path) -> (CheckSummary, RecordingObserver) {
     let mut observer = RecordingObserver::default();
     let checked =
         check_embedded(dir, |_, _, _| unreachable!("a single node has no Raft log"), &mut observer)
-            .expect("a data directory that nobody uses");
+            .expect("an unused data directory");
     assert_eq!(checked.findings, observer.findings.len() as u64, "{:?}", observer.findings);
     (checked, observer)
 }
 
 fn put(key: &str, value: Vec<u8>, ttl: Option<u64>) -> Item {
-    let ttl = ttl.map(|seconds| Ttl::from_seconds(seconds).expect("a time to live"));
+    let ttl = ttl.map(|seconds| Ttl::from_seconds(seconds).expect("a TTL"));
     Item {
         key: Key::new(key).expect("a key"),
         mutation: Mutation::Put { value: value.into(), ttl },
@@ -70,7 +71,7 @@ async fn write(store: &Arc<dyn Store>, items: Vec<Item>, idempotency: Option<&st
         .expect("applied");
 }
 
-/// A data directory with all kinds of records, closed.
+/// Returns a closed data directory that contains every kind of record.
 async fn populated_dir() -> TempDir {
     let dir = TempDir::new().expect("a directory");
     let clock = Arc::new(ManualClock::at(START));
@@ -84,7 +85,8 @@ async fn populated_dir() -> TempDir {
     )
     .await;
     write(&store, vec![put("large", vec![9; LARGE], None)], Some("twice")).await;
-    // A key that is used again after its record has ended has one place in the queue still.
+    // An idempotency key that is reused after its record has expired still has only one queue
+    // entry.
     clock.advance(Duration::from_secs(25 * 60 * 60));
     write(&store, vec![put("again", vec![1; LARGE], Some(100))], Some("once")).await;
     store.shutdown().await.expect("flushed");
@@ -98,27 +100,27 @@ fn open_db(dir: &Path) -> DB {
         .expect("a database")
 }
 
-/// The stored keys of a family.
+/// Returns the keys stored in a column family.
 fn keys(db: &DB, column_family: &str) -> Vec<Vec<u8>> {
-    let column_family = db.cf_handle(column_family).expect("a family");
+    let column_family = db.cf_handle(column_family).expect("a column family");
     db.iterator_cf(column_family, IteratorMode::Start)
         .map(|record| record.expect("readable").0.into_vec())
         .collect()
 }
 
 fn find_key(db: &DB, column_family: &str, predicate: impl Fn(&[u8]) -> bool) -> Vec<u8> {
-    keys(db, column_family).into_iter().find(|key| predicate(key)).expect("such a record")
+    keys(db, column_family).into_iter().find(|key| predicate(key)).expect("a matching record")
 }
 
 fn set(db: &DB, column_family: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-    db.put_cf(db.cf_handle(column_family).expect("a family"), key, value).expect("written");
+    db.put_cf(db.cf_handle(column_family).expect("a column family"), key, value).expect("written");
 }
 
 fn remove(db: &DB, column_family: &str, key: impl AsRef<[u8]>) {
-    db.delete_cf(db.cf_handle(column_family).expect("a family"), key).expect("deleted");
+    db.delete_cf(db.cf_handle(column_family).expect("a column family"), key).expect("deleted");
 }
 
-/// An entry's record with an empty value.
+/// Returns an encoded entry record with an empty value.
 fn record(version: u64, revision: u64, updated_at: Timestamp) -> Vec<u8> {
     let header = Header {
         version,
@@ -137,9 +139,10 @@ fn record(version: u64, revision: u64, updated_at: Timestamp) -> Vec<u8> {
 async fn intact_store_has_no_findings() {
     let dir = populated_dir().await;
     let (checked, observer) = check(dir.path());
-    assert_eq!(observer.findings, [], "a sound store");
+    assert_eq!(observer.findings, [], "an intact store should have no findings");
     assert_eq!(observer.notes, Vec::<String>::new());
-    // Five entries, three values apart, three expiries, two records and their places in the queue, one position.
+    // Five entries, three out-of-line values, three expiry index records, two idempotency records
+    // with their queue entries, and one position.
     assert_eq!(
         (checked.items, checked.position.map(|position| position.revision)),
         (16, Some(Revision(4)))
@@ -165,7 +168,8 @@ async fn directory_in_use_is_not_checked() {
     store.shutdown().await.expect("flushed");
 }
 
-/// What is done to the data, and the place, the key and the words of the one finding that must come of it.
+/// A corruption, followed by the location, key and message of the single finding that it must
+/// produce.
 type Case = (fn(&DB), &'static str, &'static [u8], &'static str);
 
 const CASES: &[Case] = &[
@@ -277,7 +281,7 @@ async fn flipped_byte_in_sst_file_is_reported_with_file_name() {
     for sst_file in &sst_files {
         let intact = fs::read(sst_file).expect("readable");
         let mut bytes = intact.clone();
-        // The first block of a table holds records.
+        // The first block of an SST file contains records.
         bytes[20] ^= 0x10;
         fs::write(sst_file, &bytes).expect("writable");
         let (_, observer) = check(dir.path());
@@ -297,7 +301,7 @@ async fn check_continues_after_a_corrupt_sst_file() {
     let dir = TempDir::new().expect("a directory");
     let clock = Arc::new(ManualClock::at(START));
     for part in 0..3 {
-        // Each shutdown writes a table of its own.
+        // Each shutdown writes a separate SST file.
         let store = open_embedded(&config(dir.path(), None), clock.clone()).expect("a store");
         let items = (0..100)
             .map(|number| put(&format!("{part}-{number:03}"), vec![b'x'; 100], None))
@@ -310,7 +314,7 @@ async fn check_continues_after_a_corrupt_sst_file() {
     let sst_file = files
         .iter()
         .find(|file| file.start_key.as_deref() == Some(b"0-000"))
-        .expect("the first table")
+        .expect("the first SST file")
         .name
         .clone();
     set(&db, "default", "2-alien", [9]);
@@ -336,7 +340,8 @@ async fn check_continues_after_a_corrupt_sst_file() {
     assert!(checked.items >= 200, "{checked:?}");
 }
 
-/// Damage in the middle of the log would lose what follows it: nothing is opened, and the place is named.
+/// Corruption in the middle of the log would lose all later records, so the check must report its
+/// location without modifying the log.
 #[tokio::test]
 async fn corruption_in_the_middle_of_the_log_is_reported() {
     let dir = TempDir::new().expect("a directory");
@@ -346,23 +351,23 @@ async fn corruption_in_the_middle_of_the_log_is_reported() {
     for number in 0..10 {
         write(&store, vec![put(&format!("k{number}"), vec![b'x'; 100], None)], None).await;
     }
-    // What a kill would leave: a shutdown would empty the log.
+    // Copy the directory to simulate a kill, because a shutdown would flush the log.
     let copied = std::process::Command::new("cp")
         .arg("-r")
         .arg(dir.path())
         .arg(copy.path().join("data"))
         .status()
-        .expect("cp runs");
+        .expect("cp should run");
     assert!(copied.success());
     store.shutdown().await.expect("flushed");
     let data = copy.path().join("data");
-    assert_eq!(check(&data).1.findings, [], "the log as it was");
+    assert_eq!(check(&data).1.findings, [], "the intact log should have no findings");
     let logs = fs::read_dir(data.join("db-000001/wal"))
         .expect("a log")
         .map(|file| file.expect("a file").path());
     let log = logs.max().expect("a log");
     let mut bytes = fs::read(&log).expect("readable");
-    // In the first record.
+    // Corrupt the first record.
     bytes[100] ^= 1;
     fs::write(&log, &bytes).expect("writable");
     let (_, observer) = check(&data);
@@ -372,7 +377,7 @@ async fn corruption_in_the_middle_of_the_log_is_reported() {
             && finding.description.contains("records follow"),
         "{finding:?}"
     );
-    assert_eq!(fs::read(&log).expect("readable"), bytes, "the log was cut");
+    assert_eq!(fs::read(&log).expect("readable"), bytes, "the check must not modify the log");
 }
 
 #[tokio::test]
@@ -384,7 +389,7 @@ async fn missing_sst_file_is_reported() {
     let sst_file = sst_file
         .filter(|path| path.extension().is_some_and(|extension| extension == "sst"))
         .max()
-        .expect("a table");
+        .expect("an SST file");
     fs::remove_file(&sst_file).expect("removable");
     let (_, observer) = check(dir.path());
     let name = sst_file.file_name().and_then(|name| name.to_str()).expect("a name");
@@ -395,7 +400,7 @@ async fn missing_sst_file_is_reported() {
     );
 }
 
-/// A log that was deleted left a store that was called sound.
+/// A store whose log was deleted must not pass the check.
 #[tokio::test]
 async fn missing_acknowledged_writes_are_reported() {
     let (dir, copy) = (TempDir::new().expect("a directory"), TempDir::new().expect("a directory"));
@@ -403,9 +408,9 @@ async fn missing_acknowledged_writes_are_reported() {
         .expect("a new store");
     write(&store, vec![put("k", vec![1; 100], None)], None).await;
     let data = copy.path().join("data");
-    copy_dir(dir.path(), &data).expect("what a kill would leave");
+    copy_dir(dir.path(), &data).expect("a copy that simulates a kill");
     store.shutdown().await.expect("flushed");
-    assert_eq!(check(&data).1.findings, [], "the data as they were");
+    assert_eq!(check(&data).1.findings, [], "the intact data should have no findings");
     fs::remove_dir_all(data.join("db-000001/wal")).expect("removable");
     let (_, observer) = check(&data);
     let [finding] = &observer.findings[..] else { panic!("{:?}", observer.findings) };

@@ -1,4 +1,4 @@
-//! Reads of data that memory does not hold: what one of them takes from the disk.
+//! Measures how many bytes an uncached read loads from disk.
 
 use std::{path::Path, sync::Arc};
 
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 const ENTRIES: u32 = 60_000;
 const PER_BATCH: u32 = 2_000;
 const VALUE_BYTES: usize = 1_000;
-/// A block, and a part each of the index and of the filter, as they lie on disk.
+/// The on-disk size of one data block, one index partition and one filter partition.
 const BYTES_PER_READ_MAX: u64 = 16 << 10;
 const READS: u32 = 500;
 
@@ -19,7 +19,7 @@ fn key(number: u32) -> Key {
     Key::new(&format!("key-{number:08}")).expect("a key")
 }
 
-/// Bytes that hardly compress.
+/// Returns nearly incompressible bytes.
 fn value(number: u32) -> Vec<u8> {
     let mut state = u64::from(number) + 1;
     let mut next = || {
@@ -34,7 +34,7 @@ async fn fill(dir: &Path) {
     let store =
         open_embedded(&config(dir, None), Arc::new(ManualClock::at(START))).expect("a new store");
     for first in (0..ENTRIES).step_by(usize::try_from(PER_BATCH).expect("small")) {
-        // In no order of the keys, so that tables overlap and are merged.
+        // Write the keys out of order, so that SST files overlap and get compacted.
         let numbers = (first..first + PER_BATCH).map(|number| number * 7_919 % ENTRIES);
         let put = |number| Item {
             key: key(number),
@@ -50,16 +50,20 @@ async fn fill(dir: &Path) {
 }
 
 fn stat(engine: &dyn Engine, name: &str) -> u64 {
-    let found =
-        engine.stats().into_iter().find(|(found, _)| *found == name).expect("such a gauge").1;
-    format!("{found:.0}").parse().expect("a whole number")
+    let found = engine
+        .stats()
+        .into_iter()
+        .find(|(found, _)| *found == name)
+        .expect("the gauge should exist")
+        .1;
+    format!("{found:.0}").parse().expect("an integer")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cold_read_does_not_load_the_entire_sst_index() {
     let dir = TempDir::new().expect("a directory");
     fill(dir.path()).await;
-    // Not even the index of one table fits into this block cache.
+    // This block cache is too small for the index of even one SST file.
     let plan =
         MemoryPlan { block_cache: 128 << 10, entry_cache: 64 << 10, ..MemoryPlan::from_mb(64) };
     let engine = open_engine(&EmbeddedConfig { memory: plan, ..config(dir.path(), None) })
@@ -68,12 +72,8 @@ async fn cold_read_does_not_load_the_entire_sst_index() {
         Ok(stat(&*engine, "engine_running_compactions") == 0
             && stat(&*engine, "engine_pending_compaction_bytes") == 0)
     };
-    kvstore_testkit::wait_until(
-        "compaction is at rest",
-        std::time::Duration::from_secs(30),
-        is_idle,
-    )
-    .expect("in time");
+    kvstore_testkit::wait_until("compaction is idle", std::time::Duration::from_secs(30), is_idle)
+        .expect("in time");
 
     let before = stat(&*engine, "engine_last_level_read_bytes_total");
     for read in 0..READS {
@@ -86,10 +86,11 @@ async fn cold_read_does_not_load_the_entire_sst_index() {
     }
     let bytes_per_read =
         (stat(&*engine, "engine_last_level_read_bytes_total") - before) / u64::from(READS);
-    // Less than half a block each would mean that other tables or memory had the answers.
+    // Less than half a block per read would mean that the reads were served from memory or from
+    // other levels.
     assert!(
         bytes_per_read > 2_000,
-        "{bytes_per_read} bytes of the last level: the reads went elsewhere"
+        "only {bytes_per_read} bytes per read came from the last level"
     );
     assert!(
         bytes_per_read <= BYTES_PER_READ_MAX,

@@ -1,4 +1,5 @@
-//! Damage outside the log: files that are missing or hold wrong bytes are refused or reported, never passed over.
+//! Tests corruption outside the log. Missing or corrupt files must fail startup or be reported, and
+//! must never be ignored.
 
 use std::{
     fs,
@@ -22,7 +23,7 @@ fn key(number: usize) -> Key {
     Key::new(&format!("key-{number:05}")).expect("a key")
 }
 
-/// The first one is large, and lies in a file of its own kind.
+/// The first value is large enough to be stored in a blob file.
 fn value(number: usize) -> Vec<u8> {
     format!("value of {number}: ").into_bytes().repeat(if number == 0 { 10_000 } else { 10 })
 }
@@ -31,7 +32,7 @@ fn open(dir: &Path) -> Result<Arc<dyn Store>, OpenError> {
     open_embedded(&config(dir, None), Arc::new(ManualClock::at(START)))
 }
 
-/// A closed data directory: its entries lie in table files.
+/// Returns a closed data directory whose entries have been flushed to SST files.
 async fn populated_dir() -> TempDir {
     let dir = TempDir::new().expect("a directory");
     let store = open(dir.path()).expect("a new store");
@@ -64,7 +65,7 @@ async fn read(store: &Arc<dyn Store>, number: usize) -> Result<Option<Entry>, St
 #[tokio::test]
 async fn flipped_byte_is_reported_and_never_returns_wrong_data() {
     let dir = populated_dir().await;
-    // The largest table holds the entries.
+    // The largest SST file contains the entries.
     let sst_file = &largest_sst_file(dir.path());
     let intact = fs::read(sst_file).expect("readable");
     let (mut rejected, mut reported) = (0, 0);
@@ -77,13 +78,13 @@ async fn flipped_byte_is_reported_and_never_returns_wrong_data() {
                 rejected += 1;
                 continue;
             }
-            other => other.expect("opens, or is refused as damaged"),
+            other => other.expect("the store should open or be rejected as corrupt"),
         };
         for number in (0..KEYS).step_by(7) {
             match read(&store, number).await {
                 Ok(entry) => {
                     let found = entry.unwrap_or_else(|| {
-                        panic!("key {number} is gone with byte {offset} flipped")
+                        panic!("key {number} is missing with byte {offset} flipped")
                     });
                     assert_eq!(
                         found.value.as_deref(),
@@ -95,10 +96,10 @@ async fn flipped_byte_is_reported_and_never_returns_wrong_data() {
                 Err(other) => panic!("key {number} with byte {offset} flipped: {other}"),
             }
         }
-        // A compaction may have met the damage too, which ends writes.
+        // Shutdown may fail if a compaction has found the corruption too.
         let _ = store.shutdown().await;
     }
-    assert!(rejected + reported > 0, "no flipped byte was met");
+    assert!(rejected + reported > 0, "no flipped byte was detected");
 }
 
 #[tokio::test]
@@ -113,7 +114,8 @@ async fn missing_sst_or_blob_files_fail_startup() {
     }
 }
 
-/// Merging takes a block of each table into memory, and a value in a table is in one block: 33 of 16 MiB took half a gigabyte.
+/// Compaction holds one block of each input file in memory, and a value in an SST file occupies a
+/// single block. Without blob files, 33 values of 16 MiB would need half a gigabyte.
 #[tokio::test]
 async fn large_values_are_stored_in_blob_files() {
     let dir = populated_dir().await;
@@ -121,7 +123,7 @@ async fn large_values_are_stored_in_blob_files() {
         let files = files(dir.path(), |name| name.ends_with(kind));
         files.iter().map(|file| file.metadata().expect("a size").len()).sum()
     };
-    // It can be compressed.
+    // The blob file is small because the value compresses well.
     assert!(
         size(".blob") > 400 && size(".sst") < value(0).len() as u64,
         "{} and {} bytes",
@@ -130,7 +132,7 @@ async fn large_values_are_stored_in_blob_files() {
     );
 }
 
-/// RocksDB makes a new database where it finds none; a store that was there must not come back empty.
+/// RocksDB creates a new database if it finds none, but an existing store must never reopen empty.
 #[tokio::test]
 async fn missing_database_is_not_mistaken_for_a_new_one() {
     let dir = populated_dir().await;
@@ -139,14 +141,14 @@ async fn missing_database_is_not_mistaken_for_a_new_one() {
     assert!(matches!(rejected, OpenError::Corrupt(_)), "{rejected}");
     assert!(
         !files(dir.path(), |name| name.ends_with(".sst")).is_empty(),
-        "the tables are left as they were"
+        "the SST files should be untouched"
     );
     fs::remove_dir_all(dir.path().join("db-000001")).expect("removable");
     let rejected = open(dir.path()).err().expect("refused");
     assert!(matches!(rejected, OpenError::Corrupt(_)), "{rejected}");
 }
 
-/// Writes these keys, each with its value.
+/// Writes the keys with these numbers.
 async fn write(
     store: &Arc<dyn Store>,
     numbers: impl Iterator<Item = usize>,
@@ -165,17 +167,18 @@ fn largest_sst_file(dir: &Path) -> PathBuf {
     sst_files
         .into_iter()
         .max_by_key(|path| fs::metadata(path).map_or(0, |data| data.len()))
-        .expect("a table")
+        .expect("an SST file")
 }
 
 fn flip_a_bit(file: &Path, offset: impl FnOnce(usize) -> usize) {
     let mut bytes = fs::read(file).expect("readable");
     let offset = offset(bytes.len());
-    *bytes.get_mut(offset).expect("a place in the file") ^= 0x10;
+    *bytes.get_mut(offset).expect("an offset inside the file") ^= 0x10;
     fs::write(file, bytes).expect("writable");
 }
 
-/// Reads every key: what comes is right. Says how many came, and how many were reported as damaged.
+/// Reads every key and checks each value. Returns how many reads succeeded and how many reported
+/// corruption.
 async fn read_all(store: &Arc<dyn Store>) -> (usize, usize) {
     let (mut intact, mut corrupt) = (0, 0);
     for number in 0..KEYS {
@@ -197,18 +200,18 @@ async fn read_all(store: &Arc<dyn Store>) -> (usize, usize) {
     (intact, corrupt)
 }
 
-/// One flipped bit in one table ended the service in a loop: compaction met it, the next write failed, and the process exited.
+/// A flipped bit that compaction finds must not cause a crash loop.
 #[tokio::test]
 async fn corruption_found_by_compaction_makes_store_read_only() {
     let dir = populated_dir().await;
     let sst_file = largest_sst_file(dir.path());
     flip_a_bit(&sst_file, |length| length / 4);
-    // Four tables that overlap are merged.
+    // Four overlapping SST files trigger a compaction.
     for _ in 0..3 {
-        let store =
-            open(dir.path()).expect("damage that nobody has met yet is no reason not to start");
+        let store = open(dir.path()).expect("undetected corruption should not prevent startup");
         write(&store, [0, KEYS - 1].into_iter()).await.expect("written");
-        // The last of them may meet the damage, and leaves what it can't flush in the log.
+        // The last shutdown may hit the corruption, and then leaves the unflushed writes in the
+        // log.
         let _ = store.shutdown().await;
     }
     for start in ["the first", "the second"] {
@@ -216,7 +219,7 @@ async fn corruption_found_by_compaction_makes_store_read_only() {
             &config(dir.path(), EAGER_RECLAIM_INTERVAL),
             Arc::new(ManualClock::at(START)),
         )
-        .expect("it starts");
+        .expect("the store should start");
         let found = async {
             while store.status().state != StoreState::Corrupt {
                 kvstore_testkit::pause().await;
@@ -224,34 +227,35 @@ async fn corruption_found_by_compaction_makes_store_read_only() {
         };
         tokio::time::timeout(Duration::from_secs(60), found)
             .await
-            .expect("compaction finds the damage, and the store tells it");
-        let problem = store.status().problem.expect("it says what is wrong");
+            .expect("compaction should find the corruption and the store should report it");
+        let problem = store.status().problem.expect("a description of the problem");
         assert!(
             problem.contains(sst_file.file_name().and_then(|name| name.to_str()).expect("a name")),
             "{problem}"
         );
-        let rejected = write(&store, 0..1).await.expect_err("nothing is written any more");
+        let rejected = write(&store, 0..1).await.expect_err("writes should be rejected");
         assert!(rejected.is_not_applied(), "{rejected}");
         let (intact, corrupt) = read_all(&store).await;
         assert!(
             corrupt > 0 && intact > KEYS / 2,
-            "{start} start: {intact} sound, {corrupt} damaged"
+            "{start} startup: {intact} intact, {corrupt} corrupt"
         );
     }
 }
 
-/// Tables are opened at the start: one that could not be kept the store from starting at all.
+/// SST files are opened at startup, and one unreadable file must not prevent the store from
+/// starting.
 #[tokio::test]
 async fn unopenable_sst_file_affects_only_reads_of_its_keys() {
     let dir = populated_dir().await;
     let sst_file = largest_sst_file(dir.path());
-    let store = open(dir.path()).expect("it starts");
-    // Behind all keys of the first table.
+    let store = open(dir.path()).expect("the store should start");
+    // These keys sort after all keys in the first SST file.
     write(&store, KEYS..KEYS + 10).await.expect("written");
     store.shutdown().await.expect("flushed");
     drop(store);
     flip_a_bit(&sst_file, |length| length - 1);
-    let store = open(dir.path()).expect("it starts");
+    let store = open(dir.path()).expect("the store should start");
     assert_eq!(store.status().state, StoreState::Corrupt);
     assert_eq!(read_all(&store).await, (0, KEYS));
     for number in KEYS..KEYS + 10 {
@@ -260,10 +264,10 @@ async fn unopenable_sst_file_affects_only_reads_of_its_keys() {
             Some(&value(number)[..])
         );
     }
-    assert!(write(&store, 0..1).await.expect_err("nothing is written").is_not_applied());
+    assert!(write(&store, 0..1).await.expect_err("writes should be rejected").is_not_applied());
 }
 
-/// All that lies below a directory, with what it holds.
+/// Returns all files under a directory with their contents.
 fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
     for path in fs::read_dir(dir).expect("a directory").map(|file| file.expect("a file").path()) {
@@ -278,15 +282,17 @@ fn contents(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 async fn assert_contains_all_data(dir: &Path, case: &str) {
-    let store = open(dir).map_err(|error| format!("{case}: {error}")).expect("it opens");
+    let store =
+        open(dir).map_err(|error| format!("{case}: {error}")).expect("the store should open");
     for number in (0..KEYS).step_by(97) {
         let entry = read(&store, number).await;
         assert!(entry.as_ref().is_ok_and(Option::is_some), "{case}, key {number}: {entry:?}");
     }
-    store.shutdown().await.expect("nothing was written");
+    store.shutdown().await.expect("a clean shutdown");
 }
 
-/// An empty `CURRENT` named no database, so a start took the one that was there for a leftover and removed it.
+/// If `CURRENT` is empty or invalid, startup must not mistake the existing database for a leftover
+/// and delete it.
 #[tokio::test]
 async fn invalid_current_file_never_causes_database_deletion() {
     let dir = populated_dir().await;
@@ -294,7 +300,7 @@ async fn invalid_current_file_never_causes_database_deletion() {
     let before = contents(&dir.path().join("db-000001"));
     for text in ["", "\n", "\0\0\0\0", "db-00", "../elsewhere", "db-000002\n"] {
         fs::write(&current, text).expect("writable");
-        let rejected = open(dir.path()).err().unwrap_or_else(|| panic!("{text:?} was taken"));
+        let rejected = open(dir.path()).err().unwrap_or_else(|| panic!("{text:?} was accepted"));
         assert!(
             matches!(rejected, OpenError::Incomplete(_) | OpenError::Corrupt(_)),
             "{text:?}: {rejected}"
@@ -305,26 +311,27 @@ async fn invalid_current_file_never_causes_database_deletion() {
             "{text:?} changed the database"
         );
     }
-    // What it advises helps.
+    // Following the advice in the error fixes the problem.
     fs::write(&current, "").expect("writable");
     let advice = open(dir.path()).err().expect("refused").to_string();
     assert!(advice.contains(&format!("echo db-000001 >'{}'", current.display())), "{advice}");
     fs::write(&current, "db-000001\n").expect("writable");
-    assert_contains_all_data(dir.path(), "the name written by hand").await;
-    // Without the file, the first database is the one that a first start made.
+    assert_contains_all_data(dir.path(), "a manually repaired CURRENT file").await;
+    // Without `CURRENT`, the first database is assumed to come from an interrupted first startup.
     fs::remove_file(&current).expect("removable");
     assert_contains_all_data(dir.path(), "a missing file").await;
-    // Not so a later one: a new and empty database would be served in its place.
+    // A later database must be rejected, or a new empty database would be served instead of it.
     fs::remove_file(&current).expect("removable");
     let before = contents(&dir.path().join("db-000001"));
     fs::rename(dir.path().join("db-000001"), dir.path().join("db-000002")).expect("renamed");
     let rejected = open(dir.path()).err().expect("refused");
     assert!(matches!(rejected, OpenError::Incomplete(_)), "{rejected}");
     assert_eq!(contents(&dir.path().join("db-000002")).len(), before.len());
-    assert!(!dir.path().join("db-000001").exists(), "a new database was made");
+    assert!(!dir.path().join("db-000001").exists(), "a new database was created");
 }
 
-/// A database beside the current one may be the only copy of what it holds. Only what `CURRENT` itself names is removed.
+/// A database other than the current one may hold the only copy of its data, so only those listed
+/// as removable in `CURRENT` are deleted.
 #[tokio::test]
 async fn startup_deletes_only_databases_marked_removable() {
     let dir = populated_dir().await;
@@ -333,29 +340,30 @@ async fn startup_deletes_only_databases_marked_removable() {
     }
     fs::create_dir_all(dir.path().join("checkpoints/00ff")).expect("a directory");
     fs::write(dir.path().join("CURRENT"), "db-000001\nremovable db-000002\n").expect("writable");
-    // Where the current one can't be opened, the others are all there is.
+    // If the current database cannot be opened, the others may be the only remaining data.
     let manifest = dir.path().join("db-000001/CURRENT");
     let intact = fs::read(&manifest).expect("readable");
     fs::write(&manifest, "").expect("writable");
-    assert!(open(dir.path()).is_err(), "it was opened without a manifest");
+    assert!(open(dir.path()).is_err(), "the store opened without a manifest");
     assert!(
         dir.path().join("db-000002/CURRENT").exists()
             && dir.path().join("checkpoints/00ff").exists(),
-        "copies were removed"
+        "leftovers were deleted although the store did not open"
     );
     fs::write(&manifest, intact).expect("writable");
-    assert_contains_all_data(dir.path(), "beside others").await;
+    assert_contains_all_data(dir.path(), "with other databases present").await;
     assert!(
         !dir.path().join("db-000002").exists() && !dir.path().join("checkpoints").exists(),
-        "what a crash left fills the disk"
+        "leftovers from a crash were not deleted"
     );
     assert!(
         dir.path().join("db-000003/CURRENT").exists(),
-        "a database was removed that nobody called removable"
+        "a database that was not marked removable was deleted"
     );
 }
 
-/// Each file of a store is emptied and taken away in turn. Either all is served, or the start tells that something is missing, and the file can be put back.
+/// Empties and deletes each file of a store in turn. Either all data is served, or startup reports
+/// a problem and restoring the file fixes it.
 #[tokio::test]
 async fn startup_with_any_one_file_missing_loses_no_data() {
     let dir = populated_dir().await;
@@ -366,14 +374,15 @@ async fn startup_with_any_one_file_missing_loses_no_data() {
                 format!("{} {}", path.display(), if emptied { "emptied" } else { "removed" });
             let copy = copies.path().join(format!("{number}-{emptied}"));
             copy_dir(dir.path(), &copy).expect("copied");
-            let file = copy.join(path.strip_prefix(dir.path()).expect("it lies there"));
+            let file =
+                copy.join(path.strip_prefix(dir.path()).expect("a path inside the directory"));
             if emptied { fs::write(&file, "") } else { fs::remove_file(&file) }
                 .expect("the file should be emptied or deleted");
-            // What is sound in a store with a damaged table is served.
+            // A store with a corrupt SST file opens read-only, so check its state too.
             let is_healthy =
                 open(&copy).is_ok_and(|store| store.status().state == StoreState::Ready);
             if !is_healthy {
-                fs::write(&file, &intact).expect("put back");
+                fs::write(&file, &intact).expect("the file should be restored");
             }
             assert_contains_all_data(&copy, &case).await;
         }

@@ -1,4 +1,4 @@
-//! The backends of this crate as fixtures: in memory, and embedded in a directory of its own.
+//! Conformance fixtures for this crate's backends: the in-memory store and the embedded store.
 
 use std::{
     fs,
@@ -24,7 +24,7 @@ use kvstore_storage::{Budget, Checkpoint, Clock, ManualClock, MemoryPlan, OpenEr
 use tempfile::TempDir;
 use tokio::sync::Mutex;
 
-/// The specification.
+/// The fixture for the in-memory reference store.
 pub(crate) struct MemoryFixture {
     name: &'static str,
     clock: Arc<ManualClock>,
@@ -72,7 +72,7 @@ impl Fixture for MemoryFixture {
 
 type OpenFn = fn(&EmbeddedConfig, Arc<dyn Clock>) -> Result<Arc<dyn Store>, OpenError>;
 
-/// The embedded store, in a directory that goes with the fixture.
+/// The fixture for an embedded store in a temporary directory.
 pub(crate) struct EmbeddedFixture {
     name: &'static str,
     open: OpenFn,
@@ -80,7 +80,8 @@ pub(crate) struct EmbeddedFixture {
     reclaim_interval: Option<Duration>,
     clock: Arc<ManualClock>,
     store: Mutex<Option<Arc<dyn Store>>>,
-    /// Last: a store whose directory is gone before it takes a second to close.
+    /// Must be dropped last, because a store takes a second to close if its directory has already
+    /// been deleted.
     dir: TempDir,
 }
 
@@ -93,7 +94,7 @@ impl EmbeddedFixture {
         )
     }
 
-    /// The same on another storage engine.
+    /// Like [`Self::fixture`], but with a custom storage engine.
     pub(crate) fn fixture_on(
         name: &'static str,
         open: OpenFn,
@@ -116,7 +117,7 @@ impl EmbeddedFixture {
 
     async fn open(&self, dir: PathBuf) -> Result<Arc<dyn Store>, CaseError> {
         let (config, clock) = (config(&dir, self.reclaim_interval), self.clock.clone());
-        // The threads of a store that was shut down may hold its directory for a moment more.
+        // After shutdown, the store's threads may briefly keep its directory locked.
         let opened = tokio::time::timeout(Duration::from_secs(30), async {
             loop {
                 let (open, config, clock) = (self.open, config.clone(), clock.clone());
@@ -147,7 +148,7 @@ impl Fixture for EmbeddedFixture {
         if slot.is_none() {
             *slot = Some(self.open(self.data_dir()).await?);
         }
-        Ok(slot.clone().expect("it was just opened"))
+        Ok(slot.clone().expect("the store was just opened"))
     }
 
     async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
@@ -180,7 +181,7 @@ impl Fixture for EmbeddedFixture {
     }
 
     async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
-        // What a killed process leaves is its files as they are now.
+        // Copying the files as they are now simulates a killed process.
         let copy =
             self.dir.path().join(format!("crash-{}", self.crashes.fetch_add(1, Ordering::SeqCst)));
         copy_dir(&self.data_dir(), &copy)?;
@@ -188,32 +189,32 @@ impl Fixture for EmbeddedFixture {
     }
 }
 
-/// Makes a data directory of one that holds `db-000001`.
+/// Turns a directory that contains `db-000001` into a data directory.
 fn make_data_dir(root: &Path) -> std::io::Result<()> {
     fs::write(root.join("CURRENT"), "db-000001\n")?;
     fs::write(root.join("IDENTITY"), "kvstore format 2\nid 00\n")
 }
 
-/// Waits until the store was let go of by all: reads that run on other threads hold it, and its directory, for a moment more.
+/// Waits until all other references to the store are dropped. Reads on other threads may briefly
+/// keep it and its directory open.
 async fn wait_until_released(store: Arc<dyn Store>) -> Result<(), CaseError> {
     let waited = tokio::time::timeout(Duration::from_secs(30), async {
         while Arc::strong_count(&store) > 1 {
             kvstore_testkit::pause().await;
         }
     });
-    waited
-        .await
-        .map_err(|_| CaseError::Failed("the case still holds the store that it reopens".into()))
+    waited.await.map_err(|_| {
+        CaseError::Failed("the test case still holds the store that it is reopening".into())
+    })
 }
 
-/// An engine for the engine suite.
+/// The fixture for the engine conformance suite.
 pub(crate) struct TestEngineFixture {
     dir: TempDir,
     paths: AtomicUsize,
     kind: EngineKind,
 }
 
-/// Which engine.
 #[derive(Clone, Copy)]
 pub(crate) enum EngineKind {
     InMemory,

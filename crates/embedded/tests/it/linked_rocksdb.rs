@@ -1,5 +1,5 @@
-//! The RocksDB library that is linked: it is compiled apart from Cargo (`scripts/build-rocksdb.sh`), and the linker takes whatever lies
-//! there.
+//! Verifies the linked RocksDB library. It is built outside Cargo by `scripts/build-rocksdb.sh`, so
+//! the linker could pick up a stale build.
 
 use std::{fs, path::Path, sync::Arc};
 
@@ -31,11 +31,12 @@ fn linked_rocksdb_matches_cargo_lock() {
     let lacks = |suffix: &str| !log.lines().any(|line| line.trim_end().ends_with(suffix));
     assert!(
         !lacks(&format!("RocksDB version: {version}")),
-        "Cargo.lock names RocksDB {version}; run `make deps`. Linked is:\n{log}"
+        "Cargo.lock specifies RocksDB {version}; run `make deps`. The linked library reports:\n\
+         {log}"
     );
     assert!(
         !lacks("kLZ4Compression supported: 1") && !lacks("kZSTD supported: 1"),
-        "compressed tables can't be read:\n{log}"
+        "the library lacks LZ4 or Zstandard support:\n{log}"
     );
     assert!(
         log.contains("Fast CRC32 supported: Supported on"),

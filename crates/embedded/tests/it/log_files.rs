@@ -1,4 +1,5 @@
-//! Log files that are gone or damaged: their writes are missed, and not taken for "nothing to replay".
+//! Tests that missing or corrupt log files are detected, and are not mistaken for a log with
+//! nothing to replay.
 
 use std::{
     fs,
@@ -47,7 +48,7 @@ async fn close(store: Arc<dyn Store>) {
     store.shutdown().await.expect("flushed");
 }
 
-/// What `kill -9` leaves after some writes: the files as they are, with all that was written in the log.
+/// Returns a data directory as `kill -9` would leave it, with all writes still only in the log.
 async fn crashed_store() -> (TempDir, PathBuf) {
     let dir = TempDir::new().expect("a directory");
     let (served, data) = (dir.path().join("served"), dir.path().join("data"));
@@ -60,23 +61,20 @@ async fn crashed_store() -> (TempDir, PathBuf) {
     (dir, data)
 }
 
-/// The log files that hold something.
+/// Returns the non-empty log files.
 fn logs(data: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(data.join("db-000001/wal"))
         .expect("a log")
         .map(|file| file.expect("a file").path());
     let logs: Vec<_> =
         files.filter(|path| fs::metadata(path).is_ok_and(|file| file.len() > 0)).collect();
-    assert!(!logs.is_empty(), "no log holds anything");
+    assert!(!logs.is_empty(), "all log files are empty");
     logs
 }
 
 fn startup_error(data: &Path, case: &str) -> String {
     let error = open(data).err();
-    assert!(
-        matches!(error, Some(OpenError::Incomplete(_))),
-        "{case}: the start ended with {error:?}"
-    );
+    assert!(matches!(error, Some(OpenError::Incomplete(_))), "{case}: startup returned {error:?}");
     error.map_or_else(String::new, |error| error.to_string())
 }
 
@@ -97,11 +95,11 @@ async fn deleted_or_emptied_log_is_detected() {
             );
             assert!(reason.contains(&data.join("ACCEPT_LOSS").display().to_string()), "{reason}");
         }
-        // Whoever only moved it away has lost nothing by the tries.
-        fs::copy(&saved_log, log).expect("put back");
-        let store = open(&data).expect("all is there again");
+        // The failed startups changed nothing, so restoring the file recovers all writes.
+        fs::copy(&saved_log, log).expect("the log should be restored");
+        let store = open(&data).expect("the store should open with the restored log");
         for number in 0..WRITES {
-            assert!(contains_key(&store, number).await, "write {number} is gone");
+            assert!(contains_key(&store, number).await, "write {number} is missing");
         }
         close(store).await;
     }
@@ -116,16 +114,20 @@ async fn accept_loss_applies_once_and_revisions_are_not_reused() {
     assert!(!contains_key(&store, 0).await, "the log was lost");
     assert!(
         store.applied_revision() > Revision(20),
-        "revisions go on at {}",
+        "revisions continue at {}",
         store.applied_revision()
     );
     put(&store, "after").await;
-    assert!(!data.join("ACCEPT_LOSS").exists(), "it would count for the next start too");
+    assert!(
+        !data.join("ACCEPT_LOSS").exists(),
+        "ACCEPT_LOSS must not apply to the next startup too"
+    );
     close(store).await;
-    close(open(&data).expect("nothing is missing any more")).await;
+    close(open(&data).expect("the store should open normally now")).await;
 }
 
-/// The mark was older than what was lost, and the revisions of that were given again to other writes.
+/// The lost writes may extend past an outdated high-water mark, and their revisions must not be
+/// reused either.
 #[tokio::test]
 async fn revisions_lost_past_an_old_high_water_mark_are_not_reused() {
     let dir = TempDir::new().expect("a directory");
@@ -134,7 +136,7 @@ async fn revisions_lost_past_an_old_high_water_mark_are_not_reused() {
     let mut mark = Vec::new();
     for number in 0..WRITES {
         if number == 3 {
-            mark = fs::read(served.join("MARK")).expect("a mark");
+            mark = fs::read(served.join("MARK")).expect("a high-water mark");
         }
         put(&store, &format!("k{number}")).await;
     }
@@ -142,35 +144,42 @@ async fn revisions_lost_past_an_old_high_water_mark_are_not_reused() {
     close(store).await;
     let log = logs(&data).pop().expect("a log");
     let mut bytes = fs::read(&log).expect("readable");
-    let at =
-        bytes.windows(2).position(|key| key == b"k5").expect("the key of a write after the mark");
+    let at = bytes
+        .windows(2)
+        .position(|key| key == b"k5")
+        .expect("the key of a write after the high-water mark");
     bytes[at] ^= 1;
     fs::write(&log, bytes).expect("writable");
-    fs::write(data.join("MARK"), mark).expect("an old mark");
-    startup_error(&data, "acknowledged writes follow the damage");
+    fs::write(data.join("MARK"), mark).expect("an outdated high-water mark");
+    startup_error(&data, "acknowledged writes follow the corruption");
     fs::write(data.join("ACCEPT_LOSS"), "").expect("accepted");
     let store = open(&data).expect("the loss was accepted");
     assert!(
         store.applied_revision() > Revision(WRITES as u64),
-        "revisions go on at {}",
+        "revisions continue at {}",
         store.applied_revision()
     );
     close(store).await;
 }
 
-/// Where no new mark could be written, as on a full disk, the acceptance stayed, and the next loss was accepted too.
+/// `ACCEPT_LOSS` must be deleted even if a new high-water mark cannot be written, as on a full
+/// disk. Otherwise a later loss would be accepted too.
 #[tokio::test]
 async fn accept_loss_applies_once_even_if_high_water_mark_is_unwritable() {
     let (_dir, data) = crashed_store().await;
     logs(&data).iter().for_each(|log| fs::remove_file(log).expect("lost"));
     fs::write(data.join("ACCEPT_LOSS"), "").expect("accepted");
-    fs::create_dir(data.join("MARK.new")).expect("in the way of the new mark");
+    fs::create_dir(data.join("MARK.new")).expect("a directory that blocks the new high-water mark");
     close(open(&data).expect("the loss was accepted")).await;
-    assert!(!data.join("ACCEPT_LOSS").exists(), "it would count for the next start too");
-    close(open(&data).expect("nothing is missing any more")).await;
+    assert!(
+        !data.join("ACCEPT_LOSS").exists(),
+        "ACCEPT_LOSS must not apply to the next startup too"
+    );
+    close(open(&data).expect("the store should open normally now")).await;
 }
 
-/// Damage to the last record looked like a write that was cut off, and was passed over.
+/// Corruption of the last record looks like a torn write, but must not be ignored if the record was
+/// acknowledged.
 #[tokio::test]
 async fn corrupt_acknowledged_last_record_fails_startup() {
     let (_dir, data) = crashed_store().await;
@@ -188,27 +197,29 @@ async fn corrupt_acknowledged_last_record_fails_startup() {
     assert_eq!(fs::read(&log).expect("readable"), bytes, "the log was changed");
 }
 
-/// After a power loss the mark may be older than the log, and after a copy by hand there may be none.
+/// The high-water mark may lag behind the log after a power loss, and may be missing after a manual
+/// copy.
 #[tokio::test]
 async fn old_or_missing_high_water_mark_does_not_prevent_startup() {
     for missing in [true, false] {
         let (_dir, data) = crashed_store().await;
         let mark = data.join("MARK");
-        let newest = fs::read(&mark).expect("a mark");
-        close(open(&data).expect("all is there")).await;
-        let store = open(&data).expect("all is there");
+        let newest = fs::read(&mark).expect("a high-water mark");
+        close(open(&data).expect("the store should open")).await;
+        let store = open(&data).expect("the store should open");
         put(&store, "later").await;
         close(store).await;
         if missing { fs::remove_file(&mark) } else { fs::write(&mark, &newest) }
-            .expect("the mark of before");
-        let store = open(&data).expect("the log goes further than the mark");
+            .expect("the high-water mark should be reverted or deleted");
+        let store = open(&data)
+            .expect("the store should open although the log is ahead of the high-water mark");
         assert!(contains_key(&store, WRITES - 1).await);
         close(store).await;
-        assert!(mark.exists(), "no new mark was begun");
+        assert!(mark.exists(), "no new high-water mark was created");
     }
 }
 
-/// After a clean stop the log is needed for nothing, and its files may go.
+/// After a clean shutdown the log is not needed, so its files may be deleted.
 #[tokio::test]
 async fn log_is_not_required_after_clean_shutdown() {
     let dir = TempDir::new().expect("a directory");
@@ -218,7 +229,7 @@ async fn log_is_not_required_after_clean_shutdown() {
         close(store).await;
         logs(dir.path()).iter().for_each(|log| fs::remove_file(log).expect("removable"));
     }
-    let store = open(dir.path()).expect("all is in tables");
+    let store = open(dir.path()).expect("all data should have been flushed");
     assert!(contains_key(&store, 0).await && contains_key(&store, 2).await);
     close(store).await;
 }

@@ -1,4 +1,5 @@
-//! The tests of the embedded store and the cluster, in one binary: the conformance suite, damage, and random histories beside the specification.
+//! Integration tests for the embedded store and the cluster, built as one binary. They include the
+//! conformance suite, corruption tests, and randomized comparisons with the reference model.
 
 mod backends;
 mod btree_storage;

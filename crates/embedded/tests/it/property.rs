@@ -1,6 +1,8 @@
-//! Random histories on the embedded store and on the specification side by side: every outcome, entry and page is the same.
+//! Runs random histories against both the embedded store and the in-memory reference model. Every
+//! outcome, entry and page must be identical.
 //!
-//! Both run on clocks that are moved together, and nothing is reclaimed: a reclaiming takes a stamp at a moment of its own.
+//! The two clocks advance together. Reclaiming is disabled, because it would consume timestamps at
+//! unpredictable times.
 
 mod history;
 
@@ -37,12 +39,12 @@ proptest! {
             for (step, op) in history.into_iter().enumerate() {
                 pair.step(step, op).await?;
             }
-            pair.compare_contents("in the end").await
+            pair.compare_contents("the end of the history").await
         })?;
     }
 }
 
-/// The two stores, and what the history has learnt so far.
+/// The two stores and the revisions that the history has seen so far.
 struct StorePair {
     config: EmbeddedConfig,
     clocks: [Arc<ManualClock>; 2],
@@ -50,7 +52,8 @@ struct StorePair {
     embedded: Arc<dyn Store>,
     now: Timestamp,
     requests: RequestBuilder,
-    /// Last: a store whose directory is gone before it takes a second to close.
+    /// Must be dropped last, because a store takes a second to close if its directory has already
+    /// been deleted.
     _dir: TempDir,
 }
 
@@ -77,9 +80,16 @@ impl StorePair {
         match op {
             Op::Batch(write) => {
                 let batch = self.requests.batch(&write);
-                let expected =
-                    self.model.write(Arc::clone(&batch)).await.expect("the specification writes");
-                let found = self.embedded.write(batch).await.expect("the embedded store writes");
+                let expected = self
+                    .model
+                    .write(Arc::clone(&batch))
+                    .await
+                    .expect("the model should accept the write");
+                let found = self
+                    .embedded
+                    .write(batch)
+                    .await
+                    .expect("the embedded store should accept the write");
                 prop_assert_eq!(&found, &expected, "the outcome at {}", at);
                 self.requests.record_outcome(&expected);
                 prop_assert_eq!(
@@ -153,17 +163,19 @@ impl StorePair {
         Ok(())
     }
 
-    /// Closes and opens the embedded store. The specification can't be closed; a write to both carries store time over, since what
-    /// a store has only read is not saved.
+    /// Closes and reopens the embedded store. The model cannot be reopened, so both stores first
+    /// receive a write that persists the store clock. Time that was observed only by reads is not
+    /// saved.
     async fn reopen(&mut self) -> Result<(), TestCaseError> {
         let batch = self.requests.marker();
         let expected =
-            self.model.write(Arc::clone(&batch)).await.expect("the specification writes");
-        let found = self.embedded.write(batch).await.expect("the embedded store writes");
+            self.model.write(Arc::clone(&batch)).await.expect("the model should accept the write");
+        let found =
+            self.embedded.write(batch).await.expect("the embedded store should accept the write");
         prop_assert_eq!(found, expected, "the outcome of the marker");
         self.embedded.shutdown().await.expect("a shutdown");
         let Self { model, .. } = self;
-        // The directory is free once the old store is gone.
+        // Drop the old store to unlock its directory.
         self.embedded = Arc::clone(model);
         self.embedded = open(&self.config, &self.clocks[1]).await;
         self.compare_contents("after reopening").await
@@ -176,13 +188,13 @@ async fn open(config: &EmbeddedConfig, clock: &Arc<ManualClock>) -> Arc<dyn Stor
         let (config, clock) = (config.clone(), clock.clone());
         match tokio::task::spawn_blocking(move || open_embedded(&config, clock))
             .await
-            .expect("an opening")
+            .expect("the open task should not panic")
         {
             Ok(store) => return store,
             Err(error) => {
                 assert!(
                     tokio::time::Instant::now() < deadline,
-                    "the embedded store can't be opened: {error}"
+                    "the embedded store cannot be opened: {error}"
                 );
                 kvstore_testkit::pause().await;
             }

@@ -1,4 +1,4 @@
-//! Arguments that the verbs of a client share: which server, and on what condition a write is made.
+//! Arguments shared by the client subcommands: connection options and write conditions.
 
 pub(crate) mod server;
 pub(crate) mod transfer;

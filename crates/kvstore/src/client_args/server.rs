@@ -1,4 +1,5 @@
-//! `--url`, `--token`, `--timeout` and `--retries`, and messages for connection errors.
+//! The connection options (`--url`, `--token`, `--timeout` and `--retries`) and the hints that are
+//! added to client errors.
 
 use std::{
     future::Future,
@@ -54,8 +55,9 @@ pub(crate) struct Server {
 
     /// Maximum number of retries per request [default: retry until the timeout]
     ///
-    /// A request is retried after a lost connection or status 429, 502, 503 or 504, but only if it is a read, has an idempotency key, or
-    /// was certainly not applied. Retries after 429 do not count toward this limit, and 0 disables all retries.
+    /// A request is retried after a lost connection or status 429, 502, 503 or 504, but only if it
+    /// is a read, has an idempotency key, or was certainly not applied. Retries after 429 do not
+    /// count toward this limit, and 0 disables all retries.
     #[arg(
         long,
         env = "KVSTORE_RETRIES",
@@ -71,7 +73,8 @@ impl Server {
             token: self.token.clone().filter(|token| !token.is_empty()),
             timeout: self.timeout(),
             ca_file: self.ca_file.clone(),
-            // It is reached by its address, which its certificate may not have.
+            // Trust the local server's exact certificate, because the certificate may not list the
+            // IP address that is used to reach it.
             certificate: SettingsArgs::server_in_environment()
                 .filter(|server| server.url == self.url)
                 .and_then(|server| server.certificate.clone()),
@@ -85,7 +88,8 @@ impl Server {
         Duration::from_secs(self.timeout)
     }
 
-    /// Where the server is the one beside this command: a client that asks it over TLS, with any certificate and without the token.
+    /// Returns a TLS client for the local server that accepts any certificate and sends no token.
+    /// Returns `None` unless `--url` refers to the server configured in the environment.
     pub(crate) fn unverified_local_client(&self) -> Option<Client> {
         let local_server =
             SettingsArgs::server_in_environment().filter(|server| server.url == self.url)?;
@@ -93,39 +97,40 @@ impl Server {
             .ok()
     }
 
-    /// The certificates that are trusted besides those of this machine, where another store than a kvstore is asked.
+    /// Returns the file with additional CA certificates, for connections to stores other than
+    /// kvstore.
     pub(crate) fn ca_file(&self) -> Option<&Path> {
         self.ca_file.as_deref()
     }
 }
 
-/// Reads nothing, so that a server that is not there, or does not let us in, is said so before a long work begins.
+/// Sends an empty read, so that an unreachable server or an invalid token is reported before a long
+/// operation starts.
 pub(crate) async fn check(client: &Client) -> anyhow::Result<()> {
     client.read_many(&[]).await.map(drop).map_err(explain)
 }
 
-/// A key from the command line.
 pub(crate) fn parse_key(text: &str) -> Result<Key, String> {
     Key::new(text).map_err(|error| error.to_string())
 }
 
-/// An idempotency key from the command line.
 pub(crate) fn parse_idempotency_key(text: &str) -> Result<IdempotencyKey, String> {
     IdempotencyKey::new(text).map_err(|error| error.to_string())
 }
 
-/// Runs a verb: one request after the other, on this thread.
+/// Runs a subcommand on a single-threaded runtime.
 pub(crate) fn block_on(
     command: impl Future<Output = anyhow::Result<Exit>>,
 ) -> anyhow::Result<Exit> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("the runtime can't be started")?
+        .context("failed to start the async runtime")?
         .block_on(erase_type(command))
 }
 
-/// Runs a verb that keeps many requests under way. Half of the processors are left to others: a server may run here too.
+/// Runs a subcommand that keeps many requests in flight. Uses only half of the CPUs, because a
+/// server may be running on the same machine.
 pub(crate) fn block_on_multi_thread(
     command: impl Future<Output = anyhow::Result<Exit>>,
 ) -> anyhow::Result<Exit> {
@@ -136,18 +141,18 @@ pub(crate) fn block_on_multi_thread(
         .worker_threads(threads)
         .enable_all()
         .build()
-        .context("the runtime can't be started")?
+        .context("failed to start the async runtime")?
         .block_on(erase_type(command))
 }
 
-/// The runtime is compiled once for each type of future that it runs.
+/// Boxes the future, so that the runtime is compiled once instead of once for each future type.
 fn erase_type<'a>(
     command: impl Future<Output = anyhow::Result<Exit>> + 'a,
 ) -> Pin<Box<dyn Future<Output = anyhow::Result<Exit>> + 'a>> {
     Box::pin(command)
 }
 
-/// An error with what to do next.
+/// Converts a client error to a CLI error that includes a hint.
 pub(crate) fn explain(error: ClientError) -> anyhow::Error {
     CliError::from_client_error(&error, message_with_hint(&error))
 }
@@ -155,34 +160,42 @@ pub(crate) fn explain(error: ClientError) -> anyhow::Error {
 pub(crate) fn message_with_hint(error: &ClientError) -> String {
     let message = error.to_string();
     let Some(advice) = hint(error) else { return message };
-    // A sentence of the server's goes on here; a list of faults does not.
+    // Put the hint on the same line, unless the message is a multi-line list of validation errors.
     let separator = if message.contains('\n') { "\n" } else { "; " };
     format!("{}{separator}{advice}", message.trim_end_matches('.'))
 }
 
-/// What to do next, where the error does not say so itself.
+/// Returns a hint on how to fix the error, unless the error message already contains one.
 fn hint(error: &ClientError) -> Option<&'static str> {
     match error {
-        // Each says what to do.
+        // These messages already contain a hint.
         ClientError::Address(_) | ClientError::Untrusted { .. } => None,
-        ClientError::Connect { .. } => {
-            Some("start one with `kvstore serve`, or name another with --url or KVSTORE_URL")
-        }
+        ClientError::Connect { .. } => Some(
+            "start a server with `kvstore serve`, or specify a different one with --url or \
+             KVSTORE_URL",
+        ),
         ClientError::Interrupted { .. } => {
-            Some("ask how the server is with `kvstore health`, or give it more time with --timeout")
+            Some("check the server with `kvstore health`, or increase --timeout")
         }
-        ClientError::ConditionFailed { .. } => Some("read the key again, and decide anew"),
-        ClientError::BadAnswer(_) => Some("name a kvstore with --url or KVSTORE_URL"),
+        ClientError::ConditionFailed { .. } => {
+            Some("read the key again, then decide whether to retry")
+        }
+        ClientError::BadAnswer(_) => {
+            Some("check that --url or KVSTORE_URL points to a kvstore server")
+        }
         ClientError::Refused { problem } if problem.kind.ends_with("-do-not-fit") => None,
-        ClientError::Refused { problem } if problem.kind.ends_with("forbidden") => {
-            Some("use a token that has it; `kvstore token` makes one")
-        }
+        ClientError::Refused { problem } if problem.kind.ends_with("forbidden") => Some(
+            "use a token with the required permission, which you can create with `kvstore token`",
+        ),
         ClientError::Refused { problem } if problem.kind.ends_with("token-not-found") => {
-            Some("`kvstore token list` names those that are there")
+            Some("run `kvstore token list` to see the existing tokens")
         }
-        // No kind of problem: it was no kvstore that refused.
+        // Without a problem type, the rejection came from a proxy and not from kvstore.
         ClientError::Refused { problem } if problem.status == 413 && problem.kind.is_empty() => {
-            Some("have it take more (nginx: client_max_body_size), or store less at once")
+            Some(
+                "raise the proxy's request size limit (client_max_body_size in nginx), or send \
+                 less data per request",
+            )
         }
         ClientError::Refused { problem } | ClientError::Failed { problem, .. } => {
             Some(hint_for_status(problem.status))
@@ -192,25 +205,30 @@ fn hint(error: &ClientError) -> Option<&'static str> {
 
 const fn hint_for_status(status: u16) -> &'static str {
     match status {
-        401 | 403 => "give the server's token in KVSTORE_TOKEN",
-        404 | 405 => "give --url (or KVSTORE_URL) the address of a kvstore alone, without a path",
-        409 => "wait until that is done, and try again",
+        401 | 403 => "set KVSTORE_TOKEN to a valid token for this server",
+        404 | 405 => "set --url or KVSTORE_URL to the address of a kvstore server, without a path",
+        409 => "wait for the conflicting operation to finish, then try again",
         413 => {
-            "store less at once, or have the server take more with --max-value-bytes and --max-body-bytes"
+            "send less data per request, or raise --max-value-bytes and --max-body-bytes on the \
+             server"
         }
         421 => {
-            "use a URL that the server knows, or add its name to the server's KVSTORE_ALLOWED_HOSTS"
+            "use a host name that the server allows, or add this name to KVSTORE_ALLOWED_HOSTS on \
+             the server"
         }
-        422 => "use another --idempotency-key for another write",
+        422 => "use a different --idempotency-key for each distinct write",
         408 | 429 | 503 => "try again in a moment",
-        501 => "ask a server with another storage, or use what its database has for this",
-        507 => "make room on the server's disk, or delete keys",
+        501 => {
+            "use a server with a different storage backend, or use the equivalent feature of its \
+             database"
+        }
+        507 => "free up disk space on the server, or delete keys",
         500.. => "look for the request in the server's log",
-        _ => "mend what it names, and try again",
+        _ => "fix the reported problem and try again",
     }
 }
 
-/// The same for a write, where the user also has to know what became of it.
+/// Like [`explain`], but also warns the user if the outcome of the write is unknown.
 pub(crate) fn explain_write(error: ClientError) -> anyhow::Error {
     let outcome = error.outcome();
     let explained = explain(error);
@@ -218,7 +236,8 @@ pub(crate) fn explain_write(error: ClientError) -> anyhow::Error {
         WriteOutcome::NotApplied => explained,
         WriteOutcome::Unknown => {
             let text = format!(
-                "{explained:#}; the write may have taken effect: read before you repeat it"
+                "{explained:#}; the write may have taken effect, so read the data before you \
+                 retry"
             );
             CliError::with_message(&explained, text)
         }
@@ -252,7 +271,7 @@ mod tests {
         }
     }
 
-    /// A variant that is added has to be added to the test below too.
+    /// The exhaustive match is a reminder to add every new variant to the test below.
     const fn variant_index(error: &ClientError) -> usize {
         match error {
             ClientError::Address(_) => 0,
@@ -269,7 +288,8 @@ mod tests {
     #[test]
     fn every_error_includes_a_hint() {
         let (url, reason) = ("http://h".to_owned(), "it took too long".to_owned());
-        let address = |url, token| Client::new(url, token).expect_err("it can't be used");
+        let address =
+            |url, token| Client::new(url, token).expect_err("the URL or token is invalid");
         let cases = [
             (address("h:1", None), "write it as http://h:1"),
             (address("ftp://h", None), "only http:// and https:// are spoken"),
@@ -317,10 +337,10 @@ mod tests {
             let message = format!("{:#}", explain(error.clone()));
             assert!(
                 message.contains(expected) && !message.contains(".;"),
-                "{error:?} says {message}"
+                "unexpected message for {error:?}: {message}"
             );
         }
-        assert_eq!(covered, [true; 8], "a variant has no case here");
+        assert_eq!(covered, [true; 8], "every variant needs a test case");
     }
 
     #[test]

@@ -56,6 +56,6 @@ fn parse_delimiter(text: &str) -> Result<u8, String> {
     match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
         [character @ (b',' | b';' | b'\t' | b'|')] => Ok(*character),
-        _ => Err("give one of , ; | and tab".into()),
+        _ => Err("expected one of , ; | or tab".into()),
     }
 }

@@ -1,4 +1,5 @@
-//! `--if-absent`, `--if-match` and `--idempotency-key`, the same wherever one key is written.
+//! The `--if-absent`, `--if-match` and `--idempotency-key` options, shared by the subcommands that
+//! write a single key.
 
 use clap::Args;
 use kvstore_types::{Condition, IdempotencyKey, Revision};
@@ -57,6 +58,6 @@ fn parse_match(text: &str) -> Result<Condition, String> {
     let number = text
         .trim_matches('"')
         .parse()
-        .map_err(|_| "a revision is a whole number, as `kvstore get -o json` shows it; or *")?;
+        .map_err(|_| "expected * or an integer revision, as shown by `kvstore get -o json`")?;
     Ok(Condition::Revision(Revision(number)))
 }

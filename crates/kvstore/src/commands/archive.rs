@@ -8,8 +8,9 @@ use clap::{Args, Subcommand};
 
 use crate::{client_args::server::block_on, exit::Exit};
 
-const HELP: &str = "Exit codes: 0 success; 2 invalid usage, a failed snapshot, or a rejected request; 3 the location contains no \
-archive; 4 the latest state cannot be restored; 7 the server or the object storage is unreachable.";
+const HELP: &str = "Exit codes: 0 success; 2 invalid usage, a failed snapshot, or a rejected \
+    request; 3 the location contains no archive; 4 the latest state cannot be restored; 7 the \
+    server or the object storage is unreachable.";
 
 /// Show the status of an archive, take a snapshot, or discard a history
 #[derive(Debug, Args)]

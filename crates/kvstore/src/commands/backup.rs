@@ -1,6 +1,7 @@
-//! `kvstore backup`: a consistent copy of a running server's data, in a directory.
+//! `kvstore backup`: downloads a consistent backup from a running server into a directory.
 //!
-//! It comes into a directory beside the one asked for, which gets its name once all of it is on disk and was found sound.
+//! The backup is written to a sibling directory with the suffix `.partial`. That directory is
+//! renamed to the target once the backup has been synced to disk and verified.
 
 mod chunk_reader;
 mod unpack;
@@ -39,8 +40,9 @@ use crate::{
 
 /// Back up a running server to a directory
 ///
-/// The backup is consistent and contains every write acknowledged before it started. The server keeps serving requests. Use `kvstore check`
-/// to verify the backup and `kvstore restore` to restore it.
+/// The backup is consistent and contains every write acknowledged before it started. The server
+/// keeps serving requests. Use `kvstore check` to verify the backup and `kvstore restore` to
+/// restore it.
 #[derive(Debug, Args)]
 #[command(after_help = BACKUP_HELP)]
 pub(super) struct Backup {
@@ -68,9 +70,10 @@ impl Backup {
         keep_files_private();
         check_target(&self.dir)?;
         check_not_nested(&self.dir)?;
-        let mut signals = Signals::register().context("signals can't be caught")?;
+        let mut signals = Signals::register().context("failed to register signal handlers")?;
         let client = self.server.client()?;
-        // Before the server is asked: it makes one copy at a time, and needs a moment to see that nobody takes it.
+        // Create the directory before sending the request. The server runs one backup at a time and
+        // takes a while to notice an abandoned one.
         let partial = PartialBackupDir::create(&self.dir)?;
         let stream = tokio::select! {
             response = client.backup(self.rate_mb) => response.map_err(explain)?,
@@ -102,29 +105,30 @@ impl Backup {
     }
 }
 
-/// Refuses a directory that holds anything.
+/// Rejects a target directory that is not empty or cannot be replaced by a rename.
 fn check_target(dir: &Path) -> Result<(), Fatal> {
     let reject = |reason: String| Err(Fatal::new(Exit::DataDir, reason));
     match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => {
-            reject(format!("{} can't be used: {error}; name a new directory", dir.display()))
+            reject(format!("cannot use {}: {error}; specify a new directory", dir.display()))
         }
         Ok(mut files) => match files.next() {
             None if is_symlink_or_mount_point(dir) => reject(format!(
-                "{0} is a link or another file system, which a backup can't take the place of; name a new directory in it: {0}/backup",
+                "{0} is a symbolic link or a mount point, so a backup cannot replace it; specify \
+                 a new directory inside it, such as {0}/backup",
                 dir.display()
             )),
             None => Ok(()),
             Some(_) => reject(format!(
-                "{} is not empty; name a new directory for each backup",
+                "{} is not empty; specify a new directory for each backup",
                 dir.display()
             )),
         },
     }
 }
 
-/// Refuses a directory within one of ours.
+/// Rejects a directory that is inside a data directory or a backup.
 pub(super) fn check_not_nested(dir: &Path) -> Result<(), Fatal> {
     let (description, parent) = match find_enclosing_dir(dir) {
         None => return Ok(()),
@@ -132,14 +136,16 @@ pub(super) fn check_not_nested(dir: &Path) -> Result<(), Fatal> {
         Some(EnclosingDir::Backup(parent)) => ("the backup", parent),
     };
     let message = format!(
-        "{} lies in {description} {}, where nothing else belongs; name a directory elsewhere",
+        "{} is inside {description} {}, which must not contain other files; specify a different \
+         directory",
         dir.display(),
         parent.display()
     );
     Err(Fatal::new(Exit::DataDir, message))
 }
 
-/// Whether what is written beside a directory would not be where its contents are: a link, or a place where something is mounted.
+/// Returns whether `dir` is a symbolic link or a mount point. In both cases, a sibling directory
+/// cannot be renamed to replace it.
 fn is_symlink_or_mount_point(dir: &Path) -> bool {
     let device = |path: &Path| {
         fs::symlink_metadata(path)
@@ -153,12 +159,12 @@ fn is_symlink_or_mount_point(dir: &Path) -> bool {
 fn interrupted(signal: &str) -> Fatal {
     Fatal::new(
         Exit::Interrupted,
-        format!("{signal} cut the backup short; what had come was removed"),
+        format!("the backup was interrupted by {signal}; the partial backup was removed"),
     )
 }
 
-/// Takes the archive in, on a thread that may wait for the disk, and has it opened. It does not return before the thread has ended:
-/// what it wrote can be removed then.
+/// Unpacks the tar stream on a blocking thread and verifies that the result can be opened. Always
+/// waits for the thread to finish, so that the caller can safely delete the files.
 async fn receive(
     mut stream: BackupStream,
     dir: &Path,
@@ -194,8 +200,8 @@ async fn receive(
         signal = signals.next() => Err(interrupted(signal).into()),
     };
     drop(sender);
-    let unpacked = unpacking.await.context("the thread that writes the backup broke off")?;
-    // A stream that broke off is the cause of whatever is missing.
+    let unpacked = unpacking.await.context("the thread that writes the backup was interrupted")?;
+    // Report a download error first, because it is the cause of any unpacking error.
     forwarded?;
     Ok(unpacked?)
 }
@@ -206,9 +212,12 @@ async fn forward_chunks(
 ) -> anyhow::Result<()> {
     loop {
         let chunk = stream.next_piece().await.map_err(|error| {
-            anyhow::anyhow!("the backup broke off: {error}; what had come was removed. Look into the server's log, and try again")
+            anyhow::anyhow!(
+                "the backup was interrupted: {error}; the partial backup was removed. Check the \
+                 server's log and try again"
+            )
         })?;
-        // The other side stops taking pieces when something is wrong, and says itself what.
+        // If the unpacking thread fails, it closes the channel and reports the error itself.
         let Some(chunk) = chunk else { return Ok(()) };
         if sender.send(chunk).await.is_err() {
             return Ok(());
@@ -216,50 +225,56 @@ async fn forward_chunks(
     }
 }
 
-/// Opens what has come, without changing it.
+/// Opens the downloaded database read-only and checks that it contains the revision in the
+/// manifest.
 fn open(database: &Path, manifest: &Manifest) -> Result<Position, Fatal> {
     let position = kvstore_embedded::read_position(database).map_err(|error| {
-        Fatal::new(Exit::Corrupt, format!("the backup can't be opened: {error}; try again"))
+        Fatal::new(Exit::Corrupt, format!("cannot open the backup: {error}; try again"))
     })?;
     if position.revision < manifest.revision() {
         let (found, expected) = (position.revision, manifest.revision());
         let message = format!(
-            "the backup ends at revision {found}, and the server promised {expected}; try again"
+            "the backup ends at revision {found}, but the server reported revision {expected}; \
+             try again"
         );
         return Err(Fatal::new(Exit::Corrupt, message));
     }
     Ok(position)
 }
 
-/// The directory that a backup comes into. What is not whole goes with it.
+/// The temporary directory that receives a backup. Dropping it deletes an incomplete backup.
 struct PartialBackupDir(PathBuf);
 
 impl PartialBackupDir {
     fn create(dir: &Path) -> Result<Self, Fatal> {
         let reject = |message: String| Fatal::new(Exit::DataDir, message);
         let Some(name) = dir.file_name() else {
-            return Err(reject(format!("{} is not a name for a new directory", dir.display())));
+            return Err(reject(format!(
+                "{} is not a valid name for a new directory",
+                dir.display()
+            )));
         };
         let mut name = name.to_owned();
         name.push(".partial");
         let partial = dir.with_file_name(name);
-        // It holds everything that the store does: nobody else may read it.
+        // Restrict access to the owner, because the backup contains all of the store's data.
         match fs::DirBuilder::new().mode(0o700).create(&partial) {
             Ok(()) => Ok(Self(partial)),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(reject(format!(
-                "{} is there: another backup writes to it, or one was cut short; if none does, remove it and try again",
+                "{} already exists, so another backup is in progress or was interrupted; if no \
+                 backup is running, remove it and try again",
                 partial.display()
             ))),
-            Err(error) => Err(reject(format!("{} can't be made: {error}", partial.display()))),
+            Err(error) => Err(reject(format!("cannot create {}: {error}", partial.display()))),
         }
     }
 
-    /// Gives it its name, once the names in it are on disk.
+    /// Syncs the directory entries and renames the directory to its final name.
     fn publish(self, dir: &Path) -> Result<(), Fatal> {
         publish_backup(&self.0, dir).map_err(|error| {
             Fatal::new(
                 Exit::DataDir,
-                format!("the backup can't get its name, {}: {error}", dir.display()),
+                format!("cannot rename the backup to {}: {error}", dir.display()),
             )
         })
     }
@@ -273,7 +288,7 @@ impl Drop for PartialBackupDir {
             Err(error) => {
                 let _ = writeln!(
                     io::stderr(),
-                    "warning: {} could not be removed: {error}; remove it by hand",
+                    "warning: failed to remove {}: {error}; remove it manually",
                     self.0.display()
                 );
             }

@@ -1,4 +1,5 @@
-//! `kvstore batch`: many puts from a file or stdin, with conditions, all or nothing.
+//! `kvstore batch`: atomically applies multiple, optionally conditional, writes from a file or
+//! stdin.
 
 use std::{
     fs::File,
@@ -25,10 +26,11 @@ use crate::{
 
 /// Write and delete several keys atomically
 ///
-/// The input is NDJSON, a JSON array, or an object with an `items` array. Each item has a `key` and one of `value`, `merge`, `increment`,
-/// `"delete": true` or `"check": true`. Optional fields are `"encoding": "base64"`, `content_type`, `ttl` in seconds, and the preconditions
-/// `if_match` (a revision or `"*"`) and `"if_none_match": "*"`. If any item fails, nothing is written. For more than 10,000 items, use
-/// `kvstore import`.
+/// The input is NDJSON, a JSON array, or an object with an `items` array. Each item has a `key` and
+/// one of `value`, `merge`, `increment`, `"delete": true` or `"check": true`. Optional fields are
+/// `"encoding": "base64"`, `content_type`, `ttl` in seconds, and the preconditions `if_match` (a
+/// revision or `"*"`) and `"if_none_match": "*"`. If any item fails, nothing is written. For more
+/// than 10,000 items, use `kvstore import`.
 #[derive(Debug, Args)]
 pub(super) struct Batch {
     /// Input file, or `-` for stdin
@@ -62,7 +64,8 @@ impl Batch {
         let raw = items(&text)?;
         ensure!(
             !raw.is_empty(),
-            "there is no item in the input; give lines of {{\"key\": ..., \"value\": ...}}"
+            "the input contains no items; provide one {{\"key\": ..., \"value\": ...}} object per \
+             line"
         );
         let mut items = EncodedItems::default();
         raw.iter().for_each(|item| items.push(item.get().as_bytes()));
@@ -99,7 +102,8 @@ impl Batch {
         if self.file.as_os_str() == "-" && io::stdin().is_terminal() {
             writeln!(
                 io::stderr(),
-                "type a line of {{\"key\": ..., \"value\": ...}} for each item; Ctrl-D ends the batch and stores it"
+                "enter one {{\"key\": ..., \"value\": ...}} object per line, then press Ctrl-D to \
+                 submit the batch"
             )?;
         }
         let mut bytes = Vec::new();
@@ -110,13 +114,13 @@ impl Batch {
             .with_context(|| read_error_message(&self.file))?;
         ensure!(
             bytes.len() <= limit,
-            "the input has more than {limit} bytes, more than a batch takes; use `kvstore import`"
+            "the input exceeds the batch limit of {limit} bytes; use `kvstore import` instead"
         );
-        decode(&bytes).context("the input can't be read")
+        decode(&bytes).context("cannot read the input")
     }
 }
 
-/// An error whose faults name the keys of their items.
+/// Adds the key of the affected item to each validation error.
 fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
     #[derive(Deserialize)]
     struct Keyed {
@@ -144,25 +148,26 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
     error
 }
 
-/// The items of an input, in whichever of its forms.
+/// Parses the input as a JSON array, an object with an `items` field, or NDJSON.
 fn items(text: &str) -> anyhow::Result<Vec<&RawValue>> {
     let trimmed = text.trim();
     let raw: Vec<&RawValue> = if trimmed.starts_with('[') {
         serde_json::from_str(trimmed)
-            .map_err(|error| anyhow!("the input is no array of items: {error}"))?
+            .map_err(|error| anyhow!("the input is not a valid array of items: {error}"))?
     } else if let Ok(BatchDocument { items }) = serde_json::from_str(trimmed) {
         items
     } else {
         let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
         let parsed = lines.map(|(at, line)| {
             serde_json::from_str(line)
-                .map_err(|error| anyhow!("line {}: it is not JSON: {error}", at + 1))
+                .map_err(|error| anyhow!("line {}: invalid JSON: {error}", at + 1))
         });
         parsed.collect::<Result<_, _>>()?
     };
     ensure!(
         raw.len() <= BATCH_ITEMS_MAX,
-        "the input has {} items, and a batch takes {BATCH_ITEMS_MAX}; use `kvstore import`",
+        "the input has {} items, but the batch limit is {BATCH_ITEMS_MAX}; use `kvstore import` \
+         instead",
         raw.len()
     );
     Ok(raw)

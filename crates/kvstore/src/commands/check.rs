@@ -1,4 +1,5 @@
-//! `kvstore check`: reads all that a data directory, a backup or an archive holds, and says what is damaged. It changes nothing.
+//! `kvstore check`: reads an entire data directory, backup or archive and reports any corruption,
+//! without modifying anything.
 
 mod drill;
 mod report;
@@ -30,16 +31,18 @@ use crate::{
     },
 };
 
-const HELP: &str = "Exit codes: 0 no corruption was found; 2 invalid usage; 3 the directory is in use, does not belong to kvstore, or \
-was written by a newer version; 4 the data is corrupt; 7 the object storage is unreachable.\n\
-Each finding is printed on stdout as one line with its location, its key (with control characters escaped) and the problem.\n\
-With `-o json`, each line is {\"finding\": {...}} or {\"note\": ...}, and the last line summarizes the data read and the number of \
-findings.";
+const HELP: &str = "Exit codes: 0 no corruption was found; 2 invalid usage; 3 the directory is in \
+    use, does not belong to kvstore, or was written by a newer version; 4 the data is corrupt; 7 \
+    the object storage is unreachable.\n\
+    Each finding is printed on stdout as one line with its location, its key (with control \
+    characters escaped) and the problem.\n\
+    With `-o json`, each line is {\"finding\": {...}} or {\"note\": ...}, and the last line \
+    summarizes the data read and the number of findings.";
 
 /// Check a data directory, a backup or an archive for corruption
 ///
-/// The check reads all data and changes nothing. Stop the server before you check its data directory. An archive can be checked while it is
-/// in use.
+/// The check reads all data and changes nothing. Stop the server before you check its data
+/// directory. An archive can be checked while it is in use.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(super) struct Check {
@@ -56,7 +59,8 @@ pub(super) struct Check {
     #[arg(long)]
     restore: bool,
 
-    /// Directory with enough space for the temporary data of `--restore` [default: `$TMPDIR` or `/tmp`]
+    /// Directory with enough space for the temporary data of `--restore` [default: `$TMPDIR` or
+    /// `/tmp`]
     #[arg(long, value_name = "DIR", requires = "restore")]
     temp_dir: Option<PathBuf>,
 
@@ -140,7 +144,7 @@ impl Check {
     }
 }
 
-/// An archive: all its objects, and what can be restored from them.
+/// Checks all objects in an archive and reports the restorable ranges.
 async fn check_archive(
     location: &ArchiveLocation,
     mut observer: FindingPrinter,
@@ -171,7 +175,7 @@ async fn check_archive(
     Ok(if findings == 0 { Exit::Ok } else { Exit::Corrupt })
 }
 
-/// A backup: first the checksums of its files, then what the files hold.
+/// Checks a backup by verifying the checksums of its files and then the records in them.
 fn check_backup(dir: &Path, observer: &mut FindingPrinter) -> anyhow::Result<CheckSummary> {
     let backup = match BackupDir::open_metadata(dir) {
         Ok(backup) => backup,

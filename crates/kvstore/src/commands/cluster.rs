@@ -1,4 +1,5 @@
-//! `kvstore cluster`: the nodes of a cluster, and its beginning with the data of one node.
+//! `kvstore cluster`: shows and changes the cluster membership, and creates a cluster from the data
+//! of one node.
 
 use std::{
     io::{self, Write},
@@ -19,7 +20,7 @@ use crate::{
     settings::{Settings, SettingsArgs},
 };
 
-/// How long `status --check` waits for the members' next answers, and how often it looks.
+/// How long `status --check` waits for every member to respond.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 const CONTACT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -34,7 +35,8 @@ pub(super) struct Cluster {
 enum Action {
     /// List the cluster nodes and their state
     ///
-    /// Each line shows a node's ID, URL, role, lag in log entries, milliseconds since its last response, and either "ok" or a problem.
+    /// Each line shows a node's ID, URL, role, lag in log entries, milliseconds since its last
+    /// response, and either "ok" or a problem.
     Status(Status),
     /// Add an empty node, or change the address of a member
     ///
@@ -58,7 +60,8 @@ enum Action {
     Recover(Box<SettingsArgs>),
 }
 
-/// A stopped node takes all settings of its server, so that one file or environment serves both. The help shows those that matter.
+/// Hides irrelevant settings from the help. The offline subcommands accept all server settings, so
+/// that they can share a configuration file or environment with the server.
 fn hide_unused(setting: Arg) -> Arg {
     let is_used = ["config", "data_dir", "listen", "node_url", "cluster_secret"]
         .contains(&setting.get_id().as_str());
@@ -69,7 +72,8 @@ fn hide_unused(setting: Arg) -> Arg {
 struct Status {
     /// Exit with 1 unless it is safe to restart one node
     ///
-    /// A restart is safe if every node responds and is healthy, and the cluster can tolerate a failure.
+    /// A restart is safe if every node responds and is healthy, and the cluster can tolerate a
+    /// failure.
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -178,14 +182,16 @@ async fn status(client: &Client, is_strict: bool) -> anyhow::Result<Exit> {
     if is_strict && is_healthy && cluster.nodes_to_spare == Some(0) {
         writeln!(
             io::stderr(),
-            "no node is to spare: the cluster needs three members to go on without one"
+            "the cluster cannot tolerate a node failure; it needs at least three members for that"
         )?;
         is_healthy = false;
     }
     Ok(if has_leader && (is_healthy || !is_strict) { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
 }
 
-/// The health once each member has answered after this call began. A node's health names a member as gone only after some seconds.
+/// Polls the cluster health until every member has responded since this call started. A single
+/// health request is not enough, because it takes several seconds before a member is reported as
+/// unreachable.
 async fn fresh_health(client: &Client) -> anyhow::Result<ClusterHealth> {
     let started = Instant::now();
     loop {
@@ -209,7 +215,7 @@ async fn fresh_health(client: &Client) -> anyhow::Result<ClusterHealth> {
     }
 }
 
-/// What is wrong with a node, in words.
+/// Describes the node's problem, if it has one.
 fn node_problem(node: &MemberHealth, has_leader: bool) -> Option<String> {
     node.problem.clone().or_else(|| match (node.member.role.as_str(), node.member.lag) {
         _ if !has_leader => Some("cut off from a majority".to_owned()),
@@ -219,7 +225,8 @@ fn node_problem(node: &MemberHealth, has_leader: bool) -> Option<String> {
     })
 }
 
-/// The id of the member that an argument names by its URL; any other argument is left for the server to judge.
+/// Resolves a member's URL to its ID. Any other argument is returned unchanged for the server to
+/// validate.
 async fn resolve_member_id(client: &Client, name: &str) -> anyhow::Result<String> {
     if !name.contains(':') {
         return Ok(name.to_owned());
@@ -240,12 +247,15 @@ async fn resolve_member_id(client: &Client, name: &str) -> anyhow::Result<String
         .find(|member| address(&member.url) == address(name));
     Ok(member
         .with_context(|| {
-            format!("no member has the URL {name}; `kvstore cluster status` lists them")
+            format!(
+                "no member has the URL {name}; run `kvstore cluster status` to list the members"
+            )
         })?
         .id)
 }
 
-/// A lost node that stays a member raises the majority without serving it.
+/// Warns about unreachable members, because a lost voter increases the quorum size without
+/// contributing to it.
 async fn warn_about_unreachable_members(client: &Client) -> io::Result<()> {
     let members = client.cluster_health().await.map(|cluster| cluster.members).unwrap_or_default();
     for MemberHealth { member, .. } in members
@@ -253,12 +263,13 @@ async fn warn_about_unreachable_members(client: &Client) -> io::Result<()> {
         .filter(|node| node.reachable == Some(false) && node.member.last_contact_ms.is_some())
     {
         let effect = if member.role == "learner" {
-            "is only a learner, so it does not affect the majority"
+            "is only a learner, so it does not affect the quorum"
         } else {
-            "still counts for the majority"
+            "still counts toward the quorum"
         };
         let advice = format!(
-            "{} does not answer, and {effect}; if it is lost: kvstore cluster remove {}",
+            "{} is not responding and {effect}; if it is permanently lost, run: kvstore cluster \
+             remove {}",
             member.url, member.id
         );
         writeln!(io::stderr(), "{}", escape(advice.as_bytes()))?;
@@ -266,7 +277,8 @@ async fn warn_about_unreachable_members(client: &Client) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens the data directory of a stopped server, and says where other nodes reach it, as far as the settings tell.
+/// Returns the settings and storage configuration of a stopped node, and its URL if `--node-url` is
+/// set.
 fn offline_config(
     args: SettingsArgs,
 ) -> anyhow::Result<(Settings, EmbeddedConfig, Option<String>)> {
@@ -277,8 +289,7 @@ fn offline_config(
         .node_url
         .as_ref()
         .map(|url| {
-            Client::with_options(url, &settings.client_options())
-                .context("--node-url can't be used")
+            Client::with_options(url, &settings.client_options()).context("invalid --node-url")
         })
         .transpose()?;
     let config = EmbeddedConfig::new(&settings.data_dir);
@@ -294,7 +305,8 @@ fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
         Some(url) => url,
         None if settings.listen.ip().is_unspecified() => {
             bail!(
-                "say where the other nodes reach this one: --node-url {}://<name>:<port>",
+                "specify the URL at which other nodes can reach this node: --node-url \
+                 {}://<name>:<port>",
                 settings.scheme()
             )
         }
@@ -312,6 +324,7 @@ fn recover(args: SettingsArgs) -> anyhow::Result<Exit> {
     kvstore_cluster::recover_cluster(&config, url.as_deref()).map_err(Fatal::from)?;
     let dir = settings.data_dir.display();
     print_result(&format!(
-        "{dir}: it is the only node of a new cluster; start it with REPLICA_NODES, and the others with empty data directories"
+        "{dir}: it is the only node of a new cluster; start it with REPLICA_NODES, and the others \
+         with empty data directories"
     ))
 }

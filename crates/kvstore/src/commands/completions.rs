@@ -1,4 +1,4 @@
-//! `kvstore completions`: what a shell needs to complete our commands.
+//! `kvstore completions`: prints a shell completion script.
 
 use clap::{Args, Command};
 use clap_complete::Shell;

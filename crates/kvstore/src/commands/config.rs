@@ -1,4 +1,4 @@
-//! `kvstore config`: the settings that `serve` would use, and where each came from.
+//! `kvstore config`: prints the settings that `serve` would use and the source of each value.
 
 use std::io::{self, Write};
 
@@ -12,7 +12,7 @@ use crate::{
     terminal::output,
 };
 
-/// What stands for a setting that has no value.
+/// The placeholder for a setting that has no value.
 const NONE: &str = "-";
 
 /// Show the value and source of every server setting
@@ -43,7 +43,8 @@ impl Config {
         for name in settings::check_environment()? {
             writeln!(
                 io::stderr(),
-                "warning: {name} is not a setting and is ignored; `kvstore serve --help` lists the settings"
+                "warning: ignoring the unknown variable {name}; `kvstore serve --help` lists the \
+                 valid settings"
             )?;
         }
         let settings = self.given.resolve()?;

@@ -1,4 +1,4 @@
-//! `kvstore delete`: remove a key, or all that begin with a text.
+//! `kvstore delete`: deletes one key, or all keys with a given prefix.
 
 use std::{
     io::{self, Write},
@@ -56,7 +56,7 @@ impl Delete {
         if let Some(prefix) = &self.prefix {
             return self.delete_all(&client, prefix).await;
         }
-        let Some(key) = &self.key else { bail!("which key? Name it, or say --prefix") };
+        let Some(key) = &self.key else { bail!("specify a key or --prefix") };
         let options = DeleteOptions {
             condition: self.conditions.condition(),
             idempotency: self.conditions.idempotency(),
@@ -75,7 +75,7 @@ impl Delete {
     async fn delete_all(&self, client: &Client, prefix: &str) -> anyhow::Result<Exit> {
         ensure!(
             !prefix.is_empty(),
-            "--prefix is empty, which would delete everything; say what the keys begin with"
+            "--prefix must not be empty, because that would delete every key"
         );
         let mut total = 0;
         let mut keys = client.prefix(prefix);
@@ -97,7 +97,8 @@ impl Delete {
         while let Some(count) = keys.delete_next().await.map_err(explain_write)? {
             done.entries += count;
             progress.update(done);
-            // Half of the time is left to whoever else writes.
+            // Sleep for as long as the batch took, so that other writers get at least half of the
+            // server's time.
             tokio::time::sleep(started.elapsed()).await;
             started = Instant::now();
         }
@@ -111,10 +112,12 @@ impl Delete {
     }
 }
 
-/// Asks whoever sits there.
+/// Asks the user to confirm the deletion.
 fn confirm_deletion(total: u64, prefix: &str) -> anyhow::Result<bool> {
     let keys = counted(total, "key", "keys");
-    let unattended =
-        format!("{keys} would be deleted, and nobody is there to ask; say --yes if that is meant");
+    let unattended = format!(
+        "this would delete {keys}, but there is no terminal to ask for confirmation; add --yes to \
+         proceed"
+    );
     confirm(&format!("delete {keys} with the prefix {prefix:?}?"), &unattended)
 }

@@ -1,5 +1,6 @@
-//! `kvstore doctor`: looks at what a server needs from this machine, and says what to do where it is not there. It takes what `serve`
-//! takes, and leaves nothing changed. Each thing that it looks at has a file.
+//! `kvstore doctor`: checks that this machine meets the server's requirements and suggests a fix
+//! for each problem. It accepts the same settings as `serve` and leaves no changes behind. Each
+//! check has its own module.
 
 mod access;
 mod archive;
@@ -29,12 +30,13 @@ use crate::{
     terminal::output,
 };
 
-const HELP: &str = "Exit codes: 0 no problems were found, although there may be warnings; 1 at least one problem was found; 2 invalid \
-usage.";
+const HELP: &str = "Exit codes: 0 no problems were found, although there may be warnings; 1 at \
+    least one problem was found; 2 invalid usage.";
 
 /// Check this machine and the server settings for problems
 ///
-/// Use the same settings as for `kvstore serve`. The checks leave no changes behind and do not disturb a running server.
+/// Use the same settings as for `kvstore serve`. The checks leave no changes behind and do not
+/// disturb a running server.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(super) struct Doctor {

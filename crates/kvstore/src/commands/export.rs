@@ -1,4 +1,5 @@
-//! `kvstore export`: parses the options, runs the export with `kvstore_transfer`, and prints the result.
+//! `kvstore export`: parses the options, runs the export with `kvstore_transfer`, and prints the
+//! result.
 
 use std::{
     io::{self, Write},
@@ -22,13 +23,15 @@ use crate::{
 
 /// Export entries as NDJSON or CSV
 ///
-/// Each NDJSON line has a `key` and a `value`, plus `"encoding": "base64"` for binary values and `expires_at` for entries that expire. The
-/// export is not a consistent snapshot, although each page is. It includes every key that exists for the whole export.
+/// Each NDJSON line has a `key` and a `value`, plus `"encoding": "base64"` for binary values and
+/// `expires_at` for entries that expire. The export is not a consistent snapshot, although each
+/// page is. It includes every key that exists for the whole export.
 #[derive(Debug, Args)]
 pub(super) struct Export {
     /// Output file, or `-` for stdout [default: stdout]
     ///
-    /// Files named `*.gz` or `*.zst` are compressed. The file has the suffix `.part` until it is complete.
+    /// Files named `*.gz` or `*.zst` are compressed. The file has the suffix `.part` until it is
+    /// complete.
     file: Option<PathBuf>,
 
     /// Export only keys with this prefix
@@ -54,13 +57,15 @@ pub(super) struct Export {
     #[command(flatten)]
     dialect: DialectArgs,
 
-    /// Write a byte order mark so that Excel detects UTF-8 [default: on if the delimiter is a semicolon]
+    /// Write a byte order mark so that Excel detects UTF-8 [default: on if the delimiter is a
+    /// semicolon]
     #[arg(long, help_heading = "CSV options")]
     bom: bool,
 
     /// Remove line breaks from JSON values
     ///
-    /// Without this option, JSON values that contain line breaks are encoded as base64 so that an import restores them byte for byte.
+    /// Without this option, JSON values that contain line breaks are encoded as base64 so that an
+    /// import restores them byte for byte.
     #[arg(long, conflicts_with = "with_metadata")]
     compact: bool,
 
@@ -97,7 +102,8 @@ pub(super) struct Export {
 enum Format {
     /// One JSON object per line
     Ndjson,
-    /// CSV for spreadsheets. Strings that a spreadsheet would evaluate or convert are escaped with an apostrophe, which `import` removes
+    /// CSV for spreadsheets. Strings that a spreadsheet would evaluate or convert are escaped with
+    /// an apostrophe, which `import` removes
     Csv,
 }
 
@@ -110,9 +116,12 @@ impl Export {
         let open_destination = export.open_destination(client.url())?;
         let after = open_destination.after()?;
         if let Some(after) = &after {
-            writeln!(io::stderr(), "going on after the key {after:?}")?;
+            writeln!(io::stderr(), "resuming after the key {after:?}")?;
         } else if self.resume {
-            writeln!(io::stderr(), "no export to this file broke off: beginning at its start")?;
+            writeln!(
+                io::stderr(),
+                "found no interrupted export for this file; starting from the beginning"
+            )?;
         }
         let (result, exported) = export
             .run(open_destination, client, &TerminalFrontend(self.progress_mode(&export)))
@@ -166,7 +175,7 @@ impl Export {
         Ok(Exit::Ok)
     }
 
-    /// The summary goes where the entries do not.
+    /// Prints the summary to stdout, or to stderr if the entries are written to stdout.
     fn print_summary(&self, export: &kvstore_transfer::Export, text: &str) -> io::Result<()> {
         if export.to_stdout() && !self.dry_run {
             writeln!(io::stderr(), "{text}")
@@ -175,7 +184,8 @@ impl Export {
         }
     }
 
-    /// A bar would be drawn between the entries where they are shown themselves.
+    /// Returns the progress mode. The progress bar is disabled by default if the entries are
+    /// printed to the terminal, because it would be mixed with them.
     fn progress_mode(&self, export: &kvstore_transfer::Export) -> ProgressMode {
         let shows_entries = export.to_stdout() && !self.dry_run && output::to_terminal();
         if self.progress == ProgressMode::Auto && shows_entries {

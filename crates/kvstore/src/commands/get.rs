@@ -1,4 +1,4 @@
-//! `kvstore get`: the bytes of a value, or its entry as JSON.
+//! `kvstore get`: prints the raw value of a key, or its entry as JSON.
 
 use std::path::PathBuf;
 
@@ -78,10 +78,10 @@ impl Get {
     }
 }
 
-/// The end of a verb whose key is not there.
+/// Returns the error for a key that does not exist.
 pub(super) fn key_not_found(key: &Key) -> Fatal {
     Fatal::new(
         Exit::NotFoundOrUnhealthy,
-        format!("there is no key {key:?}; `kvstore list` shows what there is"),
+        format!("the key {key:?} does not exist; run `kvstore list` to see the existing keys"),
     )
 }

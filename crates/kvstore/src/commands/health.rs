@@ -1,4 +1,4 @@
-//! `kvstore health`: the health of a node.
+//! `kvstore health`: reports the health of a node.
 
 use std::io::{self, Write};
 
@@ -57,7 +57,9 @@ impl Health {
         Ok(if health.healthy { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
     }
 
-    /// A container's check does not know the flags of its server, nor a certificate that was renewed a moment ago.
+    /// Requests the node's health. After a TLS-related error, retries the local server over TLS
+    /// without verification, because a container health check does not know the server's flags or a
+    /// recently renewed certificate.
     async fn fetch(&self) -> anyhow::Result<kvstore_client::Health> {
         let error = match self.server.client()?.health().await {
             Ok(health) => return Ok(health),
@@ -72,7 +74,7 @@ impl Health {
     }
 }
 
-/// The document as lines for a person: each value with the names that lead to it.
+/// Flattens the health document into aligned lines, each with a dotted path and a value.
 fn lines(document: &Value) -> String {
     let mut lines = Vec::new();
     collect(document, "", &mut lines);

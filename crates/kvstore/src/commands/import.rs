@@ -1,4 +1,5 @@
-//! `kvstore import`: parses the options, runs the import with `kvstore_transfer`, and prints the result.
+//! `kvstore import`: parses the options, runs the import with `kvstore_transfer`, and prints the
+//! result.
 
 mod row_args;
 
@@ -27,9 +28,10 @@ use crate::{
 
 /// Import entries from JSON, CSV, etcd, Consul or Redis
 ///
-/// Each NDJSON line has a `key` and a `value`, and optionally `"encoding": "base64"` and either `ttl` in seconds or `expires_at`. If a key
-/// appears twice, the later line wins. A CSV file needs the columns `key` and `value` unless you use `--key`. Input compressed with gzip or
-/// zstd is detected by name or content. Invalid entries are reported and cause exit code 2.
+/// Each NDJSON line has a `key` and a `value`, and optionally `"encoding": "base64"` and either
+/// `ttl` in seconds or `expires_at`. If a key appears twice, the later line wins. A CSV file needs
+/// the columns `key` and `value` unless you use `--key`. Input compressed with gzip or zstd is
+/// detected by name or content. Invalid entries are reported and cause exit code 2.
 #[derive(Debug, Args)]
 pub(super) struct Import {
     /// Input file, or `-` for stdin
@@ -61,7 +63,8 @@ pub(super) struct Import {
     #[arg(long)]
     resume: bool,
 
-    /// State file for `--resume` [default: the input's name plus `.import-state`, or none for stdin]
+    /// State file for `--resume` [default: the input's name plus `.import-state`, or none for
+    /// stdin]
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
 
@@ -142,15 +145,15 @@ impl Import {
     ) -> anyhow::Result<Exit> {
         let stored = progress.entries;
         let retry_hint = if can_resume {
-            "go on with the same command with --resume"
+            "to continue, run the same command with --resume"
         } else {
-            "importing again is safe"
+            "it is safe to run the import again"
         };
         let stopped = |error| {
             CliError::with_message(
                 &error,
                 format!(
-                    "{error:#}; the import stopped, {} stored; {retry_hint}",
+                    "{error:#}; the import stopped after {} stored; {retry_hint}",
                     entries_were(stored)
                 ),
             )
@@ -169,13 +172,16 @@ impl Import {
                 }
                 writeln!(
                     io::stderr(),
-                    "not all of the input could be stored; with --skip-invalid that is no error"
+                    "some of the input could not be stored; use --skip-invalid to ignore such \
+                     entries"
                 )?;
                 Ok(Exit::Error)
             }
             ImportOutcome::Interrupted(totals) => {
-                let message =
-                    format!("interrupted; {} stored; {retry_hint}", entries_were(totals.entries));
+                let message = format!(
+                    "interrupted after {} stored; {retry_hint}",
+                    entries_were(totals.entries)
+                );
                 if self.answer.is_json() {
                     return Err(Fatal::new(Exit::Interrupted, message).into());
                 }
@@ -186,12 +192,12 @@ impl Import {
     }
 }
 
-/// So many entries are.
+/// Formats a count as "1 entry was" or "2 entries were".
 fn entries_were(entries: u64) -> String {
-    output::counted(entries, "entry is", "entries are")
+    output::counted(entries, "entry was", "entries were")
 }
 
-/// What was done, in a line.
+/// Returns a one-line summary of the import.
 fn summary(totals: &ImportTotals) -> String {
     let mut text = format!("{} stored", output::entries(totals.entries));
     if totals.skipped > 0 {
@@ -214,7 +220,8 @@ fn report_dry_run(
     } else {
         writeln!(
             io::stdout(),
-            "{lines} read: {entries} would be stored, {expired} had expired, {skipped} can't be stored"
+            "{lines} read: {entries} would be stored, {expired} had expired, {skipped} can't be \
+             stored"
         )?;
     }
     Ok(if skipped == 0 { Exit::Ok } else { Exit::Error })

@@ -1,4 +1,5 @@
-//! `kvstore list`: a range of keys, page by page, so that its length does not matter.
+//! `kvstore list`: lists a range of keys. The range is fetched page by page, so it can be of any
+//! size.
 
 use std::io::{self, BufWriter, Write};
 
@@ -15,12 +16,12 @@ use crate::{
     terminal::output::{self, OutputFormat},
 };
 
-/// Entries in a table, unless --limit says otherwise: what a person looks at.
+/// The default number of entries in table output, chosen to be readable by a person.
 const TABLE_ENTRIES: usize = 100;
-/// Characters of a value in a table, of which a narrow terminal shows fewer.
+/// The maximum number of characters of a value in table output. A narrow terminal shows fewer.
 const TABLE_VALUE_CHARS: usize = 80;
 const TABLE_VALUE_CHARS_MIN: u16 = 20;
-/// The columns that are shown whole.
+/// The metadata columns, which are never truncated.
 const METADATA_COLUMNS: &[&str] = &["VERSION", "REVISION", "UPDATED"];
 
 /// List entries in key order
@@ -72,11 +73,11 @@ pub(super) struct List {
     server: Server,
 }
 
-/// The API refuses 0 too.
+/// Parses `--limit`, rejecting 0 as the API does.
 fn parse_limit(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(0) | Err(_) => {
-            Err("a limit is a whole number of entries, 1 at least; leave it out for all".into())
+            Err("the limit must be an integer of at least 1; omit it to list all entries".into())
         }
         Ok(limit) => Ok(limit),
     }
@@ -84,10 +85,11 @@ fn parse_limit(text: &str) -> Result<usize, String> {
 
 impl List {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        // Said here by the names that were typed.
+        // Check this here, so that the error refers to the flags instead of the API parameters.
         ensure!(
             self.start.is_none() || self.end.is_none() || self.start <= self.end,
-            "--start is greater than --end: swap them; --reverse reads the same range from its end"
+            "--start is greater than --end; swap them, and use --reverse to read the range \
+             backward"
         );
         let format = self.output.unwrap_or(if output::to_terminal() {
             OutputFormat::Table
@@ -99,7 +101,7 @@ impl List {
         } else {
             usize::MAX
         });
-        // A table learns from one entry more whether there are others.
+        // For table output, request one extra entry to find out whether there are more.
         let requested = if format == OutputFormat::Table { limit.saturating_add(1) } else { limit };
         let columns = if self.keys_only { &["KEY"][..] } else { &["KEY", "VALUE"] };
         let pages = self.server.client()?.pages(&PageQuery {
@@ -156,7 +158,7 @@ fn json_line(out: &mut BufWriter<io::StdoutLock<'static>>, entry: &Entry) -> io:
     out.write_all(b"\n")
 }
 
-/// `columns` are those before the ones that are shown whole.
+/// Prints a table with the given `columns`, followed by the metadata columns.
 async fn print_table(mut pages: Pages, limit: usize, columns: &[&str]) -> anyhow::Result<()> {
     let mut rows = Vec::new();
     while rows.len() <= limit
@@ -168,9 +170,10 @@ async fn print_table(mut pages: Pages, limit: usize, columns: &[&str]) -> anyhow
     rows.truncate(limit);
     let shown = rows.len();
     let mut table = output::table(&[columns, METADATA_COLUMNS].concat());
-    // A text is cut where the column ends: the words of a value are no words of ours.
+    // Disable wrapping at word boundaries, so that values are truncated exactly at the column edge.
     table.set_delimiter('\0').add_rows(rows);
-    // A key that is cut can't be copied: where one is long, the lines are, and the values keep some room.
+    // Never truncate keys, so that they can be copied. A long key makes the lines wider, and the
+    // value column keeps a minimum width.
     for (column, constraint) in table.column_iter_mut().zip([
         ColumnConstraint::ContentWidth,
         ColumnConstraint::LowerBoundary(Width::Fixed(TABLE_VALUE_CHARS_MIN)),
@@ -185,16 +188,16 @@ async fn print_table(mut pages: Pages, limit: usize, columns: &[&str]) -> anyhow
     if more {
         writeln!(
             io::stderr(),
-            "the first {shown} entries; there are more: use --limit, --start or a pipe"
+            "showing only the first {shown} entries; use --limit, --start or a pipe to see more"
         )?;
     }
     Ok(())
 }
 
-/// One line, whatever the entry holds.
+/// Formats an entry as a table row that is exactly one line high.
 fn row(entry: &Entry) -> Row {
     let value = entry.value.as_deref().map(|value| {
-        // More is cut off below: a large value is not escaped whole for its beginning.
+        // Escape only the start of a large value, because the rest is truncated anyway.
         let head = value.get(..TABLE_VALUE_CHARS * 4).unwrap_or(value);
         output::shorten(&escape(head), TABLE_VALUE_CHARS)
     });
@@ -210,7 +213,7 @@ fn row(entry: &Entry) -> Row {
     row
 }
 
-/// A time without the digits after its seconds.
+/// Removes the fractional seconds from a timestamp.
 fn strip_fractional_seconds(time: &str) -> String {
     match time.split_once('.') {
         Some((seconds, rest)) => {

@@ -1,4 +1,4 @@
-//! `kvstore man`: manual pages, one for each command.
+//! `kvstore man`: generates a manual page for each subcommand.
 
 use std::{
     fs,
@@ -15,9 +15,9 @@ use clap_mangen::{
 
 use crate::exit::Exit;
 
-/// What begins the list of exit codes in a help.
+/// The prefix of the help line that lists the exit codes.
 const EXIT_CODES: &str = "Exit codes: ";
-/// What begins an example in a help.
+/// The prefix of a help line that contains an example.
 const EXAMPLE: &str = "For example: ";
 
 /// Write the man pages to a directory
@@ -33,7 +33,7 @@ impl Man {
     pub(super) fn run(&self, cli: Command) -> anyhow::Result<Exit> {
         let written = fs::create_dir_all(&self.dir).and_then(|()| write_all(cli, &self.dir));
         written.with_context(|| {
-            format!("can't write to {}; name a directory that can be written", self.dir.display())
+            format!("cannot write to {}; specify a writable directory", self.dir.display())
         })?;
         writeln!(
             io::stdout(),
@@ -71,7 +71,7 @@ fn write(command: &Command, dir: &Path) -> io::Result<()> {
     fs::write(dir.join(page.get_filename()), text)
 }
 
-/// The variables that stand in for flags.
+/// Adds the ENVIRONMENT section, which lists the variables that correspond to flags.
 fn environment(command: &Command, roff: &mut Roff) {
     let variables =
         command.get_arguments().filter_map(|argument| Some((argument.get_env()?, argument)));
@@ -90,7 +90,7 @@ fn environment(command: &Command, roff: &mut Roff) {
     }
 }
 
-/// What the help says below the options, each part under the heading at which readers of manual pages look for it.
+/// Converts parts of the help text to the standard EXIT STATUS, NOTES and EXAMPLES sections.
 fn sections_from_help(command: &Command, roff: &mut Roff) {
     let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     let (codes, notes): (Vec<_>, Vec<_>) =

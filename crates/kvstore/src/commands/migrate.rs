@@ -1,4 +1,5 @@
-//! `kvstore migrate`: make the tables that `kvstore serve --storage postgres` works on.
+//! `kvstore migrate`: creates or upgrades the PostgreSQL schema for
+//! `kvstore serve --storage postgres`.
 
 use clap::Args;
 use kvstore_postgres::DistributeOutcome;
@@ -12,7 +13,8 @@ use crate::{
 
 /// Create or upgrade the PostgreSQL schema
 ///
-/// Use the same settings as for `kvstore serve`. It is safe to migrate while servers or other migrations are running.
+/// Use the same settings as for `kvstore serve`. It is safe to migrate while servers or other
+/// migrations are running.
 #[derive(Debug, Args)]
 pub(super) struct Migrate {
     #[command(flatten)]
@@ -31,7 +33,8 @@ impl Migrate {
         let settings = self.given.resolve()?;
         match settings.storage {
             Storage::Embedded => anyhow::bail!(
-                "there is nothing to migrate: the storage is embedded; say --storage postgres"
+                "the embedded store needs no migration; use --storage postgres to migrate a \
+                 PostgreSQL database"
             ),
             Storage::Postgres => {}
         }

@@ -1,5 +1,6 @@
-//! The command line: what the user typed, and one file per verb. It holds no logic of a store: verbs are calls of the client,
-//! and some of the data tier, on a directory that no server uses.
+//! Parses the command line and dispatches to the subcommands, each of which has its own module.
+//! Subcommands contain no storage logic. Most of them call the client, and a few call the storage
+//! crates directly on a data directory that no server is using.
 
 mod archive;
 mod backup;
@@ -86,7 +87,7 @@ enum CliCommand {
     Man(man::Man),
 }
 
-/// Whether the answer was asked for as JSON: an error is then told as JSON too.
+/// Returns whether JSON output was requested, in which case errors are also printed as JSON.
 pub(crate) fn wants_json(matches: &ArgMatches) -> bool {
     let Some((_, subcommand)) =
         matches.subcommand_matches("archive").unwrap_or(matches).subcommand()
@@ -99,8 +100,9 @@ pub(crate) fn wants_json(matches: &ArgMatches) -> bool {
         || subcommand.try_get_one::<bool>("json").is_ok_and(|json| json == Some(&true))
 }
 
-/// The command line that is taken here and now: variables that are empty, or meant for others, are passed over, and a server that the
-/// environment describes is the one that is asked.
+/// Builds the command-line parser for the current environment. It ignores variables that are empty
+/// or intended for other programs. If the environment configures a server, `--url` defaults to that
+/// server.
 pub(crate) fn command() -> Command {
     let local_url = SettingsArgs::server_in_environment().map(|server| server.url.as_str());
     let adapt = |subcommand: Command| {
@@ -120,10 +122,10 @@ pub(crate) fn command() -> Command {
     })
 }
 
-/// Does what was typed.
+/// Runs the selected subcommand.
 ///
 /// # Errors
-/// What went wrong, in words for the user.
+/// Returns an error with a message that is suitable for the user.
 pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
     match cli.verb {
         CliCommand::Serve(subcommand) => subcommand.run(),

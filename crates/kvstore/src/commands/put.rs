@@ -1,4 +1,4 @@
-//! `kvstore put`: store a value from the command line, a file or stdin.
+//! `kvstore put`: stores a value from the command line, a file or stdin.
 
 use std::{
     io::{IsTerminal, Read, Write},
@@ -48,8 +48,8 @@ pub(super) struct Put {
 
     /// Media type of the value, such as `image/png`
     ///
-    /// Use `application/json` to store a JSON value. If `--file` names an image or another binary file, the default is derived from the
-    /// file name.
+    /// Use `application/json` to store a JSON value. If `--file` names an image or another binary
+    /// file, the default is derived from the file name.
     #[arg(long, value_name = "TYPE", value_parser = parse_media_type)]
     content_type: Option<MediaType>,
 
@@ -97,13 +97,16 @@ impl Put {
             (value, None) => {
                 ensure!(
                     value.is_some() || !std::io::stdin().is_terminal(),
-                    "no value: give it after the key, with --file, or through a pipe (`kvstore put KEY -` reads from the keyboard)"
+                    "no value was given; pass it after the key, with --file, or through a pipe \
+                     (`kvstore put KEY -` reads from the terminal)"
                 );
-                let bytes = read_to_end(std::io::stdin().lock()).context("can't read stdin")?;
-                // A value that was forgotten looks like this too, in cron and in a unit.
+                let bytes = read_to_end(std::io::stdin().lock()).context("cannot read stdin")?;
+                // Under cron or systemd, stdin is empty, so a forgotten value would otherwise be
+                // stored as an empty one.
                 ensure!(
                     value.is_some() || !bytes.is_empty(),
-                    "no value: none was given, and stdin is empty; to store an empty value, say so: `kvstore put KEY ''`, or `-` for stdin"
+                    "no value was given and stdin is empty; to store an empty value, use `kvstore \
+                     put KEY ''`, or pass `-` to read stdin explicitly"
                 );
                 Ok(bytes)
             }
@@ -116,13 +119,14 @@ fn read_to_end(reader: impl Read) -> anyhow::Result<Bytes> {
     reader.take(limits::CLIENT_ANSWER_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     ensure!(
         bytes.len() <= limits::CLIENT_ANSWER_BYTES_MAX,
-        "it is larger than {} bytes, more than any server takes",
+        "the value is larger than {} bytes, which no server accepts",
         limits::CLIENT_ANSWER_BYTES_MAX
     );
     Ok(bytes.into())
 }
 
-/// The type that a file's name says. Text gets none: it is shown as it is, and a type could make JSON of it, or hide its encoding.
+/// Guesses the media type from the file extension. Text gets no media type, because it is displayed
+/// as is, and a type could cause it to be treated as JSON or hide its encoding.
 fn guess_media_type(file: &Path, value: &[u8]) -> Option<MediaType> {
     let guess = mime_guess::from_path(file).first_raw()?;
     let is_text =
@@ -167,7 +171,7 @@ mod tests {
         for text in
             ["", "m", "0", "0m", "-5", "1.5h", "5 m", "5M", "99999999999999999999", "20000d"]
         {
-            assert!(parse_ttl(text).is_err(), "{text} was taken");
+            assert!(parse_ttl(text).is_err(), "{text} was accepted");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! `kvstore restore`: a data directory from a backup or an archive. No server runs while it does, and none is started.
+//! `kvstore restore`: creates a data directory from a backup or an archive. It works offline and
+//! does not start a server.
 
 use std::{
     fs,
@@ -39,17 +40,20 @@ use crate::{
     },
 };
 
-const HELP: &str = "Exit codes: 0 success; 2 invalid usage, a point in time that is missing from the archive or is ambiguous, a stale \
-data directory with `--if-new`, or a request that the object storage rejected; 3 the data directory is unusable or not empty, the disk \
-is full, or the source is not a supported backup or archive; 4 the backup or archive is corrupt; 7 the object storage is unreachable; \
-130 interrupted by a signal.";
+const HELP: &str = "Exit codes: 0 success; 2 invalid usage, a point in time that is missing from \
+    the archive or is ambiguous, a stale data directory with `--if-new`, or a request that the \
+    object storage rejected; 3 the data directory is unusable or not empty, the disk is full, or \
+    the source is not a supported backup or archive; 4 the backup or archive is corrupt; 7 the \
+    object storage is unreachable; 130 interrupted by a signal.";
 
-/// `--if-new` waits this long for the archive when it checks an existing store. An outage must not prevent a server from starting.
+/// `--if-new` waits this long for the archive when it checks an existing store. An outage must not
+/// prevent a server from starting.
 const STALENESS_CHECK_MAX: Duration = Duration::from_secs(15);
 
 /// Create a data directory from a backup or an archive
 ///
-/// The restore verifies the checksum of every file and assigns a new store identity. It does not start a server.
+/// The restore verifies the checksum of every file and assigns a new store identity. It does not
+/// start a server.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(super) struct Restore {
@@ -63,7 +67,8 @@ pub(super) struct Restore {
     #[arg(long, env = "KVSTORE_DATA_DIR", value_name = "DIR")]
     data_dir: PathBuf,
 
-    /// Time (such as 2026-12-21T12:00:00Z) or revision to restore from an archive [default: the latest]
+    /// Time (such as 2026-12-21T12:00:00Z) or revision to restore from an archive [default: the
+    /// latest]
     #[arg(long, value_name = "TIME|REVISION")]
     at: Option<PointInTime>,
 
@@ -91,7 +96,8 @@ pub(super) struct Restore {
     answer: OutputArgs,
 }
 
-/// The place that an argument names. A path need not be text.
+/// Parses an argument as an archive location. A path that is not valid UTF-8 is treated as a
+/// directory.
 pub(super) fn parse_location(argument: &Path) -> anyhow::Result<ArchiveLocation> {
     Ok(argument
         .to_str()
@@ -112,11 +118,12 @@ impl Restore {
             Some(dir) if BackupDir::is_backup(dir) => {
                 ensure!(
                     !has_restore_target,
-                    "{location} is a backup, which holds one moment; --at and --history are for an archive"
+                    "{location} is a backup, which contains a single point in time; --at and \
+                     --history only apply to archives"
                 );
                 self.backup()
             }
-            // An empty directory may be an archive that is not begun.
+            // An empty directory may be an archive that has not been written to yet.
             Some(dir)
                 if !is_archive(dir)
                     && !((has_restore_target || self.if_new) && is_effectively_empty(dir)) =>
@@ -148,14 +155,18 @@ impl Restore {
                     .await?,
                 )
             };
-            match tokio::time::timeout(STALENESS_CHECK_MAX, comparison).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            match tokio::time::timeout(STALENESS_CHECK_MAX, comparison)
+                .await
+                .unwrap_or_else(|elapsed| Err(elapsed.into()))
+            {
                 Ok(missing) => missing.map_or(Ok(()), |missing| {
                     Err(anyhow::anyhow!(
-                        "{dir} is stale, because it does not contain {missing} in {location}. Move the directory away and run this command \
-                         again. To continue without those writes instead, start `kvstore serve` without running this command"
+                        "{dir} is stale, because it does not contain {missing} in {location}. \
+                         Move the directory away and run this command again. To continue without \
+                         those writes instead, start `kvstore serve` without running this command"
                     ))
                 })?,
-                Err(error) => warn(&format!("{dir} could not be compared with the archive: {error}"))?,
+                Err(error) => warn(&format!("could not compare {dir} with the archive: {error}"))?,
             }
         }
         self.report_skipped(&format!("{dir} has a store"))
@@ -220,11 +231,12 @@ impl Restore {
         } = downloaded;
         let restored = sink.finish(&point, self.tokens()).map_err(Fatal::from)?;
         for error in faults {
-            warn(&format!("{error}; the restore did without it, and lacks nothing"))?;
+            warn(&format!("{error}; the restore did not need it, and no data is missing"))?;
         }
         for missing in missing {
             warn(&format!(
-                "the restored store does not contain {missing}; to restore that history instead, use --history"
+                "the restored store does not contain {missing}; to restore that history instead, \
+                 use --history"
             ))?;
         }
         let (revision, time) = (point.position.revision, format_time(point.position.stamp));
@@ -233,12 +245,14 @@ impl Restore {
                 if point.abandoned.is_none() && at > point.position.stamp =>
             {
                 warn(&format!(
-                    "the archive ends at {time}, before --at; if the store was written after that, those writes are missing"
+                    "the archive ends at {time}, before --at; if the store was written after \
+                     that, those writes are missing"
                 ))?;
             }
             Some(PointInTime::Revision(at)) if at != revision => {
                 warn(&format!(
-                    "no state ends with revision {at}, so the last one before it was restored"
+                    "revision {at} is not a restorable point, so the closest earlier revision was \
+                     restored"
                 ))?;
             }
             _ => {}
@@ -262,7 +276,7 @@ impl Restore {
         Ok(Exit::Ok)
     }
 
-    /// Says what was restored: in words, or by the members of a JSON object.
+    /// Reports the result of the restore as text or as JSON.
     fn report_success(
         &self,
         description: &str,
@@ -282,7 +296,8 @@ impl Restore {
                 counted(count as u64, "API token was", "API tokens were")
             });
             warn(&format!(
-                "{dropped} dropped; to keep the existing tokens valid, restore again with --keep-tokens"
+                "{dropped} dropped; to keep the existing tokens valid, restore again with \
+                 --keep-tokens"
             ))?;
         }
         if let Some(object) = fields.as_object_mut().filter(|_| self.answer.is_json()) {
@@ -314,20 +329,23 @@ impl Restore {
         } else {
             writeln!(
                 io::stdout(),
-                "it belongs to the owner of that directory: start it as that user, or with: systemctl start kvstore"
+                "it belongs to the owner of that directory: start it as that user, or with: \
+                 systemctl start kvstore"
             )?;
         }
         if archive.is_some() {
             writeln!(
                 io::stderr(),
-                "note: use --archive only if this store replaces the original server, which must be stopped. Start a copy without it"
+                "note: use --archive only if this store replaces the original server, which must \
+                 be stopped. To run a copy alongside the original, omit --archive"
             )?;
         }
         Ok(Exit::Ok)
     }
 }
 
-/// Downloads a state of an archive into a data directory, which the caller must finish. The inner error comes from the archive.
+/// Downloads a state of an archive into a data directory, which the caller must finish. The inner
+/// error comes from the archive.
 pub(super) async fn download(
     location: &ArchiveLocation,
     wanted: RestoreRequest,
@@ -360,7 +378,8 @@ fn warn(message: &str) -> io::Result<()> {
     writeln!(io::stderr(), "warning: {}", escape_for_terminal(message))
 }
 
-/// Whether a directory has nothing but what a file system or a first start leaves. One that is not there has nothing.
+/// Returns whether a directory is missing, or contains only entries created by the file system or
+/// by a first server startup.
 fn is_effectively_empty(dir: &Path) -> bool {
     fs::read_dir(dir).into_iter().flatten().flatten().all(|file| {
         // The marker and the probes are files. A directory with that prefix is a scheduled backup.

@@ -1,4 +1,4 @@
-//! `kvstore serve`: hand the settings to the app.
+//! `kvstore serve`: resolves the settings and runs the server.
 
 use clap::Args;
 

@@ -1,4 +1,4 @@
-//! `kvstore token`: tokens with rights of their own.
+//! `kvstore token`: manages API tokens and their permissions.
 
 use std::io::{self, Write};
 
@@ -13,7 +13,8 @@ use crate::{
 
 /// Create, list and revoke API tokens
 ///
-/// The server needs a root token (`KVSTORE_TOKEN`), which has all permissions, before you can create other tokens.
+/// The server needs a root token (`KVSTORE_TOKEN`), which has all permissions, before you can
+/// create other tokens.
 #[derive(Debug, Args)]
 pub(super) struct Token {
     #[command(subcommand)]
@@ -28,8 +29,8 @@ enum Action {
     Create(Create),
     /// List the tokens
     ///
-    /// Each line shows a token's name, permissions, prefixes, expiration and rate limit, followed by the permissions and prefixes of any
-    /// additional grants.
+    /// Each line shows a token's name, permissions, prefixes, expiration and rate limit, followed
+    /// by the permissions and prefixes of any additional grants.
     List(Server),
     /// Show the token that this command authenticates with
     ///
@@ -61,7 +62,8 @@ struct Create {
 
     /// Grant permissions on one prefix, or on all keys if you omit the prefix (repeatable)
     ///
-    /// For example, `--grant read=team/ --grant write=team/ada/` lets the token read all of a team's keys but write only Ada's.
+    /// For example, `--grant read=team/ --grant write=team/ada/` lets the token read all of a
+    /// team's keys but write only Ada's.
     #[arg(long, value_name = "PERMISSIONS[=PREFIX]", value_parser = parse_grant)]
     grant: Vec<Grant>,
 
@@ -157,13 +159,15 @@ impl Token {
 fn parse_grant(text: &str) -> Result<Grant, String> {
     let (rights, prefix) =
         text.split_once('=').map_or((text, None), |(rights, prefix)| (rights, Some(prefix)));
-    // As from a variable that is not set: it must not become all keys.
+    // An empty prefix may come from an unset shell variable, so it must not grant access to all
+    // keys.
     if prefix == Some("") {
-        return Err("the prefix is empty; for all keys leave the = out".to_owned());
+        return Err("the prefix is empty; to grant access to all keys, omit the =".to_owned());
     }
     let unknown = |name: &str| {
         format!(
-            "{name:?} is none of read, write, admin and metrics; write a grant like read,write=team/"
+            "{name:?} is not one of read, write, admin or metrics; a grant looks like \
+             read,write=team/"
         )
     };
     let rights = rights.split(',').map(|name| {
@@ -175,7 +179,8 @@ fn parse_grant(text: &str) -> Result<Grant, String> {
     })
 }
 
-/// A token as tab-separated fields. Further grants come last, so that the first five fields are the same for every token.
+/// Formats a token as tab-separated fields. Additional grants come last, so that the first five
+/// fields have the same meaning for every token.
 fn line(name: String, grants: &[Grant], expires_at: Option<String>, rate: Option<u32>) -> String {
     let mut grants = grants.iter().map(|grant| [grant.rights.join(","), grant.prefixes.join(",")]);
     let [rights, prefixes] = grants.next().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Connects `kvstore_transfer` to the command line's progress output, signal handling and error messages.
+//! Connects `kvstore_transfer` to the command line's progress output, signal handling and error
+//! messages.
 
 use std::{io, pin::Pin, sync::Arc};
 
@@ -64,7 +65,8 @@ impl StopSignals for Signals {
     }
 }
 
-/// Converts a failed request into a [`CliError`], which determines the exit code. Other errors are returned unchanged.
+/// Converts a failed request into a [`CliError`], which determines the exit code. Other errors are
+/// returned unchanged.
 pub(super) fn explain_transfer(error: anyhow::Error) -> anyhow::Error {
     match error.downcast::<BatchError>() {
         Ok(BatchError { error, text }) => CliError::from_client_error(&error, text),

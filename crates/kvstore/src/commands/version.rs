@@ -1,4 +1,4 @@
-//! `kvstore version`: what this binary is, and which formats it reads and writes.
+//! `kvstore version`: prints the version of this binary and the formats that it supports.
 
 use std::io::{self, Write};
 
@@ -7,7 +7,8 @@ use kvstore_embedded::DATA_FORMAT;
 
 use crate::{exit::Exit, terminal::output::OutputArgs};
 
-/// The commit, where whoever built this said it: nothing asks git, so that a build does not depend on where it is made.
+/// The commit hash, if `KVSTORE_COMMIT` was set at build time. The build does not run Git, so that
+/// its result does not depend on the checkout.
 const COMMIT: Option<&str> = option_env!("KVSTORE_COMMIT");
 
 /// Print the version and the supported data formats

@@ -1,4 +1,4 @@
-//! `kvstore watch`: a line for each change, as it is committed.
+//! `kvstore watch`: prints one line for each change as it is committed.
 
 use std::io::{self, Write};
 
@@ -16,8 +16,8 @@ use crate::{
 
 /// Print changes as they happen
 ///
-/// The command runs until you stop it, and it does not remember its position between runs. To resume without missing changes, read the
-/// API's change feed with a cursor.
+/// The command runs until you stop it, and it does not remember its position between runs. To
+/// resume without missing changes, read the API's change feed with a cursor.
 #[derive(Debug, Args)]
 pub(super) struct Watch {
     /// Watch only keys with this prefix
@@ -49,7 +49,8 @@ enum WatchFormat {
 
 impl Watch {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        // Each failure comes here, to be reported; the next call pauses by itself.
+        // Disable retries so that every failure can be reported here. After a failure, the next
+        // call backs off automatically.
         let mut changes = self.server.client()?.with_retries(Retries::AtMost(0)).changes(
             self.prefix,
             self.keys_only,
@@ -67,13 +68,16 @@ impl Watch {
             match next {
                 Ok(batch) => {
                     if changes.is_reset() {
-                        self.output
-                            .notice("reset", "changes were missed: all entries follow anew")?;
+                        self.output.notice(
+                            "reset",
+                            "some changes were missed; listing all entries again",
+                        )?;
                     }
                     if std::mem::take(&mut is_disconnected) {
-                        let missed = if changes.is_reset() { "" } else { "; nothing was missed" };
+                        let missed =
+                            if changes.is_reset() { "" } else { "; no changes were missed" };
                         self.output
-                            .notice("connected", &format!("the server answers again{missed}"))?;
+                            .notice("connected", &format!("reconnected to the server{missed}"))?;
                     }
                     let mut out = io::stdout().lock();
                     for change in &batch {
@@ -81,7 +85,8 @@ impl Watch {
                     }
                     out.flush()?;
                 }
-                // Where it never answered, the address is wrong.
+                // Retry only if the server has responded at least once. Otherwise, the address is
+                // probably wrong.
                 Err(error)
                     if (changes.cursor().is_some() || error.status().is_some())
                         && error.is_retryable() =>
@@ -89,12 +94,14 @@ impl Watch {
                     if !std::mem::replace(&mut is_disconnected, true) {
                         self.output.notice(
                             "disconnected",
-                            &format!("{error}; trying again until it answers"),
+                            &format!("{error}; retrying until the server responds"),
                         )?;
                     }
                 }
                 Err(error) if error.status() == Some(410) => {
-                    let text = "changes were missed: the server does not keep them any more, or is another one now; list the keys, and watch again";
+                    let text = "some changes were missed because the server no longer retains \
+                        them or now serves a different store; list the keys and start watching \
+                        again";
                     return Err(CliError::from_client_error(&error, text.to_owned()));
                 }
                 Err(error) => return Err(explain(error)),
@@ -104,7 +111,7 @@ impl Watch {
 }
 
 impl WatchFormat {
-    /// Tells on stderr of something that is no change.
+    /// Prints a status event to stderr.
     fn notice(self, event: &str, detail: &str) -> anyhow::Result<()> {
         let line = if self == Self::Json {
             serde_json::json!({ "event": event, "detail": detail }).to_string()

@@ -1,4 +1,5 @@
-//! The refusal of a directory that `restore` or `check` can't read, with the backup or archive that was probably meant.
+//! Builds the error for a directory that `restore` or `check` cannot read, and suggests the backup
+//! or archive that the user probably meant.
 
 use std::{
     fs,
@@ -11,14 +12,15 @@ use kvstore_storage::{BackupDir, permissions};
 
 use crate::{error::Fatal, exit::Exit};
 
-/// Entries of the directory that are looked into.
+/// The maximum number of directory entries to inspect.
 const ENTRIES_MAX: usize = 1_000;
-/// Candidates that a message names.
+/// The maximum number of candidates to list in a message.
 const NAMES_MAX: usize = 3;
-/// How deep the folders of a backup or an archive go.
+/// The maximum depth of the subdirectories in a backup or an archive.
 const DEPTH_MAX: usize = 2;
 
-/// `expected`: what the verb reads, as in "is not a kvstore backup or archive".
+/// Returns the error for `dir`. `expected` describes what the subcommand reads, such as "backup or
+/// archive".
 pub(super) fn error_for(dir: &Path, expected: &str) -> Fatal {
     let reason = match fs::read_dir(dir) {
         Ok(entries) => hint(
@@ -30,10 +32,10 @@ pub(super) fn error_for(dir: &Path, expected: &str) -> Fatal {
                 return permissions::permission_error(dir, dir.to_owned()).into();
             }
             ErrorKind::NotFound => {
-                "there is no such directory; correct its name, or mount it".into()
+                "the directory does not exist; check the path, or mount the directory".into()
             }
-            ErrorKind::NotADirectory => "it is a file; name a directory".into(),
-            _ => format!("it can't be listed: {error}"),
+            ErrorKind::NotADirectory => "it is a file; specify a directory".into(),
+            _ => format!("cannot list it: {error}"),
         },
     };
     Fatal::new(Exit::DataDir, format!("{} is not a kvstore {expected}: {reason}", dir.display()))
@@ -44,20 +46,27 @@ fn hint(dir: &Path, entries: &[PathBuf]) -> String {
     if let Some(root) =
         real.ancestors().skip(1).take(DEPTH_MAX).find(|ancestor| is_restorable(ancestor))
     {
-        return format!("it is a part of one; name {}", root.display());
+        return format!("it is inside a backup or archive; specify {} instead", root.display());
     }
     let mut inside: Vec<_> = entries
         .iter()
         .filter(|entry| is_restorable(entry))
         .map(|entry| entry.display().to_string())
         .collect();
-    // The names of scheduled backups are times: the newest first.
+    // Scheduled backups are named by timestamp, so this puts the newest first.
     inside.sort_by(|one, other| other.cmp(one));
     match inside.len() {
-        0 if entries.is_empty() => "it is empty; correct its name, or mount it".into(),
-        0 => "name the directory that `kvstore backup` made, or the one that `serve --archive` was given".into(),
-        1..=NAMES_MAX => format!("name one that it holds: {}", inside.join(", ")),
-        count => format!("name one of the {count} that it holds: {}, …", inside.into_iter().take(NAMES_MAX).collect::<Vec<_>>().join(", ")),
+        0 if entries.is_empty() => "it is empty; check the path, or mount the directory".into(),
+        0 => "specify the directory that `kvstore backup` created, or the one that was passed to \
+            `serve --archive`"
+            .into(),
+        1..=NAMES_MAX => {
+            format!("specify one of the backups or archives inside it: {}", inside.join(", "))
+        }
+        count => format!(
+            "specify one of the {count} backups or archives inside it: {}, …",
+            inside.into_iter().take(NAMES_MAX).collect::<Vec<_>>().join(", ")
+        ),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Generates `commands.md` and `settings.md` from the clap definitions and the doc comments of the exit codes.
+//! Generates `commands.md` and `settings.md` from the clap definitions and the doc comments of the
+//! exit codes.
 
 use clap::{Arg, Args, Command, CommandFactory};
 
@@ -6,29 +7,39 @@ use super::{assert_page, code_list, parse_sources, string_literal, table};
 use crate::{client_args::server::Server, commands::Cli, exit::Exit, settings::Settings};
 
 const COMMANDS_INTRODUCTION: &str = "# Commands\n\n\
-    This page summarizes each option. Run `kvstore COMMAND --help` for details.\n\n\
-    With `-o json`, a command reports an error as one line of JSON on stderr, with the fields `kind`, `detail` and `exit`. If the \
-    server responded, `status`, `title` and `request_id` describe its response. Usage errors are always plain text. On stdout, `import`, \
-    `backup`, `restore` and `check` finish with a JSON summary.\n\n";
+ This page summarizes each option. Run `kvstore COMMAND --help` for details.\n\n\
+ With `-o json`, a command reports an error as one line of JSON on stderr, with the \
+ fields `kind`, `detail` and `exit`. If the server responded, `status`, `title` and \
+ `request_id` describe its response. Usage errors are always plain text. On stdout, \
+ `import`, `backup`, `restore` and `check` finish with a JSON summary.\n\n";
 
-const RETRIES: &str = "Commands retry a request after a lost connection or status 429, 502, 503 or 504, but only if it is a read, has an \
-    idempotency key, or was certainly not applied. The delay doubles from 0.1 to 2 seconds, has jitter, and is added to any \
-    `Retry-After`. Commands do not retry after a certificate error, or if the server has never responded. `import` and `export` retry \
-    until `--retry-for` passes without a success, and `watch` retries indefinitely without repeating changes. `health` and the \
-    requests that `bench` measures are never retried.\n\n";
+const RETRIES: &str = "Commands retry a request after a lost connection or status 429, 502, 503 \
+    or 504, but only if it is a read, has an idempotency key, or was certainly not applied. The \
+    delay doubles from 0.1 to 2 seconds, has jitter, and is added to any `Retry-After`. Commands \
+    do not retry after a certificate error, or if the server has never responded. `import` and \
+    `export` retry until `--retry-for` passes without a success, and `watch` retries indefinitely \
+    without repeating changes. `health` and the requests that `bench` measures are never \
+    retried.\n\n";
 
 const SETTINGS_INTRODUCTION: &str = "# Settings\n\n\
-    Flags override environment variables, which override the settings file (`--config`), which overrides the defaults. To see the \
-    value and source of each setting, run `kvstore config`:\n\n\
-    ```sh\nkvstore config --memory-mb 1024 | grep ^memory_mb\n```\n\
-    ```text\nmemory_mb\t1024\tflag --memory-mb\n```\n\n\
-    - The settings file is TOML. It accepts the same values as the flags, as well as TOML numbers and arrays. Names may contain \
-    dashes instead of underscores.\n\
-    - An empty variable counts as unset. However, an empty `KVSTORE_TOKEN`, `KVSTORE_DATA_DIR`, `KVSTORE_STORAGE` or \
-    `KVSTORE_DATABASE_URL` is an error, because ignoring it could disable authentication or serve the wrong store.\n\
-    - The server warns about unknown variables that start with `KVSTORE_`.\n\
-    - `KVSTORE_PORT` and `POSTGRES_PORT` are ignored if they contain a Kubernetes Service address such as `tcp://10.96.0.12:8000`. \
-    Set `enableServiceLinks: false` in the pod specification to stop Kubernetes from setting them.\n\n";
+ Flags override environment variables, which override the settings file (`--config`), \
+ which overrides the defaults. To see the value and source of each setting, run `kvstore \
+ config`:\n\n\
+ ```sh\n\
+ kvstore config --memory-mb 1024 | grep ^memory_mb\n\
+ ```\n\
+ ```text\n\
+ memory_mb\t1024\tflag --memory-mb\n\
+ ```\n\n\
+ - The settings file is TOML. It accepts the same values as the flags, as well as TOML \
+ numbers and arrays. Names may contain dashes instead of underscores.\n\
+ - An empty variable counts as unset. However, an empty `KVSTORE_TOKEN`, \
+ `KVSTORE_DATA_DIR`, `KVSTORE_STORAGE` or `KVSTORE_DATABASE_URL` is an error, because \
+ ignoring it could disable authentication or serve the wrong store.\n\
+ - The server warns about unknown variables that start with `KVSTORE_`.\n\
+ - `KVSTORE_PORT` and `POSTGRES_PORT` are ignored if they contain a Kubernetes Service \
+ address such as `tcp://10.96.0.12:8000`. Set `enableServiceLinks: false` in the pod \
+ specification to stop Kubernetes from setting them.\n\n";
 
 #[test]
 fn commands_page_is_up_to_date() {
@@ -36,8 +47,8 @@ fn commands_page_is_up_to_date() {
         "{COMMANDS_INTRODUCTION}## Exit codes\n\n{}",
         table(["Code", "Meaning"], exit_codes())
     );
-    page +=
-        "## Connection options\n\nAll commands that connect to a server accept these options.\n\n";
+    page += "## Connection options\n\nAll commands that connect to a server accept these \
+        options.\n\n";
     page += &options_table(arguments_of::<Server>().iter());
     page += &format!("### Retries\n\n{RETRIES}");
     for command in built(Cli::command()).get_subcommands() {
@@ -147,7 +158,8 @@ fn setting_row(setting: &Arg) -> [String; 5] {
     [flag, variable, name_in_file, default, description]
 }
 
-/// Returns the help with the possible values appended, and the default. Defaults that clap does not apply are part of the help text.
+/// Returns the help with the possible values appended, and the default. Defaults that clap does not
+/// apply are part of the help text.
 fn description_and_default(
     argument: &Arg,
     help: Option<&clap::builder::StyledStr>,
@@ -172,7 +184,8 @@ fn description_and_default(
     (description, default)
 }
 
-/// Joins the paragraphs of a help text, adding the period that the summary omits and formatting example commands as code.
+/// Joins the paragraphs of a help text, adding the period that the summary omits and formatting
+/// example commands as code.
 fn as_sentences(help: &str) -> String {
     let sentences =
         help.split("\n\n").map(|paragraph| match paragraph.strip_prefix("For example: ") {

@@ -1,5 +1,6 @@
-//! Generates `metrics.md`. Types and descriptions come from the `describe_*!` calls, and labels come from the calls that record values.
-//! The generator parses the source because no single server registers the metrics of every deployment.
+//! Generates `metrics.md`. Types and descriptions come from the `describe_*!` calls, and labels
+//! come from the calls that record values. The generator parses the source because no single server
+//! registers the metrics of every deployment.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +12,14 @@ use syn::{
 
 use super::{assert_page, code_list, parse_sources, string_literal, table};
 
-const INTRODUCTION: &str = "# Metrics\n\n\
-    The server exports these metrics at `/metrics` in the Prometheus text format. Metrics for a feature, such as clustering or \
-    archiving, appear only if the feature is in use.\n\n";
+const INTRODUCTION: &str = "# Metrics\n\nThe server exports these metrics at `/metrics` in the \
+    Prometheus text format. Metrics for a feature, such as clustering or archiving, appear only \
+    if the feature is in use.\n\n";
 
 const METRIC_TYPES: [&str; 3] = ["counter", "gauge", "histogram"];
 
-/// The sections of the page, with the name prefixes that belong in each. The longest matching prefix wins.
+/// The sections of the page, with the name prefixes that belong in each. The longest matching
+/// prefix wins.
 const SECTIONS: &[(&str, &[&str])] = &[
     ("Requests and connections", &["kvstore_"]),
     (
@@ -113,7 +115,8 @@ fn collect_metrics() -> BTreeMap<String, Metric> {
             other => string_literal(other),
         };
         let Some(name) = name else {
-            // Names computed at run time are checked by the integration tests, which scrape a real server.
+            // Names computed at run time are checked by the integration tests, which scrape a real
+            // server.
             assert!(
                 !call.is_description,
                 "a description must name its metric with a literal or a constant"

@@ -1,5 +1,6 @@
-//! Tests that generate the command, setting and metric pages in `docs/reference`. Each test fails if its page is out of date, and
-//! `make reference` rewrites the pages. The API crate generates `errors.md`, because its problem types are private.
+//! Tests that generate the command, setting and metric pages in `docs/reference`. Each test fails
+//! if its page is out of date, and `make reference` rewrites the pages. The API crate generates
+//! `errors.md`, because its problem types are private.
 #![cfg(test)]
 
 mod cli;
@@ -10,7 +11,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const HEADER: &str = "<!-- Generated from the source code. Do not edit this page. Run `make reference` to update it. -->";
+const HEADER: &str = "<!-- Generated from the source code. Do not edit this page. Run `make \
+    reference` to update it. -->";
 
 fn repository_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")

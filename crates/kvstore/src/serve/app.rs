@@ -1,4 +1,5 @@
-//! Wiring of the server (dependency injection by hand), from top to bottom: settings in, an exit code out.
+//! Builds the server's components from the settings, runs them until shutdown, and returns the exit
+//! code.
 
 use std::{
     convert::Infallible,
@@ -34,27 +35,29 @@ use crate::{
     settings::{self, Settings, Storage},
 };
 
-/// After a failed write the process exits; this is what those who wait for an answer get.
+/// How long in-flight requests have to complete after a storage failure, before the process exits.
 const FAILURE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long requests that are under way may hold a store that is opened again.
+/// How long to wait for in-flight requests to release the store before it is reopened.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Connections that wait to be accepted; the kernel has a limit of its own (net.core.somaxconn).
+/// The size of the accept queue. The kernel caps it at `net.core.somaxconn`.
 const BACKLOG: u32 = 1024;
 const REDIS_FLAG: &str = "--redis-listen";
 
-/// Serves until a signal comes or the store fails.
-/// `unknown` names variables that look like settings and are none.
+/// Runs the server until it receives a shutdown signal or the store fails. `unknown` lists the
+/// environment variables that look like settings but are not recognized.
 pub(crate) fn serve(settings: Settings, unknown: &[String]) -> anyhow::Result<Exit> {
     telemetry::start_logs(&settings.log)?;
     for name in unknown {
         tracing::warn!(
             name,
-            "this variable is not a setting and is ignored; `kvstore serve --help` lists the settings"
+            "ignoring an unknown environment variable; `kvstore serve --help` lists the valid \
+             settings"
         );
     }
     if settings.has_cache_mode() {
         tracing::warn!(
-            "the mode of the cache is ignored: there is one, which earlier versions called fenced"
+            "ignoring the cache mode setting because only one mode exists, which earlier versions \
+             called fenced"
         );
     }
     resources::raise_open_files();
@@ -64,9 +67,10 @@ pub(crate) fn serve(settings: Settings, unknown: &[String]) -> anyhow::Result<Ex
         .thread_name("kvstore")
         .enable_all()
         .build()
-        .context("the threads of the server can't be started")?;
+        .context("failed to start the server threads")?;
     let exit = runtime.block_on(run(settings, metrics));
-    // A blocking read that hangs on a broken disk must not keep the process.
+    // Use a timeout so that a read that hangs on a failed disk cannot prevent the process from
+    // exiting.
     runtime.shutdown_timeout(FAILURE_DRAIN_TIMEOUT);
     exit
 }
@@ -74,20 +78,20 @@ pub(crate) fn serve(settings: Settings, unknown: &[String]) -> anyhow::Result<Ex
 async fn run(mut settings: Settings, metrics: PrometheusHandle) -> anyhow::Result<Exit> {
     #[cfg(feature = "mutants")]
     settings.mutant.take().into_iter().for_each(kvstore_embedded::mutate);
-    let signals = Signals::register().context("signals can't be caught")?;
-    let hangup = Hangup::register().context("signals can't be caught")?;
+    let signals = Signals::register().context("failed to register signal handlers")?;
+    let hangup = Hangup::register().context("failed to register signal handlers")?;
     let shutdown = CancellationToken::new();
     tokio::spawn(signals.watch(hangup, shutdown.clone()));
     tokio::spawn(telemetry::upkeep(metrics.clone()));
     loop {
         match serve_store(&settings, &metrics, &shutdown).await? {
             ServeOutcome::Exit(exit) => return Ok(exit),
-            // At the same address, also where the system had chosen the port.
+            // Reuse the same addresses, even if the OS originally chose the ports.
             ServeOutcome::Reopen(address, redis) => {
                 (settings.listen, settings.redis_listen) = (address, redis)
             }
         }
-        // It may have been replaced since the start.
+        // The token file may have changed since startup.
         if let Some(token) =
             settings.token_file.as_deref().and_then(|path| settings::from_file(path).ok())
         {
@@ -96,10 +100,10 @@ async fn run(mut settings: Settings, metrics: PrometheusHandle) -> anyhow::Resul
     }
 }
 
-/// Why a store is not served any more.
+/// The reason why the server stopped serving a store.
 enum ServeOutcome {
     Exit(Exit),
-    /// It goes on once it is opened again.
+    /// The store must be reopened, after which serving resumes on these addresses.
     Reopen(SocketAddr, Option<SocketAddr>),
 }
 
@@ -108,14 +112,15 @@ async fn serve_store(
     metrics: &PrometheusHandle,
     shutdown: &CancellationToken,
 ) -> anyhow::Result<ServeOutcome> {
-    // Taken before anything is made in the data directory, and listened on once there is something to answer with.
+    // Bind before creating anything in the data directory, but do not listen until the server can
+    // handle requests.
     let socket =
         bind(settings.listen).map_err(|error| listen_error("--listen", settings.listen, &error))?;
     let redis_socket = settings
         .redis_listen
         .map(|at| bind(at).map_err(|error| listen_error(REDIS_FLAG, at, &error)))
         .transpose()?;
-    // Read before the store is opened, which may take minutes.
+    // Load the certificate first, because opening the store can take minutes.
     let configured_tls = ServerTls::from_settings(settings)?;
     let archive = archive::from_settings(settings)?;
     let plan = MemoryPlan::from_mb(settings.memory_mb);
@@ -139,7 +144,7 @@ async fn serve_store(
         }
     };
     let mut serve_options = serve_options(settings);
-    // The other half of the connections is for those who don't stay.
+    // Reserve the other half of the connections for short requests.
     let watchers_max = serve_options.connections.max() / 2;
     let limits = Limits {
         value_bytes_max: settings.max_value_bytes,
@@ -156,7 +161,8 @@ async fn serve_store(
         service.token_cache().set_root(token);
     }
 
-    // A node of a cluster has no others to ask until it serves.
+    // A cluster node cannot reach its peers until it is serving, so it loads the tokens with a
+    // stale read.
     service
         .reload_tokens(if peer_handler.is_some() {
             Consistency::Stale
@@ -166,7 +172,8 @@ async fn serve_store(
         .await;
     if settings.token.is_none() && service.token_cache().has_tokens() {
         close(&*store).await?;
-        let reason = "the store has tokens: without one of its own the server would let nobody in; start it with KVSTORE_TOKEN";
+        let reason = "the store contains access tokens, but no root token is configured, so the \
+            server would reject every request; set KVSTORE_TOKEN and start it again";
         return Err(Fatal::new(Exit::Error, reason).into());
     }
     let listener = listen(socket, ("--listen", settings.listen), &*store).await?;
@@ -175,7 +182,7 @@ async fn serve_store(
         None => None,
     };
     let redis = redis_listener.as_ref().and_then(|listener| listener.local_addr().ok());
-    let address = listener.local_addr().context("the listener has no address")?;
+    let address = listener.local_addr().context("failed to get the listener's address")?;
     let options = ApiOptions {
         peer_handler,
         ..api_options(settings, address, telemetry::renderer(metrics.clone()))
@@ -189,7 +196,7 @@ async fn serve_store(
     announce(settings, address, redis, encryption.as_ref());
 
     let background = shutdown.child_token();
-    // Also while the last requests are served.
+    // Keep refreshing tokens while the last requests drain during shutdown.
     let token_refresh = CancellationToken::new();
     let _token_refresh_guard = token_refresh.clone().drop_guard();
     spawn_token_refresh(settings, &service, &token_refresh);
@@ -210,17 +217,19 @@ async fn serve_store(
     });
     tokio::select! {
         served = &mut serving => {
-            let aborted = served.context("serving failed")?;
+            let aborted = served.context("the server failed while serving requests")?;
             wait_for_backup(&mut backup_task).await;
             if aborted > 0 {
-                tracing::warn!(connections = aborted, "connections that did not end in time were closed");
+                tracing::warn!(connections = aborted, "closed connections that did not finish \
+                    before the drain timeout");
             }
-            // After the last write.
+            // Close the store first, so that the archiver sees the last write.
             let closed = close(&*store).await;
             let is_archived = stop_archiver(&mut archiver, drain).await;
             closed?;
             if !is_archived {
-                let reason = "the server stopped before its last writes were archived; keep the data directory and start it again with --archive";
+                let reason = "the server stopped before its last writes were archived; keep the \
+                    data directory and start it again with --archive";
                 return Err(Fatal::new(Exit::Unarchived, reason).into());
             }
             tracing::info!("stopped");
@@ -231,8 +240,10 @@ async fn serve_store(
             background.cancel();
             token_refresh.cancel();
             if store.can_be_reopened() {
-                tracing::warn!(reason, "the store is opened again: it can't go on otherwise, and all that was acknowledged is on disk");
-                // Whoever waits for changes holds it too. What was not flushed is in the log.
+                tracing::warn!(reason, "reopening the store to recover from an error; all \
+                    acknowledged writes are on disk");
+                // Shut the store down so that watchers release their references to it. Unflushed
+                // writes are safe in the log.
                 let _ = store.shutdown().await;
                 let _ = tokio::time::timeout(FAILURE_DRAIN_TIMEOUT, &mut serving).await;
                 drop(serving);
@@ -244,17 +255,20 @@ async fn serve_store(
             }
             let corruption = cluster::corruption(&*store, &reason);
             if corruption.is_none() {
-                tracing::error!(reason, "the store failed; the process exits, since what the failed write left behind is not known. Check the disk, then start again");
+                tracing::error!(reason, "exiting because the store failed and the state left by \
+                    the failed write is unknown. Check the disk, then restart the server");
             }
-            // Those who wait are told that their outcome is unknown, if they take the answer now.
+            // Give waiting clients a short time to receive the response that the outcome of their
+            // write is unknown.
             let _ = tokio::join!(tokio::time::timeout(FAILURE_DRAIN_TIMEOUT, serving), stop_archiver(&mut archiver, FAILURE_DRAIN_TIMEOUT));
-            let failure = || Fatal::new(Exit::StoreFailed, format!("the store failed: {reason}; check the disk, then start again"));
+            let failure = || Fatal::new(Exit::StoreFailed, format!("the store failed: {reason}; \
+                check the disk, then restart the server"));
             Err(corruption.unwrap_or_else(failure).into())
         }
     }
 }
 
-/// Learns of changes of tokens until it is told to stop.
+/// Spawns the tasks that track token changes until `stop` is canceled.
 fn spawn_token_refresh(settings: &Settings, service: &Service, stop: &CancellationToken) {
     tokio::spawn(service.clone().run_token_reloader(stop.clone()));
     if let Some(path) = settings.token_file.clone() {
@@ -263,7 +277,8 @@ fn spawn_token_refresh(settings: &Settings, service: &Service, stop: &Cancellati
     }
 }
 
-/// Ends the serving after a signal: at once, or once the load balancer that probes the node had time to leave.
+/// Stops the server after a shutdown signal. If a load balancer probes this node, first waits for
+/// the load balancer to take the node out of rotation.
 async fn stop_after_signal(
     shutdown: &CancellationToken,
     app: &App,
@@ -275,7 +290,8 @@ async fn stop_after_signal(
         let grace_period = drain / 2;
         tracing::info!(
             seconds = grace_period.as_secs_f32(),
-            "a load balancer asks /readyz: it gets 503, and requests are served for as long as it may need to leave"
+            "returning 503 from /readyz and continuing to serve until the load balancer has had \
+             time to remove this node"
         );
         tokio::time::sleep(grace_period).await;
     }
@@ -283,14 +299,16 @@ async fn stop_after_signal(
     std::future::pending().await
 }
 
-/// Waits for a backup that was told to stop: it removes what it wrote. What is left by one that takes too long goes at the next backup.
+/// Waits for a canceled backup to delete its partial files. If that takes too long, the next backup
+/// deletes them.
 async fn wait_for_backup(backup_task: &mut Option<JoinHandle<()>>) {
     if let Some(backup_task) = backup_task {
         let _ = tokio::time::timeout(FAILURE_DRAIN_TIMEOUT, backup_task).await;
     }
 }
 
-/// Gives the archiver time to upload the rest of the log. Returns `false` if writes remain unarchived.
+/// Gives the archiver time to upload the rest of the log. Returns `false` if writes remain
+/// unarchived.
 async fn stop_archiver(
     archiver: &mut Option<kvstore_archive::Archiver>,
     timeout: Duration,
@@ -299,14 +317,16 @@ async fn stop_archiver(
     archiver.stop(timeout).await
 }
 
-/// Lets go of a store once nobody else holds it: only then is its directory free.
+/// Waits until all other references to the store are gone and then drops it, which unlocks the data
+/// directory.
 async fn release(store: Arc<dyn Store>, data_dir: &std::path::Path) {
     let released = async {
         let pause = || tokio::time::sleep(Duration::from_millis(10));
         while Arc::strong_count(&store) > 1 {
             pause().await;
         }
-        // Its threads are waited for; those of a cluster's node end a moment later.
+        // Dropping the store joins its threads. The threads of a cluster node exit slightly later,
+        // so poll the lock.
         let _ = tokio::task::spawn_blocking(|| drop(store)).await;
         while matches!(
             kvstore_embedded::identify(data_dir),
@@ -315,20 +335,23 @@ async fn release(store: Arc<dyn Store>, data_dir: &std::path::Path) {
             pause().await;
         }
     };
-    // Whoever holds it for longer has the opening fail, which says why.
+    // If the store is still in use after the timeout, reopening it fails with an error that
+    // explains why.
     let _ = tokio::time::timeout(RELEASE_TIMEOUT, released).await;
 }
 
-/// Takes an address. Nobody can connect yet: a client that is refused goes elsewhere, and one that is let in would wait.
+/// Binds an address without listening on it. Connections are refused for now, so that clients fail
+/// over instead of waiting for the startup.
 fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // As every listener does: an address whose last connections are still being closed can be taken again.
+    // Allow binding while connections from a previous process are still closing, as
+    // `TcpListener::bind` does.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     Ok(socket)
 }
 
-/// Lets clients connect, or closes the store.
+/// Starts accepting connections. Closes the store if that fails.
 async fn listen(
     socket: TcpSocket,
     (flag, address): (&str, SocketAddr),
@@ -347,12 +370,13 @@ fn listen_error(flag: &str, address: SocketAddr, error: &io::Error) -> Fatal {
     Fatal::new(
         Exit::Listen,
         format!(
-            "can't listen on {address}: {error}; stop what uses it, or choose another with {flag}"
+            "cannot listen on {address}: {error}; stop the process that uses this address, or \
+             choose another address with {flag}"
         ),
     )
 }
 
-/// A store; one of a cluster with what takes connections of the other nodes.
+/// An open store and, for a cluster node, the handler for incoming peer connections.
 type OpenStore = (Arc<dyn Store>, Option<PeerConnectionHandler>);
 
 async fn open_store(
@@ -375,7 +399,8 @@ async fn open_data_dir(
 ) -> anyhow::Result<OpenStore> {
     if settings.cache().is_some() {
         tracing::warn!(
-            "REDIS_URL is set and not used: the embedded store has a cache of its own; Redis goes before PostgreSQL"
+            "ignoring REDIS_URL because the Redis cache is only used with PostgreSQL; the \
+             embedded store has its own cache"
         );
     }
     let config = EmbeddedConfig {
@@ -396,7 +421,10 @@ async fn open_data_dir(
             .map(|(store, accept)| (store, Some(cluster::peer_connection_handler(accept)))),
         None => open_embedded(&config, clock).map(|store| (store, None)),
     });
-    Ok(opened.await.context("opening the store broke off")?.map_err(Fatal::from)?)
+    Ok(opened
+        .await
+        .context("the task that opens the store was interrupted")?
+        .map_err(Fatal::from)?)
 }
 
 async fn close(store: &dyn Store) -> Result<(), Fatal> {
@@ -404,11 +432,13 @@ async fn close(store: &dyn Store) -> Result<(), Fatal> {
         Err(error @ StoreError::Unknown(_)) => Err(Fatal::new(
             Exit::StoreFailed,
             format!(
-                "stopped without waiting any longer: {error}; check the disk, then start again"
+                "timed out while closing the store: {error}; check the disk, then restart the \
+                 server"
             ),
         )),
         Err(error) => {
-            tracing::error!(%error, "the last flush failed; what was acknowledged is safe in the log");
+            tracing::error!(%error, "the final flush failed; all acknowledged writes are safe in \
+                the log");
             Ok(())
         }
         Ok(()) => Ok(()),
@@ -455,7 +485,7 @@ fn announce(
             .unwrap_or_else(|_| settings.data_dir.clone())
             .display()
             .to_string(),
-        // The URL may hold a password.
+        // Show only the address, because the URL may contain a password.
         Storage::Postgres => database::config(settings).map_or_else(
             |_| String::new(),
             |config| format!("PostgreSQL at {}", config.display_address()),
@@ -473,11 +503,11 @@ fn announce(
         self_signed_cert: encryption.and_then(ServerTls::self_signed_path),
     };
     if !systemd::logs_to_journal() {
-        // A closed stderr is no reason not to serve.
+        // Keep serving even if stderr is closed.
         let _ = std::io::stderr().write_all(banner.text().as_bytes());
     }
     tracing::info!(%address, data, "serving");
     if let Err(error) = systemd::notify_ready() {
-        tracing::warn!(%error, "the supervisor can't be told that the server is ready");
+        tracing::warn!(%error, "failed to notify the service manager that the server is ready");
     }
 }

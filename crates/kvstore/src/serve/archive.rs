@@ -1,4 +1,4 @@
-//! Wiring of the continuous archive: a place as an `Archive`, and the archiver of a server.
+//! Opens the continuous archive at the configured location and starts the server's archiver.
 
 use std::{fs, path::Path, sync::Arc};
 
@@ -14,7 +14,7 @@ use crate::{
     settings::{Settings, object_access},
 };
 
-/// The archive at a place, for a restore or a check. Sends no request.
+/// Opens the archive at a location for a restore or a check, without sending any request.
 pub(crate) fn open_for_reading(location: &ArchiveLocation) -> Result<Archive, Fatal> {
     Ok(open(location)?
         .retrying(|error| kvstore_objects::error_kind(error) == StorageErrorKind::Unreachable))
@@ -29,7 +29,8 @@ pub(crate) fn span_json(span: &RestorableRange) -> serde_json::Value {
 }
 
 fn open(location: &ArchiveLocation) -> Result<Archive, Fatal> {
-    // A relative directory is another one for a server that is started elsewhere.
+    // Make the path absolute, because a relative path depends on the working directory of the
+    // server.
     let absolute = location
         .directory()
         .and_then(|dir| std::path::absolute(dir).ok())
@@ -41,12 +42,13 @@ fn open(location: &ArchiveLocation) -> Result<Archive, Fatal> {
     Ok(if absolute.is_some() { archive.in_directory() } else { archive })
 }
 
-/// The archive of the settings, if there is one. Sends no request.
+/// Opens the configured archive, if any, without sending any request.
 pub(crate) fn from_settings(settings: &Settings) -> anyhow::Result<Option<Archive>> {
     Ok(settings.archive_location()?.as_ref().map(open).transpose()?)
 }
 
-/// Refuses a directory that belongs to something else. It waits for the place, which may be a mount that hangs.
+/// Rejects an archive directory that belongs to a data directory or a backup. This accesses the
+/// directory, so it can block on a hung mount.
 pub(crate) fn check_location(settings: &Settings) -> Result<(), Fatal> {
     let location = settings.archive_location().ok().flatten();
     let Some(location) = location.filter(|location| {
@@ -55,7 +57,8 @@ pub(crate) fn check_location(settings: &Settings) -> Result<(), Fatal> {
         return Ok(());
     };
     let reason = format!(
-        "the archive {location} is, or lies in, a data directory or a backup; name a directory of its own, best on another disk"
+        "the archive location {location} is a data directory or a backup, or is inside one; \
+         specify a dedicated directory, preferably on another disk"
     );
     Err(Fatal::new(Exit::Error, reason))
 }
@@ -68,8 +71,9 @@ fn is_reserved(dir: &Path, data_dir: &Path) -> bool {
     is_in_data_dir || BackupDir::is_backup(dir) || find_enclosing_dir(&dir.join("files")).is_some()
 }
 
-/// Why this node must not form a new cluster: the place has an archive, so the cluster would serve an empty store in place of a lost one.
-/// Only the first start with a place waits for it.
+/// Returns the reason why this node must not bootstrap a new cluster, if there is one. If the
+/// location already contains an archive, a new cluster would serve an empty store in place of the
+/// lost one. The archive is only contacted on the first startup with a given location.
 pub(crate) async fn bootstrap_blocker(
     archive: Option<&Archive>,
     settings: &Settings,
@@ -84,14 +88,17 @@ pub(crate) async fn bootstrap_blocker(
     match kvstore_archive::validate_location(archive, &[]).await {
         Ok(()) => Ok(None),
         Err(ArchiveError::OtherStore { location, written }) => Ok(Some(format!(
-            "{location} holds a store, last written at {written}, so no empty cluster is formed; on one node run `kvstore restore {location} --data-dir DIR` \
-             with a new directory and `kvstore cluster init`, or name another place"
+            "cannot bootstrap an empty cluster because {location} already contains the archive of \
+             a store (last write: {written}); on one node, run `kvstore restore {location} \
+             --data-dir DIR` with a new directory and then `kvstore cluster init`, or set \
+             --archive to a different location"
         ))),
         Err(error) => Err(Fatal::from(error).into()),
     }
 }
 
-/// Begins to archive a store. Only the first start with a place waits for it.
+/// Starts archiving the store. Only the first startup with a given location waits for that location
+/// to respond.
 pub(crate) async fn start(
     archive: Option<Archive>,
     settings: &Settings,

@@ -1,4 +1,5 @@
-//! The start banner: addresses, data directory, and a command to try.
+//! The startup banner, which shows the server's addresses, its data directory and an example
+//! command.
 
 use std::{
     fmt::Write as _,
@@ -11,13 +12,13 @@ use kvstore_objects::ArchiveLocation;
 pub(crate) struct Banner<'a> {
     pub(crate) scheme: &'a str,
     pub(crate) address: SocketAddr,
-    /// The address for Redis's protocol.
+    /// The address of the Redis protocol listener.
     pub(crate) redis: Option<SocketAddr>,
     pub(crate) data: &'a str,
     pub(crate) memory_mb: u64,
     pub(crate) archive: Option<&'a ArchiveLocation>,
     pub(crate) needs_token: bool,
-    /// The certificate that clients have to be given, if it is self-signed.
+    /// The path of the self-signed certificate that clients must trust, if the server uses one.
     pub(crate) self_signed_cert: Option<&'a Path>,
 }
 
@@ -31,7 +32,6 @@ impl Banner<'_> {
         });
         let trust = file.as_ref().map(|file| format!(" --cacert {file}")).unwrap_or_default();
         let mut text = String::new();
-        // Writing to a String can't fail.
         let _ = writeln!(text, "kvstore {} is serving", env!("CARGO_PKG_VERSION"));
         let _ = writeln!(text, "  API      {root}/kv-store/v1/");
         if let Some(address) = self.redis {
@@ -54,14 +54,16 @@ impl Banner<'_> {
         }
         let _ = writeln!(
             text,
-            "  try      curl{trust} -X PUT {root}/kv-store/v1/kv/hello/{token} -H 'Content-Type: application/json' -d '{{\"value\": \"world\"}}'"
+            "  try      curl{trust} -X PUT {root}/kv-store/v1/kv/hello/{token} -H 'Content-Type: \
+             application/json' -d '{{\"value\": \"world\"}}'"
         );
         let _ = writeln!(text, "  stop     Ctrl-C");
         text
     }
 }
 
-/// The address that reaches the listener from this machine: nobody connects to 0.0.0.0.
+/// Returns an address at which local clients can reach the listener, by replacing a wildcard
+/// address such as 0.0.0.0 with loopback.
 pub(crate) fn reachable(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),

@@ -1,4 +1,4 @@
-//! The way of a cluster's nodes to each other, over HTTP connections that they take over.
+//! Connects cluster nodes to each other over upgraded HTTP connections.
 
 use std::{collections::HashMap, io, sync::Arc};
 
@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 
 use crate::{error::Fatal, exit::Exit, serve::tls::ServerTls, settings::Settings};
 
-/// What the settings say of the cluster that this node is to be a part of, if it is. `objection`: a reason not to form a new one.
+/// Builds the cluster configuration from the settings, or returns `None` for a standalone node.
+/// `bootstrap_blocker` is a reason why the node must not bootstrap a new cluster.
 pub(crate) fn membership(
     settings: &Settings,
     certificate: Option<&ServerTls>,
@@ -29,7 +30,8 @@ pub(crate) fn membership(
     if let Some(reason) = &weak_secret {
         tracing::warn!(
             reason,
-            "the cluster's secret is short: no new cluster is formed with it, and a running one should change it"
+            "the cluster secret is too short; a new cluster cannot be bootstrapped with it, and \
+             an existing cluster should rotate it"
         );
     }
     let bootstrap_blocker = weak_secret.or(bootstrap_blocker);
@@ -43,13 +45,15 @@ pub(crate) fn membership(
     }))
 }
 
-/// The error to exit with if a cluster node failed because its data is corrupt. A restart would fail in the same way.
+/// The error to exit with if a cluster node failed because its data is corrupt. A restart would
+/// fail in the same way.
 pub(crate) fn corruption(store: &dyn Store, reason: &str) -> Option<Fatal> {
     let status = store.status();
     let id = status.cluster.filter(|_| status.state == StoreState::Corrupt)?.nodes.first()?.id;
     let message = format!(
-        "this node's data is corrupt: {reason}. Check the disk. If the other nodes serve, move this node's data directory away, start the node \
-         with an empty one, and run `kvstore cluster replace {id:016x} URL`"
+        "this node's data is corrupt: {reason}. Check the disk. If the other nodes serve, move \
+         this node's data directory away, start the node with an empty one, and run `kvstore \
+         cluster replace {id:016x} URL`"
     );
     tracing::error!(
         reason,
@@ -58,7 +62,7 @@ pub(crate) fn corruption(store: &dyn Store, reason: &str) -> Option<Fatal> {
     Some(Fatal::new(Exit::Corrupt, message))
 }
 
-/// A client for each other node. Making one reads the certificates of all trusted authorities.
+/// Caches one client per peer, because creating a client loads all trusted CA certificates.
 struct PeerClients {
     options: ClientOptions,
     by_url: Mutex<HashMap<String, Client>>,
@@ -73,14 +77,16 @@ impl PeerClients {
             connected => connected.map(|stream| (client, stream)),
         };
         let (client, stream) = connected.inspect_err(|_| {
-            // The next attempt reads the authorities again: one of them may have been replaced.
+            // Evict the client so that the next attempt reloads the CA certificates, which may have
+            // been replaced.
             self.by_url.lock().remove(url);
         })?;
         self.by_url.lock().insert(url.to_owned(), client);
         Ok(Box::new(stream))
     }
 
-    /// Members keep the URL by which a node was taken in, from before it had a certificate.
+    /// Connects over HTTPS instead. The membership keeps the `http://` URL of a node that was added
+    /// before it had a certificate.
     async fn connect_tls(&self, url: &str) -> io::Result<(Client, Upgraded)> {
         let client = self.client(&url.replacen("http://", "https://", 1))?;
         let stream = client.link().await?;
@@ -92,7 +98,7 @@ impl PeerClients {
     }
 }
 
-/// What takes connections of the other nodes.
+/// Returns the handler for incoming peer connections.
 pub(crate) fn peer_connection_handler(accept: Accept) -> PeerConnectionHandler {
     Arc::new(move |stream| accept(Box::new(stream)))
 }

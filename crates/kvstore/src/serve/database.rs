@@ -1,4 +1,4 @@
-//! PostgreSQL as the settings name it: opened with its cache, migrated or examined.
+//! Opens, migrates and inspects the PostgreSQL database that the settings specify.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::{
     settings::{self, Settings},
 };
 
-/// Opens the store in the database, behind the Redis cache if there is one.
+/// Opens the PostgreSQL store, with the Redis cache in front of it if one is configured.
 pub(crate) async fn open(settings: &Settings, budget: &Budget) -> anyhow::Result<Arc<dyn Store>> {
     let mut config = config(settings)?;
     config.budget = budget.clone();
@@ -27,36 +27,36 @@ pub(crate) async fn open(settings: &Settings, budget: &Budget) -> anyhow::Result
     Ok(open_cached(store, &cache).map_err(Fatal::from)?)
 }
 
-/// Makes or changes the tables of the database that the settings name. Says how many migrations ran.
+/// Creates or upgrades the schema. Returns the number of migrations that ran.
 pub(crate) fn migrate(settings: &Settings) -> anyhow::Result<usize> {
     let config = config(settings)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("the runtime can't be started")?;
+        .context("failed to start the async runtime")?;
     Ok(runtime.block_on(migrate_postgres(config)).map_err(|error| open_error(settings, &error))?)
 }
 
-/// The same, and shards the table of entries.
+/// Like [`migrate`], but also shards the entries table.
 pub(crate) fn distribute(settings: &Settings) -> anyhow::Result<(usize, DistributeOutcome)> {
     let config = config(settings)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("the runtime can't be started")?;
+        .context("failed to start the async runtime")?;
     Ok(runtime
         .block_on(distribute_postgres(config))
         .map_err(|error| open_error(settings, &error))?)
 }
 
-/// Where the database of the settings is, and how.
+/// Returns the address of the database and the facts that `kvstore doctor` checks.
 pub(crate) async fn examine(settings: &Settings) -> anyhow::Result<(String, DatabaseFacts)> {
     let config = config(settings)?;
     let facts = examine_postgres(&config).await.map_err(|error| open_error(settings, &error))?;
     Ok((config.display_address(), facts))
 }
 
-/// How the database is reached.
+/// Builds the connection configuration from the settings.
 pub(crate) fn config(settings: &Settings) -> anyhow::Result<PostgresConfig> {
     let mut config = match &settings.database_url {
         Some(url) => PostgresConfig::from_url(url).map_err(|error| open_error(settings, &error))?,
@@ -83,11 +83,14 @@ pub(crate) fn config(settings: &Settings) -> anyhow::Result<PostgresConfig> {
     Ok(config)
 }
 
-/// Names the setting that an error of the database speaks of.
+/// Converts a database error to a fatal error that names the relevant settings.
 fn open_error(settings: &Settings, error: &OpenError) -> Fatal {
     let setting_names = match settings.database_url {
         Some(_) => "KVSTORE_DATABASE_URL (--database-url)",
-        None => "POSTGRES_HOST and the like, POSTGRES_SSLMODE and POSTGRES_SSLROOTCERT among them",
+        None => {
+            "POSTGRES_HOST and the related variables, including POSTGRES_SSLMODE and \
+             POSTGRES_SSLROOTCERT"
+        }
     };
-    Fatal::new(Exit::Error, format!("{error}; the database is the one of {setting_names}"))
+    Fatal::new(Exit::Error, format!("{error}; the database is configured by {setting_names}"))
 }

@@ -1,27 +1,29 @@
-//! SIGHUP: it ends a server whose terminal was closed. At any other it asks for files to be read again, see `reload.rs`.
+//! Handles SIGHUP by shutting down a server whose terminal was closed. In all other cases, SIGHUP
+//! only reloads files (see `reload.rs`).
 
 use std::fs::{self, File};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The signal, registered: without that it would end the process.
+/// A registered SIGHUP handler. Without it, the signal would terminate the process.
 pub(crate) struct Hangup {
     signal: Signal,
-    /// Whether the server ends with its terminal: it has one, and was not started by `nohup`.
+    /// Whether the server should exit when its terminal closes. This is true if it has a terminal
+    /// and was not started with `nohup`.
     exits_with_terminal: bool,
 }
 
 impl Hangup {
     pub(crate) fn register() -> std::io::Result<Self> {
-        // Asked before, since registering undoes it.
+        // Check this first, because registering a handler clears the "ignored" disposition.
         let exits_with_terminal = has_terminal() && !is_ignored();
         Ok(Self { signal: signal(SignalKind::hangup())?, exits_with_terminal })
     }
 
-    /// Waits until the signal comes since the terminal was closed.
+    /// Waits for a SIGHUP that was caused by closing the terminal.
     pub(crate) async fn terminal_closed(&mut self) {
         loop {
-            // It never ends.
+            // The signal stream never ends, so the result can be ignored.
             let _ = self.signal.recv().await;
             if self.exits_with_terminal && !has_terminal() {
                 return;
@@ -30,12 +32,12 @@ impl Hangup {
     }
 }
 
-/// Whether this process has a controlling terminal that is still there.
+/// Returns whether this process still has a controlling terminal.
 fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
 }
 
-/// Whether SIGHUP was to be ignored when this process was started.
+/// Returns whether this process was started with SIGHUP ignored.
 fn is_ignored() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status

@@ -1,4 +1,5 @@
-//! Writer of the log: whole lines to stderr. Where nobody reads them any more, lines are lost, and the server goes on.
+//! Writes complete log lines to stderr. If the reader stalls, lines are dropped so that logging
+//! never blocks the server.
 
 use std::{
     io::{self, Write},
@@ -14,15 +15,16 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use crate::serve::systemd::{logs_to_journal, priority};
 
-/// How long a line waits for a reader that is slow. The next one does not wait, unless the reader has gone on.
+/// How long a line waits for a slow reader. After a timeout, later lines do not wait until the
+/// reader has caught up.
 const WAIT_MAX: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 
-/// Writes to stderr what fits in.
+/// Writes to stderr, dropping the rest of the text if the reader stalls.
 pub(crate) fn write(text: &[u8]) {
     static IS_STUCK: AtomicBool = AtomicBool::new(false);
     let mut stderr = io::stderr().lock();
-    // A pipe that can be written to has room for one such part.
+    // A writable pipe accepts at least `PIPE_BUF` bytes without blocking.
     let is_written = text.chunks(PIPE_BUF).all(|chunk| {
         let wait = if IS_STUCK.load(Ordering::Relaxed) { NO_WAIT } else { WAIT_MAX };
         let is_writable =
@@ -35,7 +37,8 @@ pub(crate) fn write(text: &[u8]) {
     }
 }
 
-/// Makes a writer for each event, for the journal with its priority.
+/// Creates a writer for each log event. When logging to the journal, the writer prefixes the line
+/// with its priority.
 pub(crate) struct LogWriter;
 
 pub(crate) struct LogLine {
@@ -55,7 +58,7 @@ impl MakeWriter<'_> for LogWriter {
 }
 
 impl Write for LogLine {
-    /// The whole line at once: others write too.
+    /// Writes the line in a single call, so that it is not interleaved with other output.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         write(&[self.priority.as_bytes(), line].concat());
         Ok(line.len())

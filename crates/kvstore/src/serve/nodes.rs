@@ -1,4 +1,5 @@
-//! Health checks of the other nodes, in the background, so that health can tell without waiting. Nothing else is sent to them.
+//! Checks the readiness of the other nodes in the background, so that the health endpoint can
+//! report it without waiting. No other requests are sent to those nodes.
 
 use std::time::Duration;
 
@@ -8,14 +9,16 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::limits::{OTHER_NODE_PROBE_INTERVAL_MS, OTHER_NODE_PROBE_TIMEOUT_MS};
 
-/// The other nodes, each asked by a task of its own for as long as the runtime lives.
+/// Spawns one task per node that probes it until the runtime shuts down, and returns the shared
+/// results.
 pub(crate) fn spawn_probes(clients: Vec<Client>) -> OtherNodes {
     if clients.is_empty() {
         return OtherNodes::default();
     }
     tracing::info!(
         others = clients.len(),
-        "PostgreSQL replicates the data, and kvstore nothing: the nodes of REPLICA_NODES are only asked for their health"
+        "REPLICA_NODES is only used for health checks, because PostgreSQL, not kvstore, \
+         replicates the data"
     );
     let nodes =
         OtherNodes::new(clients.iter().map(|client| format!("{}/kv-store/v1", client.url())));
@@ -25,7 +28,7 @@ pub(crate) fn spawn_probes(clients: Vec<Client>) -> OtherNodes {
     nodes
 }
 
-/// Asks one node, for ever. It is never asked twice at a time.
+/// Probes one node periodically, with at most one request in flight.
 async fn probe_loop(nodes: OtherNodes, at: usize, client: Client) {
     let mut ticks = interval(Duration::from_millis(OTHER_NODE_PROBE_INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -35,9 +38,9 @@ async fn probe_loop(nodes: OtherNodes, at: usize, client: Client) {
         let before = nodes.record(at, state);
         let (node, state_name) = (client.url(), state.as_str());
         if state.can_serve() && !before.can_serve() {
-            tracing::info!(node, state = state_name, "another node can serve");
+            tracing::info!(node, state = state_name, "another node is ready");
         } else if !state.can_serve() && (before.can_serve() || before == NodeState::NotProbed) {
-            tracing::warn!(node, state = state_name, reason, "another node can't serve");
+            tracing::warn!(node, state = state_name, reason, "another node is not ready");
         }
     }
 }
@@ -49,17 +52,20 @@ async fn probe(client: &Client) -> (NodeState, String) {
         Ok(Ok(readiness)) => match StoreState::from_name(&readiness.state) {
             Some(state) if !readiness.ready && NodeState::Reported(state).can_serve() => (
                 NodeState::Reported(StoreState::Unreachable),
-                "it could not read from its database in time".into(),
+                "the node's database read timed out".into(),
             ),
             Some(state) if readiness.ready == NodeState::Reported(state).can_serve() => {
-                (NodeState::Reported(state), "its own word".into())
+                (NodeState::Reported(state), "reported by the node".into())
             }
-            _ => (NodeState::Foreign, format!("it says {:?}", readiness.state)),
+            _ => (
+                NodeState::Foreign,
+                format!("the node reported the unexpected state {:?}", readiness.state),
+            ),
         },
         Ok(Err(error @ (ClientError::Connect { .. } | ClientError::Interrupted { .. }))) => {
             (NodeState::Unresponsive, error.to_string())
         }
         Ok(Err(error)) => (NodeState::Foreign, error.to_string()),
-        Err(_) => (NodeState::Unresponsive, "it does not answer in time".into()),
+        Err(_) => (NodeState::Unresponsive, "the request timed out".into()),
     }
 }

@@ -1,4 +1,5 @@
-//! The second listener, for Redis's protocol. It shares HTTP's connection limit, certificate and drain.
+//! The optional listener for the Redis protocol. It shares the connection limit, certificate and
+//! drain timeout with the HTTP listener.
 
 use kvstore_api::ServeOptions;
 use kvstore_resp::{ListenerOptions, Tls};
@@ -6,7 +7,8 @@ use kvstore_service::Service;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// Serves until `stop` is cancelled, where there is a listener. Gives the number of connections that were cut.
+/// Serves the listener, if there is one, until `stop` is canceled. Returns the number of
+/// connections that were closed forcibly.
 pub(crate) fn serve(
     listener: Option<TcpListener>,
     service: &Service,

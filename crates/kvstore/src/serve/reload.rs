@@ -1,8 +1,8 @@
-//! `ReloadWatcher`: when files are to be read again: at SIGHUP, and when their content has changed.
-//! It does not know what they hold.
+//! Signals when files should be reloaded: on SIGHUP, or when their content changes. It does not
+//! interpret the files.
 //!
-//! Kubernetes and certbot replace files without a signal. They are polled, since notifications miss
-//! swapped links and network mounts.
+//! Kubernetes and certbot replace files without sending a signal. The files are polled, because
+//! file system notifications miss swapped symbolic links and changes on network mounts.
 
 use std::{fs, io, path::PathBuf, time::Duration};
 
@@ -17,13 +17,14 @@ pub(crate) struct ReloadWatcher {
     files: Vec<PathBuf>,
     hangup: Signal,
     ticks: Interval,
-    /// The content at the last poll, and at the last reload.
+    /// The content hash at the last poll. `loaded` is the hash at the last reload.
     polled: blake3::Hash,
     loaded: blake3::Hash,
 }
 
 impl ReloadWatcher {
-    /// To be called before the files are first read, so that no change is missed.
+    /// Starts watching the files. Call this before reading them for the first time, so that no
+    /// change is missed.
     pub(crate) fn new(files: Vec<PathBuf>) -> io::Result<Self> {
         let content = fingerprint(&files);
         let mut ticks = interval(Duration::from_millis(RELOAD_POLL_MS));
@@ -37,7 +38,8 @@ impl ReloadWatcher {
         })
     }
 
-    /// Waits for the next reason to read them. A change counts once two polls agree: files are replaced one after the other.
+    /// Waits until the files should be reloaded. A change only counts after two polls return the
+    /// same content, because related files are replaced one at a time.
     pub(crate) async fn next(&mut self) {
         loop {
             let is_signaled = tokio::select! {
@@ -54,7 +56,8 @@ impl ReloadWatcher {
     }
 }
 
-/// A file that can't be read counts as empty. So does a pipe, which reading would wait for.
+/// Hashes the content of the files. An unreadable file counts as empty, and a pipe is skipped
+/// because reading it would block.
 fn fingerprint(files: &[PathBuf]) -> blake3::Hash {
     let mut hasher = blake3::Hasher::new();
     for file in files.iter().filter(|file| file.is_file()) {

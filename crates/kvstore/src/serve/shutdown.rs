@@ -1,4 +1,5 @@
-//! Signals: the first asks for an orderly shutdown, the second ends the process at once.
+//! Handles shutdown signals. The first signal starts a graceful shutdown, and the second one exits
+//! immediately.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +11,11 @@ use crate::{
     serve::{hangup::Hangup, log_writer},
 };
 
-/// Signals within this time are one: `timeout` and others signal the process, and then its group.
+/// Signals within this interval count as one, because `timeout` and similar tools signal both the
+/// process and its process group.
 const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(500);
 
-/// Both signals, registered: none is lost from here on.
+/// Registered handlers for SIGTERM and SIGINT. No signal is lost after registration.
 pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -27,7 +29,7 @@ impl Signals {
         })
     }
 
-    /// Waits for a signal and says which it was.
+    /// Waits for a signal and returns its name.
     pub(crate) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
@@ -35,13 +37,14 @@ impl Signals {
         }
     }
 
-    /// Cancels the token at the first signal, or once the terminal is closed, and exits at the second signal.
+    /// Cancels `shutdown` on the first signal or when the terminal closes, and exits the process on
+    /// the second signal.
     pub(crate) async fn watch(mut self, mut hangup: Hangup, shutdown: CancellationToken) {
         let name = tokio::select! {
             name = self.next() => name,
             () = hangup.terminal_closed() => "SIGHUP",
         };
-        tracing::info!(signal = name, "shutting down; a second signal ends the process at once");
+        tracing::info!(signal = name, "shutting down; send a second signal to exit immediately");
         shutdown.cancel();
         let first = Instant::now();
         let name = loop {
@@ -50,7 +53,9 @@ impl Signals {
                 break name;
             }
         };
-        log_writer::write(format!("second signal ({name}): exiting at once\n").as_bytes());
+        log_writer::write(
+            format!("received a second signal ({name}); exiting immediately\n").as_bytes(),
+        );
         exit::now(Exit::Interrupted)
     }
 }

@@ -1,5 +1,5 @@
-//! The protocols of systemd, where it started this process: readiness (`sd_notify(3)`) and priorities of lines in the journal
-//! (`sd-daemon(3)`).
+//! Integrates with systemd if it started this process. Supports the readiness notification
+//! (`sd_notify(3)`) and log priorities in the journal (`sd-daemon(3)`).
 
 use std::{
     io,
@@ -18,7 +18,7 @@ use tracing::Level;
 
 use crate::settings;
 
-/// Says that requests are taken from now on, to whoever waits for that (`Type=notify`).
+/// Notifies the service manager that the server is accepting requests (`Type=notify`).
 pub(crate) fn notify_ready() -> io::Result<()> {
     let Some(name) = settings::notify_socket() else { return Ok(()) };
     let address = match name.as_bytes() {
@@ -39,7 +39,7 @@ pub(crate) fn logs_to_journal() -> bool {
     *TO_JOURNAL
 }
 
-/// A text whose lines are errors in the journal.
+/// Prefixes each line with the error priority, if stderr is connected to the journal.
 pub(crate) fn as_error(text: &str) -> String {
     if !logs_to_journal() {
         return text.to_owned();
@@ -47,7 +47,7 @@ pub(crate) fn as_error(text: &str) -> String {
     text.split_inclusive('\n').map(|line| format!("{}{line}", priority(&Level::ERROR))).collect()
 }
 
-/// How a line of the journal begins that has this level.
+/// Returns the journal prefix for a log level.
 pub(crate) const fn priority(level: &Level) -> &'static str {
     match *level {
         Level::ERROR => "<3>",

@@ -1,4 +1,5 @@
-//! Logs and metrics: where they go and in which form. What is logged and counted is decided where it happens.
+//! Sets up the output and format of logs and metrics. Individual events and metrics are emitted by
+//! the code that they describe.
 
 use std::{io::IsTerminal, sync::Arc, time::Duration};
 
@@ -9,23 +10,32 @@ use tracing_subscriber::EnvFilter;
 
 use crate::{resources, serve::log_writer::LogWriter};
 
-/// From the answer of a cache to a write that waits for a slow disk.
+/// Latency buckets that range from a cache hit to a write on a slow disk.
 const LATENCY_BUCKETS_SECONDS: &[f64] = &[
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 10.0, 30.0,
 ];
-/// Batches in a commit group, up to the limit of a group.
+/// Buckets for the number of batches in a commit group, up to the group size limit.
 const GROUP_BUCKETS: &[f64] =
     &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 1_024.0, 4_096.0];
-/// Histograms keep each sample until the upkeep sorts it into its bucket: this bounds their memory.
+/// Histograms buffer every sample until the periodic upkeep aggregates it, so this interval bounds
+/// their memory use.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Starts logging on stderr: text on a terminal, JSON otherwise.
+/// Starts logging to stderr, as text on a terminal and as JSON otherwise.
 pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
     let aliases = cluster_aliases(level);
-    // They tell of each step that they take, with values that are stored, or paths of the machine that built them. A level can still name them.
-    let filter = EnvFilter::try_new(format!("refinery_core=warn,openraft=off,tokio_postgres=info,{aliases}{level}"))
-        .with_context(|| format!("the log level {level:?} can't be read; use error, warn, info, debug or trace, or target=level pairs"))?;
+    // These dependencies log verbosely, including stored values and paths from the build machine.
+    // The user's filter can still enable them.
+    let filter = EnvFilter::try_new(format!(
+        "refinery_core=warn,openraft=off,tokio_postgres=info,{aliases}{level}"
+    ))
+    .with_context(|| {
+        format!(
+            "invalid log level {level:?}; use error, warn, info, debug or trace, or target=level \
+             pairs"
+        )
+    })?;
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(LogWriter);
     if std::io::stderr().is_terminal() {
         logs.with_target(false).try_init().map_err(anyhow::Error::from_boxed)
@@ -34,10 +44,12 @@ pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Returns filter directives that apply the levels of the cluster's former log targets to `kvstore_cluster`, each followed by a comma.
+/// Returns filter directives that apply the levels of the cluster's former log targets to
+/// `kvstore_cluster`, each followed by a comma.
 ///
-/// The cluster used to be a module of `kvstore_embedded`, and existing filters must keep matching its log events. If several directives
-/// have the same target, the last one wins. The result therefore lists the more specific target last, and belongs in front of `filter`.
+/// The cluster used to be a module of `kvstore_embedded`, and existing filters must keep matching
+/// its log events. If several directives have the same target, the last one wins. The result
+/// therefore lists the more specific target last, and belongs in front of `filter`.
 fn cluster_aliases(filter: &str) -> String {
     let suffixes =
         ["kvstore_embedded", "kvstore_embedded::cluster"].into_iter().flat_map(|target| {
@@ -49,7 +61,7 @@ fn cluster_aliases(filter: &str) -> String {
         .collect()
 }
 
-/// Starts counting. The handle gives the text of `/metrics`.
+/// Installs the metrics recorder and returns the handle that renders `/metrics`.
 pub(crate) fn start_metrics() -> anyhow::Result<PrometheusHandle> {
     let handle = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), LATENCY_BUCKETS_SECONDS)
@@ -57,7 +69,7 @@ pub(crate) fn start_metrics() -> anyhow::Result<PrometheusHandle> {
             builder.set_buckets_for_metric(Matcher::Suffix("_group_batches".into()), GROUP_BUCKETS)
         })
         .and_then(PrometheusBuilder::install_recorder)
-        .context("the metrics recorder can't be started")?;
+        .context("failed to install the metrics recorder")?;
     kvstore_storage::describe_metrics();
     metrics::describe_gauge!(
         "process_resident_memory_bytes",
@@ -84,7 +96,7 @@ pub(crate) fn start_metrics() -> anyhow::Result<PrometheusHandle> {
     Ok(handle)
 }
 
-/// Keeps the recorder's memory bounded until it is dropped.
+/// Runs the recorder's upkeep periodically to bound its memory use. Never returns.
 pub(crate) async fn upkeep(handle: PrometheusHandle) {
     let mut tick = tokio::time::interval(UPKEEP_INTERVAL);
     loop {
@@ -93,7 +105,7 @@ pub(crate) async fn upkeep(handle: PrometheusHandle) {
     }
 }
 
-/// The function that the API calls for `/metrics`.
+/// Returns the function that the API calls to render `/metrics`.
 pub(crate) fn renderer(handle: PrometheusHandle) -> Arc<dyn Fn() -> String + Send + Sync> {
     let resident = metrics::gauge!("process_resident_memory_bytes");
     Arc::new(move || {

@@ -1,4 +1,5 @@
-//! The certificate of the server: where it comes from, when it is read again, and the warnings of its end.
+//! Loads the server's TLS certificate, reloads it when its files change, and warns before it
+//! expires.
 
 mod identity;
 mod self_signed;
@@ -23,13 +24,13 @@ pub(crate) use self::identity::{CertificateValidity, TlsIdentity};
 use self::self_signed::{CERTIFICATE, SelfSigned};
 use crate::{serve::reload::ReloadWatcher, settings::Settings};
 
-/// The folder of a self-signed certificate in the data directory.
+/// The subdirectory of the data directory that contains the self-signed certificate.
 const TLS_DIR: &str = "tls";
 const DAY: Duration = Duration::from_secs(86_400);
-/// How often the end of the certificate is looked at.
+/// How often the certificate's expiry is checked.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 
-/// The certificate in use. Its files are not followed any more once this is dropped.
+/// The server's active certificate. Dropping this value stops watching the certificate files.
 pub(crate) struct ServerTls {
     identity: Arc<TlsIdentity>,
     is_self_signed: bool,
@@ -37,19 +38,20 @@ pub(crate) struct ServerTls {
 }
 
 impl ServerTls {
-    /// The certificate that was given, if one was.
+    /// Loads the certificate from `--tls-cert` and `--tls-key`, if they are set.
     ///
     /// # Errors
-    /// Says which file can't be used, and why.
+    /// Returns an error that names the invalid file and the reason.
     pub(crate) fn from_settings(settings: &Settings) -> anyhow::Result<Option<Self>> {
         let Some((certificate, key)) = settings.certificate() else { return Ok(None) };
         Self::start(certificate, key, false).map(Some)
     }
 
-    /// The self-signed certificate in the data directory, if one was asked for. The directory must be there.
+    /// Loads or generates the self-signed certificate, if `--tls-self-signed` is set. The data
+    /// directory must already exist.
     ///
     /// # Errors
-    /// It can't be made.
+    /// Returns an error if the certificate cannot be generated or written.
     pub(crate) fn self_signed(
         settings: &Settings,
         address: SocketAddr,
@@ -64,14 +66,14 @@ impl ServerTls {
         )
         .map_err(|error| anyhow!(error))?;
         if files.is_new {
-            tracing::info!(certificate = %files.certificate.display(), "a self-signed certificate was made");
+            tracing::info!(certificate = %files.certificate.display(), "generated a self-signed certificate");
         }
         Self::start(&files.certificate, &files.key, true).map(Some)
     }
 
     fn start(certificate: &Path, key: &Path, is_self_signed: bool) -> anyhow::Result<Self> {
         let reloads = ReloadWatcher::new(vec![certificate.to_owned(), key.to_owned()])
-            .context("signals can't be caught")?;
+            .context("failed to register signal handlers")?;
         let identity =
             Arc::new(TlsIdentity::read(certificate, key).map_err(|error| anyhow!(error))?);
         let mut upkeep = JoinSet::new();
@@ -79,35 +81,38 @@ impl ServerTls {
         Ok(Self { identity, is_self_signed, _upkeep: upkeep })
     }
 
-    /// What new connections are encrypted with.
+    /// Returns a function that provides the current TLS configuration for each new connection.
     pub(crate) fn config(&self) -> TlsConfig {
         let identity = Arc::clone(&self.identity);
         Arc::new(move || identity.config())
     }
 
-    /// Says that the certificate has expired, once it has.
+    /// Returns a health check that reports a problem once the certificate has expired.
     pub(crate) fn expiry_check(&self) -> ListenerProblem {
         let identity = Arc::clone(&self.identity);
-        let problem = "its TLS certificate has expired, and clients refuse it; replace the file";
+        let problem = "its TLS certificate has expired, so clients reject it; replace the \
+            certificate file";
         Arc::new(move || {
             matches!(identity.remaining(), CertificateValidity::Expired).then(|| problem.to_owned())
         })
     }
 
-    /// The file that clients have to be given, where no authority vouches for this server.
+    /// Returns the certificate file that clients must trust explicitly, if the certificate is
+    /// self-signed.
     pub(crate) fn self_signed_path(&self) -> Option<&Path> {
         self.is_self_signed.then(|| self.identity.file())
     }
 }
 
-/// Where the certificate of a server with these settings is, if it has one.
+/// Returns the path of the certificate that a server with these settings uses, if any.
 pub(crate) fn certificate_file(settings: &Settings) -> Option<PathBuf> {
     let self_signed =
         settings.tls_self_signed.then(|| settings.data_dir.join(TLS_DIR).join(CERTIFICATE));
     settings.certificate().map(|(certificate, _)| certificate.to_owned()).or(self_signed)
 }
 
-/// The names by which the server is reached wherever it runs with these settings.
+/// Returns the names that a self-signed certificate must cover, regardless of the host that the
+/// server runs on.
 fn addresses(address: SocketAddr) -> Vec<String> {
     let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
     if !address.ip().is_unspecified() && !address.ip().is_loopback() {
@@ -117,7 +122,7 @@ fn addresses(address: SocketAddr) -> Vec<String> {
 }
 
 fn host_name() -> Option<String> {
-    // In a sandbox one of them may be out of reach.
+    // Try both files, because a sandbox may hide one of them.
     let host = fs::read_to_string("/proc/sys/kernel/hostname")
         .or_else(|_| fs::read_to_string("/etc/hostname"))
         .unwrap_or_default();
@@ -127,7 +132,7 @@ fn host_name() -> Option<String> {
     (is_name && host != "localhost").then(|| host.to_ascii_lowercase())
 }
 
-/// Reads the files again when they change, and says in time when the certificate ends.
+/// Reloads the certificate when its files change, and warns once a day when it is about to expire.
 async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatcher) {
     metrics::describe_gauge!(
         "kvstore_tls_certificate_expiry_timestamp_seconds",
@@ -143,8 +148,10 @@ async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatche
             _ = ticks.tick() => {}
             () = reloads.next() => {
                 match identity.reload() {
-                    Ok(()) => tracing::info!("the TLS certificate was read again, and new connections get it"),
-                    Err(reason) => tracing::error!(reason, "the new TLS certificate is refused, and the last one stays"),
+                    Ok(()) => tracing::info!("reloaded the TLS certificate, which new connections \
+                        will use"),
+                    Err(reason) => tracing::error!(reason, "rejected the new TLS certificate; \
+                        continuing to use the previous one"),
                 }
                 warned = None;
             }
@@ -155,16 +162,18 @@ async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatche
     }
 }
 
-/// Warns of a certificate that ends soon, or has ended. Says whether it did.
+/// Logs a warning if the certificate has expired or expires soon. Returns whether it logged one.
 fn warn_about_expiry(identity: &TlsIdentity) -> bool {
     let certificate = identity.file().display();
     match identity.remaining() {
         CertificateValidity::Valid { .. } => return false,
         CertificateValidity::ExpiringSoon { days } => {
-            tracing::warn!(%certificate, days, "the TLS certificate ends soon; replace the file")
+            tracing::warn!(%certificate, days, "the TLS certificate expires soon; replace the \
+                certificate file")
         }
         CertificateValidity::Expired => {
-            tracing::warn!(%certificate, "the TLS certificate has expired, and clients refuse it; replace the file")
+            tracing::warn!(%certificate, "the TLS certificate has expired, so clients reject it; \
+                replace the certificate file")
         }
     }
     true

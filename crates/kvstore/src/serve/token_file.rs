@@ -1,4 +1,5 @@
-//! The file of the server's token, read again when it changes and on SIGHUP: so the token is changed without a restart.
+//! Reloads the root token when its file changes or on SIGHUP, so that the token can be rotated
+//! without a restart.
 
 use std::path::PathBuf;
 
@@ -6,7 +7,7 @@ use kvstore_service::Service;
 
 use crate::{serve::reload::ReloadWatcher, settings};
 
-/// Takes the token from its file whenever it is to be reloaded.
+/// Watches the token file and applies each valid new token.
 pub(crate) async fn watch(path: PathBuf, service: Service) {
     let Ok(mut reloads) = ReloadWatcher::new(vec![path.clone()]) else { return };
     loop {
@@ -14,11 +15,12 @@ pub(crate) async fn watch(path: PathBuf, service: Service) {
         match settings::from_file(&path) {
             Ok(token) => {
                 service.token_cache().set_root(&token);
-                tracing::info!(path = %path.display(), "the token was read again");
+                tracing::info!(path = %path.display(), "reloaded the token");
             }
-            Err(error) => {
-                tracing::error!(error = format!("{error:#}"), "the token stays as it was")
-            }
+            Err(error) => tracing::error!(
+                error = format!("{error:#}"),
+                "failed to reload the token; continuing to use the previous one"
+            ),
         }
     }
 }

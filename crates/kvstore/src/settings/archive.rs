@@ -1,4 +1,4 @@
-//! The settings of the continuous archive: whether it can be written as they were given.
+//! Parses and validates the settings of the continuous archive.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use kvstore_types::limits::ARCHIVE_EVERY_SECONDS_DEFAULT;
 use super::{Settings, Storage};
 
 impl Settings {
-    /// Where the archive is kept, if there is one.
+    /// Returns the archive location, if one is configured.
     pub(crate) fn archive_location(&self) -> anyhow::Result<Option<ArchiveLocation>> {
-        self.archive.as_deref().map(str::parse).transpose().context("archive can't be used")
+        self.archive.as_deref().map(str::parse).transpose().context("invalid archive location")
     }
 
-    /// How far the archive may be behind.
+    /// Returns the upload interval, which bounds how far the archive lags behind the store.
     pub(crate) fn archive_every(&self) -> Duration {
         Duration::from_secs(self.archive_every.unwrap_or(ARCHIVE_EVERY_SECONDS_DEFAULT))
     }
 
-    /// The retention period, if one was specified.
+    /// Returns the retention period, if one was specified.
     pub(crate) fn archive_keep(&self) -> Option<Duration> {
         self.archive_keep.map(Duration::from_secs)
     }
@@ -37,22 +37,25 @@ impl Settings {
             Storage::Embedded => {}
             Storage::Postgres => {
                 bail!(
-                    "{name} is set, and the storage is postgres: its log is the database's; unset it, and archive with pgBackRest or WAL-G"
+                    "{name} is not supported with --storage postgres, because the database \
+                     manages its own log; unset it, and archive the database with pgBackRest or \
+                     WAL-G"
                 )
             }
         }
         ensure!(
             self.archive_location()?.is_some(),
-            "{name} is set, and there is no archive without a place: give --archive"
+            "{name} is set, but there is no archive location; set --archive"
         );
-        ensure!(self.archive_every != Some(0), "archive_every is 0; give at least 1 second");
+        ensure!(self.archive_every != Some(0), "archive_every is 0; it must be at least 1 second");
         ensure!(
             self.archive_every.is_none_or(|seconds| seconds <= 86_400),
-            "archive_every is more than a day; --backup-dir is for that"
+            "archive_every is more than a day; for infrequent backups, use --backup-dir instead"
         );
         if let Some(seconds) = self.archive_keep.filter(|seconds| *seconds < 3_600) {
             bail!(
-                "archive_keep is {seconds} seconds; give an hour or more, with its unit, such as 7d"
+                "archive_keep is {seconds} seconds; it must be at least an hour, and can have a \
+                 unit, such as 7d"
             );
         }
         ensure!(
@@ -63,7 +66,7 @@ impl Settings {
     }
 }
 
-/// What the variables of AWS's tools say about object storage.
+/// Reads the object storage configuration from the standard AWS environment variables.
 pub(crate) fn object_access() -> AwsSettings {
     AwsSettings::from_variables(|name| std::env::var(name).ok())
 }

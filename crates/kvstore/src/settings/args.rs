@@ -1,5 +1,5 @@
-//! `SettingsArgs`: the settings as flags and variables have them, which of them were given, and
-//! what they come to with a settings file between them and the defaults.
+//! Records which settings came from flags and environment variables, and merges them with the
+//! settings file and the defaults.
 
 use std::{
     collections::HashMap,
@@ -23,28 +23,28 @@ use super::{
 };
 use crate::serve::banner::reachable;
 
-/// A server beside which a command runs.
+/// The server that is configured in the environment in which a command runs.
 pub(crate) struct LocalServer {
     pub(crate) url: String,
-    /// The file with its certificate, if it has one.
+    /// The server's certificate file, if it has one.
     pub(crate) certificate: Option<PathBuf>,
 }
 
-/// The arguments of a verb that takes the settings of a server.
+/// The arguments of a subcommand that accepts the server settings.
 pub(crate) struct SettingsArgs {
     parsed: Settings,
     sources: HashMap<String, ValueSource>,
 }
 
 impl SettingsArgs {
-    /// Puts the sources together and checks the result.
+    /// Merges all sources of settings and validates the result.
     ///
     /// # Errors
-    /// Says which setting can't be used, and what to give instead.
+    /// Returns an error that names the invalid setting and suggests a fix.
     pub(crate) fn resolve(&self) -> anyhow::Result<Settings> {
         for (name, variable) in NEVER_EMPTY {
             let is_empty = self.source(name).is_none() && is_set_to_empty(variable);
-            ensure!(!is_empty, "{variable} is set and empty; give it a value, or unset it");
+            ensure!(!is_empty, "{variable} is set but empty; set it to a value, or unset it");
         }
         let mut settings = self.merged()?;
         settings.log = log_filter::parse(&settings.log)?;
@@ -58,20 +58,21 @@ impl SettingsArgs {
         if let Some(file) = self.file() {
             ensure!(
                 file.is_file(),
-                "the settings file {} is not there, or is not a file",
+                "the settings file {} does not exist or is not a file",
                 file.display()
             );
             let layers = Figment::from(Serialized::defaults(&self.parsed))
                 .merge(Serialized::defaults(file::read(file)?));
             let all = layers.merge(Serialized::defaults(self.without_defaults()?));
-            settings = all
-                .extract()
-                .context("the settings can't be used; `kvstore serve --help` lists them")?;
+            settings = all.extract().context(
+                "the settings are invalid; `kvstore serve --help` lists the valid settings",
+            )?;
         }
         Ok(settings.normalized())
     }
 
-    /// The server that the environment describes, if it does: the one beside which a command runs, as in a container.
+    /// Returns the server that the environment configures, if any. For example, a command that runs
+    /// inside the server's container shares its environment.
     pub(crate) fn server_in_environment() -> Option<&'static LocalServer> {
         static SERVER: LazyLock<Option<LocalServer>> =
             LazyLock::new(SettingsArgs::read_environment);
@@ -103,7 +104,8 @@ impl SettingsArgs {
         self.parsed.config.as_deref()
     }
 
-    /// Where a setting was given, on the command line or in the environment.
+    /// Returns whether a setting came from the command line or the environment, or `None` if it
+    /// came from neither.
     pub(super) fn source(&self, name: &str) -> Option<ValueSource> {
         self.sources.get(name).copied().filter(|source| *source != ValueSource::DefaultValue)
     }
@@ -114,7 +116,7 @@ impl SettingsArgs {
     }
 }
 
-/// Not what was typed: there are secrets in it.
+/// Omits the values, because they contain secrets.
 impl fmt::Debug for SettingsArgs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SettingsArgs").finish_non_exhaustive()

@@ -1,4 +1,4 @@
-//! The settings of scheduled backups: whether they can be made as they were given.
+//! Parses and validates the settings for scheduled backups.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use kvstore_types::limits::{BACKUP_EVERY_SECONDS_DEFAULT, BACKUPS_KEPT_DEFAULT};
 use super::{Settings, Storage};
 
 impl Settings {
-    /// When and where backups are made, if any are.
+    /// Returns the backup schedule, or `None` if scheduled backups are disabled.
     pub(crate) fn backup_schedule(&self) -> Option<BackupSchedule> {
         Some(BackupSchedule {
             check_database: kvstore_embedded::check_database,
@@ -34,20 +34,22 @@ impl Settings {
         match self.storage {
             Storage::Embedded => {}
             Storage::Postgres => bail!(
-                "{name} is set, and the storage is postgres: its files are the database's; unset it, and back up with pg_basebackup or pg_dump"
+                "{name} is not supported with --storage postgres, because the database manages \
+                 its own files; unset it, and back up the database with pg_basebackup or pg_dump"
             ),
         }
         ensure!(
             self.backup_dir.is_some(),
-            "{name} is set, and no backups are made without a directory: give --backup-dir"
+            "{name} is set, but there is no backup directory; set --backup-dir"
         );
         ensure!(
             self.backup_dir.as_ref().is_some_and(|dir| !dir.as_os_str().is_empty()),
-            "backup_dir is empty; name a directory"
+            "backup_dir is empty; specify a directory"
         );
         ensure!(
             self.backup_every != Some(0),
-            "backup_every is 0; give at least 1 second, or leave backup_dir out for no backups"
+            "backup_every is 0; it must be at least 1 second, or omit backup_dir to disable \
+             backups"
         );
         ensure!(
             self.backup_every.is_none_or(|seconds| seconds <= 366 * 86_400),
@@ -55,7 +57,8 @@ impl Settings {
         );
         ensure!(
             self.backup_keep != Some(0),
-            "backup_keep is 0; the last sound backup is always kept, so give at least 1"
+            "backup_keep is 0; it must be at least 1, because the last intact backup is always \
+             kept"
         );
         Ok(())
     }

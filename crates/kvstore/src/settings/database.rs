@@ -1,4 +1,4 @@
-//! The settings of a database: which of them were given, and whether they go together.
+//! Validates the PostgreSQL settings and checks that they are consistent with each other.
 
 use anyhow::{bail, ensure};
 use kvstore_postgres::Pooling;
@@ -6,7 +6,7 @@ use kvstore_postgres::Pooling;
 use super::{Settings, Storage};
 
 impl Settings {
-    /// Names of the settings of a database that were given.
+    /// Returns the names of the `POSTGRES_*` settings that are set.
     fn postgres_settings_present(&self) -> Vec<&'static str> {
         [
             ("POSTGRES_HOST", self.postgres_host.is_some()),
@@ -30,12 +30,13 @@ impl Settings {
         let parts = self.postgres_settings_present();
         ensure!(
             self.database_connections >= 2,
-            "database_connections is {}; give at least 2",
+            "database_connections is {}; it must be at least 2",
             self.database_connections
         );
         ensure!(
             self.database_pooling.parse::<Pooling>().is_ok(),
-            "database_pooling is {:?}; give --database-pooling (KVSTORE_DATABASE_POOLING) as `session` or `transaction`",
+            "database_pooling is {:?}; set --database-pooling (KVSTORE_DATABASE_POOLING) to \
+             `session` or `transaction`",
             self.database_pooling
         );
         match self.storage {
@@ -48,18 +49,21 @@ impl Settings {
                     .or(parts.first().copied());
                 let Some(name) = given else { return Ok(()) };
                 bail!(
-                    "{name} is set, and the storage is embedded; unset it, or serve from the database with --storage postgres"
+                    "{name} is set, but the storage is embedded; unset it, or use the database \
+                     with --storage postgres"
                 );
             }
         }
         if let (Some(_), Some(part)) = (&self.database_url, parts.first()) {
             bail!(
-                "both KVSTORE_DATABASE_URL and {part} are set: give the database as a URL or in parts"
+                "both KVSTORE_DATABASE_URL and {part} are set; configure the database with either \
+                 the URL or the POSTGRES_* variables"
             );
         }
         ensure!(
             self.database_url.is_some() || !parts.is_empty(),
-            "the storage is postgres, and no database is given: set KVSTORE_DATABASE_URL (--database-url), or POSTGRES_HOST and the like"
+            "the storage is postgres, but no database is configured; set KVSTORE_DATABASE_URL \
+             (--database-url), or POSTGRES_HOST and the related variables"
         );
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Environment variables: unknown and empty ones, and those that other programs set.
+//! Handles environment variables that are unknown, empty, or set by other programs.
 
 use std::ffi::OsString;
 
@@ -6,16 +6,18 @@ use clap::{Arg, Args, Command};
 
 use super::Settings;
 
-/// What the other verbs read besides the token.
+/// The variables that only the client subcommands read.
 const CLIENT_VARIABLES: &[&str] = &["KVSTORE_URL", "KVSTORE_RETRIES"];
 
-/// Where a Service is called `kvstore` or `postgres`, Kubernetes gives each pod its address in these, as `tcp://10.96.0.12:8000`.
+/// If a Kubernetes Service is named `kvstore` or `postgres`, each pod receives its address in these
+/// variables, in the form `tcp://10.96.0.12:8000`.
 const KUBERNETES_PORT_VARIABLES: &[&str] = &["KVSTORE_PORT", "POSTGRES_PORT"];
 
-/// Beginnings of the other names that it makes for a Service called `kvstore`.
+/// The prefixes of the other variables that Kubernetes sets for a Service named `kvstore`.
 const KUBERNETES_PREFIXES: &[&str] = &["KVSTORE_SERVICE_", "KVSTORE_PORT_"];
 
-/// Settings whose loss would open a store or hide it behind another: an empty one is refused.
+/// The settings for which an empty variable is an error. Ignoring one of them could disable
+/// authentication or silently select a different store.
 pub(super) const NEVER_EMPTY: &[(&str, &str)] = &[
     ("token", "KVSTORE_TOKEN"),
     ("data_dir", "KVSTORE_DATA_DIR"),
@@ -23,8 +25,8 @@ pub(super) const NEVER_EMPTY: &[(&str, &str)] = &[
     ("database_url", "KVSTORE_DATABASE_URL"),
 ];
 
-/// An argument without its variable, where that one is there and gives nothing: empty, as Compose passes one that is not set, or not meant
-/// for this program.
+/// Removes an argument's environment variable if the variable is empty or was set by Kubernetes.
+/// Docker Compose passes unset variables as empty ones.
 pub(crate) fn without_unset_variable(argument: Arg) -> Arg {
     let is_ignored = argument
         .get_env()
@@ -33,7 +35,7 @@ pub(crate) fn without_unset_variable(argument: Arg) -> Arg {
     if is_ignored { argument.env(None) } else { argument }
 }
 
-/// Whether a variable is set to nothing.
+/// Returns whether a variable is set to an empty string.
 pub(super) fn is_set_to_empty(name: &str) -> bool {
     std::env::var_os(name).is_some_and(|value| value.is_empty())
 }
@@ -43,17 +45,18 @@ fn is_set_by_kubernetes(name: &str) -> bool {
         && std::env::var(name).is_ok_and(|value| value.contains("://"))
 }
 
-/// Where a supervisor waits to be told that the server is ready.
+/// Returns the socket on which the service manager waits for the readiness notification.
 pub(crate) fn notify_socket() -> Option<OsString> {
     std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
 }
 
-/// The device and inode of the stream that goes to the journal.
+/// Returns the device and inode numbers of the stream that is connected to the journal.
 pub(crate) fn journal_stream() -> Option<OsString> {
     std::env::var_os("JOURNAL_STREAM")
 }
 
-/// The proxy for `https://` servers, and the hosts that are reached without it: the variables that curl reads, in its order.
+/// Returns the proxy for `https://` URLs and the hosts that bypass it. Reads the same variables as
+/// curl, in the same order.
 pub(crate) fn https_proxy() -> Option<(String, String)> {
     let first_set = |names: [&str; 2]| {
         names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
@@ -64,10 +67,7 @@ pub(crate) fn https_proxy() -> Option<(String, String)> {
     ))
 }
 
-/// Looks through the environment for names that would be passed over.
-///
-/// # Errors
-/// A variable asks for what this version does not have.
+/// Returns the names of the `KVSTORE_*` variables that are not recognized.
 pub(crate) fn check_environment() -> anyhow::Result<Vec<String>> {
     let settings = Settings::augment_args(Command::new("settings"));
     let is_known = |name: &str| {
@@ -80,6 +80,6 @@ pub(crate) fn check_environment() -> anyhow::Result<Vec<String>> {
     let unknown = std::env::vars_os()
         .filter_map(|(name, _)| name.into_string().ok())
         .filter(|name| name.starts_with("KVSTORE_") && !is_known(name));
-    // A warning and no error: orchestrators set names by themselves.
+    // Unknown names only cause a warning, because orchestrators set some variables automatically.
     Ok(unknown.collect())
 }

@@ -1,4 +1,4 @@
-//! The settings file: TOML, in which each setting is taken in every form that its flag takes.
+//! Reads the TOML settings file. Each setting accepts the same syntax as its command-line flag.
 
 use std::{fs, path::Path};
 
@@ -16,34 +16,35 @@ use serde_json::Value as RawSetting;
 
 use super::Settings;
 
-/// Reads the settings that a file gives.
+/// Reads the settings from a file.
 ///
 /// # Errors
-/// Names the file, the line and the setting that can't be used.
+/// Returns an error that names the file, the line and the invalid setting.
 pub(super) fn read(path: &Path) -> anyhow::Result<Dict> {
     let file_name = path.display();
     let bytes =
-        fs::read(path).with_context(|| format!("the settings file {file_name} can't be read"))?;
+        fs::read(path).with_context(|| format!("cannot read the settings file {file_name}"))?;
     let text =
-        decode(&bytes).with_context(|| format!("the settings file {file_name} can't be read"))?;
+        decode(&bytes).with_context(|| format!("cannot read the settings file {file_name}"))?;
     let given: serde_json::Map<String, RawSetting> = Toml::from_str(&text)
-        .with_context(|| format!("the settings file {file_name} can't be read"))?;
+        .with_context(|| format!("cannot read the settings file {file_name}"))?;
     let command =
         Settings::augment_args(Command::new("settings")).mut_args(|argument| argument.env(None));
     let mut settings = Dict::new();
     for (key, value) in &given {
-        let location = || format!("{file_name}, line {}: {key} can't be used", line_of(&text, key));
+        let location =
+            || format!("{file_name}, line {}: invalid setting {key}", line_of(&text, key));
         let name = key.replace('-', "_");
         let value = parse(&command, &name, value).with_context(location)?;
-        ensure!(settings.insert(name, value).is_none(), "{}: it is given twice", location());
+        ensure!(settings.insert(name, value).is_none(), "{}: the setting occurs twice", location());
     }
     Ok(settings)
 }
 
-/// A value as the flag of its setting reads it.
+/// Parses a value with the parser of the corresponding flag.
 fn parse(command: &Command, name: &str, given: &RawSetting) -> anyhow::Result<Value> {
     let flag = format!("--{}", name.replace('_', "-"));
-    // A settings file names no other.
+    // A settings file cannot refer to another settings file.
     let Some(argument) =
         command.get_arguments().find(|argument| argument.get_id() == name && name != "config")
     else {
@@ -51,7 +52,7 @@ fn parse(command: &Command, name: &str, given: &RawSetting) -> anyhow::Result<Va
     };
     let text = to_flag_value(argument, given)?;
     if !argument.get_action().takes_values() {
-        return Ok(text.parse::<bool>().context("it must be true or false")?.into());
+        return Ok(text.parse::<bool>().context("expected true or false")?.into());
     }
     if text.is_empty() && argument.get_value_delimiter().is_some() {
         return Ok(Vec::<String>::new().into());
@@ -62,10 +63,10 @@ fn parse(command: &Command, name: &str, given: &RawSetting) -> anyhow::Result<Va
         .map_err(|error| to_single_line(&error))?;
     let settings =
         Value::serialize(Settings::from_arg_matches(&matches)?)?.into_dict().unwrap_or_default();
-    settings.get(name).cloned().context("it has no value")
+    settings.get(name).cloned().context("the setting has no value")
 }
 
-/// A value as it would be written behind a flag.
+/// Converts a TOML value to the string that would be passed to the flag.
 fn to_flag_value(argument: &Arg, given: &RawSetting) -> anyhow::Result<String> {
     match given {
         RawSetting::String(text) => Ok(text.clone()),
@@ -74,15 +75,15 @@ fn to_flag_value(argument: &Arg, given: &RawSetting) -> anyhow::Result<String> {
                 items.iter().map(|item| to_flag_value(argument, item)).collect::<Result<_, _>>()?;
             Ok(items.join(","))
         }
-        RawSetting::Array(_) => Err(anyhow!("it takes one value, and no list")),
-        RawSetting::Object(_) => Err(anyhow!("it takes a value, and no table or date")),
+        RawSetting::Array(_) => Err(anyhow!("expected a single value, not a list")),
+        RawSetting::Object(_) => Err(anyhow!("expected a plain value, not a table or a date")),
         other => Ok(other.to_string()),
     }
 }
 
 fn unknown(command: &Command, flag: &str, given: &RawSetting) -> anyhow::Error {
     if given.is_object() {
-        return anyhow!("settings stand in no table: take the line in brackets away");
+        return anyhow!("the settings file does not support sections; remove the line in brackets");
     }
     let parse_error = command.clone().try_get_matches_from(["settings", flag]).err();
     let nearest =
@@ -91,19 +92,19 @@ fn unknown(command: &Command, flag: &str, given: &RawSetting) -> anyhow::Error {
             _ => None,
         });
     match nearest {
-        Some(nearest) => anyhow!("there is no such setting; the nearest one is {nearest}"),
-        None => anyhow!("there is no such setting; `kvstore serve --help` lists them"),
+        Some(nearest) => anyhow!("unknown setting; did you mean {nearest}?"),
+        None => anyhow!("unknown setting; `kvstore serve --help` lists the valid settings"),
     }
 }
 
-/// What the parser of flags says, on one line.
+/// Converts a clap error to a single-line error.
 fn to_single_line(error: &clap::Error) -> anyhow::Error {
     let text = error.to_string();
     let text = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
     anyhow!("{}", text.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// The line on which a key stands.
+/// Returns the number of the line that defines a key.
 fn line_of(text: &str, key: &str) -> usize {
     let padding = ['"', '\'', '[', ' ', '\t'];
     let defines_key = |line: &str| {
@@ -126,10 +127,14 @@ mod tests {
 
     #[test]
     fn settings_file_accepts_alternative_spellings_and_encodings() {
-        let expected =
-            read_text("memory_mb = 1024\ncors_origins = [\"https://a\", \"https://b\"]\ninsecure_no_auth = true\n").expect("settings");
+        let expected = read_text(
+            "memory_mb = 1024\ncors_origins = [\"https://a\", \"https://b\"]\n\
+             insecure_no_auth = true\n",
+        )
+        .expect("settings");
         assert_eq!(expected.len(), 3);
-        let other = "memory-mb = \"1G\"\n\"cors-origins\" = \"https://a,https://b\"\ninsecure-no-auth = \"true\"\n";
+        let other = "memory-mb = \"1G\"\n\"cors-origins\" = \"https://a,https://b\"\n\
+         insecure-no-auth = \"true\"\n";
         assert_eq!(read_text(other).expect("settings"), expected);
         let utf_16: Vec<u8> = "\u{feff}"
             .encode_utf16()
@@ -137,7 +142,10 @@ mod tests {
             .flat_map(u16::to_le_bytes)
             .collect();
         assert_eq!(read_text(utf_16).expect("as PowerShell writes it"), expected);
-        assert_eq!(read_text(format!("\u{feff}{other}")).expect("with a mark"), expected);
+        assert_eq!(
+            read_text(format!("\u{feff}{other}")).expect("UTF-8 with a byte order mark"),
+            expected
+        );
         assert_eq!(read_text("allowed_hosts = []").expect("none").len(), 1);
     }
 
@@ -146,11 +154,13 @@ mod tests {
         for (content, expected) in [
             (
                 &b"log = \"info\"\nmemory_md = 100"[..],
-                "line 2: memory_md can't be used: there is no such setting; the nearest one is memory_mb",
+                "line 2: memory_md can't be used: there is no such setting; the nearest one is \
+                 memory_mb",
             ),
             (
                 b"\n\nfrobnicate = 1",
-                "line 3: frobnicate can't be used: there is no such setting; `kvstore serve --help` lists them",
+                "line 3: frobnicate can't be used: there is no such setting; `kvstore serve \
+                 --help` lists them",
             ),
             (b"[server]\nport = 1", "line 1: server can't be used: settings stand in no table"),
             (b"port = [1, 2]", "it takes one value"),
@@ -160,10 +170,10 @@ mod tests {
             (b"config = \"other.toml\"", "no such setting"),
             (b"port = 1\n# f\xfcr alle", "line 2 is not UTF-8; save the file as UTF-8"),
         ] {
-            let message = format!("{:#}", read_text(content).expect_err("it can't be used"));
+            let message = format!("{:#}", read_text(content).expect_err("the file is invalid"));
             assert!(
                 message.contains(expected),
-                "{:?} said {message}",
+                "unexpected message for {:?}: {message}",
                 String::from_utf8_lossy(content)
             );
         }

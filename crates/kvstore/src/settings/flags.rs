@@ -1,4 +1,5 @@
-//! Defines the server settings. `kvstore config` prints them in the order of the fields, while `--help` groups them by heading.
+//! Defines the server settings. `kvstore config` prints them in the order of the fields, while
+//! `--help` groups them by heading.
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -20,7 +21,8 @@ const LIMITS: &str = "Limits and retention";
 const BACKUP: &str = "Backups and archiving";
 const ACCESS: &str = "Access control";
 
-/// The server settings. Each field defines a flag, an environment variable, a name in the settings file, a default and a help text.
+/// The server settings. Each field defines a flag, an environment variable, a name in the settings
+/// file, a default and a help text.
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Settings {
@@ -33,7 +35,8 @@ pub(crate) struct Settings {
 
     /// Address for the REST API
     ///
-    /// `:8000` means 127.0.0.1:8000, and port 0 selects a free port. A non-loopback address requires a token or `--insecure-no-auth`.
+    /// `:8000` means 127.0.0.1:8000, and port 0 selects a free port. A non-loopback address
+    /// requires a token or `--insecure-no-auth`.
     #[arg(long, env = "KVSTORE_LISTEN", value_name = "IP:PORT", default_value = "127.0.0.1:8000", value_parser = parse_listen)]
     #[arg(help_heading = NETWORK)]
     pub(crate) listen: SocketAddr,
@@ -58,7 +61,8 @@ pub(crate) struct Settings {
 
     /// Redis server to use as a cache in front of PostgreSQL
     ///
-    /// The syntax is `redis://[user:password@]host:port[/database]`, or `rediss://` for TLS. Embedded storage ignores this setting.
+    /// The syntax is `redis://[user:password@]host:port[/database]`, or `rediss://` for TLS.
+    /// Embedded storage ignores this setting.
     #[arg(long, env = "REDIS_URL", hide_env_values = true, value_name = "URL", help_heading = CACHE)]
     pub(super) redis_url: Option<String>,
 
@@ -72,7 +76,9 @@ pub(crate) struct Settings {
 
     /// PostgreSQL connection URL
     ///
-    /// The syntax is `postgres://user:password@host:port/database?sslmode=verify-full`. Use either this URL or the `--postgres-*` settings.
+    /// The syntax is
+    /// `postgres://user:password@host:port/database?sslmode=verify-full`. Use either this URL or the `--postgres-*`
+    /// settings.
     #[arg(long, env = "KVSTORE_DATABASE_URL", hide_env_values = true, value_name = "URL", help_heading = POSTGRES)]
     pub(crate) database_url: Option<String>,
 
@@ -88,7 +94,8 @@ pub(crate) struct Settings {
 
     /// Whether to migrate the schema at startup
     ///
-    /// `run` creates missing tables. With `check`, the server does not start until you have run `kvstore migrate`.
+    /// `run` creates missing tables. With `check`, the server does not start until you have run
+    /// `kvstore migrate`.
     #[arg(long, env = "KVSTORE_MIGRATE", value_name = "MODE", default_value = "run", help_heading = POSTGRES)]
     pub(crate) migrate: Migrate,
 
@@ -114,7 +121,8 @@ pub(crate) struct Settings {
     #[arg(long, env = "POSTGRES_DB", value_name = "NAME", help_heading = POSTGRES)]
     pub(crate) postgres_db: Option<String>,
 
-    /// PostgreSQL TLS mode: disable, allow, prefer, require, verify-ca or verify-full [default: prefer]
+    /// PostgreSQL TLS mode: disable, allow, prefer, require, verify-ca or verify-full [default:
+    /// prefer]
     ///
     /// If `--postgres-sslrootcert` is set, the default is verify-full.
     #[arg(long, env = "POSTGRES_SSLMODE", value_name = "MODE", help_heading = POSTGRES)]
@@ -122,14 +130,15 @@ pub(crate) struct Settings {
 
     /// PEM file with the CA certificates for PostgreSQL, or `system`
     ///
-    /// `system` selects the system's CA certificates and requires verify-full. If this setting is unset, verify-ca and verify-full use the
-    /// system's CA certificates.
+    /// `system` selects the system's CA certificates and requires verify-full. If this setting is
+    /// unset, verify-ca and verify-full use the system's CA certificates.
     #[arg(long, env = "POSTGRES_SSLROOTCERT", value_name = "FILE", help_heading = POSTGRES)]
     pub(crate) postgres_sslrootcert: Option<String>,
 
     /// Enable HTTPS with this PEM certificate file
     ///
-    /// The file contains the server certificate followed by any intermediate certificates. The server reloads it when it changes.
+    /// The file contains the server certificate followed by any intermediate certificates. The
+    /// server reloads it when it changes.
     #[arg(long, env = "KVSTORE_TLS_CERT", value_name = "FILE", help_heading = TLS)]
     pub(super) tls_cert: Option<PathBuf>,
 
@@ -141,14 +150,15 @@ pub(crate) struct Settings {
     #[arg(long, help_heading = TLS)]
     pub(crate) tls_self_signed: bool,
 
-    /// PEM file with the certificates to trust when connecting to other nodes [default: the system's CA certificates]
+    /// PEM file with the certificates to trust when connecting to other nodes [default: the
+    /// system's CA certificates]
     #[arg(long, env = "KVSTORE_CA_FILE", value_name = "FILE", help_heading = TLS)]
     pub(super) ca_file: Option<PathBuf>,
 
     /// All three or five cluster nodes, including this one
     ///
-    /// Use comma-separated URLs or `host:port` pairs, or a JSON array of `{"url": ...}` objects. With PostgreSQL, list the other nodes that
-    /// the health response should report on.
+    /// Use comma-separated URLs or `host:port` pairs, or a JSON array of `{"url": ...}` objects.
+    /// With PostgreSQL, list the other nodes that the health response should report on.
     #[arg(long, env = "REPLICA_NODES", value_name = "NODES", help_heading = CLUSTER)]
     pub(super) replica_nodes: Option<String>,
 
@@ -164,7 +174,8 @@ pub(crate) struct Settings {
 
     /// How long a node waits for its leader before starting an election, from 100 to 60000 ms
     ///
-    /// Use the same value on all nodes: at least five times their round-trip time and twice the time of a disk sync.
+    /// Use the same value on all nodes: at least five times their round-trip time and twice the
+    /// time of a disk sync.
     #[arg(long, env = "KVSTORE_ELECTION_TIMEOUT_MS", value_name = "MS", default_value_t = kvstore_cluster::ELECTION_TIMEOUT_MS_DEFAULT)]
     #[arg(help_heading = CLUSTER)]
     pub(crate) election_timeout_ms: u64,
@@ -233,7 +244,8 @@ pub(crate) struct Settings {
 
     /// Archive continuously to `s3://BUCKET/PATH` or an existing directory
     ///
-    /// Archiving requires embedded storage. Each store needs a separate location, and all nodes of one cluster must use the same location.
+    /// Archiving requires embedded storage. Each store needs a separate location, and all nodes of
+    /// one cluster must use the same location.
     #[arg(long, env = "KVSTORE_ARCHIVE", value_name = "LOCATION", help_heading = BACKUP)]
     pub(super) archive: Option<String>,
 
@@ -241,17 +253,20 @@ pub(crate) struct Settings {
     #[arg(long, env = "KVSTORE_ARCHIVE_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_every: Option<u64>,
 
-    /// How far back you can restore from the archive, at least 1h [default: the value recorded in the archive, or 7d]
+    /// How far back you can restore from the archive, at least 1h [default: the value recorded in
+    /// the archive, or 7d]
     #[arg(long, env = "KVSTORE_ARCHIVE_KEEP", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_keep: Option<u64>,
 
-    /// How long shutdown waits for in-flight requests, and then for the last archive upload, in milliseconds
+    /// How long shutdown waits for in-flight requests, and then for the last archive upload, in
+    /// milliseconds
     #[arg(long, env = "KVSTORE_DRAIN_MS", value_name = "MS", default_value_t = limits::DRAIN_MS_MAX_DEFAULT, help_heading = GENERAL)]
     pub(crate) drain_ms: u64,
 
     /// Root token, which enables authentication and has all permissions
     ///
-    /// Clients send it as a bearer token. Prefer the environment variable, because other local users can see flags.
+    /// Clients send it as a bearer token. Prefer the environment variable, because other local
+    /// users can see flags.
     #[arg(long, env = "KVSTORE_TOKEN", hide_env_values = true, value_name = "TOKEN", help_heading = ACCESS)]
     pub(crate) token: Option<String>,
 
@@ -267,17 +282,20 @@ pub(crate) struct Settings {
 
     /// Comma-separated names to accept in the Host header
     ///
-    /// Loopback and the listen address are always accepted. A server without a token rejects other names with status 421.
+    /// Loopback and the listen address are always accepted. A server without a token rejects other
+    /// names with status 421.
     #[arg(long, env = "KVSTORE_ALLOWED_HOSTS", value_name = "NAMES", value_delimiter = ',', help_heading = ACCESS)]
     pub(crate) allowed_hosts: Vec<String>,
 
     /// Comma-separated origins whose web pages may call the API (CORS)
     ///
-    /// The scheme is optional, and `*.` matches one DNS label. A server without a token rejects writes from other origins with status 403.
+    /// The scheme is optional, and `*.` matches one DNS label. A server without a token rejects
+    /// writes from other origins with status 403.
     #[arg(long, env = "KVSTORE_CORS_ORIGINS", value_name = "ORIGINS", value_delimiter = ',', help_heading = ACCESS)]
     pub(crate) cors_origins: Vec<String>,
 
-    /// URL at which others reach this node, including the base path [default: `http://LISTEN/kv-store/v1`]
+    /// URL at which others reach this node, including the base path [default:
+    /// `http://LISTEN/kv-store/v1`]
     ///
     /// The health response reports this URL. With TLS, the default uses `https://`.
     #[arg(long, env = "KVSTORE_NODE_URL", value_name = "URL", help_heading = NETWORK)]
@@ -285,7 +303,8 @@ pub(crate) struct Settings {
 
     /// Log level: error, warn, info, debug, trace or off
     ///
-    /// You can also specify comma-separated `target=level` pairs. Unlisted targets then log at warn.
+    /// You can also specify comma-separated `target=level` pairs. Unlisted targets then log at
+    /// warn.
     #[arg(long, env = "KVSTORE_LOG", value_name = "LEVEL", default_value = "info", help_heading = GENERAL)]
     pub(crate) log: String,
 }

@@ -1,12 +1,12 @@
-//! The log filter: levels as people write them, in the form that the `EnvFilter` of `tracing` reads. That one takes a word that it does
-//! not know for the name of a module, and then logs nothing else.
+//! Validates the log filter and converts it to the syntax of the `EnvFilter` in `tracing`.
+//! `EnvFilter` would treat an unknown level as a module name and then log nothing else.
 
 use anyhow::bail;
 use tracing_subscriber::filter::LevelFilter;
 
-/// What is logged besides the targets that are named, where no level is given for the rest.
+/// The level for all other targets, if the filter only sets levels for specific targets.
 const DEFAULT_LEVEL: &str = "warn";
-/// Names of levels in syslog, Python and elsewhere, and those of `tracing`.
+/// Maps level names from syslog, Python and other systems to the names that `tracing` uses.
 const SYNONYMS: &[(&str, &str)] = &[
     ("warning", "warn"),
     ("err", "error"),
@@ -16,10 +16,10 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("information", "info"),
 ];
 
-/// Reads a filter: a level, or `target=level` pairs with commas between.
+/// Parses a filter, which is a level or a comma-separated list of `target=level` pairs.
 ///
 /// # Errors
-/// Names the part that is neither.
+/// Returns an error that names the invalid part.
 pub(super) fn parse(text: &str) -> anyhow::Result<String> {
     let text = text.trim().trim_matches(['"', '\'']);
     let mut directives = Vec::new();
@@ -30,7 +30,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<String> {
                 has_default = true;
                 Some(level)
             }
-            // The `=` in `[span{field=value}]` is not the one before a level.
+            // The `=` in `[span{field=value}]` does not introduce a level.
             (None, Some((target, name))) if !name.ends_with(']') => {
                 level(name.trim()).map(|level| format!("{}={level}", target.trim()))
             }
@@ -38,14 +38,16 @@ pub(super) fn parse(text: &str) -> anyhow::Result<String> {
         };
         let Some(directive) = directive else {
             bail!(
-                "the log level {part:?} is none; give --log (KVSTORE_LOG) error, warn, info, debug, trace or off, or target=level pairs"
+                "{part:?} is not a valid log level; set --log (KVSTORE_LOG) to error, warn, info, \
+                 debug, trace or off, or to target=level pairs"
             );
         };
         directives.push(directive);
     }
     if directives.is_empty() {
         bail!(
-            "the log level is empty; give --log (KVSTORE_LOG) error, warn, info, debug, trace or off, or leave it out"
+            "the log level is empty; set --log (KVSTORE_LOG) to error, warn, info, debug, trace \
+             or off, or omit it"
         );
     }
     if !has_default {
@@ -63,7 +65,8 @@ fn level(text: &str) -> Option<String> {
     Some(name.parse::<LevelFilter>().ok().filter(|_| !name.is_empty())?.to_string())
 }
 
-/// Whether a word without a level names a module or a span, all of which is logged then.
+/// Returns whether a directive without a level names a module or a span, which enables all levels
+/// for it.
 fn is_target(text: &str) -> bool {
     text.starts_with("kvstore") || text.contains("::") || text.ends_with(']')
 }
@@ -85,7 +88,7 @@ mod tests {
             ("kvstore_api", "warn,kvstore_api"),
             ("info,kvstore_api[request{id=7}]=debug", "info,kvstore_api[request{id=7}]=debug"),
         ] {
-            assert_eq!(parse(text).expect(text), filter, "of {text:?}");
+            assert_eq!(parse(text).expect(text), filter, "input: {text:?}");
         }
     }
 
@@ -104,7 +107,7 @@ mod tests {
             let part = text.rsplit(',').next().expect("a part");
             assert!(
                 message.contains(part) && message.contains("KVSTORE_LOG"),
-                "{text:?} said {message}"
+                "unexpected message for {text:?}: {message}"
             );
         }
         for text in ["", " ", ",", "\"\""] {

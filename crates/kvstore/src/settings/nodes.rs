@@ -1,4 +1,4 @@
-//! `REPLICA_NODES`: the other nodes, in one of the forms that people write.
+//! Parses `REPLICA_NODES`, which is a comma-separated list or a JSON array of nodes.
 
 use anyhow::{Context, ensure};
 use kvstore_client::{Client, ClientError, ClientOptions};
@@ -9,13 +9,14 @@ use super::{Settings, Storage};
 use crate::limits::OTHER_NODES_MAX;
 
 const VARIABLE: &str = "REPLICA_NODES";
-/// With one more node, no more of them may fail.
+/// The supported cluster sizes. An even number of nodes would not tolerate any additional failure.
 const CLUSTER_SIZES: [usize; 2] = [3, 5];
 
-/// The handshake gives any caller a keyed hash, against which a short secret can be guessed offline.
+/// The minimum length of the cluster secret. The handshake reveals a keyed hash to any caller, so a
+/// short secret could be brute-forced offline.
 const SECRET_BYTES_MIN: usize = 16;
 
-/// An element of the JSON form.
+/// An element of the JSON array.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NodeEntry {
@@ -23,10 +24,11 @@ struct NodeEntry {
 }
 
 impl Settings {
-    /// Clients of the other nodes, each once and without this one, in the order of the setting.
+    /// Returns a client for each other node in a PostgreSQL deployment, in the configured order and
+    /// without duplicates. The list is empty for embedded storage.
     ///
     /// # Errors
-    /// The setting can't be used, or the storage is embedded.
+    /// Returns an error if the setting is invalid or lists too many nodes.
     pub(crate) fn other_nodes(&self) -> anyhow::Result<Vec<Client>> {
         match self.storage {
             Storage::Embedded => return Ok(Vec::new()),
@@ -36,16 +38,17 @@ impl Settings {
         let nodes = self.configured_nodes(own.as_ref())?;
         ensure!(
             nodes.len() <= OTHER_NODES_MAX,
-            "{VARIABLE} names {} other nodes; give at most {OTHER_NODES_MAX}",
+            "{VARIABLE} lists {} other nodes; it must list at most {OTHER_NODES_MAX}",
             nodes.len()
         );
         Ok(nodes)
     }
 
-    /// The URLs of all nodes of the cluster that this one is to be a part of, if it is.
+    /// Returns the URLs of all cluster nodes, or `None` if this node is not configured for a
+    /// cluster.
     ///
     /// # Errors
-    /// The setting can't be used, or does not name three or five nodes.
+    /// Returns an error if the setting is invalid or does not list three or five nodes.
     pub(crate) fn cluster(&self) -> anyhow::Result<Option<Vec<String>>> {
         match self.storage {
             Storage::Embedded => {}
@@ -67,40 +70,45 @@ impl Settings {
         nodes.sort();
         ensure!(
             CLUSTER_SIZES.contains(&nodes.len()),
-            "{VARIABLE} names {}; a cluster has three or five nodes, each of which is given all of them",
+            "{VARIABLE} lists {}; a cluster must have three or five nodes, and every node must \
+             list all of them",
             if nodes.len() == 1 { "one node".to_owned() } else { format!("{} nodes", nodes.len()) }
         );
         let is_non_loopback = !self.listen.ip().is_loopback();
         ensure!(
             !is_non_loopback || self.cluster_secret.is_some(),
-            "other machines can reach this address: give all nodes of the cluster one KVSTORE_CLUSTER_SECRET"
+            "the listen address is reachable from other machines; set the same \
+             KVSTORE_CLUSTER_SECRET on all cluster nodes"
         );
         Ok(Some(nodes))
     }
 
-    /// What is wrong with the cluster's secret, where other machines can reach this node.
+    /// Returns a message if the cluster secret is too short and this node listens on a non-loopback
+    /// address.
     pub(crate) fn weak_secret(&self) -> Option<String> {
         self.cluster_secret
             .as_ref()
             .filter(|secret| secret.len() < SECRET_BYTES_MIN && !self.listen.ip().is_loopback())?;
         Some(format!(
-            "KVSTORE_CLUSTER_SECRET has fewer than {SECRET_BYTES_MIN} bytes, and could be guessed; make one with `openssl rand -hex 16`"
+            "KVSTORE_CLUSTER_SECRET has fewer than {SECRET_BYTES_MIN} bytes and could be guessed; \
+             generate one with `openssl rand -hex 16`"
         ))
     }
 
-    /// How other nodes are spoken to.
+    /// Returns the client options for connecting to other nodes.
     pub(crate) fn client_options(&self) -> ClientOptions {
         ClientOptions { ca_file: self.ca_file.clone(), ..ClientOptions::default() }
     }
 
-    /// A client of another node. Without a scheme it is spoken to as this one is.
+    /// Creates a client for another node. A URL without a scheme uses this node's scheme.
     fn client(&self, url: &str) -> Result<Client, ClientError> {
         let url =
             if url.contains("://") { url.to_owned() } else { format!("{}://{url}", self.scheme()) };
         Client::with_options(&url, &self.client_options())
     }
 
-    /// The nodes of the setting, each once, in its order.
+    /// Returns a client for each configured node except `excluded`, in order and without
+    /// duplicates.
     fn configured_nodes(&self, excluded: Option<&Client>) -> anyhow::Result<Vec<Client>> {
         let Some(text) =
             self.replica_nodes.as_deref().map(str::trim).filter(|text| !text.is_empty())
@@ -109,7 +117,7 @@ impl Settings {
         };
         let mut nodes: Vec<Client> = Vec::new();
         for url in urls(text)? {
-            let node = self.client(&url).with_context(|| format!("{VARIABLE} can't be used"))?;
+            let node = self.client(&url).with_context(|| format!("{VARIABLE} is invalid"))?;
             if excluded.into_iter().chain(&nodes).all(|known| known.url() != node.url()) {
                 nodes.push(node);
             }
@@ -120,8 +128,12 @@ impl Settings {
 
 fn urls(text: &str) -> anyhow::Result<Vec<String>> {
     if text.starts_with('[') && text.ends_with(']') {
-        let elements: Vec<NodeEntry> = serde_json::from_str(text)
-            .with_context(|| format!("{VARIABLE} is not a JSON array of {{\"url\": ...}}, or host:port with commas between"))?;
+        let elements: Vec<NodeEntry> = serde_json::from_str(text).with_context(|| {
+            format!(
+                "{VARIABLE} must be a JSON array of {{\"url\": ...}} objects or a comma-separated \
+                 list of host:port addresses"
+            )
+        })?;
         return Ok(elements.into_iter().map(|element| element.url).collect());
     }
     Ok(text.split(',').map(str::trim).filter(|url| !url.is_empty()).map(str::to_owned).collect())
@@ -153,13 +165,13 @@ mod tests {
             assert_eq!(
                 parsed(text, Some("http://n1:8000/kv-store/v1")).expect("nodes"),
                 expected,
-                "of {text}"
+                "input: {text}"
             );
         }
         assert_eq!(
             parsed("[::1]:8000", None).expect("nodes"),
             ["http://[::1]:8000"],
-            "brackets of an address are no JSON"
+            "an IPv6 address in brackets must not be parsed as JSON"
         );
         assert!(parsed(" ", None).expect("none").is_empty());
     }
@@ -203,7 +215,7 @@ mod tests {
             ["ftp://n2", "n2:99999", "n2/?x=1", "[\"n2\"]", "[{\"url\": \"n2\", \"port\": 1}]"]
         {
             let message = format!("{:#}", parsed(text, None).expect_err(text));
-            assert!(message.starts_with(VARIABLE), "{text} said {message}");
+            assert!(message.starts_with(VARIABLE), "unexpected message for {text}: {message}");
         }
         let many =
             (0..=OTHER_NODES_MAX).map(|node| format!("n{node}")).collect::<Vec<_>>().join(",");

@@ -1,5 +1,5 @@
-//! Where each setting in force came from. It goes through the same layers as
-//! `SettingsArgs::resolve`, from the heaviest down.
+//! Determines the source of each effective setting. It checks the same layers as
+//! `SettingsArgs::resolve`, in order of precedence.
 
 use std::{fmt, path::PathBuf};
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{Settings, SettingsArgs, file};
 
-/// What stands for a secret that is set.
+/// The placeholder that is shown instead of a secret.
 const HIDDEN: &str = "(hidden)";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(crate) enum Origin {
 }
 
 impl Origin {
-    /// Its kind, and what is named.
+    /// Returns the kind of source and the name of the flag, variable or file.
     pub(crate) fn parts(&self) -> (&'static str, Option<String>) {
         match self {
             Self::Flag(name) => ("flag", Some(name.clone())),
@@ -40,7 +40,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A setting with its value, if it has one, and its origin.
+/// A setting with its effective value, if any, and the source of that value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EffectiveSetting {
     pub(crate) name: String,
@@ -48,10 +48,11 @@ pub(crate) struct EffectiveSetting {
     pub(crate) origin: Origin,
 }
 
-/// All settings, in the order of the flags.
+/// Returns all settings in the order of the flags, with secrets hidden.
 ///
 /// # Errors
-/// The settings have a form that can't be shown, which is a mistake in this program.
+/// Returns an error if the settings cannot be serialized, which is a bug, or if the settings file
+/// can no longer be read.
 pub(crate) fn explain(
     args: &SettingsArgs,
     settings: &Settings,
@@ -93,7 +94,7 @@ pub(crate) fn explain(
     Ok(explained.collect())
 }
 
-/// A URL whose password can't be read.
+/// Hides the password in a URL.
 fn without_password(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return HIDDEN.to_owned() };
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
@@ -108,7 +109,7 @@ fn without_password(url: &str) -> String {
     }
 }
 
-/// A value as it would be given.
+/// Formats a value as it would be written on the command line.
 fn display_value(value: &Value) -> Option<String> {
     match value {
         Value::Null => None,
@@ -134,7 +135,7 @@ mod tests {
             ("redis://:se/cret@host", "(hidden)"),
             ("secret", "(hidden)"),
         ] {
-            assert_eq!(without_password(url), expected, "of {url}");
+            assert_eq!(without_password(url), expected, "input: {url}");
         }
     }
 }

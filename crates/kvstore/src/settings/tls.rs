@@ -1,4 +1,4 @@
-//! The settings of TLS that belong together.
+//! Validates that the TLS settings are consistent with each other.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use anyhow::{bail, ensure};
 use super::Settings;
 
 impl Settings {
-    /// The files with the certificate and its key, where they were given.
+    /// Returns the paths of the certificate and its private key, if both are set.
     pub(crate) fn certificate(&self) -> Option<(&Path, &Path)> {
         Some((self.tls_cert.as_deref()?, self.tls_key.as_deref()?))
     }
@@ -19,12 +19,14 @@ impl Settings {
     pub(super) fn check_tls(&self) -> anyhow::Result<()> {
         match (&self.tls_cert, &self.tls_key) {
             (Some(certificate), None) => bail!(
-                "the certificate {} is given without its key; give the file with the key as --tls-key (KVSTORE_TLS_KEY)",
+                "the certificate {} is set without a private key; specify the key file with \
+                 --tls-key (KVSTORE_TLS_KEY)",
                 certificate.display()
             ),
             (None, Some(key)) => {
                 bail!(
-                    "the key {} is given without its certificate; give the file with it as --tls-cert (KVSTORE_TLS_CERT)",
+                    "the private key {} is set without a certificate; specify the certificate \
+                     file with --tls-cert (KVSTORE_TLS_CERT)",
                     key.display()
                 )
             }
@@ -33,7 +35,7 @@ impl Settings {
         let has_both = self.tls_self_signed && self.tls_cert.is_some();
         ensure!(
             !has_both,
-            "--tls-self-signed makes a certificate, and --tls-cert gives one; leave one of them out"
+            "--tls-self-signed and --tls-cert cannot be used together; omit one of them"
         );
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The server's token: given by itself, or in a file.
+//! Reads and validates the root token, which is set directly or read from a file.
 
 use std::path::Path;
 
@@ -6,29 +6,33 @@ use anyhow::{Context, ensure};
 
 use super::Settings;
 
-/// What a token may consist of.
+/// Checks that a token is not empty and contains only visible ASCII characters.
 fn check(token: &str) -> anyhow::Result<()> {
     ensure!(
         !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()),
-        "the token (KVSTORE_TOKEN) must be visible ASCII characters without spaces, and at least one"
+        "the token (KVSTORE_TOKEN) must consist of one or more visible ASCII characters, without \
+         spaces"
     );
     Ok(())
 }
 
-/// The token that a file holds, without the end of its line.
+/// Reads a token from a file, ignoring surrounding whitespace.
 pub(crate) fn from_file(path: &Path) -> anyhow::Result<String> {
     let text = std::fs::read_to_string(path)
-        .with_context(|| format!("the token can't be read from {}", path.display()))?;
+        .with_context(|| format!("cannot read the token from {}", path.display()))?;
     let token = text.trim().to_owned();
-    check(&token).with_context(|| format!("{} holds no token", path.display()))?;
+    check(&token).with_context(|| format!("{} does not contain a valid token", path.display()))?;
     Ok(token)
 }
 
 impl Settings {
-    /// Takes the token from its file, where one is named.
+    /// Loads the token from `--token-file`, if that is set.
     pub(super) fn read_token_file(&mut self) -> anyhow::Result<()> {
         if let Some(path) = &self.token_file {
-            ensure!(self.token.is_none(), "give KVSTORE_TOKEN or KVSTORE_TOKEN_FILE, not both");
+            ensure!(
+                self.token.is_none(),
+                "set either KVSTORE_TOKEN or KVSTORE_TOKEN_FILE, not both"
+            );
             self.token = Some(from_file(path)?);
         }
         Ok(())

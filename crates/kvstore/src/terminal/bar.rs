@@ -1,14 +1,16 @@
-//! Progress bars on stderr, laid out by indicatif, and hidden where stderr is no terminal.
+//! Creates `indicatif` progress bars on stderr. They are hidden if stderr is not a terminal.
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// A template ends with a space: a line that fills the last column makes some terminals begin another.
+/// Parses a bar template. Templates end with a space, because some terminals wrap a line that fills
+/// the last column.
 pub(super) fn style(template: &str) -> ProgressStyle {
-    // The templates are constants: should one not parse, the plain bar is shown.
+    // The templates are constants, so this should not fail. If it does, fall back to the default
+    // bar.
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }
 
-/// A bar of records that are `doing` something.
+/// Creates a bar that counts records, with a label such as "loading".
 pub(crate) fn counted(total: u64, label: &'static str) -> ProgressBar {
     ProgressBar::new(total)
         .with_style(style("{msg}  {wide_bar} {percent:>3} %  {human_pos}/{human_len} records "))

@@ -1,4 +1,5 @@
-//! What is shown: output in each of its forms, escaped for a terminal, and progress.
+//! Terminal output: output formats, escaping of untrusted text, confirmation prompts and progress
+//! reporting.
 
 pub(crate) mod bar;
 pub(crate) mod confirm;

@@ -1,4 +1,4 @@
-//! Output formats: tables on a terminal, plain lines in a pipe, JSON on request.
+//! Output helpers. Commands print tables on a terminal, plain lines in a pipe, and JSON on request.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -12,10 +12,10 @@ pub(crate) use kvstore_transfer::{counted, entries, shorten};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 
-/// Columns that a table takes at least: a terminal that does not know its width says 0.
+/// The minimum table width, because a terminal that does not know its width reports 0.
 const TABLE_COLUMNS_MIN: u16 = 80;
 
-/// How often it is looked whether stdout is read still.
+/// How often to check whether stdout has been closed.
 const CLOSED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The output format of `list`.
@@ -55,7 +55,7 @@ pub(crate) fn to_terminal() -> bool {
     io::stdout().is_terminal()
 }
 
-/// A table as wide as the terminal at most, with a rule below its header alone.
+/// Creates a table that fits the terminal width and has only one rule, below the header.
 pub(crate) fn table(header: &[&str]) -> Table {
     const STYLE: TableStyle =
         TableStyle::new().header_separator(LineStyle::none().fill('─').junction('─'));
@@ -70,7 +70,7 @@ pub(crate) fn table(header: &[&str]) -> Table {
     table
 }
 
-/// Waits until nobody reads stdout any more. Of a pipe that can be found out without writing.
+/// Waits until the reader closes stdout. For a pipe, this can be detected without writing to it.
 pub(crate) async fn closed() -> io::Error {
     loop {
         let stdout = io::stdout();
@@ -84,19 +84,19 @@ pub(crate) async fn closed() -> io::Error {
     }
 }
 
-/// Writes to stdout to the last byte.
+/// Writes all bytes to stdout and flushes it.
 pub(crate) fn print(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(bytes)?;
     out.flush()
 }
 
-/// A JSON document on stdout, laid out for a person to read.
+/// Prints a pretty-printed JSON document to stdout.
 pub(crate) fn print_document(document: &impl Serialize) -> anyhow::Result<()> {
     print_json(serde_json::to_string_pretty(document)?)
 }
 
-/// A JSON document on stdout, in one line.
+/// Prints a JSON document to stdout on a single line.
 pub(crate) fn print_line(document: &impl Serialize) -> anyhow::Result<()> {
     print_json(serde_json::to_string(document)?)
 }

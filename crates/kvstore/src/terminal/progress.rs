@@ -1,4 +1,5 @@
-//! Progress of a long command, on stderr: a bar for a person, a line of JSON a second for a program, and otherwise nothing.
+//! Reports the progress of a long-running command on stderr, as a progress bar on a terminal or as
+//! one JSON line per second.
 
 use std::{
     io::{self, Write},
@@ -14,9 +15,9 @@ use serde::Serialize;
 
 use super::bar;
 
-/// Between two lines for a program.
+/// The interval between JSON progress lines.
 const JSON_LINE_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two frames for a person.
+/// The minimum interval between redraws of the progress bar.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How a command reports its progress.
@@ -35,13 +36,14 @@ pub(crate) struct Progress {
     items: ProgressUnit,
     total: ProgressTotal,
     started: Instant,
-    /// What was there when it started: a transfer that is resumed does not begin at nothing, but its rate does.
+    /// The amount that was already complete at the start. A resumed transfer excludes it from the
+    /// rate.
     initial: ProgressAmount,
     last_line: Instant,
     last_frame: Option<Instant>,
 }
 
-/// A line for a program. What it does not count it does not name.
+/// A JSON progress line. Fields that do not apply are omitted.
 #[derive(Serialize)]
 struct ProgressLine<'a> {
     event: &'a str,
@@ -92,18 +94,19 @@ impl Progress {
         }
     }
 
-    /// How much there is was found out, or turned out to be something else.
+    /// Sets or corrects the total amount of work.
     pub(crate) fn set_total(&mut self, total: ProgressTotal) {
         self.total = total;
     }
 
-    /// What came before is done, and something else begins.
+    /// Starts a new phase and resets the rate.
     pub(crate) fn begin_phase(&mut self, items: ProgressUnit, total: ProgressTotal) {
         (self.items, self.total) = (items, total);
         (self.started, self.initial) = (Instant::now(), ProgressAmount::default());
     }
 
-    /// Takes note of what was moved. To be called at least once a second, and as often as one likes.
+    /// Records the current progress. Call this at least once a second. More frequent calls are
+    /// throttled.
     pub(crate) fn update(&mut self, amount: ProgressAmount) {
         if !self.printer.bar.is_hidden()
             && self.last_frame.is_none_or(|last| last.elapsed() >= REDRAW_INTERVAL)
@@ -117,7 +120,8 @@ impl Progress {
         }
     }
 
-    /// What matters most comes first: a narrow terminal cuts the message off.
+    /// Draws the bar. The most important information comes first, because a narrow terminal
+    /// truncates the message.
     fn draw(&self, amount: ProgressAmount) {
         let (elapsed, done) = (self.started.elapsed(), self.total.completed_and_total(amount));
         let mut parts = vec![match self.seconds_left(amount, elapsed) {
@@ -154,19 +158,19 @@ impl Progress {
         bar.set_message(parts.join("  "));
     }
 
-    /// Items and bytes per second.
+    /// Returns the rates in items per second and bytes per second.
     fn rates(&self, amount: ProgressAmount, elapsed: Duration) -> (u64, u64) {
         let rate = |now: u64, initial| per_second(now.saturating_sub(initial), elapsed);
         (rate(amount.entries, self.initial.entries), rate(amount.bytes, self.initial.bytes))
     }
 
-    /// The end, well or not.
+    /// Ends the progress display, whether or not the work succeeded.
     pub(crate) fn end(&mut self, amount: ProgressAmount) {
         self.printer.bar.finish_and_clear();
         self.print_json_line("end", amount);
     }
 
-    /// For messages beside the progress.
+    /// Returns a handle for printing messages while the progress is displayed.
     pub(crate) fn printer(&self) -> StatusPrinter {
         self.printer.clone()
     }
@@ -207,7 +211,8 @@ impl Progress {
         });
     }
 
-    /// At the rate so far; nothing where no total is known, or nothing was moved yet.
+    /// Estimates the remaining time from the average rate. Returns `None` if the total is unknown
+    /// or there is no progress yet.
     fn seconds_left(&self, amount: ProgressAmount, elapsed: Duration) -> Option<u64> {
         let (done, total_count) = self.total.completed_and_total(amount)?;
         let initial = match self.total {
@@ -224,7 +229,7 @@ fn per_second(amount: u64, elapsed: Duration) -> u64 {
     (amount as f64 / elapsed.as_secs_f64().max(0.001)) as u64
 }
 
-/// Says things on stderr without breaking the bar, and as JSON to a program.
+/// Prints messages to stderr without disturbing the progress bar, or as JSON lines in JSON mode.
 #[derive(Clone)]
 pub(crate) struct StatusPrinter {
     mode: ProgressMode,
@@ -242,12 +247,12 @@ impl StatusPrinter {
         if self.mode == ProgressMode::Json {
             self.json(&MessageLine { event: "message", text });
         } else {
-            // Nothing is left to do if stderr is closed.
+            // Ignore a write error, because there is nowhere to report it.
             self.bar.suspend(|| drop(writeln!(io::stderr(), "{}", escape_for_terminal(text))));
         }
     }
 
-    /// Does something on the terminal while the bar is away.
+    /// Hides the progress bar while `action` writes to the terminal.
     pub(crate) fn suspend<T>(&self, action: impl FnOnce() -> T) -> T {
         self.bar.suspend(action)
     }

@@ -1,4 +1,5 @@
-//! The binary as a user meets it, and the rules of the tree that no compiler checks.
+//! End-to-end tests of the `kvstore` binary, and checks of repository conventions that the compiler
+//! does not enforce.
 
 mod archive;
 mod backup;

@@ -1,6 +1,6 @@
-//! A listener whose protocol is not HTTP: it answers each line with the same line.
+//! Tests the listener with a simple protocol that echoes each line.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail loudly, in its helpers too")]
+#![expect(clippy::unwrap_used, reason = "tests and their helpers may panic")]
 
 mod tls;
 
@@ -18,11 +18,12 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// No step of a test may take longer.
+/// The timeout for each step of a test.
 const DEADLINE: Duration = Duration::from_secs(20);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// Two lines have a meaning: `wait` is answered once the server stops, and `hang` never.
+/// An echo protocol with two special lines. `wait` gets its response when the server shuts down,
+/// and `hang` never gets one.
 struct EchoProtocol {
     started: Arc<Semaphore>,
     shutting_down: CancellationToken,
@@ -105,7 +106,7 @@ impl Server {
         Self { address, started, shutdown, task }
     }
 
-    /// Sends a line on a connection of its own, and waits until the server has it.
+    /// Sends a line on a new connection and waits until the server has received it.
     async fn send(&self, line: &str) -> TcpStream {
         let mut stream = with_deadline(TcpStream::connect(self.address)).await.unwrap();
         stream.write_all(line.as_bytes()).await.unwrap();
@@ -113,7 +114,7 @@ impl Server {
         stream
     }
 
-    /// The same, with the answer.
+    /// Sends a line on a new connection and asserts that the response is `expected`.
     async fn round_trip(&self, line: &str, expected: &str) -> TcpStream {
         let mut stream = self.send(line).await;
         let mut read = vec![0; expected.len()];
@@ -122,7 +123,7 @@ impl Server {
         stream
     }
 
-    /// Stops the server. Returns how many connections it cut.
+    /// Shuts down the server and returns the number of connections that it closed forcibly.
     async fn stop(self) -> usize {
         self.shutdown.cancel();
         with_deadline(self.task).await.unwrap()
@@ -130,10 +131,10 @@ impl Server {
 }
 
 async fn with_deadline<F: Future>(step: F) -> F::Output {
-    tokio::time::timeout(DEADLINE, step).await.expect("a step that takes less time")
+    tokio::time::timeout(DEADLINE, step).await.expect("the step finishes before the deadline")
 }
 
-/// What comes until the server closes the connection.
+/// Reads until the server closes the connection.
 async fn read_until_closed(mut stream: TcpStream) -> String {
     let mut text = String::new();
     with_deadline(stream.read_to_string(&mut text)).await.unwrap();
@@ -146,8 +147,8 @@ async fn idle_connection_is_evicted_and_drain_finishes_active_requests() {
     let waiting = server.send("wait\n").await;
     let idle = server.round_trip("a\n", "All a\n").await;
     let next = server.round_trip("b\n", "All b\n").await;
-    assert_eq!(read_until_closed(idle).await, "", "it lost its place");
-    assert_eq!(server.stop().await, 0, "no connection was cut");
+    assert_eq!(read_until_closed(idle).await, "", "the idle connection was evicted");
+    assert_eq!(server.stop().await, 0, "no connection was closed forcibly");
     assert_eq!(read_until_closed(next).await, "");
     assert_eq!(read_until_closed(waiting).await, "All wait\n");
 }
@@ -161,7 +162,7 @@ async fn two_listeners_share_one_limit() {
     assert_eq!(
         read_until_closed(idle).await,
         "",
-        "it lost its place to a connection of the other listener"
+        "the idle connection was evicted by a connection to the other listener"
     );
     first.round_trip("b\n", "Probes b\n").await;
     assert_eq!((first.stop().await, second.stop().await), (0, 0));
@@ -173,7 +174,7 @@ async fn client_without_a_slot_gets_the_overload_response() {
     let mut busy = vec![server.send("hang\n").await];
     let probe = server.round_trip("a\n", "Probes a\n").await;
     let rejected = loop {
-        // Probes have places of their own, which are used up too.
+        // Probes have separate slots, so use those up too.
         let mut stream = with_deadline(TcpStream::connect(server.address)).await.unwrap();
         stream.write_all(b"hang\n").await.unwrap();
         let mut first = [0];
@@ -186,9 +187,9 @@ async fn client_without_a_slot_gets_the_overload_response() {
             }
         }
         busy.push(stream);
-        assert!(busy.len() < 1_000, "there is no limit");
+        assert!(busy.len() < 1_000, "the connection limit is not enforced");
     };
     assert_eq!(read_until_closed(rejected).await, "ull\n");
-    assert_eq!(read_until_closed(probe).await, "", "it was idle");
-    assert_eq!(server.stop().await, busy.len(), "all that hang were cut");
+    assert_eq!(read_until_closed(probe).await, "", "the idle probe connection was evicted");
+    assert_eq!(server.stop().await, busy.len(), "all hanging connections were closed forcibly");
 }

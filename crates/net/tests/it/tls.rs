@@ -1,4 +1,4 @@
-//! The same listener over TLS.
+//! Tests the listener with TLS enabled.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use tokio_rustls::{
 
 use crate::{HOUR, Server, read_until_closed, with_deadline};
 
-/// How both ends speak.
+/// Returns matching TLS settings for the server and the client.
 fn tls_pair(handshake_timeout: Duration) -> (Tls, TlsConnector) {
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["localhost".to_owned()]).unwrap();
@@ -73,16 +73,16 @@ async fn stalled_handshake_blocks_neither_other_clients_nor_shutdown() {
     silent.write_all(&[0x16, 3, 1]).await.unwrap();
     let mut next = connect(&connector, server.address).await;
     assert_response(&mut next, "a\n", "All a\n").await;
-    assert_eq!(read_until_closed(silent).await, "", "it lost its place");
+    assert_eq!(read_until_closed(silent).await, "", "the stalled handshake was evicted");
     let _silent = with_deadline(TcpStream::connect(server.address)).await.unwrap();
-    assert_eq!(server.stop().await, 0, "a stop does not wait for it");
+    assert_eq!(server.stop().await, 0, "shutdown does not wait for a handshake");
 
     let (tls, _) = tls_pair(Duration::from_millis(20));
     let server = Server::start_with(1, HOUR, Some(tls)).await;
     assert_eq!(
         read_until_closed(with_deadline(TcpStream::connect(server.address)).await.unwrap()).await,
         "",
-        "its time was over"
+        "the handshake timed out"
     );
     server.stop().await;
 }

@@ -1,4 +1,4 @@
-//! The blocking file operations of a directory of objects, and the sentences for their errors.
+//! The blocking file operations of the directory object store, and their error messages.
 
 use std::{
     fs::{self, DirBuilder, File, Metadata},
@@ -17,22 +17,23 @@ use crate::{
     location::LocationError,
 };
 
-/// The folder of unfinished uploads. Like every name that begins with a dot, it is not listed.
+/// The directory for unfinished uploads. Listings omit it, like every name that starts with a dot.
 const STAGING: &str = ".uploads";
-/// An upload that has not grown for so long was cut off.
+/// An upload that has not grown for this long is considered abandoned.
 const STAGED_AGE_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]
 pub(super) struct ObjectFiles {
     root: PathBuf,
-    /// Whether it has had anything in it. An empty directory in its place is then a mount point.
+    /// Whether the root has ever contained anything. If so, an empty root means that its volume is
+    /// not mounted.
     was_used: AtomicBool,
 }
 
 impl ObjectFiles {
     pub(super) fn open(root: &FilePath) -> Result<Self, LocationError> {
         let root = std::path::absolute(root).map_err(|error| {
-            LocationError::new(format!("can't find {}: {error}", root.display()))
+            LocationError::new(format!("cannot resolve {}: {error}", root.display()))
         })?;
         Ok(Self { root, was_used: false.into() })
     }
@@ -41,13 +42,13 @@ impl ObjectFiles {
         &self.root
     }
 
-    /// A new file without an object's name, which its owner alone can read.
+    /// Creates a temporary file that only its owner can read.
     pub(super) fn stage(&self) -> Result<(File, TempPath)> {
         if self.was_used.load(Ordering::Relaxed)
             && fs::read_dir(&self.root).is_ok_and(|mut entries| entries.next().is_none())
         {
             let message = format!(
-                "{} is empty, though this store's archive was begun there; mount it",
+                "{} is empty, although this store has archived to it before; mount the volume",
                 self.root.display()
             );
             return Err(StorageFailure::unreachable(message).into());
@@ -56,7 +57,7 @@ impl ObjectFiles {
         let staged = create_dir_if_missing(&dir).and_then(|()| NamedTempFile::new_in(&dir));
         let (file, path) = staged.map_err(|error| self.failure("write to", &error))?.into_parts();
         self.was_used.store(true, Ordering::Relaxed);
-        // The next upload tries again.
+        // If this cleanup fails, the next upload retries it.
         let _ = remove_abandoned(&dir, &file);
         Ok((file, path))
     }
@@ -69,13 +70,13 @@ impl ObjectFiles {
         Ok(())
     }
 
-    /// Gives a staged file its name. It then outlasts a power cut.
+    /// Durably renames a staged file to its object name.
     pub(super) fn publish(&self, file: &File, staged: TempPath, location: &Path) -> Result<()> {
         let path = self.path(location);
         let dirs: Vec<_> = path.ancestors().skip(1).take(location.parts_count()).collect();
         let publish = || {
             file.sync_all()?;
-            // All but the root, which may have been unmounted.
+            // Create every parent directory except the root, which may have been unmounted.
             dirs.iter().rev().skip(1).try_for_each(|dir| create_dir_if_missing(dir))?;
             staged.persist(&path)?;
             dirs.iter().try_for_each(|dir| File::open(dir)?.sync_all())
@@ -85,7 +86,7 @@ impl ObjectFiles {
 
     pub(super) fn open_object(&self, location: Path) -> Result<(File, ObjectMeta)> {
         let path = self.path(&location);
-        // Asked first, since opening a pipe would wait.
+        // Check the file type first, because opening a named pipe would block.
         let file = fs::metadata(&path).and_then(|metadata| {
             if metadata.is_file() { File::open(&path) } else { Err(ErrorKind::NotFound.into()) }
         });
@@ -100,18 +101,21 @@ impl ObjectFiles {
         }
     }
 
-    /// An object that is not there counts as deleted, as in S3. Deletions reach the disk in their order.
+    /// Deletes an object. As in S3, deleting a missing object succeeds. Each deletion is synced, so
+    /// deletions become durable in order.
     pub(super) fn delete(&self, location: &Path) -> Result<()> {
         let path = self.path(location);
         match fs::remove_file(&path)
             .and_then(|()| File::open(path.parent().unwrap_or(&self.root))?.sync_all())
         {
-            Err(error) if !self.is_missing_object(&error) => Err(self.failure("delete in", &error)),
+            Err(error) if !self.is_missing_object(&error) => {
+                Err(self.failure("delete from", &error))
+            }
             _ => Ok(()),
         }
     }
 
-    /// The objects under a prefix whose names sort after `offset`, in the order of their names.
+    /// Returns the objects under `prefix` whose names sort after `offset`, sorted by name.
     pub(super) fn list(&self, prefix: &Path, offset: &Path) -> Result<Vec<ObjectMeta>> {
         let (mut objects, mut dirs) = (Vec::new(), vec![prefix.clone()]);
         while let Some(dir) = dirs.pop() {
@@ -123,7 +127,7 @@ impl ObjectFiles {
         Ok(objects)
     }
 
-    /// The objects directly under a prefix, and the folders there that hold any.
+    /// Returns the objects directly under `prefix` and the subdirectories that contain any objects.
     pub(super) fn list_level(&self, prefix: &Path) -> Result<ListResult> {
         let mut level = self.read_directory(prefix, &Path::default())?;
         for dir in std::mem::take(&mut level.common_prefixes) {
@@ -141,16 +145,18 @@ impl ObjectFiles {
         let (kind, message) = match error.kind() {
             ErrorKind::NotFound | ErrorKind::NotADirectory if !self.root.is_dir() => (
                 StorageErrorKind::Misconfigured,
-                format!("there is no directory {root}; make or mount it, or correct its name"),
+                format!(
+                    "the directory {root} does not exist; create or mount it, or correct its name"
+                ),
             ),
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => (
                 StorageErrorKind::Unreachable,
-                format!("{root} is full; make room there, or shorten --archive-keep"),
+                format!("{root} is full; free some space there, or shorten --archive-keep"),
             ),
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-                (StorageErrorKind::Misconfigured, format!("can't {action} {root}: {error}"))
+                (StorageErrorKind::Misconfigured, format!("cannot {action} {root}: {error}"))
             }
-            _ => (StorageErrorKind::Unreachable, format!("can't {action} {root}: {error}")),
+            _ => (StorageErrorKind::Unreachable, format!("cannot {action} {root}: {error}")),
         };
         StorageFailure { kind, message }.into()
     }
@@ -205,7 +211,7 @@ fn add_to_listing(
     if location <= *offset && entry.file_type()?.is_file() {
         return Ok(());
     }
-    // Links are followed: a folder may have been moved to another disk.
+    // Follow symbolic links, because a subdirectory may have been moved to another disk.
     match fs::metadata(entry.path()) {
         Ok(metadata) if metadata.is_dir() => level.common_prefixes.push(location),
         Ok(metadata) if metadata.is_file() && location > *offset => {
@@ -234,7 +240,8 @@ fn create_dir_if_missing(path: &FilePath) -> io::Result<()> {
     }
 }
 
-/// Ages are measured against a new file, so by the clock of a share's server.
+/// Deletes abandoned uploads. Their age is measured against a newly created file, so that a network
+/// share's own clock is used.
 fn remove_abandoned(dir: &FilePath, new: &File) -> io::Result<()> {
     let now = new.metadata()?.modified()?;
     for entry in fs::read_dir(dir)? {

@@ -1,7 +1,9 @@
-//! A directory as an [`ObjectStore`], for an archive on another disk or a network share. An object is a file, synced before it has its name.
+//! An [`ObjectStore`] backed by a directory, for an archive on another disk or a network share.
+//! Each object is a file that is synced before it is renamed into place.
 //!
-//! `object_store`'s own `LocalFileSystem` does not fit: it creates a root that has gone, lists such a root as empty, fails at a disk's
-//! `lost+found`, and never removes the files of uploads that a kill cut off.
+//! `object_store`'s `LocalFileSystem` is unsuitable. It recreates a missing root directory, lists a
+//! missing root as empty, fails on `lost+found`, and never deletes the files of uploads that were
+//! interrupted by a kill.
 
 mod files;
 
@@ -150,13 +152,13 @@ impl ObjectStore for DirectoryStore {
     }
 }
 
-/// An upload in parts. Its file is removed unless it is completed.
+/// A multipart upload. Its staging file is deleted unless the upload completes.
 #[derive(Debug)]
 struct DirectoryUpload {
     directory: DirectoryStore,
     location: Path,
     file: Arc<File>,
-    /// None once it is completed or aborted.
+    /// `None` once the upload has been completed or aborted.
     staged: Option<TempPath>,
     length: u64,
 }
@@ -170,10 +172,9 @@ impl MultipartUpload for DirectoryUpload {
     }
 
     async fn complete(&mut self) -> Result<PutResult> {
-        let staged = self
-            .staged
-            .take()
-            .ok_or_else(|| self.directory.unsupported("completing an upload that has ended"))?;
+        let staged = self.staged.take().ok_or_else(|| {
+            self.directory.unsupported("completing an upload that was already completed or aborted")
+        })?;
         let (file, location) = (Arc::clone(&self.file), self.location.clone());
         self.directory
             .clone()

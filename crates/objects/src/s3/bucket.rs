@@ -1,4 +1,4 @@
-//! The store that callers get: `object_store`'s S3 client, with each error reduced to the sentence within it.
+//! Wraps `object_store`'s S3 client and reduces each error to its message for the operator.
 
 use std::{fmt, sync::Arc};
 
@@ -32,7 +32,7 @@ impl fmt::Display for BucketStore {
     }
 }
 
-/// The client's own shows credentials.
+/// The `Debug` output of the wrapped client would reveal credentials.
 impl fmt::Debug for BucketStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Bucket({self})")
@@ -138,13 +138,14 @@ impl MultipartUpload for BucketUpload {
     }
 }
 
-/// An error without a sentence is about a successful answer that could not be used.
+/// Extracts the operator message from an error. An error without one comes from a successful
+/// response that could not be parsed.
 fn explain(archive_location: &Arc<ArchiveLocation>) -> impl Fn(Error) -> Error + use<> {
     let archive_location = Arc::clone(archive_location);
     move |error| {
         let unusable = || {
             StorageFailure::unreachable(format!(
-                "an answer from {archive_location} can't be used: {}",
+                "received an invalid response from {archive_location}: {}",
                 root_cause(&error)
             ))
         };

@@ -1,5 +1,5 @@
-//! Credentials: keys, or those of a role by web identity, of a container or of an instance, in the order of AWS's tools.
-//! `object_store` fetches and renews those of roles.
+//! Resolves credentials in the same order as the AWS tools: static keys, web identity, container
+//! role and instance role. `object_store` fetches and renews role credentials.
 
 use std::sync::{
     Arc,
@@ -32,9 +32,11 @@ const SET_KEYS_HINT: &str =
 #[derive(Debug)]
 pub(super) struct Credentials {
     location: ArchiveLocation,
-    /// The error is advice. It is given at each request, since missing keys must not keep a server from starting again.
+    /// The error is a hint for the operator. It is reported on each request instead of at startup,
+    /// because missing keys must not prevent a server from restarting.
     provider: Result<(CredentialSource, AwsCredentialProvider), &'static str>,
-    /// Whether the provider has ever returned credentials, which proves that this machine has a role.
+    /// Whether the provider has ever returned credentials, which proves that this machine has a
+    /// role.
     has_succeeded: AtomicBool,
 }
 
@@ -46,7 +48,7 @@ enum CredentialSource {
     Instance,
 }
 
-/// A source, the URL that it asks, and its settings.
+/// A credential source with the URL that it queries and its settings.
 struct SelectedSource {
     source: CredentialSource,
     url: String,
@@ -108,7 +110,8 @@ impl Credentials {
             };
             let cause = root_cause(&error);
             match source {
-                // If the metadata service has never responded, this machine is probably not an EC2 instance.
+                // If the metadata service has never responded, this machine is probably not an EC2
+                // instance.
                 CredentialSource::Instance
                     if is_overloaded || self.has_succeeded.load(Ordering::Relaxed) =>
                 {
@@ -121,16 +124,20 @@ impl Credentials {
                 }
                 CredentialSource::WebIdentity => StorageFailure {
                     kind,
-                    message: no_credentials(&format!("AWS_ROLE_ARN can't be assumed: {cause}")),
+                    message: no_credentials(&format!(
+                        "cannot assume the role in AWS_ROLE_ARN: {cause}"
+                    )),
                 },
                 CredentialSource::Container => StorageFailure {
                     kind,
-                    message: no_credentials(&format!("the container's role can't be had: {cause}")),
+                    message: no_credentials(&format!(
+                        "cannot get credentials for the container's role: {cause}"
+                    )),
                 },
             }
         })?;
         self.has_succeeded.store(true, Ordering::Relaxed);
-        // They become headers.
+        // These values are sent in HTTP headers.
         if credential
             .key_id
             .bytes()
@@ -140,13 +147,15 @@ impl Credentials {
             Ok(credential)
         } else {
             Err(StorageFailure::misconfigured(no_credentials(
-                "AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN has a space or an invisible character; copy it again",
+                "AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN contains a space or an invisible \
+                 character; copy it again",
             )))
         }
     }
 }
 
-/// The source that the variables name, or advice where they name none. No I/O.
+/// Selects the credential source from the variables, or returns a hint if they specify none.
+/// Performs no I/O.
 fn select_source(
     access: &AwsSettings,
     endpoint: &Endpoint,
@@ -194,7 +203,9 @@ fn select_source(
     }
     if let Some(path) = access.get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
         if !path.starts_with('/') || path.parse::<http::Uri>().is_err() {
-            return Err(LocationError::new("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI is no path"));
+            return Err(LocationError::new(
+                "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI is not a valid path",
+            ));
         }
         return chosen(
             CredentialSource::Container,
@@ -204,9 +215,8 @@ fn select_source(
     }
     if let Some(full) = url(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"])? {
         if access.get(TOKEN_FILE).is_none() {
-            return Ok(Err(
-                "AWS_CONTAINER_CREDENTIALS_FULL_URI is set; set AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE too",
-            ));
+            return Ok(Err("AWS_CONTAINER_CREDENTIALS_FULL_URI is set; set \
+                AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE too"));
         }
         // The library requires a token file, but `RoleService` reads the real one.
         let settings = vec![
@@ -215,7 +225,8 @@ fn select_source(
         ];
         return chosen(CredentialSource::Container, &full, settings);
     }
-    // An instance's role means nothing to other storage, and must not be sent there unasked.
+    // Instance role credentials are useless outside AWS, so never send them to other storage unless
+    // that is explicitly configured.
     let metadata = url(&["AWS_METADATA_ENDPOINT", "AWS_EC2_METADATA_SERVICE_ENDPOINT"])?;
     match metadata.as_deref().or(endpoint.is_aws().then_some(METADATA_ENDPOINT)) {
         Some(url) if !access.flag("AWS_EC2_METADATA_DISABLED")? => chosen(

@@ -8,7 +8,8 @@ const S3_MANAGED: &str = "AES256";
 const KMS: &str = "aws:kms";
 const ALGORITHMS: [&str; 3] = [S3_MANAGED, KMS, "aws:kms:dsse"];
 
-/// Makes every upload request the configured encryption. A KMS key without an algorithm implies `aws:kms`.
+/// Makes every upload request the configured encryption. A KMS key without an algorithm implies
+/// `aws:kms`.
 pub(super) fn configure(
     mut builder: AmazonS3Builder,
     access: &AwsSettings,
@@ -27,7 +28,8 @@ pub(super) fn configure(
     };
     if key.is_some() && algorithm == S3_MANAGED {
         return Err(LocationError::new(
-            "AWS_SSE_KMS_KEY_ID cannot be used with AES256; set AWS_SERVER_SIDE_ENCRYPTION to aws:kms",
+            "AWS_SSE_KMS_KEY_ID cannot be used with AES256; set AWS_SERVER_SIDE_ENCRYPTION to \
+             aws:kms",
         ));
     }
     if key.is_some_and(|key| !key.bytes().all(|byte| byte.is_ascii_graphic())) {

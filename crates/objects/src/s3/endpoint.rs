@@ -1,20 +1,20 @@
-//! The URL of a bucket, from the variables and a region. No I/O.
+//! Builds the URL of a bucket from the variables and a region. This module performs no I/O.
 
 use url::{Position, Url};
 
 use crate::{aws_settings::AwsSettings, location::LocationError};
 
-/// Asked where no variable names a region. Its answer names the bucket's.
+/// The region to try if none is configured. Its response identifies the bucket's actual region.
 const DEFAULT_REGION: &str = "us-east-1";
 const REGION_BYTES_MAX: usize = 63;
 
 #[derive(Debug)]
 pub(super) struct Endpoint {
     bucket: String,
-    /// None for AWS.
+    /// `None` for AWS itself.
     custom: Option<Url>,
     is_virtual_hosted: bool,
-    /// The variable that sets the region, and its value.
+    /// The name and value of the variable that sets the region.
     region: Option<(&'static str, String)>,
 }
 
@@ -23,7 +23,7 @@ impl Endpoint {
         let region = access.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
         if let Some((name, value)) = region.filter(|(_, value)| !is_region(value)) {
             return Err(LocationError::new(format!(
-                "{name} is {value:?}; give a region such as eu-central-1, or leave it out"
+                "{name} is {value:?}; use a region such as eu-central-1, or unset the variable"
             )));
         }
         let endpoint = Self {
@@ -36,7 +36,7 @@ impl Endpoint {
         match Url::parse(&url) {
             Ok(_) => Ok(endpoint),
             Err(_) => Err(LocationError::new(format!(
-                "{url} is no address; leave AWS_VIRTUAL_HOSTED_STYLE_REQUEST out"
+                "{url} is not a valid URL; unset AWS_VIRTUAL_HOSTED_STYLE_REQUEST"
             ))),
         }
     }
@@ -60,14 +60,14 @@ impl Endpoint {
         self.custom.as_ref().is_none_or(|url| url.host_str().is_some_and(is_aws_host))
     }
 
-    /// The host, with its port where that is not the usual one.
+    /// Returns the host, including the port if it is not the default.
     pub(super) fn host(&self, region: &str) -> String {
         self.custom
             .as_ref()
             .map_or_else(|| aws_host("s3", region), |url| url.authority().to_owned())
     }
 
-    /// Without a closing slash.
+    /// Returns the bucket's URL without a trailing slash.
     pub(super) fn bucket_url(&self, region: &str) -> String {
         let (bucket, host) = (&self.bucket, self.host(region));
         let (scheme, path) = self.custom.as_ref().map_or(("https", ""), |url| {
@@ -78,7 +78,7 @@ impl Endpoint {
             let host = host.strip_prefix(&format!("{bucket}.")).unwrap_or(&host);
             format!("{scheme}://{bucket}.{host}{path}")
         } else {
-            // Cloudflare shows the endpoint of R2 with the bucket at its end.
+            // Cloudflare displays R2 endpoints with the bucket name appended.
             let path = path.strip_suffix(&format!("/{bucket}")).unwrap_or(path);
             format!("{scheme}://{host}{path}/{bucket}")
         }
@@ -92,7 +92,7 @@ pub(super) fn aws_host(service: &str, region: &str) -> String {
     )
 }
 
-/// Whether a text can be a region. It becomes a part of a host's name.
+/// Returns whether a string is a valid region name, which must be safe to use in a host name.
 pub(super) fn is_region(text: &str) -> bool {
     (1..=REGION_BYTES_MAX).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))

@@ -1,4 +1,5 @@
-//! The meaning of an answer that is no success: the sentence for the operator, and whether to try again. No I/O.
+//! Interprets an S3 error response. It produces a message for the operator and decides whether to
+//! retry. This module performs no I/O.
 
 use http::{HeaderMap, Method, StatusCode, header::DATE};
 use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
@@ -10,7 +11,7 @@ use crate::{
     location::ArchiveLocation,
 };
 
-/// How far S3 lets the time of a signature differ from its own.
+/// The maximum clock skew that S3 allows in a signature.
 const SKEW_MINUTES_MAX: i64 = 15;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,16 +41,16 @@ impl S3Action {
             Self::List => "list",
             Self::Read => "read",
             Self::Write => "write to",
-            Self::Delete => "delete in",
+            Self::Delete => "delete from",
         }
     }
 }
 
-/// A request and its answer.
+/// An error response, with the context of the request that caused it.
 pub(super) struct S3ErrorResponse<'a> {
     pub(super) location: &'a ArchiveLocation,
     pub(super) endpoint: &'a Endpoint,
-    /// The one that the request was signed for.
+    /// The region that the request was signed for.
     pub(super) region: &'a str,
     pub(super) credential: &'a AwsCredential,
     pub(super) action: S3Action,
@@ -59,17 +60,18 @@ pub(super) struct S3ErrorResponse<'a> {
 }
 
 impl S3ErrorResponse<'_> {
-    /// An answer to HEAD has no body, and so no code.
+    /// Returns whether the object does not exist. A response to `HEAD` has no body and therefore no
+    /// error code.
     pub(super) fn is_missing_object(&self) -> bool {
         matches!(self.action, S3Action::Read | S3Action::Delete)
             && self.status == StatusCode::NOT_FOUND
             && (self.body.is_empty() || matches!(self.code(), "NoSuchKey" | "NoSuchUpload"))
     }
 
-    /// The bucket's region, where the request was refused for naming another.
+    /// Returns the bucket's actual region if the request was rejected for using a different one.
     pub(super) fn other_region(&self) -> Option<&str> {
         let region = self.header("x-amz-bucket-region").or_else(|| self.element("Region"));
-        // MinIO names its region in every error.
+        // MinIO includes its region in every error, so check that the region is the cause.
         let is_cause = self.status.is_redirection()
             || self.status == StatusCode::BAD_REQUEST
                 && (self.body.is_empty()
@@ -79,7 +81,7 @@ impl S3ErrorResponse<'_> {
         region.filter(|region| is_cause && is_region(region) && *region != self.region)
     }
 
-    /// Whether the same request may succeed a moment later.
+    /// Returns whether a retry of the same request may succeed.
     pub(super) fn is_transient(&self) -> bool {
         let is_retryable = self.status.is_server_error()
             && self.status != StatusCode::NOT_IMPLEMENTED
@@ -98,7 +100,7 @@ impl S3ErrorResponse<'_> {
         let (location, host) = (self.location, self.endpoint.host(self.region));
         if self.is_full() {
             StorageFailure::unreachable(format!(
-                "{location} is full ({}); make room there, or shorten --archive-keep",
+                "{location} is full ({}); free some space there, or shorten --archive-keep",
                 self.summary()
             ))
         } else if let Some(message) = self
@@ -108,7 +110,8 @@ impl S3ErrorResponse<'_> {
         {
             StorageFailure::misconfigured(message)
         } else if self.status == StatusCode::PAYLOAD_TOO_LARGE || self.code() == "EntityTooLarge" {
-            let advice = "raise the request size limit of the object store, and of any proxy in front of it, to at least 64 MiB";
+            let advice = "raise the request size limit of the object store, and of any proxy in \
+                front of it, to at least 64 MiB";
             StorageFailure::misconfigured(format!(
                 "{host} rejected an upload because of its size ({}); {advice}",
                 self.summary()
@@ -116,15 +119,19 @@ impl S3ErrorResponse<'_> {
         } else if self.is_transient()
             || matches!(self.code(), "NoSuchUpload" | "RequestTimeTooSkewed")
         {
-            StorageFailure::unreachable(format!("{host} can't serve now: {}", self.summary()))
+            StorageFailure::unreachable(format!(
+                "{host} is temporarily unavailable: {}",
+                self.summary()
+            ))
         } else if self.code().is_empty() && !self.body.is_empty() || self.status.is_success() {
             StorageFailure::misconfigured(format!(
-                "{host} is no object storage: it answers {} with other content; correct AWS_ENDPOINT_URL",
+                "{host} is not an object store: it responded with {} and unexpected content; \
+                 correct AWS_ENDPOINT_URL",
                 self.status
             ))
         } else {
             StorageFailure::misconfigured(format!(
-                "{host} refuses to {} {location}: {}",
+                "{host} rejected the request to {} {location}: {}",
                 self.action.verb(),
                 self.summary()
             ))
@@ -141,7 +148,8 @@ impl S3ErrorResponse<'_> {
         (is_cause && minutes >= SKEW_MINUTES_MAX).then(|| {
             let side = if behind > 0 { "behind" } else { "ahead of" };
             format!(
-                "this machine's clock is {minutes} minutes {side} the object storage, which takes {SKEW_MINUTES_MAX} at most; `timedatectl set-ntp true`"
+                "this machine's clock is {minutes} minutes {side} the object store's clock, but \
+                 the limit is {SKEW_MINUTES_MAX} minutes; run `timedatectl set-ntp true`"
             )
         })
     }
@@ -149,14 +157,15 @@ impl S3ErrorResponse<'_> {
     fn wrong_region_message(&self) -> Option<String> {
         match (self.other_region(), self.endpoint.configured_region()) {
             (Some(region), Some((name, value))) => Some(format!(
-                "the bucket is in {region}, and {name} says {value}; correct it, or leave it out"
+                "the bucket is in {region}, but {name} is set to {value}; correct or unset it"
             )),
             _ if self.status.is_redirection() => {
                 let region = self.header("x-amz-bucket-region").filter(|region| is_region(region));
-                let region = region.map(|region| format!(", in {region}")).unwrap_or_default();
+                let region = region.map(|region| format!(" in {region}")).unwrap_or_default();
                 let host = self.endpoint.host(self.region);
                 Some(format!(
-                    "{host} says that the bucket is elsewhere{region} ({}); correct AWS_ENDPOINT_URL or AWS_REGION",
+                    "{host} reports that the bucket is at another endpoint{region} ({}); correct \
+                     AWS_ENDPOINT_URL or AWS_REGION",
                     self.status
                 ))
             }
@@ -171,29 +180,31 @@ impl S3ErrorResponse<'_> {
         let (cause, advice) = match (self.code(), self.status) {
             ("NoSuchBucket", _) => {
                 return Some(format!(
-                    "there is no bucket `{}` at {host}; make it, or correct --archive",
+                    "the bucket `{}` does not exist at {host}; create it, or correct --archive",
                     self.endpoint.bucket()
                 ));
             }
             ("InvalidAccessKeyId", _) if is_temporary => (
-                format!("{host} does not know the temporary key {key}, which may have expired"),
+                format!(
+                    "{host} does not recognize the temporary key {key}, which may have expired"
+                ),
                 "renew the key and AWS_SESSION_TOKEN, or correct AWS_ENDPOINT_URL",
             ),
             ("InvalidAccessKeyId", _) => (
-                format!("{host} does not know the key {key}"),
-                "correct AWS_ACCESS_KEY_ID, or AWS_ENDPOINT_URL",
+                format!("{host} does not recognize the key {key}"),
+                "correct AWS_ACCESS_KEY_ID or AWS_ENDPOINT_URL",
             ),
             ("SignatureDoesNotMatch", _) => (
-                format!("the secret does not belong to the key {key}"),
+                format!("the secret does not match the key {key}"),
                 "correct AWS_SECRET_ACCESS_KEY",
             ),
             ("ExpiredToken" | "InvalidToken", _) => (
-                format!("the session of the key {key} is not valid any more"),
+                format!("the session token of the key {key} has expired or is invalid"),
                 "renew AWS_SESSION_TOKEN",
             ),
             ("InvalidObjectState", _) => (
-                format!("objects of {location} were moved to cold storage"),
-                "bring them back, and remove the bucket's rule that moves them",
+                format!("objects in {location} were moved to cold storage"),
+                "restore them, and remove the lifecycle rule that moves them",
             ),
             (code, StatusCode::FORBIDDEN) if code == "AccessDenied" || self.body.is_empty() => {
                 let advice = if self
@@ -202,9 +213,13 @@ impl S3ErrorResponse<'_> {
                 {
                     "it needs kms:GenerateDataKey and kms:Decrypt on the KMS key"
                 } else {
-                    "it needs s3:ListBucket, GetObject, PutObject and DeleteObject there"
+                    "it needs the permissions s3:ListBucket, GetObject, PutObject and \
+                     DeleteObject"
                 };
-                (format!("the key {key} may not {} {location}", self.action.verb()), advice)
+                (
+                    format!("the key {key} is not allowed to {} {location}", self.action.verb()),
+                    advice,
+                )
             }
             _ => return None,
         };
@@ -216,7 +231,7 @@ impl S3ErrorResponse<'_> {
         ))
     }
 
-    /// The provider's own message, without any credential that it repeats.
+    /// Returns the provider's error message with any credentials redacted.
     fn message(&self) -> Option<String> {
         let AwsCredential { key_id, token, .. } = self.credential;
         let mut message = self
@@ -242,7 +257,8 @@ impl S3ErrorResponse<'_> {
         ))
     }
 
-    /// As MinIO, Ceph and Backblaze say it.
+    /// Returns whether the storage is full. This recognizes the errors of MinIO, Ceph and
+    /// Backblaze.
     fn is_full(&self) -> bool {
         self.status == StatusCode::INSUFFICIENT_STORAGE
             || ["StorageFull", "QuotaExceeded", "InsufficientCapacity"]
@@ -253,7 +269,7 @@ impl S3ErrorResponse<'_> {
                 .is_some_and(|message| message.contains("storage cap exceeded"))
     }
 
-    /// The status, and the storage's own words.
+    /// Formats the status, error code and message of the response.
     fn summary(&self) -> String {
         let code = self.element("Code").or(self.status.canonical_reason()).unwrap_or_default();
         let message = self.message().map(|message| format!(": {message}")).unwrap_or_default();
@@ -273,12 +289,13 @@ impl S3ErrorResponse<'_> {
     }
 }
 
-/// The text of the first XML element with this name.
+/// Returns the text of the first XML element with this name.
 pub(super) fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
     Some(document.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
 }
 
-/// The ends of an access key id: enough to identify it, and too little to leak a secret key that was set by mistake.
+/// Returns the first and last characters of an access key ID. That is enough to identify the key,
+/// but too little to leak a secret key that was set by mistake.
 fn abbreviated(key: &str) -> String {
     let end = key.get(key.len().saturating_sub(2)..).filter(|_| key.len() > 8);
     format!("{}…{}", key.get(..4).unwrap_or(key), end.unwrap_or_default())

@@ -1,5 +1,6 @@
-//! A path in an S3 bucket as an `ObjectStore`. `object_store` makes the requests, reads the answers and retries. Each attempt passes
-//! [`signer`], which knows region and credentials, and [`transport`], which has the time-outs.
+//! An `ObjectStore` for a path in an S3 bucket. The `object_store` crate builds the requests,
+//! parses the responses and retries. Each attempt passes through [`signer`], which handles the
+//! region and credentials, and [`transport`], which enforces the timeouts.
 
 mod bucket;
 mod credentials;
@@ -30,7 +31,8 @@ use crate::{
     location::{ArchiveLocation, LocationError},
 };
 
-/// Bridges a passing failure within a few seconds. Backoff over an outage is the caller's.
+/// Retries transient failures for a few seconds. The caller is responsible for backing off during a
+/// longer outage.
 const RETRIES: RetryConfig = RetryConfig {
     backoff: BackoffConfig {
         init_backoff: Duration::from_millis(100),
@@ -38,7 +40,7 @@ const RETRIES: RetryConfig = RetryConfig {
         base: 2.0,
     },
     max_retries: 4,
-    // A long download is resumed too.
+    // This is long so that even a lengthy download can be resumed.
     retry_timeout: Duration::from_secs(24 * 3600),
 };
 
@@ -55,17 +57,17 @@ pub(crate) fn open(
         Signer::new(location.clone(), endpoint, credentials, Transport::new(&url, access)?);
     let store = encryption::configure(AmazonS3Builder::new(), access)?
         .with_bucket_name(bucket)
-        // The URL is then taken as it is.
+        // This makes the library use the endpoint URL unchanged.
         .with_virtual_hosted_style_request(true)
         .with_endpoint(url)
         .with_skip_signature(true)
-        // Single deletions are free, all servers have them, and their refusals are statuses.
+        // Single deletes are free, work on all servers, and report failures as HTTP statuses.
         .with_disable_bulk_delete(true)
         .with_retry(RETRIES)
         .with_http_connector(Connector(HttpClient::new(signer)))
         .build()
         .map_err(|error| {
-            LocationError::new(format!("{location} can't be used: {}", root_cause(&error)))
+            LocationError::new(format!("cannot use {location}: {}", root_cause(&error)))
         })?;
     Ok(BucketStore::new(location.clone(), PrefixStore::new(store, prefix.clone())))
 }

@@ -1,7 +1,8 @@
 //! Sends the HTTP requests with which `object_store` fetches the credentials of a role.
 //!
-//! This layer corrects two behaviors of that library. It panics if a container's token file ends with a newline, and its errors do not
-//! distinguish an overloaded credential service from one that rejects the request.
+//! This layer corrects two behaviors of that library. It panics if a container's token file ends
+//! with a newline, and its errors do not distinguish an overloaded credential service from one that
+//! rejects the request.
 
 use std::path::PathBuf;
 
@@ -15,7 +16,8 @@ use crate::failure::StorageFailure;
 #[derive(Debug)]
 pub(super) struct RoleService {
     pub(super) transport: Transport,
-    /// A container's token file. It is read for every request, because the platform rotates the token.
+    /// A container's token file. It is read for every request, because the platform rotates the
+    /// token.
     pub(super) token_file: Option<PathBuf>,
 }
 

@@ -1,7 +1,9 @@
-//! One attempt at a request: sent to the bucket's region, signed, and its answer judged.
+//! Performs one attempt of a request: routes it to the bucket's region, signs it and interprets the
+//! response.
 //!
-//! `object_store` would sign a request once for all its attempts, so that the signature expires on a slow line, and for a region that is
-//! known beforehand. Here the region is learnt from the first refusal that names it.
+//! `object_store`'s own signing is unsuitable for two reasons. It signs a request once for all
+//! attempts, so the signature can expire on a slow connection. It also needs the region in advance,
+//! whereas this module learns the region from the first error response that names it.
 
 use std::sync::OnceLock;
 
@@ -30,10 +32,11 @@ use crate::{
     location::ArchiveLocation,
 };
 
-/// A larger body is hashed off the async workers, and is not sent to a region on trial: its refusal could be lost in a reset.
+/// A larger body is hashed on a blocking thread. It is also sent only after the region is known,
+/// because a connection reset could hide the error that names the right region.
 const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
 const ERROR_BODY_BYTES_MAX: usize = 64 << 10;
-/// A page has 1,000 names of at most 1 KiB.
+/// A listing page contains up to 1,000 names of at most 1 KiB each.
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
@@ -42,7 +45,7 @@ pub(super) struct Signer {
     endpoint: Endpoint,
     credentials: Credentials,
     transport: Transport,
-    /// Set by a variable, or once the storage has taken it.
+    /// Set from a variable, or once the storage has accepted a request for the region.
     region: OnceLock<String>,
 }
 
@@ -59,7 +62,7 @@ impl Signer {
         Self { location, endpoint, credentials, transport, region }
     }
 
-    /// Sends a request, and once more if the answer names another region.
+    /// Sends a request, and resends it once if the response names a different region.
     async fn exchange(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         let credential = self.credentials.get().await.map_err(not_retried)?;
         let (action, digests) = (S3Action::of(request), digests(request.body()).await?);
@@ -79,12 +82,14 @@ impl Signer {
             )
             .await?;
             let text = String::from_utf8_lossy(&body);
-            // Any web page would be parsed as an empty listing.
+            // Check the content, because `object_store` would parse any web page as an empty
+            // listing.
             if parts.status.is_success() && text.contains("</ListBucketResult>") {
                 if is_pagination_broken(request, &text) {
                     return Err(not_retried(StorageFailure::misconfigured(format!(
-                        "the listing of {} is truncated and has no continuation token for the next page, so objects may be missing from it; \
-                         upgrade the object store to a version that supports ListObjectsV2",
+                        "the listing of {} is truncated and has no continuation token for the \
+                         next page, so objects may be missing from it; upgrade the object store \
+                         to a version that supports ListObjectsV2",
                         self.location
                     ))));
                 }
@@ -111,7 +116,8 @@ impl Signer {
             let Some(other) =
                 error_response.other_region().filter(|_| may_change_region).map(str::to_owned)
             else {
-                // Rights that are limited to a path refuse `find_region`, though in the right region.
+                // Permissions that are limited to a path make `find_region` fail with 403, even in
+                // the correct region.
                 if parts.status == StatusCode::FORBIDDEN && region != self.endpoint.initial_region()
                 {
                     self.region.get_or_init(|| region.clone());
@@ -136,7 +142,7 @@ impl Signer {
     ) -> Result<HttpRequest, StorageFailure> {
         let signing_error = |error: &(dyn std::error::Error + 'static)| {
             StorageFailure::misconfigured(format!(
-                "{} can't be used: {}",
+                "cannot use {}: {}",
                 self.location,
                 root_cause(error)
             ))
@@ -162,7 +168,8 @@ impl Signer {
         Ok(request)
     }
 
-    /// Learns the region by a request without a body. The request that follows reports any failure.
+    /// Discovers the region with a request that has no body. Errors are ignored, because the next
+    /// request reports them.
     async fn find_region(&self) {
         let url = self.endpoint.bucket_url(self.endpoint.initial_region());
         if let Ok(request) =
@@ -183,8 +190,8 @@ impl HttpService for Signer {
     }
 }
 
-/// Whether a page of a listing is truncated without leading to the next page. `object_store` would treat a page without a token as the
-/// last one, and would follow a repeated token forever.
+/// Returns whether a listing page is truncated without a usable continuation token. `object_store`
+/// would treat a page without a token as the last one, and would follow a repeated token forever.
 fn is_pagination_broken(request: &HttpRequest, page: &str) -> bool {
     let mut query =
         url::form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
@@ -195,7 +202,8 @@ fn is_pagination_broken(request: &HttpRequest, page: &str) -> bool {
     }
 }
 
-/// The checksums of a request body, which the object store compares with the bytes that it receives.
+/// The checksums of a request body, which the object store compares with the bytes that it
+/// receives.
 struct Digests {
     sha256: Digest,
     /// Encoded in Base64.
@@ -220,7 +228,7 @@ async fn digests(body: &HttpRequestBody) -> Result<Digests, HttpError> {
         .map_err(|error| not_retried(StorageFailure::unreachable(error.to_string())))
 }
 
-/// The beginning of a body: all of it, or a little more than `bytes_max`.
+/// Reads a response body, and stops once at least `bytes_max` bytes have been read.
 async fn read(mut body: HttpResponseBody, bytes_max: usize) -> Result<Bytes, HttpError> {
     let mut bytes = Vec::new();
     while bytes.len() < bytes_max

@@ -1,6 +1,8 @@
-//! HTTP to object storage and to the sources of credentials: TLS, the proxy, and time-outs. Knows nothing of S3.
+//! The HTTP transport for object storage and credential services. It handles TLS, the proxy and
+//! timeouts, and does not depend on S3.
 //!
-//! A time-out counts from the last progress, so a slow line carries objects of any size, and a silent server is given up.
+//! Timeouts are measured from the last progress. A slow connection can therefore transfer an object
+//! of any size, while an unresponsive server still times out.
 
 use std::{
     convert::Infallible,
@@ -39,19 +41,20 @@ use crate::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest silence before an answer, and within one.
+/// The maximum time without progress, both before and during a response.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// S3 closes connections that are idle for 20 s.
+/// How long idle connections are kept. S3 closes them after 20 seconds.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The slowest upload: one of three on a line of 10 kB/s.
+/// The slowest supported upload rate, which is one of three concurrent uploads on a 10 kB/s
+/// connection.
 const BYTES_PER_SECOND_MIN: u64 = 3_000;
-/// Bytes that count as sent may still wait in buffers. So many are assumed at first, and twice as many after each
-/// time-out at a server that answers other requests.
+/// The initial estimate of how many sent bytes may still be waiting in network buffers. The
+/// estimate doubles after each timeout against a server that still responds to other requests.
 const BUFFERED_BYTES_MIN: u64 = 512 << 10;
-/// Progress is noted by pieces of this size.
+/// Upload progress is reported in chunks of this size.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Gives `object_store` a client that exists already.
+/// Supplies `object_store` with an existing HTTP client.
 #[derive(Debug)]
 pub(super) struct Connector(pub(super) HttpClient);
 
@@ -68,13 +71,14 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    /// A client for URLs of this one's scheme.
+    /// Creates a client for URLs that have the same scheme as `url`.
     pub(super) fn new(url: &str, access: &AwsSettings) -> Result<Self, LocationError> {
         let builder = reqwest::Client::builder()
             .user_agent(concat!("kvstore/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(CONNECT_TIMEOUT)
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
-            // A redirect would send the data to a host that was not chosen.
+            // Do not follow redirects, which could send data to a host that the operator did not
+            // configure.
             .redirect(reqwest::redirect::Policy::none())
             .retry(reqwest::retry::never())
             .no_proxy();
@@ -122,9 +126,11 @@ impl Transport {
         }
     }
 
-    /// Ends once a request with a body of this length has made no progress for too long, and gives that time.
+    /// Completes when a request with a body of `length` bytes has made no progress for too long,
+    /// and returns how long it waited.
     ///
-    /// The time for buffers to drain is granted only while the server answers other requests, which indicates a slow link.
+    /// Extra time for buffers to drain is allowed only while the server responds to other requests,
+    /// which indicates a slow connection.
     async fn stall(&self, progress: &Notify, length: u64, origin: String) -> Duration {
         let buffered = length.min(self.buffered_bytes.load(Ordering::Relaxed));
         let (drain_time, mut stall) =
@@ -174,17 +180,18 @@ impl HttpService for Transport {
     }
 }
 
-/// A failure after which `object_store` sends the request again. Any request of an archive may arrive twice.
+/// Wraps a failure so that `object_store` retries the request. This is safe because all archive
+/// requests are idempotent.
 pub(super) fn retried(failure: impl std::error::Error + Send + Sync + 'static) -> HttpError {
     HttpError::new(HttpErrorKind::Request, failure)
 }
 
-/// A failure that ends the operation.
+/// Wraps a failure so that `object_store` does not retry the request.
 pub(super) fn not_retried(failure: StorageFailure) -> HttpError {
     HttpError::new(HttpErrorKind::Unknown, failure)
 }
 
-/// The bytes of a request, which are all in memory.
+/// Returns the chunks of a request body, which is entirely in memory.
 pub(super) fn chunks(body: &HttpRequestBody) -> impl Iterator<Item = Bytes> + use<> {
     let mut body = body.clone();
     std::iter::from_fn(move || body.frame().now_or_never()??.ok()?.into_data().ok())
@@ -203,13 +210,13 @@ fn body_with_progress(body: &HttpRequestBody, progress: Arc<Notify>) -> reqwest:
 
 fn timeout_error(host: &str, time: Duration) -> HttpError {
     not_retried(StorageFailure::unreachable(format!(
-        "{host} does not answer: nothing came for {} s",
+        "{host} is not responding: nothing was received for {} s",
         time.as_secs()
     )))
 }
 
 fn connection_error(host: &str, error: reqwest::Error) -> HttpError {
-    // That of web identity holds the token.
+    // Remove the URL, because a web identity request has the token in its URL.
     let error = error.without_url();
     if let Some(tls_error) = kvstore_tls::tls_error(&error).filter(|_| error.is_connect()) {
         return not_retried(StorageFailure::misconfigured(kvstore_tls::explain_error(
@@ -220,16 +227,20 @@ fn connection_error(host: &str, error: reqwest::Error) -> HttpError {
     }
     if error.is_timeout() {
         return not_retried(StorageFailure::unreachable(format!(
-            "{host} does not answer: the connection timed out"
+            "{host} is not responding: the connection timed out"
         )));
     }
-    retried(StorageFailure::unreachable(format!("{host} does not answer: {}", root_cause(&error))))
+    retried(StorageFailure::unreachable(format!(
+        "{host} is not responding: {}",
+        root_cause(&error)
+    )))
 }
 
 fn proxy(access: &AwsSettings) -> Result<Option<Proxy>, LocationError> {
     let Some((name, url)) = access.first(&["https_proxy", "HTTPS_PROXY"]) else { return Ok(None) };
-    let proxy = Proxy::https(url)
-        .map_err(|_| LocationError::new(format!("{name} is no address; give http://HOST:PORT")))?;
+    let proxy = Proxy::https(url).map_err(|_| {
+        LocationError::new(format!("{name} is not a valid URL; use http://HOST:PORT"))
+    })?;
     let exclusions = access.first(&["no_proxy", "NO_PROXY"]).map_or("", |(_, hosts)| hosts);
     Ok(Some(
         proxy.no_proxy(NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{exclusions}"))),

@@ -1,4 +1,4 @@
-//! What an archive needs of every place.
+//! The behavior that an archive requires from every object store.
 
 use futures_util::TryStreamExt;
 use object_store::{Error, ObjectStore, ObjectStoreExt, path::Path};
@@ -12,7 +12,7 @@ pub(crate) async fn names(store: &dyn ObjectStore, prefix: &str) -> Vec<String> 
         .unwrap()
 }
 
-/// Takes an empty place.
+/// Asserts that `store`, which must be empty, satisfies the contract.
 pub(crate) async fn assert_contract(store: &dyn ObjectStore) {
     assert_eq!(names(store, "").await, [""; 0]);
     let log: Vec<_> = (0..8).map(|number| format!("a/log/{number}")).collect();
@@ -46,7 +46,11 @@ pub(crate) async fn assert_contract(store: &dyn ObjectStore) {
         (upload.put_part(head.to_vec().into()), upload.put_part(tail.to_vec().into()));
     second.await.unwrap();
     first.await.unwrap();
-    assert_eq!(names(store, "files").await, [""; 0], "an upload is unseen until it is complete");
+    assert_eq!(
+        names(store, "files").await,
+        [""; 0],
+        "an upload should be invisible until it is complete"
+    );
     upload.complete().await.unwrap();
     assert!(store.get(&"files/whole".into()).await.unwrap().bytes().await.unwrap() == content);
 

@@ -1,4 +1,4 @@
-//! Credentials of roles, from mocks of the services that give them out.
+//! Tests role credentials against mock credential services.
 
 use kvstore_objects::StorageErrorKind;
 use kvstore_testkit::{MockResponse, StorageProxy};

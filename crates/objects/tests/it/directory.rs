@@ -1,4 +1,4 @@
-//! A directory as a place.
+//! Tests the directory object store.
 
 use std::{
     fs::{self, File},

@@ -1,4 +1,5 @@
-//! The sentence for each refusal. What moto does not say comes from a mock, which was not compared with S3 itself.
+//! Tests the message for each S3 error. Errors that moto cannot produce come from a mock, which has
+//! not been compared with real S3.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ const LOCATION: &str = "s3://my-bucket/orders";
 pub(crate) const EMPTY_LISTING: &str =
     "<ListBucketResult><KeyCount>0</KeyCount></ListBucketResult>";
 
-/// What a listing fails with, and the number of its requests. The mock's address reads HOST.
+/// Lists a bucket on a mock that always sends `response`. Returns the error kind, the message and
+/// the number of requests. The mock's address is replaced by `HOST` in the message.
 async fn list_error(response: MockResponse, region: &str) -> (StorageErrorKind, String, usize) {
     let mock = StorageProxy::mock(move |_| response.clone()).unwrap();
     let (kind, text) = kind_and_message(in_region(&mock, region).list_with_delimiter(None).await);
@@ -57,12 +59,13 @@ async fn missing_bucket_is_not_reported_as_missing_object() {
 
 #[tokio::test]
 async fn misconfiguration_is_explained_without_retries() {
-    let region =
-        "the bucket is in eu-central-1, and AWS_REGION says us-east-1; correct it, or leave it out";
+    let region = "the bucket is in eu-central-1, and AWS_REGION says us-east-1; correct it, or \
+        leave it out";
     for (response, expected) in [
         (
             MockResponse::error(403, "AccessDenied", "Access Denied"),
-            "the key AKIA…7Q may not list s3://my-bucket/orders; it needs s3:ListBucket, GetObject, PutObject and DeleteObject there",
+            "the key AKIA…7Q may not list s3://my-bucket/orders; it needs s3:ListBucket, \
+             GetObject, PutObject and DeleteObject there",
         ),
         (
             MockResponse::error(403, "InvalidAccessKeyId", ""),
@@ -76,11 +79,13 @@ async fn misconfiguration_is_explained_without_retries() {
         (malformed(), region),
         (
             MockResponse::new(301, ""),
-            "HOST says that the bucket is elsewhere (301 Moved Permanently); correct AWS_ENDPOINT_URL or AWS_REGION",
+            "HOST says that the bucket is elsewhere (301 Moved Permanently); correct \
+             AWS_ENDPOINT_URL or AWS_REGION",
         ),
         (
             MockResponse::new(200, "<html></html>"),
-            "HOST is no object storage: it answers 200 OK with other content; correct AWS_ENDPOINT_URL",
+            "HOST is no object storage: it answers 200 OK with other content; correct \
+             AWS_ENDPOINT_URL",
         ),
         (
             MockResponse::error(403, "AccountProblem", "a\n\x1b[2Jb"),
@@ -103,7 +108,8 @@ async fn clock_skew_is_measured_from_the_date_header() {
         });
         let mock = mock.unwrap();
         let expected = format!(
-            "this machine's clock is {side} the object storage, which takes 15 at most; `timedatectl set-ntp true`"
+            "this machine's clock is {side} the object storage, which takes 15 at most; \
+             `timedatectl set-ntp true`"
         );
         assert_eq!(
             kind_and_message(in_region(&mock, "").list_with_delimiter(None).await),
@@ -138,7 +144,7 @@ async fn region_is_discovered_once_before_a_large_upload() {
         let stored = MockResponse::new(200, EMPTY_LISTING).with_header("etag", "\"1\"");
         let mock = StorageProxy::mock(move |request| match (is_right(request), &*request.method) {
             (false, _) => region_error.clone(),
-            // The key has rights for the path alone.
+            // The key has permissions only for the path.
             (true, "HEAD") => MockResponse::new(403, ""),
             (true, _) => stored.clone(),
         });

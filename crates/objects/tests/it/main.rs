@@ -1,5 +1,6 @@
-//! Places as their users see them: through `open` and the trait.
-#![allow(clippy::unwrap_used, reason = "helpers of tests fail loudly")]
+//! Tests the object stores through their public interface, which is `open` and the `ObjectStore`
+//! trait.
+#![allow(clippy::unwrap_used, reason = "test helpers should panic on failure")]
 
 mod contract;
 mod credentials;

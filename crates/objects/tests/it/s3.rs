@@ -1,4 +1,4 @@
-//! A bucket as a place: against moto, over a link that fails.
+//! Tests the S3 object store against moto, through a proxy that injects failures.
 
 use std::{collections::BTreeMap, ffi::OsString, sync::Arc};
 
@@ -16,7 +16,8 @@ pub(crate) fn open_store(location: &str, variables: &Variables) -> Arc<dyn Objec
     open(&location.parse().unwrap(), &access).unwrap()
 }
 
-/// The kind and the sentence of an error, which is also its source.
+/// Returns the kind and message of an error, and asserts that the message is also the error's
+/// source.
 pub(crate) fn kind_and_message<T>(result: object_store::Result<T>) -> (StorageErrorKind, String) {
     let error = result.map(drop).unwrap_err();
     assert_eq!(std::error::Error::source(&error).unwrap().to_string(), message(&error));
@@ -55,7 +56,7 @@ async fn lost_truncated_or_throttled_requests_are_retried() {
     .into_iter()
     .cycle();
     let mut failed = std::collections::BTreeSet::new();
-    // moto does not complete an upload twice, as S3 does.
+    // Do not fail `POST` requests, because unlike S3, moto cannot complete an upload twice.
     proxy.script(move |request| {
         match request.method != "POST"
             && failed.insert((request.method.clone(), request.target.clone()))

@@ -1,4 +1,4 @@
-//! Object storage over TLS.
+//! Tests object storage over TLS.
 
 use std::{
     io::{self, BufRead, BufReader, Write},
@@ -18,7 +18,7 @@ use crate::{
     s3::{kind_and_message, open_store},
 };
 
-/// A server that answers each request with an empty listing. Returns its port.
+/// Starts a server that responds to every request with an empty listing, and returns its port.
 fn serve(authority: &TestCa) -> u16 {
     let issued = authority.issue(&["127.0.0.1"]).unwrap();
     let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();

@@ -1,38 +1,42 @@
-//! The two forms of a database's address, and the parts in it that are libpq's and not the library's: what is asked of TLS, a port beside
-//! the host, and what makes no difference here.
+//! Preprocesses a connection string in URL or `name=value` syntax. It extracts the libpq parameters
+//! that `tokio_postgres` handles differently or not at all: the TLS settings, a separate `port`,
+//! and parameters that have no effect here.
 
 use percent_encoding::percent_decode_str;
 
 const SSLMODE: &str = "sslmode";
 const SSLROOTCERT: &str = "sslrootcert";
-/// Parameters of libpq that change nothing here: there is no Kerberos, texts are UTF-8, and a primary is looked for whatever is asked.
+/// libpq parameters that are ignored, because Kerberos is not supported, the encoding is always
+/// UTF-8, and the store always looks for a primary.
 #[rustfmt::skip]
 const IGNORED: &[&str] = &[
     "client_encoding", "gssdelegation", "gssencmode", "gsslib", "krbsrvname", "sslcompression", "sslsni", "target_session_attrs",
 ];
 
-/// What an address says of TLS and of ports, and the rest of it.
+/// A connection string, split into the TLS settings, the ports and the remainder.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ConnectionString {
     pub(super) rest: String,
     pub(super) mode: Option<String>,
     pub(super) roots: Option<String>,
-    /// Ports with commas between, which count in place of those beside the hosts.
+    /// Comma-separated ports, which override the ports given with the hosts.
     pub(super) ports: Option<String>,
 }
 
 impl ConnectionString {
-    /// Takes an address apart. One that is malformed is left to the library, which says so.
+    /// Splits a connection string. Malformed input is passed through, so that `tokio_postgres`
+    /// reports the error.
     pub(super) fn parse(text: &str) -> Self {
         let is_url = ["postgres://", "postgresql://"].iter().any(|scheme| text.starts_with(scheme));
         if is_url { Self::parse_url(text) } else { Self::parse_key_values(text) }
     }
 
-    /// Takes a parameter, or gives the name that the library has for it.
+    /// Consumes a parameter that is handled here, or returns the name under which to pass it to
+    /// `tokio_postgres`.
     fn extract_parameter<'a>(&mut self, name: &'a str, value: &str) -> Option<&'a str> {
         match name {
             SSLMODE => self.mode = Some(value.to_owned()),
-            // As drivers for Java have it; libpq takes it in URLs.
+            // This is the JDBC syntax, which libpq also accepts in URLs.
             "ssl" if value == "true" => drop(self.mode.get_or_insert("require".into())),
             SSLROOTCERT => self.roots = Some(value.to_owned()),
             "port" => self.ports = Some(value.to_owned()),
@@ -44,7 +48,7 @@ impl ConnectionString {
     }
 
     fn parse_url(text: &str) -> Self {
-        // A password may hold a question mark.
+        // Start searching after the password, which may contain a question mark.
         let host = text.find('@').unwrap_or_default();
         let Some(query_start) = text.split_at(host).1.find('?') else {
             return Self { rest: text.to_owned(), ..Self::default() };
@@ -84,7 +88,8 @@ impl ConnectionString {
     }
 }
 
-/// A value at the start of a list, as it is written and as it is meant.
+/// Parses the value at the start of `text`, and returns both its source text and its unescaped
+/// form.
 fn value(text: &str) -> (&str, String) {
     let is_quoted = text.starts_with('\'');
     let mut value = String::new();
@@ -136,11 +141,11 @@ mod tests {
             ),
         ] {
             let address = ConnectionString::parse(text);
-            assert_eq!(address.rest.trim(), rest, "of {text}");
+            assert_eq!(address.rest.trim(), rest, "for {text}");
             assert_eq!(
                 (address.mode.as_deref(), address.roots.as_deref()),
                 (mode, roots),
-                "of {text}"
+                "for {text}"
             );
         }
     }
@@ -149,7 +154,7 @@ mod tests {
     fn port_parameter_is_extracted() {
         for text in ["postgres://h/d?port=5433", "host=h port=5433 dbname=d"] {
             let address = ConnectionString::parse(text);
-            assert_eq!(address.ports.as_deref(), Some("5433"), "of {text}");
+            assert_eq!(address.ports.as_deref(), Some("5433"), "for {text}");
             assert!(!address.rest.contains("5433"), "{}", address.rest);
         }
     }

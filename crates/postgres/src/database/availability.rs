@@ -1,5 +1,5 @@
-//! `Availability`: whether the database can be reached, and whether it takes writes, as its last
-//! answers showed. It is for health and the log: no request asks it.
+//! Tracks whether the database is reachable and accepts writes, based on its most recent responses.
+//! This is only used for health checks and logging, and never to reject a request.
 
 use std::{
     fmt::Display,
@@ -8,7 +8,7 @@ use std::{
 
 use kvstore_storage::StoreState;
 
-/// How the database was found last.
+/// The most recently observed state of the database.
 #[derive(Debug, Default)]
 pub(super) struct Availability {
     is_unreachable: AtomicBool,
@@ -16,20 +16,22 @@ pub(super) struct Availability {
 }
 
 impl Availability {
-    /// It answered, be it with an error.
+    /// Records that the database responded, even if it returned an error.
     pub(super) fn record_response(&self) {
-        // Mostly it is known: a store for each answer would cost more than a look.
+        // The flag is usually clear already, so load it first to avoid an atomic write for every
+        // response.
         if self.is_unreachable.load(Ordering::Acquire)
             && self.is_unreachable.swap(false, Ordering::AcqRel)
         {
-            tracing::info!("the database can be reached");
+            tracing::info!("the database is reachable");
         }
     }
 
-    /// No connection could be made.
+    /// Records that a connection could not be established.
     pub(super) fn record_connect_failure(&self, reason: &dyn Display) {
         if !self.is_unreachable.swap(true, Ordering::AcqRel) {
-            tracing::warn!(%reason, "the database can't be reached; requests get 503 until it can");
+            tracing::warn!(%reason, "the database is unreachable; requests fail with 503 until it \
+                is reachable again");
         }
     }
 
@@ -38,10 +40,11 @@ impl Availability {
             return;
         }
         if accepts_writes {
-            tracing::info!("the database takes writes again");
+            tracing::info!("the database accepts writes again");
         } else {
             tracing::warn!(
-                "the database is read-only: reads are served, and writes get 503 until it takes them"
+                "the database is read-only; reads are served, but writes fail with 503 until it \
+                 accepts writes again"
             );
         }
     }

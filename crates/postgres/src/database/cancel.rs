@@ -1,5 +1,6 @@
-//! Cancelling what a connection works on. As libpq does, it waits until the other side has closed: a PgBouncer can end itself where
-//! whoever cancels is gone first (pgbouncer/pgbouncer#801).
+//! Cancels the statement that a connection is running. Like libpq, this waits for the other side to
+//! close the cancel connection, because PgBouncer can crash if the client disconnects first
+//! (pgbouncer/pgbouncer#801).
 
 use std::{
     io,
@@ -22,8 +23,8 @@ use super::{
     tls::Tls,
 };
 
-/// Ends a session that is given up while it is prepared. The server does not notice that by itself while it waits for a lock, and sessions
-/// would pile up.
+/// Terminates a session that is abandoned during setup. The server does not notice a disconnect
+/// while it waits for a lock, so such sessions would otherwise accumulate.
 pub(super) struct CancelOnDrop<'a> {
     pub(super) session: Option<(CancelToken, AbortHandle)>,
     pub(super) target: &'a ConnectTarget,
@@ -38,7 +39,8 @@ impl Drop for CancelOnDrop<'_> {
         };
         let target = self.target.clone();
         runtime.spawn(async move {
-            // It ends by itself with the next answer, unless the server waits for a lock.
+            // The connection task exits after the next response, unless the server is waiting for a
+            // lock.
             let deadline = Instant::now() + Duration::from_millis(DATABASE_LOCK_MS_MAX);
             while !task.is_finished() && Instant::now() < deadline {
                 tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_POLL_MS)).await;
@@ -50,19 +52,20 @@ impl Drop for CancelOnDrop<'_> {
     }
 }
 
-/// Cancels what the server does for a connection, and closes it.
+/// Cancels the connection's current statement and closes the connection.
 pub(super) fn cancel_and_close(token: CancelToken, task: AbortHandle, target: ConnectTarget) {
     let Ok(runtime) = tokio::runtime::Handle::try_current() else { return task.abort() };
     runtime.spawn(async move {
         let limit = Duration::from_millis(DATABASE_CONNECT_MS_MAX);
-        // Where it does not reach the server, the statement's own time limit ends it. The connection must still be there: a pooler
-        // forgets whom to cancel with it.
+        // If the cancel request fails, the statement timeout ends the statement. Keep the
+        // connection open until then, because a pooler forgets the cancel key when it closes.
         let _ = timeout(limit, cancel(&token, target)).await;
         task.abort();
     });
 }
 
-/// Asks for the end of a connection's statement. Where that fails, the statement's own time limit ends it.
+/// Sends a cancel request for the connection's statement. If this fails, the statement timeout ends
+/// the statement.
 async fn cancel(token: &CancelToken, target: ConnectTarget) {
     let (port, tls) = (target.port(0), target.tls);
     match (target.config.get_hosts(), target.config.get_hostaddrs()) {
@@ -78,7 +81,7 @@ async fn cancel(token: &CancelToken, target: ConnectTarget) {
                 send(token, stream, tls, "").await;
             }
         }
-        // Only the library knows which of several hosts the connection leads to.
+        // With several hosts, only `tokio_postgres` knows which one the connection uses.
         _ => drop(token.cancel_query(tls).await),
     }
 }

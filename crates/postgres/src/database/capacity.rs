@@ -1,6 +1,6 @@
-//! `ConnectionLimiter`: how many connections may be open or be made. As many as are set, and fewer
-//! for a while where the database refused one more (`max_connections`, or the limit of a role or a
-//! database): then requests wait for one of those that are open.
+//! Limits the number of database connections. If the database rejects a connection because of
+//! `max_connections` or a role or database limit, the limit is lowered temporarily, and requests
+//! wait for one of the open connections.
 
 use std::{
     sync::Arc,
@@ -15,7 +15,7 @@ use tokio::{
 
 use super::limits::DATABASE_FULL_PAUSE_MS;
 
-/// The right to a connection, for as long as it is used.
+/// A permit to use one connection.
 pub(super) type DatabasePermit = OwnedSemaphorePermit;
 
 #[derive(Clone)]
@@ -26,7 +26,7 @@ struct LimiterState {
     withheld: Mutex<WithheldPermits>,
 }
 
-/// Connections that the database refused.
+/// Permits that are withheld because the database rejected their connections.
 #[derive(Default)]
 struct WithheldPermits {
     count: usize,
@@ -41,20 +41,22 @@ impl ConnectionLimiter {
         }))
     }
 
-    /// Waits for a turn; `None` where none came in time.
+    /// Waits for a permit. Returns `None` if none becomes available before `until`.
     pub(super) async fn acquire(&self, until: tokio::time::Instant) -> Option<DatabasePermit> {
         self.refill();
         timeout_at(until, Arc::clone(&self.0.permits).acquire_owned()).await.ok()?.ok()
     }
 
-    /// The database refused the connection that this turn was for, and others are open.
+    /// Withholds `permit`, because the database rejected its connection while other connections are
+    /// open.
     pub(super) fn shrink(&self, permit: DatabasePermit) {
         let mut withheld = self.0.withheld.lock();
         *withheld = WithheldPermits { count: withheld.count + 1, since: Some(Instant::now()) };
         permit.forget();
     }
 
-    /// After a while it may take more.
+    /// Returns the withheld permits after a pause, because the database may accept more connections
+    /// by then.
     fn refill(&self) {
         let mut withheld = self.0.withheld.lock();
         if withheld
@@ -77,12 +79,15 @@ mod tests {
         let (open, rejected) =
             (limiter.acquire(soon()).await.unwrap(), limiter.acquire(soon()).await.unwrap());
         limiter.shrink(rejected);
-        assert!(limiter.acquire(soon()).await.is_none(), "one is open, and in use");
+        assert!(limiter.acquire(soon()).await.is_none(), "the only open connection is in use");
         drop(open);
         let _open = limiter.acquire(soon()).await.unwrap();
         assert!(limiter.acquire(soon()).await.is_none());
         limiter.0.withheld.lock().since =
             Instant::now().checked_sub(Duration::from_millis(DATABASE_FULL_PAUSE_MS + 1));
-        assert!(limiter.acquire(soon()).await.is_some(), "the database may take it now");
+        assert!(
+            limiter.acquire(soon()).await.is_some(),
+            "the withheld permit should be available again"
+        );
     }
 }

@@ -1,48 +1,54 @@
-//! `ClockMonitor`: tells when the database's clock jumps. Store time follows it all the same, since
-//! the statements of all nodes read it, as far back as to the saved time.
+//! Detects and logs jumps of the database's clock. The store clock follows a jump regardless,
+//! because the statements of all nodes read the database's clock, but it never moves back past the
+//! saved time.
 
 use std::time::Instant;
 
 use kvstore_types::{Timestamp, limits::CLOCK_JUMP_SECONDS_MAX};
 
-/// By how much the clock may be behind the saved time without a word: servers of one database differ by so much after a failover.
+/// How far the clock may be behind the saved time without a warning. The clocks of a primary and
+/// its standby can differ by this much after a failover.
 const BEHIND_MICROS_MAX: i64 = 1_000_000;
 
 #[derive(Default)]
 pub(super) struct ClockMonitor {
-    /// What it showed, and when.
+    /// The previous reading and the time at which it was taken.
     previous: Option<(Instant, i64)>,
-    /// Store time waits for it.
+    /// Whether the store clock is paused until the database's clock catches up.
     is_behind: bool,
 }
 
 impl ClockMonitor {
-    /// Compares a reading of the database's clock, in microseconds, with the one before and with the saved time. A failover to a server
-    /// whose clock is another looks the same as a jump.
+    /// Compares a reading of the database's clock, in microseconds, with the previous reading and
+    /// with the saved time. A failover to a server with a different clock is indistinguishable from
+    /// a jump.
     pub(super) fn observe(&mut self, database: i64, saved: Timestamp) {
         let behind = saved.as_micros().saturating_sub(database);
         if self.just_fell_behind(behind) {
             tracing::warn!(
                 seconds = behind / 1_000_000 + 1,
-                "the database's clock was ahead and was set back: nothing expires until it shows the time again that it had reached"
+                "the database's clock was ahead and has been set back; no entries expire until it \
+                 catches up with the time that it had reached"
             );
         }
         if let Some(jump) = self.jump(Instant::now(), database) {
             tracing::error!(
                 jump_seconds = jump / 1_000_000,
-                "the database's clock jumped; expiry follows it. Check the clock of the database's machine"
+                "the database's clock jumped, and expiry follows that clock; check the clock of \
+                 the database server"
             );
         }
     }
 
-    /// Whether store time begins to wait for the clock.
+    /// Updates `is_behind` and returns whether the clock has just fallen behind.
     fn just_fell_behind(&mut self, behind: i64) -> bool {
         let was_behind = self.is_behind;
         self.is_behind = behind > if was_behind { 0 } else { BEHIND_MICROS_MAX };
         self.is_behind && !was_behind
     }
 
-    /// How many microseconds further than this machine's monotonic clock the database's went, if that is too far.
+    /// Returns how many microseconds the database's clock has moved relative to this machine's
+    /// monotonic clock, if that exceeds the limit.
     fn jump(&mut self, at: Instant, database: i64) -> Option<i64> {
         let (before_at, previous) = self.previous.replace((at, database))?;
         let elapsed =
@@ -64,15 +70,19 @@ mod tests {
     fn jumps_are_reported_once_and_infrequent_readings_are_not_jumps() {
         let (mut monitor, start) = (ClockMonitor::default(), Instant::now());
         let after = |seconds: u64| start + Duration::from_secs(seconds);
-        assert_eq!(monitor.jump(start, 5 * HOUR), None, "nothing to compare with");
-        assert_eq!(monitor.jump(after(7_200), 7 * HOUR), None, "two hours on both clocks");
+        assert_eq!(monitor.jump(start, 5 * HOUR), None, "there is no previous reading");
+        assert_eq!(monitor.jump(after(7_200), 7 * HOUR), None, "both clocks advanced by two hours");
         assert_eq!(monitor.jump(after(7_201), 9 * HOUR + 1_000_000), Some(2 * HOUR), "ahead");
-        assert_eq!(monitor.jump(after(7_202), 9 * HOUR + 2_000_000), None, "told before");
+        assert_eq!(
+            monitor.jump(after(7_202), 9 * HOUR + 2_000_000),
+            None,
+            "the jump was already reported"
+        );
         assert_eq!(monitor.jump(after(7_203), 3_000_000), Some(-9 * HOUR), "back");
         assert_eq!(
             monitor.jump(after(7_204), HOUR + 4_000_000),
             None,
-            "an hour exactly is not too far"
+            "exactly one hour is within the limit"
         );
     }
     #[test]

@@ -1,8 +1,9 @@
-//! What a group reads before it is evaluated, and the transaction that writes it.
+//! Reads the snapshot for a commit group, and runs the transaction that writes the group.
 //!
-//! What goes out together: the three reads; then BEGIN, the upserts and a look at the clock. COMMIT goes out once their answers are
-//! there, and from then on only the database knows: without a clear answer the outcome is unknown. A group that needs one upsert and
-//! nothing else is written by one statement instead, which is its own commit.
+//! Statements are pipelined in three round trips. The first has the three reads. The second has
+//! BEGIN, the upserts and a clock reading. The third is COMMIT, after which the outcome is unknown
+//! unless the database gives a clear response. A group that needs only one upsert is instead
+//! written by a single autocommit statement.
 
 use std::{borrow::Cow, collections::HashMap, time::Duration};
 
@@ -24,18 +25,19 @@ use super::{
 };
 use crate::json_tag::tagged_media_type;
 
-/// What a group takes hold of before it reads.
+/// The locks that a group acquires before it reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LockMode {
-    /// Nothing: whoever commits first is first.
+    /// No locks. The first writer to commit wins.
     Optimistic,
-    /// Its rows, so that nobody else is first again.
+    /// Locks on the group's rows, so that no other writer can commit first.
     Rows,
 }
 
 impl PostgresState {
-    /// Reads what a group rests on. Rows come before records and the clock: a record that is absent then was absent when the rows were
-    /// read, and a drawn revision is greater than all of theirs.
+    /// Reads the state that a group depends on. Rows are read before idempotency records and the
+    /// clock. This guarantees that a missing record was also missing when the rows were read, and
+    /// that newly allocated revisions are higher than those of the rows.
     pub(super) async fn snapshot(
         &self,
         batches: &[&WriteBatch],
@@ -63,7 +65,7 @@ impl PostgresState {
                 if lock_mode == LockMode::Optimistic {
                     return Ok(());
                 }
-                // In the order of the keys, as every writer locks them.
+                // Lock in key order, like every other writer, to avoid deadlocks.
                 let rows = try_join_all(
                     keys.iter()
                         .map(|key| async { connection.execute(&statements.hold, &[key]).await }),
@@ -105,14 +107,15 @@ impl PostgresState {
             } else {
                 drop(lease);
             }
-            // A sequence that is handed out to connections in parts may be ahead already: the next part is drawn then.
+            // If connections cache ranges of the sequence, the sequence itself may already be
+            // ahead. In that case, this moves on to the next range.
             self.advance_revisions(greatest.unwrap_or_default()).await?;
             return Err(conflict());
         }
         match self.patched_values(&mut lease, batches, &snapshot.rows).await {
             Ok(values) => snapshot.values = values,
             Err(failure) => {
-                // After a final one the database may not answer any more.
+                // After a final failure, the database may no longer respond.
                 if lease.in_transaction() && !matches!(failure, AttemptFailure::Final(_)) {
                     roll_back(lease).await;
                 }
@@ -162,7 +165,8 @@ impl PostgresState {
         })
     }
 
-    /// Writes a plan in one transaction. What reaches the database after the snapshot's `latest_arrival` writes nothing.
+    /// Writes a plan in one transaction. Statements that reach the database after the snapshot's
+    /// `latest_arrival` write nothing.
     pub(super) async fn commit(
         &self,
         mut lease: Lease,
@@ -185,7 +189,7 @@ impl PostgresState {
             return self.write_autocommit(lease, chunk).await;
         }
         let in_transaction = lease.in_transaction();
-        // A pooler may have gone over to another server since.
+        // A pooler may have switched to a different server since the snapshot was read.
         let needs_clock = plan.deadline.is_some() || lease.pooling == Pooling::Transaction;
         lease.begin();
         let result = with_response_timeout(async {
@@ -216,7 +220,7 @@ impl PostgresState {
             };
             let (begin_result, upserts, requests, clock) =
                 tokio::join!(biased; begin, upserts, requests, clock);
-            // What follows a BEGIN that failed by itself commits by itself.
+            // If only BEGIN failed, the statements after it were committed individually.
             let has_written =
                 upserts.iter().any(Result::is_ok) || (!records.keys.is_empty() && requests.is_ok());
             if begin_result.is_err() && has_written {
@@ -236,7 +240,7 @@ impl PostgresState {
         };
         let Some((written, clock)) = result else {
             return Err(AttemptFailure::Final(Reason::DatabaseUnavailable.outcome_unknown(
-                "the database did not begin a transaction, and took what was in it",
+                "the database failed to begin the transaction but executed its statements",
             )));
         };
         let expected = (rows.len() + records.keys.len()) as u64;
@@ -251,8 +255,9 @@ impl PostgresState {
         commit_transaction(lease).await
     }
 
-    /// Writes rows by one statement that is a transaction by itself: a round trip less. It has no place for the limits of a
-    /// transaction. A conflict makes it fail, and the server logs that; so after one it is left aside for a while.
+    /// Writes rows with a single autocommit statement, which saves a round trip but cannot set
+    /// per-transaction timeouts. A conflict makes the statement fail and adds an error to the
+    /// server's log, so this path is avoided for a while after a conflict.
     async fn write_autocommit(
         &self,
         mut lease: Lease,
@@ -266,7 +271,8 @@ impl PostgresState {
         let warnings = lease.warnings();
         let query = lease.query_one(&lease.statements.upsert_at_once, &parameters);
         match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), query).await {
-            // The statement failed, so nothing of it lasts; unless a warning tells of a worker that may have committed all the same.
+            // The statement failed and had no effect. That is not certain after a warning, which
+            // may mean that a worker node committed anyway.
             Ok(Err(error))
                 if error.code().is_some()
                     && !is_broken(&error)
@@ -285,8 +291,9 @@ impl PostgresState {
         }
     }
 
-    /// Whether something that the plan takes for live has expired by now, or this is another server than the one that was read. The rows
-    /// are held, so an entry can't be held as live later.
+    /// Returns whether an entry that the plan treats as live has expired, or the server differs
+    /// from the one that served the snapshot. The rows are locked, so no reader can confirm an
+    /// expiry between this check and the commit.
     fn is_too_late(
         &self,
         plan: &CommitPlan<'_>,
@@ -300,7 +307,8 @@ impl PostgresState {
     }
 }
 
-/// After a statement that failed by itself the connection is whole: its transaction is undone, and it can be used again.
+/// Rolls back the transaction if only a statement failed, so that the connection can be reused, and
+/// converts the error.
 async fn roll_back_after(lease: Lease, error: QueryError) -> AttemptFailure {
     if error.is_statement_error() && lease.in_transaction() {
         roll_back(lease).await;
@@ -308,7 +316,8 @@ async fn roll_back_after(lease: Lease, error: QueryError) -> AttemptFailure {
     error.into()
 }
 
-/// Commits. From here on nothing is tried again.
+/// Commits the transaction. Nothing is retried after this point, unless the database reports a
+/// rollback.
 pub(super) async fn commit_transaction(mut lease: Lease) -> Result<(), AttemptFailure> {
     let warnings = lease.warnings();
     lease.commit();
@@ -318,7 +327,7 @@ pub(super) async fn commit_transaction(mut lease: Lease) -> Result<(), AttemptFa
     commit_outcome(lease, warnings, result)
 }
 
-/// What the answer to a commit means.
+/// Interprets the response to a commit.
 fn commit_outcome(
     mut lease: Lease,
     warnings: usize,
@@ -332,20 +341,21 @@ fn commit_outcome(
             Ok(())
         }
         Ok(Ok(())) => Err(unknown(
-            "the database warned while it committed: a standby may not have the write".into(),
+            "the database issued a warning during the commit, so a standby may not have the write"
+                .into(),
         )),
-        // Said by the database itself: it is undone.
+        // The database itself reported a conflict, so the transaction was rolled back.
         Ok(Err(error)) if is_conflict(&error) && !is_outcome_unknown(&error) => Err(conflict()),
         Ok(Err(error)) => {
             record_commit_error(&mut lease, &error);
             Err(unknown(describe_error(&error)))
         }
-        // The socket is closed with the lease.
-        Err(_) => Err(unknown("the database did not answer a commit in time".into())),
+        // Dropping the lease closes the socket.
+        Err(_) => Err(unknown("the database did not respond to a commit in time".into())),
     }
 }
 
-/// The one of the conflicts that says nothing of the outcome.
+/// Returns whether this is the one error in the conflict class that leaves the outcome unknown.
 fn is_outcome_unknown(error: &Error) -> bool {
     error.code() == Some(&SqlState::T_R_STATEMENT_COMPLETION_UNKNOWN)
 }
@@ -355,12 +365,12 @@ fn record_commit_error(lease: &mut Lease, error: &Error) {
     if !is_broken(error) {
         tracing::warn!(
             error = describe_error(error),
-            "the database answered a commit with an error"
+            "the database returned an error for a commit"
         );
     }
 }
 
-/// Rows, a column each.
+/// Rows in columnar form, with one array per statement parameter.
 pub(super) struct RowArrays<'a> {
     keys: Vec<&'a str>,
     values: Vec<Option<&'a [u8]>>,
@@ -416,7 +426,7 @@ impl<'a> RowArrays<'a> {
     }
 }
 
-/// Records, a column each.
+/// Idempotency records in columnar form, with one array per statement parameter.
 struct RecordArrays<'a> {
     keys: Vec<&'a str>,
     records: Vec<Vec<u8>>,

@@ -1,4 +1,4 @@
-//! What a store over PostgreSQL needs to know.
+//! Configuration of the PostgreSQL store.
 
 use std::{str::FromStr, time::Duration};
 
@@ -16,75 +16,79 @@ use super::{
     target::ConnectTarget,
 };
 
-/// What a node does about missing tables.
+/// Controls what a node does if its tables are missing or outdated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Migrate {
     #[default]
     Run,
-    /// It refuses to start without them: somebody else makes them, by `kvstore migrate`.
+    /// The node only checks the schema and fails to start if it is not current. An operator must
+    /// run `kvstore migrate`.
     Check,
 }
 
-/// Where the database is, and how it is used.
+/// The database address and the settings for using it.
 #[derive(Debug, Clone)]
 pub struct PostgresConfig {
     pub(super) target: ConnectTarget,
-    /// Connections that this node holds at most.
+    /// The maximum number of connections that this node opens.
     pub connections: usize,
-    /// Whether a pooler stands before the database, and how it works.
+    /// The mode of the connection pooler in front of the database, if there is one.
     pub pooling: Pooling,
     pub migrate: Migrate,
-    /// What is read is taken out of this: the budget of all requests in flight.
+    /// The memory budget for in-flight requests, from which reads reserve memory.
     pub budget: Budget,
-    /// How often expired entries are looked for; `None` for never.
+    /// The interval between scans for expired entries, or `None` to disable them.
     pub reclaim_every: Option<Duration>,
-    /// Bytes of idempotency records that are kept at most; the oldest go first.
+    /// The maximum total size of the retained idempotency records. The oldest are removed first.
     pub idempotency_bytes: u64,
-    /// How long a write is tried.
+    /// How long a write is retried.
     pub write_max: Duration,
-    /// How long after the snapshot that it rests on a write may reach the database.
+    /// The maximum time between reading a write's snapshot and the write's arrival at the database.
     pub arrival_max: Duration,
 }
 
-/// The parts of an address, where it is not given as a URL.
+/// Connection parameters, as an alternative to a URL.
 #[derive(Debug, Clone, Default)]
 pub struct DatabaseParts {
-    /// The host's name or address, or the folder of its socket.
+    /// The host name, the IP address, or the directory of the Unix socket.
     pub host: String,
     pub port: u16,
     pub user: String,
     pub password: Option<String>,
     pub database: String,
-    /// What is asked of TLS: `disable`, `prefer` (where this is `None`), `require`, `verify-ca` or `verify-full`.
+    /// The TLS mode: `disable`, `allow`, `prefer` (the default), `require`, `verify-ca` or
+    /// `verify-full`.
     pub sslmode: Option<String>,
-    /// A file with the certificates of trusted authorities, or `system`.
+    /// A file with trusted CA certificates, or `system`.
     pub sslrootcert: Option<String>,
 }
 
 impl PostgresConfig {
-    /// From a URL (`postgres://user:password@host:port/database`) or a list of `name=value`, as libpq takes them; `sslmode` and
-    /// `sslrootcert` too, where `sslmode=prefer` is the default.
+    /// Parses a libpq connection string, which is a URL
+    /// (`postgres://user:password@host:port/database`) or a list of `name=value` pairs. `sslmode`
+    /// and `sslrootcert` are supported, and `sslmode` defaults to `prefer`.
     ///
     /// # Errors
-    /// It does not parse, or the certificates can't be read. The error does not repeat it: it may hold a password.
+    /// Fails if the string is invalid or the certificates cannot be read. The error does not
+    /// include the string, because it may contain a password.
     pub fn from_url(url: &str) -> Result<Self, OpenError> {
         let address = ConnectionString::parse(url);
         let parsed = Config::from_str(&address.rest).map_err(|error| {
             let reason = std::error::Error::source(&error)
                 .map_or_else(|| error.to_string(), ToString::to_string);
-            OpenError::Database(format!("the URL of the database can't be read: {reason}"))
+            OpenError::Database(format!("the database URL is invalid: {reason}"))
         })?;
         if parsed.get_hosts().is_empty() && parsed.get_hostaddrs().is_empty() {
-            return Err(OpenError::Database("the URL of the database names no host".into()));
+            return Err(OpenError::Database("the database URL does not specify a host".into()));
         }
         let ports = address.ports.as_deref().map(ports).transpose().map_err(OpenError::Database)?;
         Self::new(parsed, ports, address.mode.as_deref(), address.roots.as_deref())
     }
 
-    /// From its parts.
+    /// Creates a configuration from individual connection parameters.
     ///
     /// # Errors
-    /// `sslmode` is no mode, or the certificates can't be read.
+    /// Fails if `sslmode` is invalid or the certificates cannot be read.
     pub fn from_parts(parts: &DatabaseParts) -> Result<Self, OpenError> {
         let mut database = Config::new();
         database.host(&parts.host).port(parts.port).user(&parts.user).dbname(&parts.database);
@@ -94,7 +98,7 @@ impl PostgresConfig {
         Self::new(database, None, parts.sslmode.as_deref(), parts.sslrootcert.as_deref())
     }
 
-    /// Where the database is, for people: without role and password.
+    /// Returns the database address for display, without the role or password.
     #[must_use]
     pub fn display_address(&self) -> String {
         use tokio_postgres::config::Host;
@@ -139,11 +143,11 @@ impl PostgresConfig {
     }
 }
 
-/// Ports with commas between; an empty one is the usual one.
+/// Parses comma-separated ports. An empty element means the default port.
 fn ports(text: &str) -> Result<Vec<u16>, String> {
     let port = |port: &str| if port.is_empty() { Ok(5432) } else { port.parse() };
     text.split(',')
         .map(port)
         .collect::<Result<_, _>>()
-        .map_err(|_| format!("the URL of the database has a port that is none: {text:?}"))
+        .map_err(|_| format!("the database URL has an invalid port: {text:?}"))
 }

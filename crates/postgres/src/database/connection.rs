@@ -1,4 +1,4 @@
-//! `Connection`: a connection to the database with its statements.
+//! Defines `Connection`, a database connection with its prepared statements.
 
 use std::{
     sync::{
@@ -27,9 +27,9 @@ pub(super) struct Connection {
     pub(super) client: Client,
     pub(super) statements: Arc<Statements>,
     pub(super) pooling: Pooling,
-    /// Whether the table is sharded: reads of several keys see no common snapshot.
+    /// Whether the table is sharded, in which case multi-key reads do not share a snapshot.
     pub(super) is_distributed: bool,
-    /// Whether the server was a primary that takes no writes.
+    /// Whether the server was a read-only primary when the connection was opened.
     pub(super) is_read_only: bool,
     pub(super) warnings: Arc<AtomicUsize>,
     pub(super) task: AbortHandle,
@@ -42,8 +42,9 @@ impl Connection {
         self.client.batch_execute(self.pooling.begin(purpose)).await
     }
 
-    /// Runs a statement that may wait for rows, under the limits of a transaction where the session can't hold them. For what may be
-    /// done twice.
+    /// Runs a statement that may wait for row locks. If timeouts cannot be set for the session, the
+    /// statement is wrapped in a transaction that sets them. The statement must be safe to run
+    /// twice.
     pub(super) async fn with_timeouts<T>(
         &self,
         statement: impl Future<Output = Result<T, Error>>,
@@ -63,7 +64,7 @@ impl Connection {
     }
 }
 
-/// Waits for an answer for a bounded time.
+/// Waits for a query, up to the response timeout.
 pub(super) async fn with_response_timeout<T>(
     query: impl Future<Output = Result<T, Error>>,
 ) -> Result<Result<T, Error>, Elapsed> {
@@ -76,7 +77,8 @@ fn typed<'a>(parameters: &Parameters<'a>, types: &[Type]) -> Vec<(&'a (dyn ToSql
     parameters.iter().copied().zip(types.iter().cloned()).collect()
 }
 
-/// Statements, on this connection. As with the client's own methods, a statement goes out when its future is first polled.
+/// Runs statements on this connection. As with the methods of `Client`, a statement is sent when
+/// its future is first polled.
 impl Connection {
     pub(super) async fn query(
         &self,

@@ -1,9 +1,11 @@
-//! Sharding the table of entries over the workers of a Citus, and finding out whether it is.
+//! Shards the entries table across the workers of a Citus cluster, and detects whether it is
+//! sharded.
 //!
-//! Only `kv` is distributed, by its key. The other tables and the sequence stay on the coordinator, to which all nodes connect. That is
-//! where few rows of one kind are needed by every write. Citus commits an INSERT that selects its rows, as `upsert.sql` does, in two
-//! phases: so a write and its idempotency record last together, also where the coordinator crashes in between. An INSERT of VALUES would
-//! be committed on its one worker first.
+//! Only `kv` is distributed, by key. The other tables and the sequence stay on the coordinator, to
+//! which all nodes connect, because every write needs the same few rows from them. Citus commits an
+//! `INSERT ... SELECT` such as `upsert.sql` in two phases, so a write and its idempotency record
+//! are atomic even if the coordinator crashes. An `INSERT ... VALUES` would be committed on its
+//! worker first.
 
 use std::time::{Duration, Instant};
 
@@ -20,23 +22,26 @@ use super::{
 };
 
 const HAS_EXTENSION: &str = "SELECT EXISTS (SELECT 1 FROM pg_extension WHERE extname = 'citus')";
-const IS_DISTRIBUTED: &str = "SELECT EXISTS (SELECT 1 FROM pg_dist_partition WHERE logicalrelid = 'kv'::regclass AND partmethod = 'h')";
-/// Keys, an array of them for each shard that they lie in, each in order.
-const BY_SHARD: &str = "SELECT array_agg(key ORDER BY key COLLATE \"C\") FROM unnest($1::text[]) AS key \
-    GROUP BY get_shard_id_for_distribution_column('kv', key)";
-/// What was in the table before is copied to the workers, and then removed here.
-const DISTRIBUTE: &str = "SELECT create_distributed_table('kv', 'key'); SELECT truncate_local_data_after_distributing_table('kv')";
+const IS_DISTRIBUTED: &str = "SELECT EXISTS (SELECT 1 FROM pg_dist_partition WHERE logicalrelid = \
+    'kv'::regclass AND partmethod = 'h')";
+/// Groups keys into one sorted array per shard.
+const BY_SHARD: &str = "SELECT array_agg(key ORDER BY key COLLATE \"C\") FROM unnest($1::text[]) \
+    AS key GROUP BY get_shard_id_for_distribution_column('kv', key)";
+/// Copies existing rows to the workers and then removes them from the coordinator.
+const DISTRIBUTE: &str = "SELECT create_distributed_table('kv', 'key'); SELECT \
+    truncate_local_data_after_distributing_table('kv')";
 
-/// What became of the wish to shard the table.
+/// The result of a request to shard the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DistributeOutcome {
-    /// It is sharded now.
+    /// The table was sharded by this request.
     Sharded,
-    /// It was before.
+    /// The table was already sharded.
     AlreadySharded,
 }
 
-/// Whether the table is sharded over several machines, which give reads no common snapshot.
+/// Returns whether the table is sharded across machines, in which case reads do not share a
+/// snapshot.
 pub(super) async fn is_distributed(client: &Client) -> Result<bool, Error> {
     if !client.query_typed_one(HAS_EXTENSION, &[]).await?.try_get(0)? {
         return Ok(false);
@@ -44,13 +49,13 @@ pub(super) async fn is_distributed(client: &Client) -> Result<bool, Error> {
     client.query_typed_one(IS_DISTRIBUTED, &[]).await?.try_get(0)
 }
 
-/// Sorts keys by the shards of a distributed table. Rows of one shard alone can be locked by one statement.
+/// Groups keys by shard, because one statement can only lock rows in a single shard.
 pub(super) async fn by_shard(client: &Client, keys: &[&str]) -> Result<Vec<Vec<String>>, Error> {
     let rows = client.query_typed(BY_SHARD, &[(&keys, Type::TEXT_ARRAY)]).await?;
     rows.iter().map(|row| row.try_get(0)).collect()
 }
 
-/// Connects, makes sure that the tables are those of this version, and shards the table of entries by its key.
+/// Connects, migrates the schema if necessary, and shards the entries table by key.
 pub(crate) async fn distribute(
     config: PostgresConfig,
 ) -> Result<(usize, DistributeOutcome), OpenError> {
@@ -64,7 +69,7 @@ pub(crate) async fn distribute(
 
 async fn try_distribute(client: &Client) -> Result<(usize, DistributeOutcome), OpenError> {
     let failed = |error: Error| {
-        OpenError::Database(format!("the table can't be distributed: {}", describe_error(&error)))
+        OpenError::Database(format!("cannot distribute the table: {}", describe_error(&error)))
     };
     let schema_failed = |error: SchemaError| OpenError::Database(error.to_string());
     let has_extension: bool = client
@@ -74,13 +79,14 @@ async fn try_distribute(client: &Client) -> Result<(usize, DistributeOutcome), O
         .map_err(failed)?;
     if !has_extension {
         return Err(OpenError::Database(
-            "the table can't be distributed: the database lacks the extension citus".into(),
+            "cannot distribute the table: the citus extension is not installed in the database"
+                .into(),
         ));
     }
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
     let migrations_run = schema::ensure(client, Migrate::Run, wait).await.map_err(schema_failed)?;
     begin_with_schema_lock(client, Instant::now() + wait).await.map_err(schema_failed)?;
-    // What fails is undone with the connection, and the lock is gone too.
+    // After a failure, closing the connection rolls back the transaction and releases the lock.
     let outcome = if is_distributed(client).await.map_err(failed)? {
         DistributeOutcome::AlreadySharded
     } else {

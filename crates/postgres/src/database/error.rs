@@ -1,4 +1,4 @@
-//! What an error of the database means for a caller.
+//! Classifies database errors by what they mean for the caller.
 
 use std::error::Error as _;
 
@@ -8,34 +8,37 @@ use tokio_postgres::{Error, error::SqlState};
 
 use super::tls::describe_tls_failure;
 
-/// The tables are not what this version works on.
+/// The schema does not match this version of kvstore, or could not be migrated.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(super) enum SchemaError {
     #[error(
-        "the database has schema {found}; this version of kvstore knows up to {supported}: use a newer kvstore"
+        "the database has schema version {found}, but this version of kvstore only supports up to \
+         {supported}; use a newer version of kvstore"
     )]
     Newer { found: i32, supported: i32 },
     #[error(
-        "the database has schema {found}, and this version of kvstore needs {supported}: run kvstore migrate"
+        "the database has schema version {found}, but this version of kvstore needs {supported}; \
+         run kvstore migrate"
     )]
     Older { found: i32, supported: i32 },
     #[error(
-        "the schema of the database can't be changed: {0}; let a role that may create tables run kvstore migrate"
+        "cannot change the database schema: {0}; run kvstore migrate with a role that is allowed \
+         to create tables"
     )]
     PermissionDenied(String),
-    #[error("the schema of the database can't be changed: {0}")]
+    #[error("cannot change the database schema: {0}")]
     Failed(String),
-    /// Others use the tables: worth another attempt.
+    /// Another session has locked the tables. A retry may succeed.
     #[error(
-        "the tables can't be changed while another session uses them for long, as pg_dump does: {0}"
+        "cannot change the tables while a long-running session such as pg_dump is using them: {0}"
     )]
     Locked(String),
-    /// The connection broke; worth another attempt.
+    /// The connection was lost. A retry may succeed.
     #[error("{0}")]
     ConnectionLost(String),
 }
 
-/// Why the tables are not what they are to be.
+/// Classifies an error from checking or migrating the schema.
 pub(super) fn schema_error(error: &Error) -> SchemaError {
     match error.code() {
         Some(code) if *code == SqlState::INSUFFICIENT_PRIVILEGE => {
@@ -49,35 +52,38 @@ pub(super) fn schema_error(error: &Error) -> SchemaError {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConnectError {
-    /// The database can't be reached, or refused.
+    /// The database is unreachable or rejected the connection.
     #[error("{}", describe_error(.0))]
     Database(#[from] Error),
-    /// A host does not answer, or is a standby. It may be another moment.
+    /// A host is not responding or is a standby. A later attempt may succeed.
     #[error("{0}")]
     Host(String),
-    /// Its tables are not what this version works on.
+    /// The schema does not match this version of kvstore.
     #[error(transparent)]
     Schema(#[from] SchemaError),
 }
 
 impl ConnectError {
-    /// Whether a server said it, or showed a certificate that is refused.
+    /// Returns whether a server returned this error or presented a certificate that was rejected.
     pub(super) fn is_from_server(&self) -> bool {
         matches!(self, Self::Database(error) if error.code().is_some() || describe_tls_failure(error).is_some())
     }
 
-    /// Whether the database has as many connections as it takes, from all or from this role.
+    /// Returns whether the database has reached its connection limit, either in total or for this
+    /// role.
     pub(super) fn is_too_many_connections(&self) -> bool {
         matches!(self, Self::Database(error) if error.code() == Some(&SqlState::TOO_MANY_CONNECTIONS))
     }
 }
 
-/// An error with its cause: by itself it often says no more than "db error".
+/// Describes an error together with its cause, because the error's own message is often just "db
+/// error".
 pub(super) fn describe_error(error: &Error) -> String {
     if let Some(db) = error.as_db_error() {
         if is_pooler_symptom(db.code()) {
             return format!(
-                "{}: a pooler in transaction mode stands before it; say --database-pooling transaction",
+                "{}: the database is behind a pooler in transaction mode; set --database-pooling \
+                 transaction",
                 db.message()
             );
         }
@@ -92,7 +98,8 @@ pub(super) fn describe_error(error: &Error) -> String {
     }
 }
 
-/// Whether prepared statements are not where they were left.
+/// Returns whether the error indicates a missing or duplicate prepared statement, which is a
+/// symptom of transaction pooling.
 fn is_pooler_symptom(code: &SqlState) -> bool {
     [SqlState::INVALID_SQL_STATEMENT_NAME, SqlState::DUPLICATE_PSTATEMENT].contains(code)
 }
@@ -100,7 +107,8 @@ fn is_pooler_symptom(code: &SqlState) -> bool {
 pub(super) fn is_broken(error: &Error) -> bool {
     match error.code() {
         Some(code) => is_session_terminated(code),
-        // Neither the server nor the codec said it: the socket did.
+        // An error without a code means a broken connection if it came from the socket and not from
+        // the codec.
         None => {
             error.is_closed() || error.source().is_some_and(|source| source.is::<std::io::Error>())
         }
@@ -110,30 +118,32 @@ pub(super) fn is_broken(error: &Error) -> bool {
 fn is_session_terminated(code: &SqlState) -> bool {
     [SqlState::ADMIN_SHUTDOWN, SqlState::CRASH_SHUTDOWN, SqlState::CANNOT_CONNECT_NOW, SqlState::IDLE_SESSION_TIMEOUT].contains(code)
         || code.code().starts_with("08")
-        // The last is `transaction_timeout`, of PostgreSQL 17.
+        // `25P04` is `transaction_timeout`, which was added in PostgreSQL 17.
         || ["25P03", "25P04"].contains(&code.code())
 }
 
-/// Whether all connections lead to a server that no longer takes writes, or is about to end.
+/// Returns whether all pooled connections should be discarded, because their server has become
+/// read-only or is shutting down.
 pub(super) fn invalidates_pool(error: &Error) -> bool {
     error.code().is_some_and(|code| {
         [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::ADMIN_SHUTDOWN].contains(code)
     })
 }
 
-/// Whether a transaction was refused since it may only read.
+/// Returns whether a write was rejected because the transaction is read-only.
 pub(super) fn is_read_only(error: &Error) -> bool {
     error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION)
 }
 
-/// Whether evaluating anew may succeed: a serialization failure, a deadlock, a row that was held too long.
+/// Returns whether a retry may succeed, which is the case after a serialization failure, a deadlock
+/// or a lock timeout.
 pub(super) fn is_conflict(error: &Error) -> bool {
     error
         .code()
         .is_some_and(|code| code.code().starts_with("40") || *code == SqlState::LOCK_NOT_AVAILABLE)
 }
 
-/// The error of a statement that certainly changed nothing that lasts.
+/// Converts the error of a statement that certainly had no lasting effect.
 pub(super) fn not_applied(error: &Error) -> StoreError {
     let Some(code) = error.code() else {
         return Reason::DatabaseUnavailable.caused_by(describe_error(error));
@@ -161,7 +171,7 @@ pub(super) fn pool_error(error: PoolError<ConnectError>) -> StoreError {
     match error {
         PoolError::Timeout(TimeoutType::Wait) => Reason::DatabaseBusy.into(),
         PoolError::Timeout(_) => {
-            Reason::DatabaseUnavailable.caused_by("the database does not answer")
+            Reason::DatabaseUnavailable.caused_by("the database is not responding")
         }
         PoolError::Backend(error) => Reason::DatabaseUnavailable.caused_by(error),
         PoolError::Closed => Reason::ShuttingDown.into(),
@@ -171,7 +181,7 @@ pub(super) fn pool_error(error: PoolError<ConnectError>) -> StoreError {
     }
 }
 
-/// Why statements came to nothing, before any commit was sent.
+/// An error from running statements before any commit was sent.
 pub(super) enum QueryError {
     Database(Error),
     Store(StoreError),
@@ -191,8 +201,9 @@ impl QueryError {
         }
     }
 
-    /// Whether the same read may succeed at once: on another connection, or where it conflicted though it is alone, as it can where
-    /// transactions are serializable by default.
+    /// Returns whether retrying a read immediately may succeed. This applies after a broken
+    /// connection, and after a serialization failure, which even a single read can get if the
+    /// default isolation level is serializable.
     pub(super) fn is_retryable_read(&self) -> bool {
         let is_serialization_failure =
             |error: &Error| error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE);
@@ -204,7 +215,7 @@ impl QueryError {
         matches!(self, Self::Database(error) if is_broken(error))
     }
 
-    /// Whether a statement failed, and nothing else: its connection is whole.
+    /// Returns whether only the statement failed, so that its connection is still usable.
     pub(super) fn is_statement_error(&self) -> bool {
         matches!(self, Self::Database(error) if error.code().is_some() && !is_broken(error) && !invalidates_pool(error))
     }
@@ -214,17 +225,20 @@ impl QueryError {
     }
 }
 
-/// Why an attempt came to nothing. `error` is what to say if it was the last.
+/// The reason why a write attempt failed. Each variant contains the error to report if no further
+/// attempt is made.
 pub(super) enum AttemptFailure {
-    /// Not applied: others changed what it rests on, or the connection broke before the commit was sent. Worth another attempt.
+    /// The write was not applied because of a conflict, or because the connection broke before the
+    /// commit was sent. A retry may succeed.
     Retryable(StoreError),
-    /// Not applied: the database refuses it. The other members may be fine.
+    /// The write was not applied because the database rejected it. The other batches in the group
+    /// may be valid.
     Rejected(StoreError),
-    /// Nothing more can be done: not applied, or unknown.
+    /// The write must not be retried. It was either not applied or its outcome is unknown.
     Final(StoreError),
 }
 
-/// Before a commit was sent, a connection that broke has changed nothing.
+/// A broken connection is retryable here, because no commit has been sent yet.
 impl From<QueryError> for AttemptFailure {
     fn from(query_error: QueryError) -> Self {
         let is_retryable = query_error.is_broken_connection() || query_error.is_conflict();
@@ -239,7 +253,7 @@ impl From<QueryError> for AttemptFailure {
     }
 }
 
-/// Others wrote what it rests on.
+/// Returns the failure for a write whose snapshot was invalidated by another writer.
 pub(super) fn conflict() -> AttemptFailure {
     AttemptFailure::Retryable(Reason::Contention.into())
 }

@@ -1,4 +1,4 @@
-//! Diagnostics of a database, for `kvstore doctor`. Nothing is changed.
+//! Read-only database diagnostics for `kvstore doctor`.
 
 use std::time::{Duration, Instant};
 
@@ -15,49 +15,50 @@ use super::{
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatabaseFacts {
-    /// The server's version, for people.
+    /// The server version, for display.
     pub server_version: String,
-    /// The same as a number: 150018 is 15.18.
+    /// The server version as a number. For example, 150018 is version 15.18.
     pub server_number: i64,
     pub role: String,
-    /// How long a question took.
+    /// The round-trip time of a query.
     pub round_trip: Duration,
-    /// The server's clock in microseconds since 1970.
+    /// The server's clock, in microseconds since the Unix epoch.
     pub now_micros: i64,
-    /// How long ago that was read, at most.
+    /// An upper bound on the time since `now_micros` was read.
     pub age: Duration,
-    /// Connections that the server takes.
+    /// The server's connection limit.
     pub connections_max: i64,
-    /// Of these, those that are kept for superusers.
+    /// The number of those connections that are reserved for superusers.
     pub connections_reserved: i64,
     pub connections_used: i64,
-    /// Connections that the server takes from the role, where it has a limit of its own.
+    /// The role's connection limit, if it has one.
     pub role_connections_max: Option<i64>,
     pub role_connections_used: i64,
     /// The encoding of the database, such as `UTF8`.
     pub server_encoding: String,
     pub is_read_only: bool,
-    /// How far the sequence of revisions is behind the entries.
+    /// How far the revision sequence is behind the highest revision of any entry.
     pub revisions_behind: u64,
-    /// The settings of these names.
+    /// The `synchronous_commit` setting.
     pub synchronous_commit: String,
-    /// Whether the server waits for the disk at all.
+    /// The `fsync` setting, which controls whether the server syncs to disk at all.
     pub fsync: String,
-    /// Whether a torn page can be mended.
+    /// The `full_page_writes` setting, which allows recovery from torn pages.
     pub full_page_writes: String,
-    /// Whether the role may make tables.
+    /// Whether the role is allowed to create tables.
     pub may_create: bool,
-    /// Rights on the tables that the role lacks, such as `INSERT on kv`.
+    /// The table privileges that the role lacks, such as `INSERT on kv`.
     pub missing_privileges: Vec<String>,
-    /// The schema that the database has, 0 for none, or why it can't be told.
+    /// The schema version of the database (0 if it has no tables), or the reason why it could not
+    /// be determined.
     pub schema: Result<i32, String>,
     pub schema_supported: i32,
 }
 
-/// Connects and asks.
+/// Connects to the database and collects the diagnostics.
 ///
 /// # Errors
-/// It can't be reached, refuses, or is no PostgreSQL.
+/// Fails if the server is unreachable, rejects the connection, or is not PostgreSQL.
 pub(crate) async fn examine(config: &PostgresConfig) -> Result<DatabaseFacts, OpenError> {
     let limit = config.target.connect_max();
     let query = timeout(limit, async {
@@ -68,19 +69,20 @@ pub(crate) async fn examine(config: &PostgresConfig) -> Result<DatabaseFacts, Op
         Ok::<_, ConnectError>(facts?)
     });
     let result = query.await.map_err(|_| {
-        OpenError::Database(format!("it does not answer within {} s", limit.as_secs()))
+        OpenError::Database(format!("it did not respond within {} s", limit.as_secs()))
     })?;
     result.map_err(|error| OpenError::Database(error.to_string()))
 }
 
 async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
-    // The first question on a connection takes longer, and the difference between the clocks is to be known well.
+    // Warm up the connection, because the first query is slower and would distort the measured
+    // clock difference.
     client.query_typed("SELECT 1", &[]).await?;
     let start = Instant::now();
     let row = client.query_typed_one(include_str!("sql/examine.sql"), &[]).await?;
     let received = Instant::now();
     let schema = current_version(client).await.map_err(|error: SchemaError| error.to_string());
-    // Without tables or rights it can't be told, which other facts say.
+    // This query fails if tables or privileges are missing, which other fields already report.
     let behind = client.query_typed_one(include_str!("sql/examine_revisions.sql"), &[]).await;
     let behind = behind
         .ok()

@@ -1,5 +1,7 @@
-//! The fence of a cache before this store: its turns, each a transaction that holds the fence's row. A turn that opens reads the
-//! nodes' rows once it holds it, so a node that joins is either seen by it or sees the fence open.
+//! Stores the fence of the cache in front of this store. Each fence operation that writes is a
+//! transaction that locks the fence row. An operation that opens the fence reads the node rows
+//! after it has acquired that lock, so either it sees a joining node or the joining node sees the
+//! open fence.
 
 use kvstore_storage::{
     Fence, FenceAgreement, FenceNode, FenceOperation, NodeId, Reason, StoreError,
@@ -27,7 +29,8 @@ impl PostgresState {
         let mut lease = self.pool.get().await?;
         let warnings = lease.warnings();
         lease.begin();
-        // A COMMIT that waits for a standby must not be cancelled: it would be seen, and might be lost.
+        // A COMMIT that is waiting for a standby must not be canceled, because it would become
+        // visible but could still be lost in a failover.
         lease.commit();
         let result = with_response_timeout(async {
             lease.begin_transaction(TransactionKind::Write).await?;
@@ -35,7 +38,8 @@ impl PostgresState {
             apply_operation(&lease, node, operation).await?;
             let fence = lease.query_one(&lease.statements.fence_look, &[]).await?;
             let nodes = lease.query(&lease.statements.fence_nodes, &[]).await?;
-            // What becomes of a lost COMMIT does not matter: a turn can be taken twice.
+            // The outcome of a lost COMMIT does not matter, because fence operations are safe to
+            // retry.
             lease.client.batch_execute("COMMIT").await?;
             Ok((fence, nodes))
         });
@@ -43,9 +47,9 @@ impl PostgresState {
         let (fence, nodes) =
             lease.check_result(result).map_err(super::error::QueryError::into_store_error)?;
         if lease.warnings() != warnings {
-            // A standby did not confirm: after a failover the turn might not have been taken.
+            // A standby did not confirm the commit, so a failover could undo the operation.
             return Err(Reason::DatabaseUnavailable
-                .caused_by("the database did not confirm a turn at the fence"));
+                .caused_by("the database did not confirm a cache fence operation"));
         }
         lease.end();
         self.parse_fence(&fence, &nodes)
@@ -70,10 +74,12 @@ impl PostgresState {
     }
 }
 
-/// Tells a database on a run of its server from every other. A dump shares the random number that was made with the tables, a copy within
-/// the server its start, and a copy of its files all but that.
+/// Combines three values into an identifier for one database on one server incarnation. No single
+/// value is enough. A dump has the same random number as its source, a copy within the same server
+/// has the same start time, and a copy of the files differs only in the start time.
 fn identity(parts: [u64; 3]) -> u64 {
-    // An odd factor loses nothing: the golden ratio spreads small differences over all bits.
+    // Multiplying by an odd number loses no information, and the golden ratio constant spreads
+    // small differences across all bits.
     parts
         .into_iter()
         .fold(0, |all: u64, part| (all.rotate_left(32) ^ part).wrapping_mul(0x9e37_79b9_7f4a_7c15))
@@ -129,12 +135,12 @@ fn parse_node(row: &Row) -> Result<FenceNode, StoreError> {
     })
 }
 
-/// A node's number with all its bits.
+/// Reinterprets a node ID as a signed integer, preserving all its bits.
 const fn signed(node: NodeId) -> i64 {
     node.0.cast_signed()
 }
 
-/// A number that is never negative.
+/// Converts a stored number that is never negative.
 fn number(stored: i64) -> u64 {
     u64::try_from(stored).unwrap_or_default()
 }

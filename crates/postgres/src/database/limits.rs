@@ -1,65 +1,79 @@
-//! Limits of the store over PostgreSQL.
+//! Limits of the PostgreSQL store.
 
-/// How long a request waits for a connection of the pool.
+/// How long a request waits for a connection from the pool.
 pub(crate) const DATABASE_POOL_WAIT_MS_MAX: u64 = 5_000;
-/// How long connecting to the database may take, waiting for another node's migration included; each host but the first adds its time.
+/// The timeout for connecting to the database, including any wait for another node's migration.
+/// Each additional host extends it by that host's timeout.
 pub(crate) const DATABASE_CONNECT_MS_MAX: u64 = 10_000;
-/// How long one of several hosts may take to let a connection in, where the address has no `connect_timeout`.
+/// The timeout for connecting to one of several hosts, unless the connection string sets
+/// `connect_timeout`.
 pub(crate) const DATABASE_HOST_MS_MAX: u64 = 5_000;
-/// How long no more connections are asked for after the database refused one for their number.
+/// How long to stop opening connections after the database has rejected one because of its
+/// connection limit.
 pub(crate) const DATABASE_FULL_PAUSE_MS: u64 = 1_000;
-/// How long a connection to a read-only database is kept after a refused write: another host may take writes by now.
+/// How long a connection to a read-only database is kept after a rejected write. It is then
+/// reopened, because another host may accept writes by then.
 pub(crate) const DATABASE_READ_ONLY_RECHECK_MS: u64 = 5_000;
-/// How long a connection to the database is kept.
+/// The maximum lifetime of a database connection.
 pub(crate) const DATABASE_CONNECTION_SECONDS_MAX: u64 = 600;
-/// How long a connection is kept that is not used.
+/// How long an idle connection is kept open.
 pub(crate) const DATABASE_UNUSED_SECONDS_MAX: u64 = 60;
-/// How long the database works on one statement.
+/// The statement timeout.
 pub(crate) const DATABASE_STATEMENT_MS_MAX: u64 = 30_000;
-/// How long a statement waits for a row that another transaction holds.
+/// How long a statement waits for a row lock.
 pub(crate) const DATABASE_LOCK_MS_MAX: u64 = 1_000;
-/// How long the database keeps a transaction whose client says nothing.
+/// How long the database allows a session to be idle in a transaction.
 pub(crate) const DATABASE_IDLE_MS_MAX: u64 = 5_000;
-/// How long `kvstore migrate` waits for others that change the tables, or use them so that they can't be changed.
+/// How long `kvstore migrate` waits for other sessions that are migrating or locking the tables.
 pub(crate) const DATABASE_MIGRATION_WAIT_MS_MAX: u64 = 60_000;
-/// The same for a connection that is being made, so that it can tell why it was not.
+/// How long a new connection waits for those sessions. This is shorter than the connection timeout,
+/// so that the real cause can be reported.
 pub(crate) const DATABASE_START_WAIT_MS_MAX: u64 = 5_000;
-/// How often a node looks whether another one is done with the tables.
+/// How often a node checks whether another node has finished its migration.
 pub(crate) const DATABASE_MIGRATION_POLL_MS: u64 = 100;
-/// How long a change waits for its table. Sessions that come meanwhile wait behind it, and give up after `DATABASE_LOCK_MS_MAX`.
+/// How long a schema change waits for its table lock. Other sessions queue behind it during this
+/// time, and they time out after `DATABASE_LOCK_MS_MAX`.
 pub(crate) const DATABASE_MIGRATION_LOCK_MS_MAX: u64 = 500;
-/// How long it lets all others get on before it tries again.
+/// How long a schema change pauses before it tries again, so that other sessions can make progress.
 pub(crate) const DATABASE_MIGRATION_PAUSE_MS: u64 = 1_500;
-/// How long a node waits for the database before it closes the connection. Before a commit that is certain: nothing was applied.
+/// How long a node waits for a response before it closes the connection. If no commit was sent, the
+/// write was certainly not applied.
 pub(crate) const DATABASE_RESPONSE_MS_MAX: u64 = 15_000;
-/// Groups of writes that are under way at one time; they share no key.
+/// The maximum number of commit groups in flight. Concurrent groups never share a key.
 pub(crate) const DATABASE_GROUPS_MAX: usize = 4;
-/// Of these, groups of small batches alone. With fewer of them more writes share a commit.
+/// The maximum number of in-flight groups that contain only small batches. A lower limit makes more
+/// writes share a commit.
 pub(crate) const DATABASE_LIGHT_GROUPS_MAX: usize = 2;
-/// Items of a batch that is small.
+/// The maximum number of items in a batch that counts as small.
 pub(crate) const DATABASE_LIGHT_ITEMS_MAX: usize = 100;
-/// Queued batches that are looked through for a group, past those that must wait for a key.
+/// The maximum number of queued batches examined when forming a group, including those that are
+/// skipped because a key is in use.
 pub(crate) const DATABASE_QUEUE_SCAN_MAX: usize = 4_096;
-/// Rows that one statement writes.
+/// The maximum number of rows written by one statement.
 pub(crate) const DATABASE_STATEMENT_ROWS_MAX: usize = 1_000;
-/// Reads of single keys that are answered by one statement.
+/// The maximum number of single-key reads combined into one statement.
 pub(crate) const DATABASE_READ_GROUP_MAX: usize = 64;
-/// Such statements that are under way at one time.
+/// The maximum number of combined read statements in flight.
 pub(crate) const DATABASE_READ_GROUPS_MAX: usize = 8;
-/// Values up to this many bytes are read together with others; a larger one is read alone.
+/// Values up to this size are read in combined statements. Larger values are read individually.
 pub(crate) const DATABASE_SMALL_VALUE_BYTES: u64 = 64 << 10;
-/// Times that a group, or a read, is tried where others change what it rests on.
+/// The maximum number of attempts for a group or a read that conflicts with other writers.
 pub(crate) const DATABASE_ATTEMPTS_MAX: u32 = 3;
-/// The same for a batch that is written alone.
+/// The maximum number of attempts for a batch that is written in its own group.
 pub(crate) const DATABASE_SINGLE_BATCH_ATTEMPTS_MAX: u32 = 20;
-/// How long a write is tried, its wait in the queue included. After that it is not written any more, whoever waits for it.
+/// How long a write is retried, including its time in the queue. After that it is abandoned, even
+/// if its caller is still waiting.
 pub(crate) const DATABASE_WRITE_MS_MAX: u64 = 20_000;
-/// How long after the snapshot that it rests on a write may reach the database, by the database's clock. A node that stood still in
-/// between does not write what others no longer count with. As long as an answer is waited for: a large group takes its time.
+/// The maximum time between reading a write's snapshot and the write's arrival at the database,
+/// measured on the database's clock. This prevents a node that has stalled from applying a write
+/// that others no longer expect. It equals the response timeout, because a large group can take
+/// that long.
 pub(crate) const DATABASE_ARRIVAL_MS_MAX: u64 = DATABASE_RESPONSE_MS_MAX;
-/// How long a stopping node waits for writes that are under way once nobody waits for their answers.
+/// How long a node that is shutting down waits for in-flight writes whose callers have stopped
+/// waiting.
 pub(crate) const DATABASE_CLOSE_MS_MAX: u64 = 5_000;
-/// How long a deleted key's row stays: longer than any transaction can last that read the key before.
+/// How long the row of a deleted key is kept. This is longer than any transaction that read the key
+/// before the delete can last.
 pub(crate) const TOMBSTONE_SECONDS: u64 = 600;
-/// Entries that have just expired, and are confirmed to be untouched by one statement.
+/// The maximum number of recently expired entries that one statement confirms as unchanged.
 pub(crate) const CONFIRMATIONS_MAX: usize = 1_000;

@@ -1,47 +1,93 @@
-//! The store over PostgreSQL, or over what speaks its protocol: a node keeps nothing, and any number of nodes work on one database.
+//! The store for PostgreSQL and compatible databases. Nodes keep no state, so any number of them
+//! can share one database.
 //!
-//! It uses portable SQL alone: no statement that locks rows of several shards, no function in an upsert that is not a plain column or the
-//! time at which its statement came.
+//! The store uses only portable SQL. No statement locks rows in several shards, and upserts use
+//! only plain columns and the time at which the statement arrived.
 //!
-//! **Tombstones.** A delete leaves a row without a value, for longer than any transaction lasts (`TOMBSTONE_SECONDS`). It keeps the
-//! revision, so revisions grow per key across deletion and creation (C13); and absence is a state with a revision, so a write that
-//! rests on it can be checked like any other (C2).
+//! # Tombstones
 //!
-//! **Writes** are optimistic and grouped (`write_queue.rs`, `write_group.rs`). A group reads its rows without locks, is evaluated by
-//! `kvstore_types::evaluate` against a plan of final states (`plan.rs`), and written by one sorted upsert that touches a row only where
-//! its revision is still the one read (`commit.rs`). Fewer rows than sent: somebody else was faster, so it is evaluated anew. A batch
-//! that was too late several times, alone, locks its rows before it reads, one statement each.
+//! A delete leaves a row without a value, which is kept for longer than any transaction can last
+//! (`TOMBSTONE_SECONDS`). The tombstone preserves the revision, so a key's revisions keep
+//! increasing when it is deleted and recreated (C13). It also gives a missing key a revision, so a
+//! write that depends on the key being missing can be validated like any other write (C2).
 //!
-//! **No write takes effect long after it was given up.** Who was told *unknown* looks, and goes on; and behind a fenced cache the other
-//! nodes go on without a node that stands still (`CACHE_REMOVAL_MS`). So a batch is tried for `DATABASE_WRITE_MS_MAX`, by a clock that
-//! counts a suspended machine's time too, and no longer than somebody waits; and a statement that reaches the database later than
-//! `DATABASE_ARRIVAL_MS_MAX` after its snapshot writes nothing, which the database decides. What stands still behind BEGIN is undone by
-//! the session's limit (`DATABASE_IDLE_MS_MAX`). One thing is not bounded: a COMMIT that waits for a synchronous standby is written
-//! already, and is seen when the standby is back; only its caller is told *unknown* before.
+//! # Writes
 //!
-//! **A run of the server** is told by the time of its start, which every role may ask for. No copy shares it: neither a standby that
-//! takes over nor a copy of the files, which have the same system identifier.
+//! Writes are optimistic and are committed in groups (`write_queue.rs`, `write_group.rs`):
 //!
-//! **Time** is the database's clock, the same for all nodes, and never before the time that is saved in the database: a clock that is
-//! set back must not bring back what somebody was told to have expired (`time.rs`). A row's stamps grow whatever that clock does. A
-//! writer takes its time before it holds the row, and a reader may take a later one and find the row expired, before the writer commits
-//! it as a live one. So two rules keep expiry exact (C17): once it holds its rows, and before it commits, a writer reads the time
-//! again, and starts over if a row that it took for live has expired; and a reader that meets a row that has just expired saves its
-//! expiry and takes a share of it, which waits for such a writer, and takes it for absent only if its revision is the same then. A row
-//! that expired longer ago than a transaction can last needs neither, once its expiry is saved. Stamps do not move the time of other
-//! rows: store time is the clock's, not the greatest stamp.
-//! While the database is read-only neither rule can be kept, and what has expired is absent by the clock alone.
+//! 1. The group reads its rows without locking them.
+//! 2. `kvstore_types::evaluate` evaluates each batch against a plan of the final row states
+//!    (`plan.rs`).
+//! 3. One sorted upsert writes the rows whose revisions have not changed since they were read
+//!    (`commit.rs`).
 //!
-//! **Unknown.** Until COMMIT is sent, a failure means *not applied*, but for a BEGIN that failed alone. From then on a lost answer, a
-//! warning (a synchronous standby that did not confirm) or an answer that is too late means *unknown*, and nothing is tried again.
+//! If fewer rows are written than were sent, another writer committed first and the group is
+//! evaluated again. A batch that conflicts several times on its own locks its rows before it reads
+//! them, with one statement per row.
 //!
-//! **Shards.** Where the table is sharded over machines (`distribute.rs`), a write is one transaction still, but reads of several keys
-//! see no common snapshot: one may see a batch that another does not see yet. Each entry is whole. A write that is applied rests on
-//! revisions that are checked as it is written, so it is as exact as before; one that changes nothing rests on what was read.
-//! `Capabilities` says so.
+//! # Late writes
 //!
-//! Pooling is `deadpool` itself rather than its wrapper for PostgreSQL: a connection here has its statements prepared, and a task of
-//! ours that counts the server's warnings.
+//! A write must not take effect long after it was abandoned. A client that receives an unknown
+//! outcome reads the key and then moves on, and with a cache, the other nodes continue without a
+//! stalled node (`CACHE_REMOVAL_MS`). Three limits enforce this:
+//!
+//! - A batch is retried for at most `DATABASE_WRITE_MS_MAX`, including time during which the
+//!   machine was suspended, and only while its caller is waiting.
+//! - The database ignores a write statement that arrives more than `DATABASE_ARRIVAL_MS_MAX` after
+//!   its snapshot.
+//! - A transaction that stalls after BEGIN is rolled back by the session's idle timeout
+//!   (`DATABASE_IDLE_MS_MAX`).
+//!
+//! One case is unbounded. A COMMIT that waits for a synchronous standby has already been written,
+//! and becomes visible when the standby returns. Its caller receives an unknown outcome before
+//! then.
+//!
+//! # Server incarnations
+//!
+//! An incarnation of the database server is identified by its start time, which any role may query.
+//! Unlike the system identifier, the start time differs on a promoted standby and on a copy of the
+//! database files.
+//!
+//! # Time
+//!
+//! All nodes use the database's clock. The store clock is never earlier than the time saved in the
+//! database, so setting the clock back cannot revive an entry that a client has seen as expired
+//! (`time.rs`). The timestamps of a row increase regardless of the clock. They do not affect other
+//! rows, because the store clock follows the database's clock and not the highest timestamp.
+//!
+//! A writer reads the time before it locks a row. A reader could therefore see the row as expired
+//! at a later time, just before the writer commits it as live. Two rules keep expiry exact (C17):
+//!
+//! - After a writer has locked its rows and before it commits, it reads the time again. It starts
+//!   over if a row that it treated as live has expired.
+//! - A reader that finds a recently expired row saves the expiry time and takes a share lock on the
+//!   row, which waits for any such writer. It treats the key as missing only if the revision is
+//!   still the same.
+//!
+//! Neither rule is needed for a row that expired longer ago than a transaction can last, once its
+//! expiry time has been saved. While the database is read-only, the rules cannot be followed, and
+//! expiry depends only on the clock.
+//!
+//! # Unknown outcomes
+//!
+//! A failure before COMMIT is sent means that the write was not applied, unless BEGIN failed and
+//! the statements after it succeeded. Once COMMIT has been sent, a lost reply, a late reply or a
+//! warning (from a synchronous standby that did not confirm) means that the outcome is unknown, and
+//! nothing is retried.
+//!
+//! # Sharding
+//!
+//! If the table is sharded across machines (`distribute.rs`), a write is still one transaction, but
+//! multi-key reads do not share a snapshot. The read of one key may see a batch that the read of
+//! another key does not see yet, although each entry is complete. An applied write is as exact as
+//! without sharding, because the revisions that it depends on are checked when it is written. A
+//! write that changes nothing depends only on what was read. `Capabilities` reports this weaker
+//! guarantee.
+//!
+//! # Connection pool
+//!
+//! The pool uses `deadpool` directly instead of its PostgreSQL wrapper, because each connection has
+//! its own prepared statements and a task that counts the server's warnings.
 
 mod address;
 mod availability;

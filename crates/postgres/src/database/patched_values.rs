@@ -1,4 +1,5 @@
-//! The values that a group patches. They are read once their headers are there, and rest on the same revisions.
+//! Reads the values that a commit group patches. They are read after their headers, and at the same
+//! revisions.
 
 use std::collections::HashMap;
 
@@ -14,7 +15,7 @@ use super::{
 };
 
 impl PostgresState {
-    /// Reads them, each at the revision that its header told. Their memory is reserved before that.
+    /// Reserves memory for the patched values and reads each one at the revision in its header.
     pub(super) async fn patched_values(
         &self,
         lease: &mut Lease,
@@ -51,7 +52,8 @@ impl PostgresState {
         let rows = lease.check_result(result)?;
         let mut values = HashMap::with_capacity(rows.len());
         for row in &rows {
-            // An expired entry may have been removed since its header was read: its value goes, and its revision stays.
+            // An expired entry may have been reclaimed since its header was read. That removes its
+            // value but keeps its revision.
             if rows::column::<Option<&[u8]>>(row, 1).map_err(AttemptFailure::Final)?.is_none() {
                 continue;
             }
@@ -65,7 +67,7 @@ impl PostgresState {
             values.insert(entry.key, Value::from_stored(bytes, entry.media_type));
         }
         if !entries.is_empty() {
-            // One was written since its header was read.
+            // One of the entries has changed since its header was read.
             return Err(conflict());
         }
         for (key, patch) in batches.iter().flat_map(|batch| batch.patches()) {

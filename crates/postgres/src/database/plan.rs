@@ -1,16 +1,18 @@
-//! `CommitPlan`: what a group of batches does, evaluated against a snapshot, before anything is
-//! written.
+//! Defines `CommitPlan`, the result of evaluating a commit group against a snapshot before anything
+//! is written.
 //!
-//! Whatever an outcome rests on must still hold when the group is committed, or must have held at
-//! the snapshot alone:
-//! - An applied batch rests on all its keys: those that it changes, those that it found absent, and
-//!   those that it only checks. All are written, the absent ones as tombstones and those that were
-//!   checked as they are, each on condition that its revision is the one read. So of two batches
-//!   that check each other's keys one is too late.
-//! - A batch that changes nothing rests on the snapshot, as if it had come right then. Where it
-//!   also rests on what the group changes, there is no such moment: it is left for the next group.
-//! - A key that has just expired is absent only if no writer still holds it as live, so what rests
-//!   on that is written too.
+//! Each outcome must be valid at a single point in time, which is either the commit or the
+//! snapshot:
+//!
+//! - An applied batch depends on all of its keys, including those that it found missing or only
+//!   checks. All of them are written, on the condition that their revisions have not changed.
+//!   Missing keys are written as tombstones, and checked keys are rewritten unchanged. If two
+//!   batches check each other's keys, one of them therefore conflicts.
+//! - A batch that changes nothing is treated as if it ran at the time of the snapshot. If it
+//!   depends both on keys that the group changes and on keys that it does not, no single point in
+//!   time is valid, so the batch is deferred to the next group.
+//! - A recently expired key is missing only if no writer still treats it as live, so it is also
+//!   written if an outcome depends on it.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -26,45 +28,48 @@ use super::{
     visibility::{Visibility, visibility_of},
 };
 
-/// What a group is evaluated against.
+/// The database state against which a group is evaluated.
 pub(super) struct Snapshot {
     pub(super) now: ClockReading,
     pub(super) rows: HashMap<Key, StoredRow>,
-    /// The values of those rows that the group patches.
+    /// The values of the rows that the group patches.
     pub(super) values: HashMap<Key, Value>,
     pub(super) records: HashMap<String, IdempotencyRecord>,
-    /// One for each member, greater than all that are in `rows`.
+    /// One new revision for each batch. All are higher than every revision in `rows`.
     pub(super) revisions: Vec<Revision>,
-    /// The run of the server that it was read from.
+    /// The incarnation of the server from which the snapshot was read.
     pub(super) server: u64,
-    /// When what rests on this must have reached the database, in microseconds of its clock.
+    /// The latest time at which a write based on this snapshot may reach the database, in
+    /// microseconds on the database's clock.
     pub(super) latest_arrival: i64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FinalRow<'a> {
     pub(super) key: &'a Key,
-    /// `None` for a tombstone, and where the row was only checked: its header is that of an entry then, and its value stays.
+    /// `None` for a tombstone or for a row that was only checked. A checked row has the header of
+    /// an entry and keeps its stored value.
     pub(super) value: Option<&'a Value>,
     pub(super) header: Header,
-    /// The revision of the row that it takes the place of; 0 where there is none.
+    /// The revision of the row being replaced, or 0 if there is none.
     pub(super) prior: Revision,
 }
 
 pub(super) struct FinalRecord<'a> {
     pub(super) key: &'a IdempotencyKey,
     pub(super) record: IdempotencyRecord,
-    /// The stamp of the record that it takes the place of; the epoch where there is none.
+    /// The timestamp of the record being replaced, or the epoch if there is none.
     pub(super) prior: Timestamp,
 }
 
-/// A key as the group has left it so far.
+/// The state of a key after the batches evaluated so far.
 struct KeyState {
     stored: Option<StoredRow>,
     current: Option<Header>,
-    /// What the group has put there.
+    /// The value that the group has written, if any.
     value: Option<Value>,
-    /// The revision and stamp of the current state; a later stamp must be greater.
+    /// The revision of the current state. `stamp` is its timestamp, which the next write must
+    /// exceed.
     revision: Revision,
     stamp: Timestamp,
     is_changed: bool,
@@ -86,18 +91,19 @@ impl KeyState {
     }
 }
 
-/// A value that was not read.
+/// The error for a value that is not in the snapshot.
 struct ValueNotLoaded;
 
 pub(super) struct CommitPlan<'a> {
     states: BTreeMap<&'a Key, KeyState>,
     records: HashMap<&'a IdempotencyKey, FinalRecord<'a>>,
     now: ClockReading,
-    /// An outcome for each member; `None` for one that is left for the next group.
+    /// The outcome of each batch, or `None` if the batch is deferred to the next group.
     pub(super) outcomes: Vec<Option<Outcome>>,
-    /// The first expiry of what was taken for live: it must not have come when the group is committed.
+    /// The earliest expiry among the entries that were treated as live. The group must commit
+    /// before this time.
     pub(super) deadline: Option<Timestamp>,
-    /// The greatest revision that was used.
+    /// The highest revision that was used.
     pub(super) applied: Option<Revision>,
 }
 
@@ -139,7 +145,8 @@ impl<'a> CommitPlan<'a> {
             .flatten()
             .filter(|header| header.is_live(self.now.at) && !header.is_live(stamp))
         {
-            // Where the clock was set back, one key's last stamp may be ahead of it. That ends no life of another.
+            // After the clock was set back, the last timestamp of one key may be in the future.
+            // That must not cause other keys in the batch to expire.
             header.expires_at = None;
         }
         let idempotency_key = batch.idempotency().map(|(key, _)| key);
@@ -151,7 +158,8 @@ impl<'a> CommitPlan<'a> {
             let changed = self.states.get(key).and_then(|state| state.value.as_ref());
             changed.or_else(|| snapshot.values.get(key)).cloned().ok_or(ValueNotLoaded)
         };
-        // A snapshot has all values that its group patches; without one the batch would have to be read anew.
+        // The snapshot contains every value that the group patches. If one were missing, the batch
+        // would be deferred and read again.
         let Evaluation { mut outcome, changes, record } =
             evaluate(batch, &current, value, record, revision, stamp).ok()?;
         if changes.is_empty() && record.is_none() {
@@ -181,7 +189,8 @@ impl<'a> CommitPlan<'a> {
         Some(outcome)
     }
 
-    /// What a batch that changed nothing rests on. `false` where no moment has all of it.
+    /// Records the dependencies of a batch that changed nothing. Returns `false` if they were never
+    /// all valid at the same time.
     fn track_dependencies(
         &mut self,
         batch: &'a WriteBatch,
@@ -190,7 +199,7 @@ impl<'a> CommitPlan<'a> {
     ) -> bool {
         if !matches!(outcome, Outcome::ConditionFailed(_) | Outcome::Unfit(_) | Outcome::Unchanged)
         {
-            // A repeat rests on its record alone.
+            // A retry depends only on its idempotency record.
             return true;
         }
         let states = || batch.items().iter().filter_map(|item| self.states.get(&item.key));
@@ -212,7 +221,7 @@ impl<'a> CommitPlan<'a> {
         true
     }
 
-    /// Marks a key to be written, as what it is now.
+    /// Marks a key to be written in its current state.
     fn write_key(&mut self, key: &Key, revision: Revision, stamp: Timestamp) {
         let Some(state) = self.states.get_mut(key) else { return };
         if let Some(StoredRow { header, is_tombstone: false }) = &state.stored
@@ -223,7 +232,8 @@ impl<'a> CommitPlan<'a> {
         }
         state.is_written = true;
         if state.current.is_some_and(|header| !header.is_live(self.now.at)) {
-            // What has expired becomes a tombstone of the same revision, as when it is reclaimed.
+            // An expired entry becomes a tombstone with the same revision, as it does when it is
+            // reclaimed.
             state.current = None;
         }
         if state.revision == Revision(0) {
@@ -235,7 +245,8 @@ impl<'a> CommitPlan<'a> {
         self.records.is_empty() && !self.states.values().any(|state| state.is_written)
     }
 
-    /// The rows to write, in the order of their keys: writers that lock in one order can't deadlock.
+    /// Returns the rows to write in key order, because writers that lock rows in the same order
+    /// cannot deadlock.
     pub(super) fn rows(&self) -> Vec<FinalRow<'_>> {
         let written = self.states.iter().filter(|(_, state)| state.is_written);
         written.map(|(key, state)| self.final_row(key, state)).collect()
@@ -259,7 +270,7 @@ impl<'a> CommitPlan<'a> {
         }
     }
 
-    /// The records to write, in the order of their keys.
+    /// Returns the idempotency records to write, in key order.
     pub(super) fn records(&self) -> Vec<&FinalRecord<'a>> {
         let mut records: Vec<_> = self.records.values().collect();
         records.sort_by_key(|record| record.key);

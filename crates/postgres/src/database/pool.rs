@@ -1,5 +1,6 @@
-//! The pool of connections. A connection's own task watches for warnings, since one during a commit means that the outcome is
-//! not known; and it can be ended at once, which closes the socket.
+//! The connection pool. Each connection has a task that counts the server's warnings, because a
+//! warning during a commit means that the outcome is unknown. Aborting that task closes the socket
+//! immediately.
 
 use std::{
     future::poll_fn,
@@ -42,20 +43,20 @@ use super::{
     time::DatabaseClock,
 };
 
-/// Makes connections and says which can be used again.
+/// Opens connections and decides which ones can be reused.
 pub(super) struct ConnectionManager {
     target: ConnectTarget,
     pooling: Pooling,
-    /// Statements that any connection can use.
+    /// Unprepared statements that all connections share in transaction pooling mode.
     shared_statements: Mutex<Option<Arc<Statements>>>,
     migrate: Migrate,
     time: Arc<DatabaseClock>,
     is_migrated: AtomicBool,
     availability: Availability,
     is_distributed: AtomicBool,
-    /// Raised where every connection made so far leads to the wrong server.
+    /// Incremented to invalidate all existing connections when they may lead to the wrong server.
     generation: AtomicU64,
-    /// The runs of servers that connections led to: when each was started, in microseconds.
+    /// The server incarnations seen so far, identified by their start times in microseconds.
     servers: Mutex<Vec<i64>>,
 }
 
@@ -88,7 +89,7 @@ impl ConnectionManager {
         })
     }
 
-    /// Makes the tables where they are missing, and the session what it is to be.
+    /// Migrates the schema if necessary and configures the session.
     async fn prepare(&self, client: &Client) -> Result<PreparedSession, ConnectError> {
         if !self.is_migrated.load(Ordering::Acquire) {
             let ran = schema::ensure(
@@ -98,16 +99,14 @@ impl ConnectionManager {
             )
             .await?;
             if ran > 0 {
-                tracing::info!(migrations = ran, "the tables were made or changed");
+                tracing::info!(migrations = ran, "the database schema was created or migrated");
             }
             self.is_migrated.store(true, Ordering::Release);
         }
         let server = self.set_up(client).await?;
         let is_distributed = is_distributed(client).await?;
         if is_distributed && !self.is_distributed.swap(is_distributed, Ordering::AcqRel) {
-            tracing::info!(
-                "the table is distributed: reads of several keys see no common snapshot"
-            );
+            tracing::info!("the table is distributed, so multi-key reads do not share a snapshot");
         }
         Ok(PreparedSession { server, is_distributed, statements: self.statements(client).await? })
     }
@@ -123,8 +122,10 @@ impl ConnectionManager {
         Ok(Arc::clone(self.shared_statements.lock().get_or_insert(described)))
     }
 
-    /// A server that no connection led to before is the new primary, or the same one after a restart. The one before may still answer, if
-    /// nobody shut it off: connections to it are given up. Where several servers take writes, each of them is new once.
+    /// Invalidates existing connections if `server` has not been seen before, and returns the new
+    /// generation. An unseen incarnation is a new primary or a restarted server, and the old
+    /// primary may still respond if it was not shut down. If several servers accept writes, each
+    /// one triggers this only once.
     fn invalidate_if_new_server(&self, server: i64) -> Option<u64> {
         let mut servers = self.servers.lock();
         if servers.contains(&server) {
@@ -134,8 +135,9 @@ impl ConnectionManager {
         (servers.len() > 1).then(|| self.generation.fetch_add(1, Ordering::AcqRel) + 1)
     }
 
-    /// The session's limits, and that a commit waits for the disk; in return the saved time, and the run of the server. Where the session
-    /// is not ours its transactions hold the limits.
+    /// Sets the session's timeouts and makes its commits synchronous. Also reads the saved time,
+    /// and returns the server incarnation. With transaction pooling, each transaction applies these
+    /// settings instead.
     async fn set_up(&self, client: &Client) -> Result<i64, Error> {
         let limits = [DATABASE_STATEMENT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_IDLE_MS_MAX]
             .map(|ms| format!("{ms}ms"));
@@ -160,15 +162,15 @@ impl ConnectionManager {
         row.try_get("server")
     }
 
-    /// Gives up all connections made so far, each once it is not used any more.
+    /// Invalidates all existing connections. Each one is closed once it is no longer in use.
     fn invalidate_all(&self) {
         self.generation.fetch_add(1, Ordering::AcqRel);
     }
 }
 
-/// What a session was found to be, and its statements.
+/// The properties and statements of a newly configured session.
 struct PreparedSession {
-    /// The run of the server.
+    /// The server incarnation.
     server: i64,
     is_distributed: bool,
     statements: Arc<Statements>,
@@ -177,18 +179,21 @@ struct PreparedSession {
 fn report_fsync_off() {
     static REPORTED: std::sync::Once = std::sync::Once::new();
     REPORTED.call_once(|| {
-        tracing::warn!("the database runs with fsync off: a crash of its machine can lose writes that were acknowledged, or all data");
+        tracing::warn!(
+            "the database runs with fsync off, so a crash of its machine can lose acknowledged \
+             writes or all data"
+        );
     });
 }
 
-/// Moves bytes between socket and client until either ends.
+/// Drives the connection's I/O until the socket or the client is closed.
 async fn drive(mut connection: Driver, warnings: Arc<AtomicUsize>) {
-    // An error ends the connection; whoever waits for an answer gets it too.
+    // An error closes the connection, and any pending query receives the error too.
     while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
         if let AsyncMessage::Notice(notice) = message
             && notice.parsed_severity() == Some(Severity::Warning)
         {
-            tracing::debug!(message = notice.message(), "the database warns");
+            tracing::debug!(message = notice.message(), "the database issued a warning");
             warnings.fetch_add(1, Ordering::AcqRel);
         }
     }
@@ -199,13 +204,14 @@ impl managed::Manager for ConnectionManager {
     type Error = ConnectError;
 
     async fn create(&self) -> Result<Connection, ConnectError> {
-        // Boxed, or the future of every query would have room for three of it.
+        // Box the future, because otherwise every query's future would reserve space for three
+        // copies of it.
         let result = Box::pin(self.connect()).await;
         match &result {
             Ok(_) => self.availability.record_response(),
-            // The tables are held, and the database answers.
+            // The tables are locked, so the database is reachable.
             Err(ConnectError::Database(error)) if is_conflict(error) => {}
-            // Others may be open.
+            // Other connections may still be open.
             Err(error) if error.is_too_many_connections() => {}
             Err(error) => self.availability.record_connect_failure(error),
         }
@@ -223,7 +229,7 @@ impl managed::Manager for ConnectionManager {
             || is_old
             || connection.generation != self.generation.load(Ordering::Acquire)
         {
-            return Err(RecycleError::message("the connection is closed, or has had its time"));
+            return Err(RecycleError::message("the connection is closed or has expired"));
         }
         Ok(())
     }
@@ -252,7 +258,8 @@ impl Pool {
         };
         let built = managed::Pool::builder(manager)
             .max_size(config.connections)
-            // The connection that was used last is taken first, so that those that are not needed show.
+            // Reuse the most recently used connection first, so that surplus connections stay idle
+            // and can be closed.
             .queue_mode(QueueMode::Lifo)
             .runtime(Runtime::Tokio1)
             .wait_timeout(Some(Duration::from_millis(DATABASE_POOL_WAIT_MS_MAX)))
@@ -267,7 +274,8 @@ impl Pool {
         self.try_get().await.map_err(pool_error)
     }
 
-    /// The same, with the reason as it is. Where the database takes no more connections, it waits for one of those that are open.
+    /// Like [`Self::get`], but returns the original error. If the database accepts no more
+    /// connections, this waits for one that is already open.
     pub(super) async fn try_get(&self) -> Result<Lease, managed::PoolError<ConnectError>> {
         let until = tokio::time::Instant::now() + Duration::from_millis(DATABASE_POOL_WAIT_MS_MAX);
         loop {
@@ -289,14 +297,15 @@ impl Pool {
                 Err(managed::PoolError::Backend(error))
                     if error.is_too_many_connections() && self.connections.status().size > 0 =>
                 {
-                    tracing::debug!(%error, "a request waits for a connection that is open");
+                    tracing::debug!(%error, "the connection limit was reached, so the request \
+                        waits for an open connection");
                     self.limiter.shrink(permit);
                 }
                 Err(error) => {
                     match &error {
-                        managed::PoolError::Timeout(managed::TimeoutType::Create) => {
-                            self.availability().record_connect_failure(&"connecting takes too long")
-                        }
+                        managed::PoolError::Timeout(managed::TimeoutType::Create) => self
+                            .availability()
+                            .record_connect_failure(&"the connection attempt timed out"),
                         managed::PoolError::Backend(error) if error.is_too_many_connections() => {
                             self.availability().record_connect_failure(error)
                         }
@@ -308,14 +317,14 @@ impl Pool {
         }
     }
 
-    /// Closes connections that were not needed for a while. Another node may wait for them.
+    /// Closes idle connections, because another node may be waiting for a connection slot.
     pub(super) fn trim(&self) {
         drop(self.connections.retain(|_, metrics| {
             metrics.last_used() < Duration::from_secs(DATABASE_UNUSED_SECONDS_MAX)
         }));
     }
 
-    /// Whether a connection found the table sharded.
+    /// Returns whether any connection has found the table to be sharded.
     pub(super) fn is_distributed(&self) -> bool {
         self.connections.manager().is_distributed.load(Ordering::Acquire)
     }
@@ -324,8 +333,9 @@ impl Pool {
         &self.connections.manager().availability
     }
 
-    /// Takes note of whether a transaction may write now. One that may not is looked at by new connections: they tell a primary that is
-    /// read-only from a standby, which is left.
+    /// Records whether a transaction was able to write. If it was not, the connections are
+    /// reopened, because connecting distinguishes a read-only primary from a standby and skips
+    /// standbys.
     pub(super) fn record_writable(&self, is_writable: bool) {
         if is_writable {
             self.availability().accepts_writes(true);
@@ -335,15 +345,17 @@ impl Pool {
     }
 }
 
-/// A connection for as long as it is needed. Dropped in the middle of a transaction, or after a failure, it is closed: that undoes the
-/// transaction, and what the server is working on is cancelled.
+/// A connection borrowed from the pool. If it is dropped during a transaction or after a failure,
+/// its running statement is canceled and the connection is closed, which rolls back the
+/// transaction.
 pub(super) struct Lease {
     object: Option<Object<ConnectionManager>>,
     must_close: bool,
-    /// Set once a commit was sent: it is never cancelled, only left.
+    /// Set once a commit has been sent. A commit is never canceled, so the connection is then just
+    /// closed.
     is_committing: bool,
     pool: Pool,
-    /// Dropped last: whose turn is next finds the connection in the pool.
+    /// Dropped last, so that the next permit holder finds the connection back in the pool.
     _permit: DatabasePermit,
 }
 
@@ -360,12 +372,13 @@ impl Lease {
         self.is_committing = true;
     }
 
-    /// The transaction has ended, and the connection can be used again.
+    /// Marks the transaction as finished, so that the connection can be reused.
     pub(super) fn end(&mut self) {
         self.must_close = false;
     }
 
-    /// Looks at an answer that `within` gave, before it is used.
+    /// Unwraps the result of `with_response_timeout` and updates the connection's state
+    /// accordingly.
     pub(super) fn check_result<T>(
         &mut self,
         result: Result<Result<T, Error>, Elapsed>,
@@ -380,23 +393,25 @@ impl Lease {
                 Err(QueryError::Database(error))
             }
             Err(_) => {
-                // Nobody must wait behind it.
+                // Close the connection, so that no other request queues behind the stalled
+                // statement.
                 self.must_close = true;
                 Err(QueryError::Store(
-                    Reason::DatabaseUnavailable.caused_by("the database did not answer in time"),
+                    Reason::DatabaseUnavailable.caused_by("the database did not respond in time"),
                 ))
             }
         }
     }
 
-    /// Looks at an error in case it speaks of the connection, or of all of them.
+    /// Checks whether an error means that this connection, or every connection, must be closed.
     pub(super) fn inspect_error(&mut self, error: &Error) {
         let is_broken = is_broken(error);
         self.must_close |= is_broken;
         if !is_broken && error.code().is_some() {
             self.pool.availability().record_response();
         }
-        // That a primary is read-only was found out when the connection was made, and no host was better.
+        // A read-only error is expected on a recent connection that already found a read-only
+        // primary and no better host.
         let is_expected = self.is_read_only
             && self.opened_at.elapsed() < Duration::from_millis(DATABASE_READ_ONLY_RECHECK_MS);
         if invalidates_pool(error) && !(is_read_only(error) && is_expected) {
@@ -409,9 +424,12 @@ impl Lease {
 impl std::ops::Deref for Lease {
     type Target = Connection;
 
-    #[expect(clippy::expect_used, reason = "it is taken out only by what consumes the lease")]
+    #[expect(
+        clippy::expect_used,
+        reason = "the connection is only removed when the lease is dropped"
+    )]
     fn deref(&self) -> &Connection {
-        self.object.as_ref().expect("a lease holds its connection")
+        self.object.as_ref().expect("a lease always has a connection")
     }
 }
 
@@ -433,7 +451,7 @@ impl Drop for Lease {
     }
 }
 
-/// Undoes a transaction, so that its connection can be used again.
+/// Rolls back the transaction, so that the connection can be reused.
 pub(super) async fn roll_back(mut lease: Lease) {
     let result = with_response_timeout(lease.client.batch_execute("ROLLBACK")).await;
     if lease.check_result(result).is_ok() {
@@ -441,13 +459,15 @@ pub(super) async fn roll_back(mut lease: Lease) {
     }
 }
 
-/// Runs a statement on a connection of its own; once more where the connection broke. For what may be done twice.
+/// Runs a statement on a connection from the pool, and retries once after a broken connection or a
+/// serialization failure. The statement must be safe to run twice.
 macro_rules! retried {
     ($shared:expr, $lease:ident => $query:expr) => {{
         let mut is_second = false;
         loop {
             let mut $lease = $shared.pool.get().await?;
-            // Dropped before the answer is there, the lease ends the statement.
+            // This makes the lease cancel the statement if it is dropped before the response
+            // arrives.
             $lease.begin();
             let answer = $crate::database::connection::with_response_timeout($query).await;
             $lease.end();

@@ -1,25 +1,28 @@
-//! `Pooling`: whether a connection leads to one process of the server for as long as it lasts, or to any for each transaction, as it does
-//! behind PgBouncer in transaction mode. There nothing may rest on the session: no prepared statements, no settings, no locks.
+//! Defines `Pooling`, which specifies whether a connection keeps one server process for its whole
+//! lifetime. Behind PgBouncer in transaction mode, each transaction may use a different process, so
+//! session state such as prepared statements, settings and locks cannot be used.
 //!
-//! So whatever may wait for rows is a transaction there, which holds the limits (`Connection::limited`). A plain read stands alone: only a
-//! change of the tables can hold it up, and it is cancelled once its answer is no longer waited for.
+//! In that mode, any statement that may wait for row locks runs in a transaction that sets the
+//! timeouts (`Connection::with_timeouts`). A plain read needs no transaction, because only a schema
+//! change can block it, and it is canceled when its caller stops waiting.
 
 use std::{fmt, str::FromStr, sync::LazyLock};
 
 use super::limits::{DATABASE_IDLE_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_STATEMENT_MS_MAX};
 
-/// How long the server's side of a connection is ours.
+/// How long a client connection keeps the same server session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Pooling {
-    /// As long as the connection: there is no pooler, or one in session mode.
+    /// The session lasts as long as the connection. This applies without a pooler or with a pooler
+    /// in session mode.
     #[default]
     Session,
     Transaction,
 }
 
-/// The text names neither.
+/// The error returned for an unknown pooling mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("pooling is `session` or `transaction`")]
+#[error("pooling must be `session` or `transaction`")]
 pub struct PoolingError;
 
 impl Pooling {
@@ -51,22 +54,25 @@ impl FromStr for Pooling {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TransactionKind {
-    /// One snapshot for several reads.
+    /// Several reads that share one snapshot.
     Snapshot,
-    /// Writing, so its commit waits for the disk.
+    /// A write, whose commit must wait for the disk.
     Write,
 }
 
 impl Pooling {
-    /// The statements that begin a transaction, in one message. Where the session can't hold its limits, the transaction does.
+    /// Returns the statements that begin a transaction, as a single message. With transaction
+    /// pooling, they also set the timeouts.
     pub(super) fn begin(self, kind: TransactionKind) -> &'static str {
         static BEGIN_WITH_TIMEOUTS: LazyLock<[String; 2]> = LazyLock::new(|| {
             let limits = format!(
-                "SET LOCAL statement_timeout = {DATABASE_STATEMENT_MS_MAX}; SET LOCAL lock_timeout = {DATABASE_LOCK_MS_MAX}; \
-                 SET LOCAL idle_in_transaction_session_timeout = {DATABASE_IDLE_MS_MAX}"
+                "SET LOCAL statement_timeout = {DATABASE_STATEMENT_MS_MAX}; SET LOCAL \
+                 lock_timeout = {DATABASE_LOCK_MS_MAX}; SET LOCAL \
+                 idle_in_transaction_session_timeout = {DATABASE_IDLE_MS_MAX}"
             );
-            // No snapshot is taken by SET, and one is by SELECT.
-            let durable = "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'";
+            // SET does not take a snapshot, but SELECT does.
+            let durable = "SELECT set_config('synchronous_commit', 'on', true) WHERE \
+                current_setting('synchronous_commit') = 'off'";
             let enable_warnings = "SET LOCAL client_min_messages = warning";
             [
                 format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {limits}"),

@@ -1,7 +1,8 @@
-//! Reading single keys, and many from one snapshot.
+//! Reads single keys, and several keys from one snapshot.
 //!
-//! What is due needs care (see the module's page): a row that has just expired may be one that a writer, who took its time before,
-//! still changes as a live one. So a reader that meets such a row takes a share of it first, which waits for that writer.
+//! Recently expired rows need special care, as the documentation of the parent module explains. A
+//! writer that read the time earlier may still be updating such a row as a live entry. A reader
+//! therefore takes a share lock on the row first, which waits for that writer.
 
 use std::{
     collections::HashMap,
@@ -30,13 +31,13 @@ use super::{
     visibility::{Visibility, visibility_of},
 };
 
-/// Entries, and what has just expired beside them.
+/// The live entries and the recently expired keys.
 type ClassifiedRows = (HashMap<Key, Entry>, JustExpired);
 
 #[derive(Debug, Default)]
 pub(super) struct JustExpired {
     keys: Vec<(Key, Revision)>,
-    /// The last expiry of them.
+    /// The latest expiry time among the keys.
     latest: Timestamp,
 }
 
@@ -46,7 +47,7 @@ impl JustExpired {
         self.latest = self.latest.max(header.expires_at.unwrap_or_default());
     }
 
-    /// The key at a place, in the order in which they were added.
+    /// Returns the key at `index`, in insertion order.
     pub(super) fn key(&self, index: usize) -> Option<&Key> {
         self.keys.get(index).map(|(key, _)| key)
     }
@@ -82,7 +83,8 @@ impl PostgresState {
             Visibility::Missing => Ok(None),
             Visibility::JustExpired => {
                 match self.read_with_share_lock(key, &stored, projection).await {
-                    // Nobody can write it. Where a write was under way when the database became read-only, it may still be seen later.
+                    // No new write can change the row. However, a write that was in flight when the
+                    // database became read-only may still become visible later.
                     Err(error) if error.rejection_reason() == Some(Reason::DatabaseReadOnly) => {
                         Ok(None)
                     }
@@ -92,7 +94,8 @@ impl PostgresState {
         }
     }
 
-    /// Reads a key once no writer holds it any more. What is due then is absent for good.
+    /// Reads a key after waiting for any writer that has locked it. If the entry is still expired
+    /// then, it is permanently missing.
     async fn read_with_share_lock(
         &self,
         key: &Key,
@@ -109,7 +112,8 @@ impl PostgresState {
         }
     }
 
-    /// Small values come with their headers; larger ones once there is room for them, each at the revision that its header told.
+    /// Reads several keys. Small values are read with their headers. Larger values are read after
+    /// memory has been reserved for them, each at the revision in its header.
     pub(super) async fn read_many(
         &self,
         keys: &[Key],
@@ -136,7 +140,8 @@ impl PostgresState {
         Err(Reason::Contention.into())
     }
 
-    /// Reads the values that are missing still. `false` where one was changed since its header was read.
+    /// Reads the values that are still missing. Returns `false` if an entry has changed since its
+    /// header was read.
     async fn read_large(&self, found: &mut HashMap<Key, Entry>) -> Result<bool, StoreError> {
         let missing = || found.values().filter(|entry| entry.value.is_none());
         let names: Vec<_> = missing().map(|entry| entry.key.as_str().to_owned()).collect();
@@ -153,8 +158,8 @@ impl PostgresState {
         Ok(rows.len() == names.len())
     }
 
-    /// Waits for the writers of keys that have just expired. In return the place of the first that was changed since, or that somebody may
-    /// still change, where there is one: what was read with it must be read again.
+    /// Waits for the writers of recently expired keys. Returns the index of the first key that has
+    /// changed or may still change, if there is one. The caller must then repeat the read.
     pub(super) async fn confirm_expired(
         &self,
         just_expired: &JustExpired,
@@ -163,7 +168,7 @@ impl PostgresState {
             return Ok(None);
         }
         match self.confirm_in_chunks(just_expired).await {
-            // As for a single key: nobody can write them.
+            // As in `read`, no new write can change the rows.
             Err(error) if error.rejection_reason() == Some(Reason::DatabaseReadOnly) => Ok(None),
             confirmed => confirmed,
         }
@@ -177,11 +182,12 @@ impl PostgresState {
         let (started, mut confirmed) = (Instant::now(), 0);
         for keys in just_expired.keys.chunks(CONFIRMATIONS_MAX) {
             if confirmed > 0 && started.elapsed() > Duration::from_millis(DATABASE_LOCK_MS_MAX) {
-                // Each statement may wait for rows: together they wait hardly longer than one.
+                // Each statement may wait for row locks, so limit the total wait to about one lock
+                // timeout.
                 return Ok(Some(confirmed));
             }
             let changed = match self.find_changed(keys).await {
-                // A page can end before what is held.
+                // A page can end before the locked rows.
                 Err(StoreError::Rejected(rejection))
                     if rejection.class == RejectionClass::Overloaded && confirmed > 0 =>
                 {
@@ -201,7 +207,7 @@ impl PostgresState {
         let names: Vec<_> = keys.iter().map(|(key, _)| key.as_str()).collect();
         let rows = if self.pool.is_distributed() {
             match self.confirm_by_shard(&names).await {
-                // It met a sweeper halfway, which locks rows of several shards too.
+                // This conflicted with a sweep, which also locks rows in several shards.
                 Err(error) if error.is_conflict() => return Ok(Some(0)),
                 rows => rows.map_err(QueryError::into_store_error)?,
             }
@@ -212,15 +218,16 @@ impl PostgresState {
         for row in &rows {
             revisions.insert(rows::column::<&str>(row, 0)?, rows::column::<i64>(row, 1)?);
         }
-        // Reclaimed it keeps its revision, and then its row may go: that changes nothing.
+        // A reclaimed entry keeps its revision, and its row may be deleted later. Neither counts as
+        // a change.
         let is_changed = |(key, revision): &(Key, Revision)| {
             revisions.get(key.as_str()).is_some_and(|now| *now != bigint(revision.0))
         };
         Ok(keys.iter().position(is_changed))
     }
 
-    /// The rows under these names, a statement for each shard of them. All are one transaction, which is undone, so that no lock is
-    /// written to disk.
+    /// Locks and reads the rows with one statement per shard. The statements share a transaction
+    /// that is rolled back, so that no lock is written to disk.
     async fn confirm_by_shard(&self, names: &[&str]) -> Result<Vec<Row>, QueryError> {
         let mut lease = self.pool.get().await?;
         lease.begin();
@@ -240,11 +247,12 @@ impl PostgresState {
         Ok(rows)
     }
 
-    /// The entries among rows, and those that have just expired.
+    /// Separates rows into live entries and recently expired keys.
     fn classify_rows(&self, rows: Vec<Row>) -> Result<ClassifiedRows, StoreError> {
         let (mut found, mut just_expired) =
             (HashMap::with_capacity(rows.len()), JustExpired::default());
-        // One time for all of them, which is not before any of them was read.
+        // Use one time for all rows, which is not earlier than the time at which any of them was
+        // read.
         let mut now = self.time.at(0);
         for row in &rows {
             now = now.max(self.time.at(rows::column(row, AFTER_HEADER)?));

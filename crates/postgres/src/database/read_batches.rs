@@ -1,7 +1,9 @@
-//! Batching of reads: single keys that arrive together are read by one statement. Most of what a read costs is its statement, not its row.
+//! Combines concurrent single-key reads into one statement, because the cost of a read is mostly
+//! per statement and not per row.
 //!
-//! A read that finds nobody reading goes at once, alone. While statements are under way the next reads gather, and whoever is done takes
-//! all of them. Each is sent after its reads arrived, so each sees what was acknowledged before them (C4).
+//! If no statement is in flight, a read is sent immediately. Otherwise reads accumulate, and the
+//! next task that finishes its statement picks them up. A statement is always sent after its reads
+//! arrived, so each read sees all writes that were acknowledged before it (C4).
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +22,7 @@ use super::{
     visibility::{Visibility, visibility_of},
 };
 
-/// Reads one key, with others where there are any.
+/// Reads one key, combining the read with any concurrent ones.
 pub(super) async fn read(
     shared: &Arc<PostgresState>,
     key: &Key,
@@ -29,11 +31,12 @@ pub(super) async fn read(
     if shared.reads.add(Waiter { key: key.clone(), reply })? {
         tokio::spawn(run(ReadTaskGuard { shared: Arc::clone(shared), is_finished: false }));
     }
-    let task_exited = |_| Reason::StoreFailed.caused_by("the task that read it ended");
-    // Its own statement has a deadline, but those before it in the queue have theirs too.
+    let task_exited = |_| Reason::StoreFailed.caused_by("the read task exited unexpectedly");
+    // Each statement has its own timeout, but a queued read may have to wait for several
+    // statements.
     let result = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
     let result = result.map_err(|_| {
-        Reason::DatabaseUnavailable.caused_by("the database did not answer in time")
+        Reason::DatabaseUnavailable.caused_by("the database did not respond in time")
     })?;
     match result.map_err(task_exited)?? {
         BatchedRead::Read(entry) => {
@@ -50,7 +53,8 @@ pub(super) async fn read(
     }
 }
 
-/// A statement under way. Where its task panics, those who wait must not wait for it for ever.
+/// Represents a running read task. If the task panics, dropping this guard prevents queued reads
+/// from waiting forever.
 struct ReadTaskGuard {
     shared: Arc<PostgresState>,
     is_finished: bool,
@@ -65,7 +69,7 @@ impl Drop for ReadTaskGuard {
     }
 }
 
-/// Reads what waits until nothing does.
+/// Serves queued reads until the queue is empty.
 async fn run(mut guard: ReadTaskGuard) {
     while !guard.is_finished {
         let group = guard.shared.reads.take();
@@ -80,7 +84,7 @@ impl PostgresState {
         match self.query_group(&names).await {
             Ok(results) => {
                 for (waiter, result) in group.into_iter().zip(results) {
-                    // A caller that went away does not need its answer.
+                    // The caller may have stopped waiting.
                     let _ = waiter.reply.send(result);
                 }
             }

@@ -1,4 +1,5 @@
-//! `ReadQueue`: reads of single keys that wait for a statement, and how many statements are under way. It knows no SQL.
+//! Queues single-key reads until a statement picks them up, and counts the statements in flight.
+//! This module contains no SQL.
 
 use kvstore_storage::{Reason, StoreError, limits::READ_QUEUE_MAX};
 use kvstore_types::{Entry, Key};
@@ -7,10 +8,10 @@ use tokio::sync::oneshot;
 
 use super::limits::{DATABASE_READ_GROUP_MAX, DATABASE_READ_GROUPS_MAX};
 
-/// What a gathered read came to.
+/// The result of a combined read for one key.
 pub(super) enum BatchedRead {
     Read(Option<Entry>),
-    /// Its value is large, or it has just expired: it is read alone.
+    /// The key must be read individually, because its value is large or it has just expired.
     ReadIndividually {
         value_len: u64,
     },
@@ -21,7 +22,6 @@ pub(super) struct Waiter {
     pub(super) reply: oneshot::Sender<Result<BatchedRead, StoreError>>,
 }
 
-/// The reads that wait, and how many statements are under way.
 #[derive(Default)]
 pub(super) struct ReadQueue(Mutex<ReadQueueState>);
 
@@ -32,7 +32,8 @@ struct ReadQueueState {
 }
 
 impl ReadQueue {
-    /// Adds a read. `true` where it needs a new statement: none is under way, or so many reads wait that one more is worth it.
+    /// Queues a read. Returns `true` if the caller must start a new read task, because none is
+    /// running or enough reads are queued to justify another.
     pub(super) fn add(&self, waiter: Waiter) -> Result<bool, StoreError> {
         let mut state = self.0.lock();
         if state.waiting.len() >= READ_QUEUE_MAX {
@@ -52,7 +53,8 @@ impl ReadQueue {
         std::mem::replace(waiting, rest)
     }
 
-    /// Whether a statement is to go on: if not, it no longer counts as under way.
+    /// Returns whether more reads are queued. If not, the calling task must exit and is no longer
+    /// counted as running.
     pub(super) fn should_continue(&self) -> bool {
         let mut state = self.0.lock();
         if state.waiting.is_empty() {
@@ -61,12 +63,13 @@ impl ReadQueue {
         !state.waiting.is_empty()
     }
 
-    /// A statement ended without answers. Where it was the last one, those who wait must not wait for it for ever.
+    /// Records that a read task has failed. If it was the last one, the queued reads fail too, so
+    /// that they do not wait forever.
     pub(super) fn fail(&self) {
         let mut state = self.0.lock();
         state.running -= 1;
         if state.running == 0 {
-            // Dropped replies are answers too: nobody else would give one.
+            // Dropping the senders wakes the waiting callers with an error.
             state.waiting.clear();
         }
     }

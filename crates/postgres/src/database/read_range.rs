@@ -1,9 +1,10 @@
-//! Reading pages. One statement gives most of them: the rows that the page may need, each with its value where that is small, so that
-//! what is held in memory is one page at most.
+//! Reads pages of a key range. Most pages need one statement, which returns the candidate rows
+//! together with their values if those are small. At most one page of data is therefore held in
+//! memory.
 //!
-//! Where that is not enough, since a value is larger or many rows are of deleted keys, or where the table is sharded, headers come
-//! first. The page is cut by them, and only then are its values read, however large those beyond its end are: from the same snapshot,
-//! if there is one.
+//! That is not sufficient if a value is large, many rows are tombstones, or the table is sharded.
+//! The headers are then read first to determine where the page ends, and only the values within the
+//! page are read afterwards. Both steps use the same snapshot, unless the table is sharded.
 
 use std::{
     borrow::Cow,
@@ -34,10 +35,10 @@ use super::{
     visibility::{Visibility, visibility_of},
 };
 
-/// How much longer each answer of a search is than the one before.
+/// The factor by which the number of requested rows grows with each query of a filtered scan.
 const ROWS_GROWTH: usize = 16;
 
-/// A text after every key.
+/// A string that is greater than every key.
 static AFTER_ALL: LazyLock<String> = LazyLock::new(|| "\u{10ffff}".repeat(KEY_CHARS_MAX + 1));
 
 impl PostgresState {
@@ -57,13 +58,15 @@ impl PostgresState {
         Err(Reason::Contention.into())
     }
 
-    /// One attempt: `None` where nothing lies before a key that had just expired, and was changed meanwhile.
+    /// Makes one attempt to read a page. Returns `None` if the first key had just expired and was
+    /// then changed, so that the page would make no progress.
     async fn try_read_page(&self, scan: &RangeQuery) -> Result<Option<Reserved<Page>>, QueryError> {
         let applied = self.applied();
         let bounds = Bounds::new(scan);
-        // Each shard would give as many values as the whole page needs.
+        // With sharding, each shard would return enough values for a whole page.
         let is_one_table = scan.projection == Projection::Header || !self.pool.is_distributed();
-        // A filter is applied here, and most of the values would come for nothing.
+        // The filter is applied in this process, so most values would be transferred only to be
+        // discarded.
         let is_dense = scan.projection == Projection::Header || scan.filter.is_none();
         let builder = if is_one_table && is_dense {
             self.build_in_one_query(scan, &bounds).await?
@@ -81,7 +84,7 @@ impl PostgresState {
         Ok(is_complete.then(|| builder.into_page(applied)))
     }
 
-    /// `None` where one statement does not give the whole page.
+    /// Tries to read the page with one statement. Returns `None` if that is not enough.
     async fn build_in_one_query(
         &self,
         scan: &RangeQuery,
@@ -119,7 +122,7 @@ impl PostgresState {
         let is_distributed = lease.is_distributed;
         lease.begin();
         let result = with_response_timeout(async {
-            // Where there is no common snapshot, a transaction has none either.
+            // Shards do not share a snapshot even within a transaction, so do not start one.
             let begin = async {
                 if is_distributed {
                     Ok(())
@@ -142,7 +145,7 @@ impl PostgresState {
                 builder.next = builder.last.clone();
                 break;
             }
-            // Behind the keys that a filter leaves out there may be one that it selects.
+            // Matching keys may follow a long run of keys that the filter skips.
             requested = if builder.filter.is_some() {
                 (requested * ROWS_GROWTH).min(PAGE_ENTRIES_MAX)
             } else {
@@ -167,11 +170,11 @@ impl PostgresState {
     }
 }
 
-/// Which values come with their rows.
+/// Selects which values are returned with their rows.
 #[derive(Clone, Copy)]
 enum InlineValues {
     None,
-    /// Those of so many bytes at most.
+    /// Values up to this size in bytes.
     UpTo(u64),
 }
 
@@ -195,15 +198,17 @@ async fn query_rows(
         .await
 }
 
-/// Where keys lie: from one text on, and below another. Texts, since the database takes no other bytes.
+/// The inclusive lower bound and exclusive upper bound of a scan. They are strings because the
+/// database only accepts valid text.
 struct Bounds<'a> {
     from: Cow<'a, str>,
     below: Cow<'a, str>,
 }
 
-/// The first text behind a key: no text holds a character less than this one.
+/// Returns the smallest string that is greater than `key`. U+0001 is the smallest character that
+/// the database can store.
 fn successor(key: &Key) -> String {
-    // Not as it is displayed, which escapes some characters.
+    // Use `as_str`, because `Display` escapes some characters.
     format!("{}\u{1}", key.as_str())
 }
 
@@ -221,7 +226,7 @@ impl<'a> Bounds<'a> {
         bounds
     }
 
-    /// Leaves what lies behind a key, where there is one.
+    /// Narrows the bounds to the keys after `key` in the scan direction, if a key is given.
     fn advance_past(&mut self, key: Option<&Key>, reverse: bool) {
         match key {
             Some(key) if reverse && key.as_str() < &*self.below => {
@@ -241,22 +246,23 @@ enum NeedsMoreRows {
     No,
 }
 
-/// A page as far as it is cut.
+/// A page that is being assembled.
 struct PageBuilder {
     filter: Option<KeyFilter>,
     records_max: usize,
-    /// Read with the first rows that can expire.
+    /// The time read with the first rows that can expire.
     now: Option<ClockReading>,
     limit: usize,
     projection: Projection,
     deadline: Instant,
     entries: Vec<Entry>,
     just_expired: JustExpired,
-    /// What was examined before each of them.
+    /// For each key in `just_expired`, the last key examined before it.
     before_expired: Vec<Option<Key>>,
-    /// They take room until they are confirmed.
+    /// The memory for recently expired keys until they are confirmed.
     expired_reservation: ResponseReservation,
-    /// Values are read once the page has room for them, or with their rows where they are small.
+    /// The memory for the entries. Large values are read only after memory has been reserved for
+    /// them.
     reservation: ResponseReservation,
     examined: usize,
     last: Option<Key>,
@@ -287,13 +293,14 @@ impl PageBuilder {
         Instant::now() >= self.deadline
     }
 
-    /// Whether each entry has its value, as far as the page shows values.
+    /// Returns whether all required values have been read.
     fn has_values(&self) -> bool {
         self.projection == Projection::Header
             || self.entries.iter().all(|entry| entry.value.is_some())
     }
 
-    /// The one time by which all rows are judged: not before any of the first rows that can expire was read.
+    /// Returns the single time against which all rows of the page are checked for expiry. It is not
+    /// earlier than the time at which the first rows that can expire were read.
     fn now(&mut self, rows: &[Row], time: &DatabaseClock) -> Result<ClockReading, StoreError> {
         if let Some(now) = self.now {
             return Ok(now);
@@ -308,7 +315,7 @@ impl PageBuilder {
         Ok(*self.now.insert(time.at(read)))
     }
 
-    /// Takes rows into the page, up to the first that does not go in.
+    /// Adds rows to the page, stopping at the first one that does not fit.
     fn add(&mut self, rows: Vec<Row>, time: &DatabaseClock) -> Result<NeedsMoreRows, StoreError> {
         let now = self.now(&rows, time)?;
         for row in rows {
@@ -322,7 +329,7 @@ impl PageBuilder {
             let fits = !is_full
                 && match seen {
                     Visibility::Live => self.reservation.reserve_for_page(&key, weight)?,
-                    // One is examined in any case, so that paging gets on.
+                    // Always examine at least one row, so that pagination makes progress.
                     Visibility::JustExpired => {
                         self.last.is_none() || self.expired_reservation.reserve(&key, 0).is_ok()
                     }
@@ -349,7 +356,7 @@ impl PageBuilder {
         Ok(NeedsMoreRows::Yes)
     }
 
-    /// Reads the values, and ends the transaction where there is one.
+    /// Reads the values and commits the transaction, if there is one.
     async fn finish(&mut self, mut lease: Lease) -> Result<(), QueryError> {
         let needs_values = self.projection == Projection::Full && !self.entries.is_empty();
         let names: Vec<_> = self.entries.iter().map(|entry| entry.key.as_str()).collect();
@@ -401,8 +408,9 @@ impl PageBuilder {
         Ok(())
     }
 
-    /// Without a common snapshot a row may change before its value is read. Such entries are read anew, each whole, as far as the page
-    /// has room and time for them: it is cut behind the last that it has.
+    /// Reads the entries again that changed before their values were read, which can happen without
+    /// a shared snapshot. If the page runs out of memory or time, it ends after the last complete
+    /// entry.
     async fn read_changed(&mut self, shared: &PostgresState) -> Result<(), StoreError> {
         if self.projection == Projection::Header {
             return Ok(());
@@ -431,7 +439,8 @@ impl PageBuilder {
         Ok(())
     }
 
-    /// Ends the page before one of the keys that had just expired. `false` where nothing was examined before it.
+    /// Ends the page before the recently expired key with index `expired`. Returns `false` if no
+    /// key was examined before it.
     fn end_before(&mut self, expired: usize, reverse: bool) -> bool {
         let (Some(end), Some(before)) =
             (self.just_expired.key(expired), self.before_expired.get(expired))
@@ -439,7 +448,7 @@ impl PageBuilder {
             return false;
         };
         let is_before = |key: &Key| if reverse { key > end } else { key < end };
-        // It may have ended earlier still.
+        // The page may already end before that key.
         if self.next.as_ref().is_some_and(is_before) {
             return true;
         }

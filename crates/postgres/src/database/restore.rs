@@ -1,7 +1,10 @@
-//! Restoring: entries with all their metadata, in one transaction, into a store whose last revision is the one expected.
+//! Restores entries with all their metadata in one transaction, provided that the store's last
+//! revision is the expected one.
 //!
-//! The last revision is what the sequence gave last, applied or not: a write that was refused counts as "something else was written",
-//! which is safe. The table is locked meanwhile, so that a write that drew before is seen, and one that draws later comes later.
+//! The last revision is the last value issued by the sequence, whether or not it was applied. A
+//! rejected write therefore counts as a concurrent write, which errs on the safe side. The table is
+//! locked during the restore, so a write that allocated its revision earlier is detected, and any
+//! other write is ordered after the restore.
 
 use std::sync::LazyLock;
 
@@ -23,7 +26,8 @@ use super::{
 };
 use crate::boot_instant::BootInstant;
 
-/// Keeps all writers out. They wait behind this lock, so an autovacuum is sent away before.
+/// Locks out all writers. Writers queue behind this lock, so any autovacuum is interrupted first to
+/// keep the wait short.
 static LOCK_TABLE: LazyLock<String> = LazyLock::new(|| {
     format!(
         "{OUTWAIT_VACUUM}; {LOCK_OUT_VACUUM}; SET LOCAL lock_timeout = {DATABASE_LOCK_MS_MAX}; \
@@ -32,7 +36,8 @@ static LOCK_TABLE: LazyLock<String> = LazyLock::new(|| {
 });
 
 impl PostgresState {
-    /// After `until` others may have gone on without this node, and it must not be written any more.
+    /// Restores a batch. Nothing is written after `until`, because the other nodes may have
+    /// continued without this one by then.
     pub(super) async fn restore(
         &self,
         batch: &RestoreBatch,

@@ -1,12 +1,17 @@
-//! Revisions are given once, also where the sequence that they are drawn from does not know of all that were given.
+//! Ensures that no revision is issued twice, even if the revision sequence does not reflect all
+//! revisions that were issued.
 //!
-//! **A sequence that lags behind the entries**: logical replication, COPY and a dump of one table leave it behind. The first write that
-//! meets a greater revision than it drew moves the sequence past that, and draws again.
+//! **The sequence is behind the entries.** This happens after logical replication, COPY, or a dump
+//! of a single table. The first write that finds a revision higher than the one it allocated
+//! advances the sequence past that revision and allocates again.
 //!
-//! **Data of an earlier moment**: a restored dump, a snapshot of a disk, a standby that had not got the last writes. Clients know the lost
-//! revisions as ETags, and these must not come to mean other writes. None of this can be told from a restart, so on each run of the server
-//! the first node that writes moves the sequence on, which `kv_meta` tells the others. It moves to the microseconds since 1970: no store
-//! draws a million revisions a second, so all that was drawn before is less, however much was lost.
+//! **The database was rolled back.** This happens after restoring a dump or a disk snapshot, or
+//! after a failover to a standby that lacked the latest writes. Clients may still hold the lost
+//! revisions as ETags, so those revisions must not be reused for other writes. A rollback cannot be
+//! distinguished from a restart. The first node that writes to each server incarnation therefore
+//! advances the sequence, and records this in `kv_meta` for the other nodes. The sequence jumps to
+//! the number of microseconds since the Unix epoch. No store allocates a million revisions per
+//! second, so this exceeds every earlier revision, however many were lost.
 
 use kvstore_types::Revision;
 
@@ -19,19 +24,22 @@ use super::{
 };
 
 impl PostgresState {
-    /// Whether this node has made sure that what comes from there was not given before.
+    /// Returns whether this node has verified that revisions from `source` have not been issued
+    /// before.
     pub(super) fn is_verified_source(&self, source: RevisionSource) -> bool {
         self.sources.lock().contains(&source)
     }
 
-    /// Moves the sequence past this revision, and past all that may have been lost, unless it is there.
+    /// Advances the sequence beyond `past` and beyond any revisions that may have been lost, unless
+    /// it is already there.
     pub(super) async fn advance_revisions(&self, past: Revision) -> Result<(), QueryError> {
         let mut lease = self.pool.get().await?;
         lease.begin();
         let result = with_response_timeout(async {
             lease.begin_transaction(TransactionKind::Write).await?;
             let is_new = lease.execute(&lease.statements.meet_run, &[]).await? > 0;
-            // A statement of its own: the entries may lie on other machines than the sequence.
+            // This needs a separate statement, because the entries may be stored on different
+            // machines than the sequence.
             let has_entries = is_new
                 && lease
                     .client
@@ -52,7 +60,8 @@ impl PostgresState {
             let reached: i64 = rows::column(&moved, 0)?;
             tracing::info!(
                 reached,
-                "revisions were left out, so that none is given twice: the database was restarted, restored or copied"
+                "skipped revisions to avoid issuing any twice, because the database was \
+                 restarted, restored or copied"
             );
         }
         let source = RevisionSource::from_row(&clock)?;

@@ -1,4 +1,5 @@
-//! Rows of the table `kv`, as its statements select them: key, whether it is a tombstone, header, and more behind that.
+//! Decodes rows of the `kv` table. Statements select the key, the tombstone flag and the header
+//! columns first, followed by any additional columns.
 
 use std::time::Duration;
 
@@ -12,28 +13,29 @@ use tokio_postgres::{
 
 use crate::json_tag;
 
-/// Where the media type lies, in statements that read entries.
+/// The index of the media type column in statements that read entries.
 const MEDIA_TYPE: usize = 8;
-/// Where the columns behind it begin.
+/// The index of the first additional column.
 pub(super) const AFTER_HEADER: usize = 9;
 
-/// What is stored under a key.
+/// The row stored under a key, without its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct StoredRow {
-    /// A tombstone's header tells the revision and the time of the deletion, and in `expires_at` when it may go.
+    /// For a tombstone, the header contains the revision and time of the deletion, and `expires_at`
+    /// is when the row may be removed.
     pub(super) header: Header,
-    /// The key was deleted.
+    /// Whether the key was deleted.
     pub(super) is_tombstone: bool,
 }
 
 impl StoredRow {
-    /// The entry's header, whether it has expired or not; `None` of a tombstone.
+    /// Returns the entry's header, even if it has expired, or `None` for a tombstone.
     pub(super) fn entry(&self) -> Option<Header> {
         (!self.is_tombstone).then_some(self.header)
     }
 }
 
-/// A column, as what it must be.
+/// Reads a column, and reports corruption if it is null or has an unexpected type.
 pub(super) fn column<'a, T: FromSql<'a>>(row: &'a Row, index: usize) -> Result<T, StoreError> {
     row.try_get(index).map_err(|error| match std::error::Error::source(&error) {
         Some(source) if source.is::<WasNull>() => {
@@ -43,7 +45,7 @@ pub(super) fn column<'a, T: FromSql<'a>>(row: &'a Row, index: usize) -> Result<T
     })
 }
 
-/// A number that is never negative.
+/// Reads a column that must not be negative.
 pub(super) fn number(row: &Row, index: usize) -> Result<u64, StoreError> {
     u64::try_from(column::<i64>(row, index)?)
         .map_err(|_| StoreError::Corrupt(format!("column {index} of a row is negative")))
@@ -51,7 +53,7 @@ pub(super) fn number(row: &Row, index: usize) -> Result<u64, StoreError> {
 
 pub(super) fn key(row: &Row) -> Result<Key, StoreError> {
     Key::from_stored(column::<&str>(row, 0)?.as_bytes())
-        .map_err(|error| StoreError::Corrupt(format!("a stored key: {error}")))
+        .map_err(|error| StoreError::Corrupt(format!("invalid stored key: {error}")))
 }
 
 pub(super) fn stored(row: &Row) -> Result<StoredRow, StoreError> {
@@ -66,7 +68,7 @@ pub(super) fn stored(row: &Row) -> Result<StoredRow, StoreError> {
     Ok(StoredRow { header, is_tombstone: column(row, 1)? })
 }
 
-/// An entry, with what was read of its value.
+/// Builds an entry from a row and its value, if the value was read.
 pub(super) fn entry(
     row: &Row,
     key: Key,
@@ -77,7 +79,8 @@ pub(super) fn entry(
     Ok(Entry { key, header, media_type, value })
 }
 
-/// Gives an entry its value, from a row of key, value and media type.
+/// Sets the value and media type of `entry` from a row that contains the key, the value and the
+/// media type.
 pub(super) fn add_value(entry: &mut Entry, row: &Row) -> Result<(), StoreError> {
     let value = value(row, 1, &entry.header)?;
     entry.media_type = media_type(row, 2, &entry.header, Some(&value))?;
@@ -93,21 +96,21 @@ fn media_type(
 ) -> Result<Option<MediaType>, StoreError> {
     let Some(stored_type) = column::<Option<&str>>(row, index)? else { return Ok(None) };
     let media_type = json_tag::media_type_of(stored_type, header.revision, value);
-    media_type.map_err(|error| StoreError::Corrupt(format!("a stored media type: {error}")))
+    media_type.map_err(|error| StoreError::Corrupt(format!("invalid stored media type: {error}")))
 }
 
-/// Whether only the value tells what its media type is.
+/// Returns whether the media type can only be determined by inspecting the value.
 pub(super) fn needs_value(row: &Row, header: &Header) -> Result<bool, StoreError> {
     Ok(column::<Option<&str>>(row, MEDIA_TYPE)?
         .is_some_and(|stored_type| json_tag::needs_verification(stored_type, header.revision)))
 }
 
-/// The value of an entry, held to the length that its header tells.
+/// Reads a value and checks that its length matches the header.
 pub(super) fn value(row: &Row, index: usize, header: &Header) -> Result<Bytes, StoreError> {
     let value: &[u8] = column(row, index)?;
     if value.len() as u64 != header.value_len {
         return Err(StoreError::Corrupt(format!(
-            "a value has {} bytes, not {}",
+            "a value has {} bytes instead of {}",
             value.len(),
             header.value_len
         )));
@@ -115,7 +118,7 @@ pub(super) fn value(row: &Row, index: usize, header: &Header) -> Result<Bytes, S
     Ok(Bytes::copy_from_slice(value))
 }
 
-/// The same where the statement may have left it out.
+/// Like [`value`], but returns `None` if the statement omitted the value.
 pub(super) fn value_if_read(
     row: &Row,
     index: usize,
@@ -124,12 +127,12 @@ pub(super) fn value_if_read(
     column::<Option<&[u8]>>(row, index)?.map(|_| value(row, index, header)).transpose()
 }
 
-/// A duration as the database counts it.
+/// Converts a duration to microseconds for the database.
 pub(super) fn micros(duration: Duration) -> i64 {
     i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }
 
-/// A number as the database holds it. All that are counted here stay far below its limit.
+/// Converts a number to the database's `bigint`. All numbers used here are far below its limit.
 pub(super) fn bigint(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

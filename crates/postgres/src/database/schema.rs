@@ -1,5 +1,6 @@
-//! The tables: numbered migrations, run or checked by the first connection. One transaction holds the lock under which ten nodes that
-//! start at once wait for each other, and all that is changed.
+//! Numbered schema migrations, which the first connection runs or checks. All migrations run in one
+//! transaction that also holds an advisory lock, so nodes that start at the same time wait for each
+//! other.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ use super::{
     target::EstablishedConnection,
 };
 
-/// Every migration: what was released is never changed, only followed.
+/// All migrations. A released migration must never be changed, so add a new one instead.
 const MIGRATIONS: &[(&str, &str)] = &[
     ("V1__entries", include_str!("migrations/V1__entries.sql")),
     ("V2__fence", include_str!("migrations/V2__fence.sql")),
@@ -44,7 +45,7 @@ fn newest(runner: &Runner) -> i32 {
     runner.get_migrations().iter().map(Migration::version).max().unwrap_or_default()
 }
 
-/// The schema that the database has; 0 for none.
+/// Returns the schema version of the database, or 0 if it has no schema.
 pub(super) async fn current_version(client: &Client) -> Result<i32, SchemaError> {
     match client
         .query_typed_one("SELECT coalesce(max(version), 0) FROM refinery_schema_history", &[])
@@ -56,7 +57,7 @@ pub(super) async fn current_version(client: &Client) -> Result<i32, SchemaError>
     }
 }
 
-/// Connects, and makes sure that the tables are those of this version. Says how many migrations ran.
+/// Connects and migrates the schema to this version. Returns the number of migrations that ran.
 pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> {
     let database = |error: &dyn std::fmt::Display| OpenError::Database(error.to_string());
     let EstablishedConnection { client, driver, .. } =
@@ -68,8 +69,8 @@ pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> 
     ran.map_err(|error| database(&error))
 }
 
-/// Makes sure that the tables are those of this version. Says how many migrations ran. Waits about so long for others that change or use
-/// the tables.
+/// Ensures that the schema matches this version, and returns the number of migrations that ran.
+/// Waits for about `wait` for other sessions that are migrating or using the tables.
 pub(super) async fn ensure(
     client: &Client,
     migrate: Migrate,
@@ -94,8 +95,9 @@ pub(super) async fn ensure(
     end_result.map(|()| ran)
 }
 
-/// Runs the migrations once the tables are free. Reads that come while a change waits for its table wait behind it: so it never waits for
-/// long, and they get on between two attempts. The lock among nodes is held throughout, or they would try in turn.
+/// Runs the migrations once the tables are not locked. Reads queue behind a migration that is
+/// waiting for a lock, so each attempt waits only briefly and then lets them proceed. The advisory
+/// lock is held throughout, because otherwise the nodes would take turns blocking reads.
 async fn run(client: &Client, runner: &Runner, deadline: Instant) -> Result<usize, SchemaError> {
     let failed = |error: Error| schema_error(&error);
     client.batch_execute("SAVEPOINT unchanged").await.map_err(failed)?;
@@ -104,7 +106,7 @@ async fn run(client: &Client, runner: &Runner, deadline: Instant) -> Result<usiz
             Err(SchemaError::Locked(error)) if Instant::now() < deadline => error,
             result => return result,
         };
-        tracing::debug!(error, "the tables are in use; their change is tried again");
+        tracing::debug!(error, "the tables are in use, so the migration will be retried");
         client.batch_execute("ROLLBACK TO SAVEPOINT unchanged").await.map_err(failed)?;
         tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_PAUSE_MS)).await;
     }
@@ -131,7 +133,8 @@ async fn has_tables(client: &Client) -> Result<bool, Error> {
     client.query_typed_one("SELECT to_regclass('kv') IS NOT NULL", &[]).await?.try_get(0)
 }
 
-/// The transaction that holds the lock, as refinery's connection: by itself it would begin one for each migration.
+/// Lets refinery run inside the transaction that holds the advisory lock. By default, it would
+/// start a transaction for each migration.
 struct InTransaction<'a>(&'a Client);
 
 impl AsyncTransaction for InTransaction<'_> {
@@ -165,7 +168,8 @@ impl AsyncQuery<Vec<Migration>> for InTransaction<'_> {
                 own_migrations.version() == version
                     && own_migrations.checksum().to_string() == checksum
             });
-            // One of the same number without its statements is another one, and refinery refuses it.
+            // Report an unknown migration with the same version but no statements, so that refinery
+            // rejects it as divergent.
             let other = || Migration::unapplied(&format!("V{version}__{name}"), "").ok();
             applied.extend(same.cloned().or_else(other));
         }

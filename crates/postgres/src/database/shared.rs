@@ -1,4 +1,4 @@
-//! `PostgresState`: what reads, writes and the sweeper share.
+//! Defines `PostgresState`, which is shared by reads, writes and the expiry sweeper.
 
 use std::{
     sync::{
@@ -20,10 +20,11 @@ use super::{
     time::DatabaseClock,
 };
 
-/// How long a conflict makes more of them likely.
+/// How long after a conflict further conflicts are considered likely.
 const CONTENTION_WINDOW: Duration = Duration::from_secs(1);
 
-/// What revisions are drawn from: the run of the server, and the sequence, which is another one after a restore.
+/// Identifies where revisions are allocated. It consists of the server incarnation and the
+/// sequence, which changes when a dump is restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RevisionSource {
     server: u64,
@@ -31,31 +32,30 @@ pub(super) struct RevisionSource {
 }
 
 impl RevisionSource {
-    /// From a row that `draw.sql` or `clock.sql` gave.
+    /// Reads the source from a row returned by `draw.sql` or `clock.sql`.
     pub(super) fn from_row(row: &Row) -> Result<Self, StoreError> {
         Ok(Self { server: rows::number(row, 2)?, sequence: rows::number(row, 3)? })
     }
 }
 
-/// What reads, writes and the sweeper share.
 pub(crate) struct PostgresState {
     pub(super) pool: Pool,
     pub(super) time: Arc<DatabaseClock>,
     pub(super) reads: ReadQueue,
     pub(super) budget: Budget,
-    /// How long after its snapshot a write may reach the database.
+    /// The maximum time between reading a write's snapshot and the write's arrival at the database.
     pub(super) arrival_max: Duration,
     pub(super) applied: AtomicU64,
-    /// The run of the server that answered last: when it was started, in microseconds.
+    /// The incarnation of the server that responded last, which is its start time in microseconds.
     pub(super) server: AtomicU64,
-    /// What revisions may be drawn from.
+    /// The sources that have been verified never to reissue a revision.
     pub(super) sources: Mutex<Vec<RevisionSource>>,
-    /// When another node last wrote what a group here rested on.
+    /// When a group on this node last conflicted with another node.
     pub(super) contended: Mutex<Option<Instant>>,
 }
 
 impl PostgresState {
-    /// The greatest revision that this node has written.
+    /// Returns the highest revision that this node has written.
     pub(super) fn applied(&self) -> Revision {
         Revision(self.applied.load(Ordering::Acquire))
     }
@@ -68,7 +68,7 @@ impl PostgresState {
         self.server.store(server, Ordering::Release);
     }
 
-    /// Whether other nodes wrote the same keys not long ago.
+    /// Returns whether other nodes have recently written the same keys.
     pub(super) fn is_contended(&self) -> bool {
         self.contended.lock().is_some_and(|at| at.elapsed() < CONTENTION_WINDOW)
     }
@@ -81,14 +81,15 @@ impl PostgresState {
         self.applied.fetch_max(revision.0, Ordering::AcqRel);
     }
 
-    /// Takes note of what `clock.sql` says of writes.
+    /// Records whether the database accepts writes, according to a row from `clock.sql`.
     pub(super) fn record_writable(&self, clock: &Row) -> Result<(), StoreError> {
         self.pool.record_writable(rows::column(clock, 4)?);
         Ok(())
     }
 
-    /// Makes sure that what expires at this time, which has come, is absent for good. A writer that holds such an entry as live either has
-    /// its row already, or reads this time before it commits.
+    /// Saves the time `at`, which must be in the past, so that entries that expired by then stay
+    /// expired. A writer that treats such an entry as live has either locked its row already or
+    /// reads the saved time before it commits.
     pub(super) async fn save_expiry(&self, at: Timestamp) -> Result<(), StoreError> {
         if at <= self.time.saved() {
             return Ok(());

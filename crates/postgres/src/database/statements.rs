@@ -1,8 +1,9 @@
-//! Every statement that requests use.
+//! All SQL statements that requests use.
 //!
-//! A connection that is ours alone has its statements prepared once. Behind a pooler in transaction mode the next statement may meet
-//! another server process, which knows nothing of them: there a statement goes out whole each time, with the types of its parameters,
-//! in one round trip. The types are asked for once.
+//! A dedicated connection prepares its statements once. Behind a pooler in transaction mode, the
+//! next statement may reach a server process that has not prepared them. Each statement is then
+//! sent in full with its parameter types, which still takes only one round trip. The types are
+//! queried once.
 
 use std::sync::Arc;
 
@@ -20,16 +21,16 @@ macro_rules! statements {
         }
 
         impl Statements {
-            /// Prepares all of them in one round trip.
+            /// Prepares all statements in one round trip.
             pub(super) async fn prepare(client: &Client) -> Result<Self, Error> {
-                // Boxed: all of them in one future are too much for a thread's stack where nothing is optimized.
+                // Box the futures, because together they overflow the stack in unoptimized builds.
                 let ($($name),+) = tokio::try_join!(
                     $(Box::pin(client.prepare(include_str!(concat!("sql/", stringify!($name), ".sql"))))),+
                 )?;
                 Ok(Self { $($name: Query::Prepared($name)),+ })
             }
 
-            /// The same statements, to be sent whole.
+            /// Converts the statements into a form that is sent in full each time.
             fn to_unprepared(&self) -> Self {
                 Self { $($name: self.$name.to_unprepared(include_str!(concat!("sql/", stringify!($name), ".sql")))),+ }
             }
@@ -45,13 +46,13 @@ statements! {
 }
 
 impl Statements {
-    /// Asks for the types of all statements' parameters. It leaves nothing behind: all of it is one transaction, which one server
-    /// process sees from its beginning to its end.
+    /// Queries the parameter types of all statements. This runs in one transaction, so it stays on
+    /// one server process and leaves no prepared statements behind.
     pub(super) async fn describe(client: &Client) -> Result<Arc<Self>, Error> {
         client.batch_execute("BEGIN").await?;
         let prepared = Self::prepare(client).await?;
         let unprepared = prepared.to_unprepared();
-        // Each is closed here, before the transaction ends.
+        // Dropping the statements closes them before the transaction ends.
         drop(prepared);
         client.batch_execute("COMMIT").await?;
         Ok(Arc::new(unprepared))

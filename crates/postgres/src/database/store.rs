@@ -1,4 +1,4 @@
-//! `PostgresStore`: the Store itself.
+//! Defines `PostgresStore`, the implementation of `Store` for PostgreSQL.
 
 use std::{
     sync::{Arc, atomic::AtomicU64},
@@ -31,8 +31,10 @@ use super::{
 };
 use crate::boot_instant::BootInstant;
 
-/// What to do about a database that only reads.
-const READ_ONLY: &str = "the database is read-only (default_transaction_read_only), as hosts make it when its disk is nearly full; make room there, or switch that off";
+/// The problem that is reported while the database is read-only.
+const READ_ONLY: &str = "the database is read-only (default_transaction_read_only), which hosting \
+    providers often enforce when the disk is nearly full; free up disk space there, or turn the \
+    setting off";
 
 pub(crate) struct PostgresStore {
     shared: Arc<PostgresState>,
@@ -41,8 +43,8 @@ pub(crate) struct PostgresStore {
 }
 
 impl PostgresStore {
-    /// Connects, and makes the tables where they are missing. A database that is away may come back: the store starts and says that it
-    /// can't reach it.
+    /// Connects and migrates the schema if necessary. If the database is unavailable, the store
+    /// still starts and reports itself as unreachable, because the database may come back.
     pub(crate) async fn open(
         config: PostgresConfig,
         source: TimeSource,
@@ -63,7 +65,7 @@ impl PostgresStore {
                     return Err(fatal);
                 }
             }
-            // Too slow, for now.
+            // A timeout may be temporary.
             Err(_) => {}
         }
         let shared = Arc::new(PostgresState {
@@ -77,9 +79,10 @@ impl PostgresStore {
             sources: Mutex::default(),
             contended: Mutex::new(None),
         });
-        // Of a new database it is known only now that its revisions begin at 1. Where this fails the first write does it.
+        // Only at this point can a new database be recognized as empty, so that its revisions start
+        // at 1. If this fails, the first write tries again.
         if is_connected && shared.advance_revisions(Revision(0)).await.is_err() {
-            tracing::debug!("the database takes no writes yet");
+            tracing::debug!("the database does not accept writes yet");
         }
         let queue = WriteQueue::start(Arc::clone(&shared), write_max);
         let sweeper =
@@ -95,7 +98,7 @@ impl PostgresStore {
         if self.queue.is_stopping() {
             return Err(Reason::ShuttingDown.into());
         }
-        // A task of its own: a caller that goes away must not break off a commit.
+        // Use a separate task, so that a canceled caller cannot interrupt a commit.
         let (shared, until) =
             (Arc::clone(&self.shared), BootInstant::now().after(self.queue.write_max()));
         let restoring = tokio::spawn(async move {
@@ -109,9 +112,11 @@ impl PostgresStore {
     }
 }
 
-/// A role that may not write would start, say that it is ready, and refuse every write. In most encodings many keys have no form.
+/// Rejects a role that lacks privileges and a database with an unsuitable encoding. Otherwise the
+/// node would report itself as ready but reject every write, or fail on keys that the encoding
+/// cannot represent.
 async fn check_privileges_and_encoding(lease: &Lease) -> Result<(), OpenError> {
-    // Where the question fails the database is going away, and every request will find out.
+    // If this query fails, the database is becoming unavailable, which requests will report.
     let Ok(row) = lease.client.query_typed_one(include_str!("sql/examine.sql"), &[]).await else {
         return Ok(());
     };
@@ -123,19 +128,19 @@ async fn check_privileges_and_encoding(lease: &Lease) -> Result<(), OpenError> {
     let encoding: String = row.try_get("server_encoding").map_err(to_open_error)?;
     if !["UTF8", "SQL_ASCII"].contains(&&*encoding) {
         return Err(OpenError::Database(format!(
-            "the database has the encoding {encoding}; make one with ENCODING 'UTF8'"
+            "the database has the encoding {encoding}; create a database with ENCODING 'UTF8'"
         )));
     }
     if missing.is_empty() {
         return Ok(());
     }
     Err(OpenError::Database(format!(
-        "the role {role} lacks rights on the tables: GRANT it {}",
+        "the role {role} lacks privileges on the tables: GRANT it {}",
         missing.join(", ")
     )))
 }
 
-/// What does not heal by itself.
+/// Returns a startup error if the connection failure is permanent.
 fn fatal(error: &ConnectError) -> Option<OpenError> {
     match error {
         ConnectError::Host(_)
@@ -151,7 +156,8 @@ fn fatal(error: &ConnectError) -> Option<OpenError> {
                 SqlState::UNDEFINED_TABLE,
             ];
             let is_rejected = error.code().is_some_and(|code| permanent_codes.contains(code));
-            // It answered, but not as PostgreSQL does: what came can't be parsed, or ends in the middle of a message.
+            // The server responded but does not speak the PostgreSQL protocol. Its response is
+            // unparsable or ends in the middle of a message.
             let io = std::error::Error::source(error)
                 .and_then(|source| source.downcast_ref::<std::io::Error>());
             let is_garbled =
@@ -222,7 +228,8 @@ impl Store for PostgresStore {
 
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
         Err(StoreError::NotSupported(
-            "the data is in PostgreSQL, whose own tools (pg_dump, pg_basebackup) make copies",
+            "the data is stored in PostgreSQL; back it up with PostgreSQL's own tools (pg_dump, \
+             pg_basebackup)",
         ))
     }
 
@@ -275,7 +282,7 @@ impl Store for PostgresStore {
     }
 
     async fn failed(&self) -> String {
-        // Every request finds out for itself whether the database answers again.
+        // This store never fails permanently, because each request tries the database again.
         std::future::pending().await
     }
 }

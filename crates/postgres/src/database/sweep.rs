@@ -1,7 +1,9 @@
-//! The expiry sweeper: turns expired entries into tombstones, and removes tombstones and idempotency records that have had their time.
+//! The expiry sweeper. It turns expired entries into tombstones, and removes old tombstones and
+//! idempotency records.
 //!
-//! Each change is conditional on the revision that was seen, so a row that somebody writes meanwhile stays; and every node may sweep.
-//! It also looks at the database's clock, since it reads it each time.
+//! Every node may sweep. Each change is conditional on the revision that was read, so a row that is
+//! written concurrently is left unchanged. The sweeper also monitors the database's clock, which it
+//! reads in every round anyway.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,15 +16,16 @@ use super::{
     shared::PostgresState,
 };
 
-/// Adding up the records reads all of them: once in so many rounds, which is ten minutes.
+/// Computing the total size of the idempotency records reads all of them, so it is done only once
+/// in this many rounds, which is every ten minutes.
 const ROUNDS_PER_SIZE_CHECK: u32 = 600;
 
-/// What one round leaves to the next.
+/// The state that is kept between sweeps.
 pub(super) struct SweepState {
     clock: ClockMonitor,
     idempotency_bytes: u64,
     rounds_until_size_check: u32,
-    /// Records of this stamp and before are more than are kept.
+    /// Records with this timestamp or an earlier one exceed the size limit.
     size_cutoff: i64,
 }
 
@@ -37,7 +40,7 @@ impl SweepState {
     }
 }
 
-/// The task; it ends with this handle.
+/// A handle to the sweeper task. Dropping it stops the task.
 pub(super) struct ExpirySweeper(Option<JoinHandle<()>>);
 
 impl ExpirySweeper {
@@ -56,8 +59,9 @@ impl ExpirySweeper {
                     let Some(shared) = shared.upgrade() else { return };
                     match shared.sweep(&mut state).await {
                         Ok(reclaimed) => metrics::record_reclaimed(reclaimed),
-                        // The next round will do it; whoever needs the database says that it is away.
-                        Err(error) => tracing::debug!(%error, "expired entries were not reclaimed"),
+                        // The next round tries again. Requests already report an unavailable
+                        // database.
+                        Err(error) => tracing::debug!(%error, "failed to reclaim expired entries"),
                     }
                 }
             })
@@ -78,7 +82,7 @@ impl Drop for ExpirySweeper {
 }
 
 impl PostgresState {
-    /// One round, within its limits. Says how many entries were reclaimed.
+    /// Runs one bounded sweep and returns the number of reclaimed entries.
     async fn sweep(&self, state: &mut SweepState) -> Result<usize, StoreError> {
         self.pool.trim();
         let clock = retried!(self, lease => lease.query_one(&lease.statements.clock, &[]))?;
@@ -100,7 +104,7 @@ impl PostgresState {
                 expired.push(key_and_revision)
             }
         }
-        // In the order in which writers lock them.
+        // Use the same lock order as writers.
         expired.sort_unstable();
         tombstones.sort_unstable();
         if !expired.is_empty() {
@@ -116,14 +120,14 @@ impl PostgresState {
         Ok(expired.len())
     }
 
-    /// Removes idempotency records that have ended or are too many.
+    /// Removes idempotency records that have expired or exceed the size limit.
     async fn prune_idempotency_records(
         &self,
         now: Timestamp,
         state: &mut SweepState,
     ) -> Result<(), StoreError> {
         if state.rounds_until_size_check == 0 {
-            // Also where it fails: it must not be tried each round.
+            // Reset the counter first, so that a failing query is not repeated in every round.
             state.rounds_until_size_check = ROUNDS_PER_SIZE_CHECK;
             let size_limit = rows::bigint(state.idempotency_bytes);
             let row = retried!(self, lease => lease.query_one(&lease.statements.requests_over, &[&size_limit]))?;

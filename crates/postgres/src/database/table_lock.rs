@@ -1,4 +1,5 @@
-//! Locks on whole tables, with short waits: reads and writes that come after a waiting lock wait behind it.
+//! Table-level locks. All waits for them are short, because later reads and writes queue behind a
+//! waiting lock.
 
 use std::time::{Duration, Instant};
 
@@ -9,19 +10,22 @@ use super::{
     limits::{DATABASE_IDLE_MS_MAX, DATABASE_MIGRATION_POLL_MS},
 };
 
-/// Any number that no other program is likely to lock: "kvstore" in ASCII.
+/// The advisory lock key. It is "kvstore" in ASCII, which no other program is likely to use.
 const ADVISORY_LOCK_KEY: i64 = 0x006b_7673_746f_7265;
 
-/// Lets a transaction wait for locks until PostgreSQL has interrupted an autovacuum that holds them, which it does after `deadlock_timeout`.
-/// A limit as short as that ends first, time after time.
-pub(super) const OUTWAIT_VACUUM: &str = "SELECT set_config('lock_timeout', (2 * setting::bigint)::text, true) FROM pg_settings WHERE name = 'deadlock_timeout'";
+/// Sets a lock timeout that is long enough for PostgreSQL to interrupt a conflicting autovacuum,
+/// which it does after `deadlock_timeout`. A timeout that is no longer than that would always
+/// expire first.
+pub(super) const OUTWAIT_VACUUM: &str = "SELECT set_config('lock_timeout', (2 * \
+    setting::bigint)::text, true) FROM pg_settings WHERE name = 'deadlock_timeout'";
 
-/// Locks the table against autovacuum alone, until the transaction ends. Reads and writes go on while this lock waits, and a stronger one
-/// that follows has no autovacuum to wait for.
+/// Locks out autovacuum until the transaction ends. Reads and writes continue while this lock
+/// waits, and a stronger lock acquired afterwards does not have to wait for autovacuum.
 pub(super) const LOCK_OUT_VACUUM: &str = "LOCK TABLE kv IN SHARE UPDATE EXCLUSIVE MODE";
 
-/// Begins a transaction under the lock that keeps all others from changing the tables. The lock is the transaction's: behind a pooler the
-/// session may be another one after it, and would keep a lock of its own.
+/// Begins a transaction that holds the advisory lock for schema changes. The lock belongs to the
+/// transaction, because behind a pooler a session-level lock could stay with a session that this
+/// client no longer has.
 pub(super) async fn begin_with_schema_lock(
     client: &Client,
     deadline: Instant,
@@ -29,10 +33,10 @@ pub(super) async fn begin_with_schema_lock(
     while !try_begin(client).await.map_err(|error| schema_error(&error))? {
         if Instant::now() > deadline {
             return Err(SchemaError::ConnectionLost(
-                "another node takes long to change the tables".into(),
+                "timed out waiting for another node to migrate the tables".into(),
             ));
         }
-        // No lock is held meanwhile, and no transaction is open.
+        // No lock is held and no transaction is open during this pause.
         tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_POLL_MS)).await;
     }
     Ok(())

@@ -1,9 +1,9 @@
-//! `ConnectTarget`: where the database is, and the one way to connect to it.
+//! Defines `ConnectTarget`, which stores the database address and opens all connections to it.
 //!
-//! Of several hosts one is looked for that takes writes: first the one that answered last, then the
-//! others in their order. Each has a time limit over name, TCP, TLS and login, as with libpq, so
-//! one that hangs does not hide the next. A standby is passed over. A primary that is read-only is
-//! taken where no host takes writes.
+//! With several hosts, it looks for one that accepts writes. It tries the host that responded last
+//! first, and then the others in order. As in libpq, each host has a timeout that covers name
+//! resolution, TCP, TLS and login, so a host that hangs does not prevent trying the next. Standbys
+//! are skipped. A read-only primary is used if no host accepts writes.
 
 use std::{
     io,
@@ -26,41 +26,42 @@ use super::{
     tls::{SYSTEM, SslMode, Stream, Tls, connector, describe_tls_failure},
 };
 
-/// The connection that a client's requests go over.
+/// The future that performs the I/O for a `Client`.
 pub(super) type Driver = Connection<Socket, Stream>;
 
-/// Asks whether a server is a standby, and whether it takes writes.
+/// Queries whether a server is a standby and whether it is read-only.
 const QUERY_SERVER_ROLE: &str =
     "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')";
 
-/// A connection that was made.
+/// An established connection.
 pub(super) struct EstablishedConnection {
     pub(super) client: Client,
     pub(super) driver: Driver,
-    /// Whether the server is a primary that takes no writes.
+    /// Whether the server is a read-only primary.
     pub(super) is_read_only: bool,
 }
 
 #[derive(Clone)]
 pub(super) struct ConnectTarget {
     pub(super) config: Config,
-    /// One for all hosts, or one for each.
+    /// Either one port for all hosts, or one port per host.
     ports: Vec<u16>,
     pub(super) tls: Tls,
     mode: SslMode,
     preference: Arc<Mutex<HostPreference>>,
 }
 
-/// With which host the next attempt begins.
+/// Determines which host the next connection attempt tries first.
 #[derive(Debug, Clone, Copy, Default)]
 struct HostPreference {
-    /// The host that answered last, with the address that its name led to.
+    /// The host that responded last, with the address to which its name resolved.
     last_successful: Option<(usize, Option<IpAddr>)>,
-    /// Where none has: the one after the last that was tried. An attempt may be given up before it came to the others.
+    /// The host after the last one tried, which is used if none has responded. This is needed
+    /// because an attempt may time out before it has tried all hosts.
     next: usize,
 }
 
-/// The address may hold a password.
+/// Omits the address, which may contain a password.
 impl std::fmt::Debug for ConnectTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Target").field("mode", &self.mode).finish_non_exhaustive()
@@ -68,27 +69,29 @@ impl std::fmt::Debug for ConnectTarget {
 }
 
 impl ConnectTarget {
-    /// An address with what is asked of TLS.
+    /// Validates the address and the TLS settings.
     ///
     /// # Errors
-    /// One sentence: it can't be used.
+    /// Returns a one-sentence description of an invalid setting.
     pub(super) fn new(
         config: Config,
         ports: Vec<u16>,
         mode: Option<&str>,
         roots: Option<&str>,
     ) -> Result<Self, String> {
-        // An authority without a mode means more than `prefer`, which asks for no certificate.
+        // Specifying CA certificates without a mode implies verification, which `prefer` would not
+        // do.
         let default = if roots.is_some() { SslMode::VerifyFull } else { SslMode::default() };
         let mut mode: SslMode = mode.map(str::parse).transpose()?.unwrap_or(default);
         if roots == Some(SYSTEM) && mode != SslMode::VerifyFull {
-            // As with libpq: anybody can have a certificate of the authorities that everybody trusts.
-            return Err("sslrootcert=system needs sslmode=verify-full".into());
+            // As in libpq, the host name must be verified, because anyone can get a certificate
+            // from a public CA.
+            return Err("sslrootcert=system requires sslmode=verify-full".into());
         }
         let (hosts, addresses) = (config.get_hosts(), config.get_hostaddrs());
         if !hosts.is_empty() && !addresses.is_empty() && hosts.len() != addresses.len() {
             return Err(format!(
-                "{} hosts are named, and {} addresses (hostaddr)",
+                "{} hosts are specified, but {} addresses (hostaddr)",
                 hosts.len(),
                 addresses.len()
             ));
@@ -96,11 +99,12 @@ impl ConnectTarget {
         let count = hosts.len().max(addresses.len());
         if ports.len() > 1 && ports.len() != count {
             return Err(format!(
-                "{} ports are given for {count} hosts; give one, or one for each",
+                "{} ports are specified for {count} hosts; specify either one port or one per \
+                 host",
                 ports.len()
             ));
         }
-        // As with libpq, TLS is not spoken over a socket of this machine.
+        // As in libpq, TLS is not used over a Unix socket.
         if addresses.is_empty()
             && !hosts.is_empty()
             && hosts.iter().all(|host| matches!(host, Host::Unix(_)))
@@ -110,7 +114,7 @@ impl ConnectTarget {
         Ok(Self { tls: connector(mode, roots)?, config, ports, mode, preference: Arc::default() })
     }
 
-    /// How long connecting may take, with what follows it.
+    /// Returns the total timeout for connecting and setting up the session.
     pub(super) fn connect_max(&self) -> Duration {
         let others = self.hosts().saturating_sub(1);
         Duration::from_millis(DATABASE_CONNECT_MS_MAX)
@@ -126,7 +130,8 @@ impl ConnectTarget {
     }
 
     fn host_max(&self) -> Duration {
-        // As with libpq, 0 is no limit; here that is as long as connecting may take at all.
+        // As in libpq, a timeout of 0 counts as unset. The result never exceeds the overall
+        // connection timeout.
         let given = self.config.get_connect_timeout().filter(|given| !given.is_zero());
         given
             .copied()
@@ -144,11 +149,12 @@ impl ConnectTarget {
                 Err(error) => failure = Some(error),
             }
         }
-        read_only
-            .ok_or_else(|| failure.unwrap_or_else(|| ConnectError::Host("no host is named".into())))
+        read_only.ok_or_else(|| {
+            failure.unwrap_or_else(|| ConnectError::Host("no host is specified".into()))
+        })
     }
 
-    /// The hosts, in the order in which they are tried.
+    /// Returns the host indexes in the order in which to try them.
     fn order(&self) -> Vec<usize> {
         let (hosts, preference) = (self.hosts().max(1), *self.preference.lock());
         let is_random = self.config.get_load_balance_hosts() == LoadBalanceHosts::Random;
@@ -174,13 +180,14 @@ impl ConnectTarget {
         {
             let attempt = timeout(self.host_max(), self.connect_to(host, address)).await;
             match attempt.unwrap_or_else(|_| {
-                Err(ConnectError::Host(format!("{} does not answer in time", self.name(host))))
+                Err(ConnectError::Host(format!("{} did not respond in time", self.name(host))))
             }) {
                 Ok(connection) => {
                     self.preference.lock().last_successful = Some((host, address));
                     return Ok(connection);
                 }
-                // What a server said tells more than an address that nobody listens at.
+                // An error from a server is more informative than a failure to connect to another
+                // address.
                 Err(error) => {
                     failure = failure.filter(ConnectError::is_from_server).or(Some(error))
                 }
@@ -194,7 +201,8 @@ impl ConnectTarget {
             .unwrap_or_else(|| ConnectError::Host(format!("{} has no address", self.name(host)))))
     }
 
-    /// The addresses of a host, this one first; `None` for a socket of this machine.
+    /// Resolves a host to its addresses, with `preferred` at the front. `None` stands for a Unix
+    /// socket.
     async fn addresses(
         &self,
         host: usize,
@@ -207,11 +215,11 @@ impl ConnectTarget {
             return Ok(vec![None]);
         };
         let unknown = |reason: &dyn std::fmt::Display| {
-            ConnectError::Host(format!("the address of {name} can't be found: {reason}"))
+            ConnectError::Host(format!("cannot resolve {name}: {reason}"))
         };
         let found = timeout(self.host_max(), lookup_host((name.as_str(), 0)))
             .await
-            .map_err(|_| unknown(&"no answer in time"))?;
+            .map_err(|_| unknown(&"the lookup timed out"))?;
         let mut addresses: Vec<_> = found
             .map_err(|error: io::Error| unknown(&error))?
             .map(|found: SocketAddr| Some(found.ip()))
@@ -221,7 +229,8 @@ impl ConnectTarget {
         Ok(addresses)
     }
 
-    /// Connects to one address, with TLS as the mode asks, and finds out what the server takes.
+    /// Connects to one address with the configured TLS mode, and checks whether the server accepts
+    /// writes.
     async fn connect_to(
         &self,
         host: usize,
@@ -254,14 +263,14 @@ impl ConnectTarget {
         let is = |column, value| row.is_some_and(|row| row.get(column) == Some(value));
         if is(0, "t") {
             return Err(ConnectError::Host(format!(
-                "{} is a standby, which takes no writes",
+                "{} is a standby, which does not accept writes",
                 self.name(host)
             )));
         }
         Ok(EstablishedConnection { client, driver, is_read_only: is(1, "on") })
     }
 
-    /// The settings for one address alone.
+    /// Builds the configuration for connecting to a single address.
     fn one(&self, host: usize, address: Option<IpAddr>, mode: Asked) -> Config {
         let (all, mut one) = (&self.config, Config::new());
         match all.get_hosts().get(host) {
@@ -291,7 +300,7 @@ impl ConnectTarget {
         one
     }
 
-    /// A host as messages name it.
+    /// Returns the name of a host for use in messages.
     fn name(&self, host: usize) -> String {
         match (self.config.get_hosts().get(host), self.config.get_hostaddrs().get(host)) {
             (Some(Host::Tcp(name)), _) => name.clone(),
@@ -302,7 +311,8 @@ impl ConnectTarget {
     }
 }
 
-/// Whether a server may take the other kind of connection: TLS can't be had, or none of its rules is for this kind.
+/// Returns whether switching between TLS and plaintext may help, because TLS failed or no
+/// `pg_hba.conf` rule matches this kind of connection.
 fn should_try_tls_fallback(error: &Error) -> bool {
     describe_tls_failure(error).is_some()
         || error.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION)
@@ -312,6 +322,10 @@ fn warn_unencrypted(error: &Error) {
     static REPORTED: std::sync::Once = std::sync::Once::new();
     REPORTED.call_once(|| {
         let reason = super::error::describe_error(error);
-        tracing::warn!(reason, "connections to the database are not encrypted, though it has TLS; sslmode=require forbids that");
+        tracing::warn!(
+            reason,
+            "connections to the database are not encrypted, although it supports TLS; set \
+             sslmode=require to prevent this fallback"
+        );
     });
 }

@@ -1,8 +1,11 @@
-//! Store time over a database: its clock, which is one for all nodes, but never before the *saved time*, which is in the database.
+//! The store clock of the PostgreSQL backend. It is the database's clock, which all nodes share,
+//! but it is never earlier than the *saved time* that is stored in the database.
 //!
-//! A clock may be set back. What somebody was told to have expired must stay absent then, on every node; and what is written after that
-//! must live as long as it was promised, on every node. So no node goes by the greatest time that it has seen itself. It saves an expiry
-//! before it tells it (`Shared::expire`), and statements that decide about writes read the saved time beside the clock.
+//! The database's clock may be set back. An entry that a client has seen as expired must then stay
+//! expired on every node, and entries written afterwards must live for their full TTL on every
+//! node. A node therefore cannot rely on the highest time that it has seen itself. Instead, it
+//! saves an expiry time before it reports the expiry (`PostgresState::save_expiry`), and statements
+//! used for writes read the saved time together with the clock.
 
 use std::sync::{
     Arc,
@@ -17,21 +20,21 @@ use super::rows;
 
 #[derive(Clone)]
 pub(crate) enum TimeSource {
-    /// The database's clock, read by the statements themselves.
+    /// The database's clock, which the statements themselves read.
     Database,
-    /// A clock that stands in for it, read when the answer of a statement is there: for tests.
+    /// A substitute clock for tests, which is read when a statement's response arrives.
     Injected(Arc<dyn Clock>),
 }
 
-/// Store time at a statement.
+/// The store clock at the time of a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ClockReading {
     pub(super) at: Timestamp,
-    /// What had expired by then is absent for good.
+    /// The saved time. Entries that had expired by then are permanently expired.
     pub(super) saved: Timestamp,
 }
 
-/// Store time, with the saved time as far as this node knows it.
+/// The store clock, with the latest saved time that this node knows.
 pub(super) struct DatabaseClock {
     source: TimeSource,
     saved: AtomicI64,
@@ -43,7 +46,8 @@ impl DatabaseClock {
         Self { source, saved: AtomicI64::new(0), saving: tokio::sync::Mutex::default() }
     }
 
-    /// The time of a statement that read this from the database's clock, in microseconds.
+    /// Returns the store clock for a statement that read `database`, in microseconds, from the
+    /// database's clock.
     pub(super) fn at(&self, database: i64) -> ClockReading {
         let clock = match &self.source {
             TimeSource::Database => Timestamp::from_micros(database),
@@ -53,13 +57,14 @@ impl DatabaseClock {
         ClockReading { at: clock.max(saved), saved }
     }
 
-    /// The time of a statement that read the clock into this column, and the saved time into the next.
+    /// Returns the store clock from a row that has the database's clock in `column` and the saved
+    /// time in the next column.
     pub(super) fn read(&self, row: &Row, column: usize) -> Result<ClockReading, StoreError> {
         self.observe_saved(rows::column(row, column + 1)?);
         Ok(self.at(rows::column(row, column)?))
     }
 
-    /// Takes note of a time that was saved.
+    /// Records a saved time.
     pub(super) fn observe_saved(&self, micros: i64) {
         self.saved.fetch_max(micros, Ordering::AcqRel);
     }

@@ -1,4 +1,4 @@
-//! TLS to the database: what each `sslmode` of libpq asks of the server's certificate.
+//! TLS for database connections. It implements the certificate checks of each libpq `sslmode`.
 
 use std::{error::Error as _, path::Path, str::FromStr, sync::Arc};
 
@@ -11,22 +11,22 @@ use rustls::{
 use tokio_postgres::{Socket, config::SslMode as Asked, tls::MakeTlsConnect};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-/// The value of `sslrootcert` that stands for the authorities of the machine.
+/// The `sslrootcert` value that selects the system's CA certificates.
 pub(super) const SYSTEM: &str = "system";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum SslMode {
     Disable,
-    /// TLS where the server takes nothing else, with any certificate.
+    /// Uses TLS only if the server requires it, and accepts any certificate.
     Allow,
-    /// TLS where the server takes it, with any certificate.
+    /// Uses TLS if the server supports it, and accepts any certificate.
     #[default]
     Prefer,
-    /// TLS, with any certificate.
+    /// Requires TLS, and accepts any certificate.
     Require,
-    /// TLS, with a certificate of a trusted authority, whatever its name.
+    /// Requires TLS and a certificate from a trusted CA, but does not verify the host name.
     VerifyCa,
-    /// The same, for the name that the server is reached by.
+    /// Like `VerifyCa`, but also verifies the host name.
     VerifyFull,
 }
 
@@ -42,14 +42,16 @@ impl FromStr for SslMode {
             "verify-ca" => Ok(Self::VerifyCa),
             "verify-full" => Ok(Self::VerifyFull),
             other => Err(format!(
-                "sslmode is {other:?}; give disable, allow, prefer, require, verify-ca or verify-full"
+                "sslmode {other:?} is invalid; use disable, allow, prefer, require, verify-ca or \
+                 verify-full"
             )),
         }
     }
 }
 
 impl SslMode {
-    /// What is asked of the server while the connection is made, and what where it refuses that. The rest is the certificate's matter.
+    /// Returns the TLS negotiation for the first connection attempt, and the fallback if the server
+    /// rejects it. Certificate verification is configured separately.
     pub(super) const fn attempts(self) -> (Asked, Option<Asked>) {
         match self {
             Self::Disable => (Asked::Disable, None),
@@ -60,18 +62,19 @@ impl SslMode {
     }
 }
 
-/// Makes the TLS side of connections.
+/// The TLS connector.
 pub(super) type Tls = MakeRustlsConnect;
 
 pub(super) type Stream = <Tls as MakeTlsConnect<Socket>>::Stream;
 
-/// TLS for a mode, with the certificates of a file, of the machine (`system`), or of the machine where none are named.
+/// Creates the connector for `mode`. `roots` is a file of CA certificates. If it is `system` or
+/// `None`, the system's CA certificates are used.
 ///
 /// # Errors
-/// One sentence: the certificates can't be used.
+/// Returns a one-sentence description if the certificates cannot be used.
 pub(super) fn connector(mode: SslMode, roots: Option<&str>) -> Result<Tls, String> {
     let provider = tls::provider();
-    // As with libpq, an authority that is named is checked.
+    // As in libpq, `require` verifies the certificate if CA certificates are specified.
     let mode = if mode == SslMode::Require && roots.is_some() { SslMode::VerifyCa } else { mode };
     let verifier: Arc<dyn ServerCertVerifier> = match mode {
         SslMode::Disable | SslMode::Allow | SslMode::Prefer | SslMode::Require => {
@@ -82,7 +85,7 @@ pub(super) fn connector(mode: SslMode, roots: Option<&str>) -> Result<Tls, Strin
     };
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
+    let builder = builder.map_err(|error| format!("cannot set up TLS: {error}"))?;
     Ok(MakeRustlsConnect::new(
         builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth(),
     ))
@@ -99,21 +102,26 @@ fn trusted(
     .map_err(|reason| format!("{reason} (sslrootcert)"))?;
     let verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
-    verifier.map_err(|error| format!("the certificates of sslrootcert can't be used: {error}"))
+    verifier.map_err(|error| format!("cannot use the certificates in sslrootcert: {error}"))
 }
 
-/// Says in a sentence why there is no TLS, where that is why there is no connection. It does not heal by itself.
+/// Explains the error in one sentence if the connection failed because of TLS. Such failures are
+/// permanent.
 pub(super) fn describe_tls_failure(error: &tokio_postgres::Error) -> Option<String> {
     let cause = error.source()?;
     if let Some(tls_error) = tls::tls_error(cause) {
         return Some(tls::explain_error(tls_error, "the database", "sslrootcert"));
     }
-    // The library has no kinds for these.
+    // `tokio_postgres` has no error kinds for these cases, so match on the messages.
     match cause.to_string().as_str() {
-        "server does not support TLS" => {
-            Some("the database takes no TLS, and sslmode asks for it; switch it on there (ssl = on), or give sslmode=prefer".into())
+        "server does not support TLS" => Some(
+            "the database does not support TLS, but sslmode requires it; enable TLS on the server \
+             (ssl = on), or set sslmode=prefer"
+                .into(),
+        ),
+        "no hostname provided for TLS handshake" => {
+            Some("sslmode requires TLS, but no host name is specified for the database".into())
         }
-        "no hostname provided for TLS handshake" => Some("sslmode asks for TLS, and the host of the database is not named".into()),
         _ => None,
     }
 }

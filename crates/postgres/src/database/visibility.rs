@@ -1,14 +1,15 @@
-//! Whether a row is an entry to a reader. What has just expired needs care: a writer that took its time before may still hold it as live.
+//! Determines whether a row is visible to a reader. A recently expired row needs special care,
+//! because a writer that read the time earlier may still treat it as live.
 
 use super::{limits::TOMBSTONE_SECONDS, rows::StoredRow, time::ClockReading};
 
-/// What a row is to a reader.
+/// The visibility of a row to a reader.
 pub(super) enum Visibility {
-    /// It is an entry.
+    /// The row is a live entry.
     Live,
-    /// It is absent, and nobody can think otherwise.
+    /// The key is missing, and no writer can treat it as live.
     Missing,
-    /// It has expired so recently that a writer may not know.
+    /// The entry expired so recently that a writer may still treat it as live.
     JustExpired,
 }
 

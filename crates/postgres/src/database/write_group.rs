@@ -1,5 +1,7 @@
-//! Optimistic writing of a group: snapshot, plan, commit; again where other nodes changed what it rests on; and its members singly
-//! where that does not end, or where the database refuses what one of them holds. Every member gets exactly one answer.
+//! Writes a commit group optimistically by reading a snapshot, building a plan and committing it.
+//! The group is retried if another node changes a row that it depends on. If conflicts persist or
+//! the database rejects the group, its batches are written individually. Every batch receives
+//! exactly one result.
 
 use std::sync::Arc;
 
@@ -19,28 +21,29 @@ use crate::boot_instant::BootInstant;
 
 pub(super) type BatchResult = Result<Outcome, StoreError>;
 
-/// A batch whose turn has come, and who waits for it.
+/// A batch in a commit group, with the channel for its result.
 pub(super) struct GroupedBatch {
     pub(super) batch: Arc<WriteBatch>,
     pub(super) reply: oneshot::Sender<BatchResult>,
-    /// After this it must not be written any more: others may have gone on without it.
+    /// The batch must not be written after this time, because others may have continued without it.
     pub(super) deadline: BootInstant,
-    /// What keeps a cache true meanwhile, where there is one.
+    /// The guard that keeps the cache consistent during the write, if there is a cache.
     pub(super) guard: Option<Box<dyn CacheWriteGuard>>,
 }
 
 impl GroupedBatch {
-    /// Whether nobody counts with it any more.
+    /// Returns whether the caller has stopped waiting or the deadline has passed.
     pub(super) fn is_abandoned(&self) -> bool {
         self.reply.is_closed() || self.deadline < BootInstant::now()
     }
 
-    /// Whether its cover, if it has one, is still one on this run of the server.
+    /// Returns whether the cache guard, if there is one, is still valid on this server incarnation.
     pub(super) fn is_guard_valid(&self, server: u64) -> bool {
         self.guard.as_ref().is_none_or(|guard| guard.is_valid_for(server))
     }
 
-    /// Tells what became of it: to the cover too, since the caller may have gone away.
+    /// Sends the result to the caller. The cache guard is notified separately, because the caller
+    /// may have stopped waiting.
     pub(super) fn complete(self, result: BatchResult) {
         if let Some(guard) = self.guard {
             guard.conclude(&result);
@@ -56,9 +59,11 @@ pub(super) async fn write(shared: &PostgresState, group: Vec<GroupedBatch>) {
     }
 }
 
-/// Gives the members that were left for the next round; of one round at least the first is answered.
+/// Writes a group and returns the batches that were deferred to the next round. Each round
+/// completes at least the first batch.
 async fn round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
-    // Whoever is left of several is written alone after that.
+    // A group of several batches needs fewer attempts, because its batches are then retried
+    // individually.
     let is_single = group.len() == 1;
     let attempts =
         if is_single { DATABASE_SINGLE_BATCH_ATTEMPTS_MAX } else { DATABASE_ATTEMPTS_MAX };
@@ -91,8 +96,9 @@ async fn round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Vec<Grou
     Vec::new()
 }
 
-/// Those that may still be written; the others are told that they were not. A write must not take effect long after its caller was told
-/// that the outcome is unknown: by then the caller has looked, and gone on.
+/// Returns the batches that may still be written, and fails the others as not applied. A write must
+/// not take effect long after its caller received an unknown outcome, because the caller may have
+/// read the key and moved on.
 fn still_writable(shared: &PostgresState, group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
     let server = shared.server();
     let (still_writable, late): (Vec<_>, Vec<_>) = group
@@ -104,7 +110,7 @@ fn still_writable(shared: &PostgresState, group: Vec<GroupedBatch>) -> Vec<Group
     fail_all(
         unguarded,
         &Reason::DatabaseUnavailable
-            .caused_by("the database was restarted or failed over before the write was made"),
+            .caused_by("the database was restarted or failed over before the write was performed"),
     );
     still_writable
 }
@@ -130,7 +136,8 @@ fn fail_all(group: Vec<GroupedBatch>, error: &StoreError) {
     }
 }
 
-/// A batch that was too late several times holds its rows: where another node's round trips are shorter, it would be too late for ever.
+/// Chooses row locks for a batch that has conflicted several times. Without them, it could lose
+/// forever to a node with a shorter round-trip time.
 fn lock_mode(group: &[GroupedBatch], attempt_number: u32) -> LockMode {
     match group {
         [single]

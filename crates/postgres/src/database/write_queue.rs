@@ -1,7 +1,10 @@
-//! Group commit over PostgreSQL: batches that wait are gathered into groups, and a few groups are under way at once.
+//! Group commit for PostgreSQL. Queued batches are combined into groups, and a few groups are in
+//! flight at a time.
 //!
-//! No two of these share a key. A batch that needs a key of a group under way waits for that group, and those behind it that need one
-//! of its keys wait for it: writers of one key keep their order, and many of them become one group. It knows no SQL.
+//! Concurrent groups never share a key. A batch that needs a key of an in-flight group waits for
+//! that group, and later batches that need one of its keys wait behind it. Writes to one key
+//! therefore keep their order, and many of them end up in the same group. This module contains no
+//! SQL.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -42,7 +45,7 @@ use crate::{
     queued_write::{Claim, WithdrawOnDrop},
 };
 
-/// How often the queue is looked through for batches that were given up.
+/// The interval at which withdrawn batches are removed from the queue.
 const WITHDRAWN_SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 
 struct QueuedBatch {
@@ -54,7 +57,7 @@ struct QueuedBatch {
 
 pub(super) struct WriteQueue {
     jobs: mpsc::UnboundedSender<QueuedBatch>,
-    /// As many as may wait.
+    /// One permit for each batch that may be queued.
     permits: Arc<Semaphore>,
     is_stopping: AtomicBool,
     stop: Mutex<Option<oneshot::Sender<()>>>,
@@ -127,7 +130,7 @@ impl WriteQueue {
         self.is_stopping.load(Ordering::Acquire)
     }
 
-    /// Refuses new batches, and waits for a bounded time for those that were queued before.
+    /// Rejects new batches and waits a limited time for those that are already queued.
     pub(super) async fn stop(&self) {
         self.is_stopping.store(true, Ordering::Release);
         drop(self.stop.lock().take());
@@ -135,8 +138,9 @@ impl WriteQueue {
         let abort = worker.abort_handle();
         match timeout(Duration::from_millis(DATABASE_CLOSE_MS_MAX), worker).await {
             Ok(Ok(())) => {}
-            Ok(Err(_)) => tracing::error!("the task that orders writes panicked"),
-            // They were answered "unknown" by the drain, or are in a moment.
+            Ok(Err(_)) => tracing::error!("the write queue task panicked"),
+            // The callers have already received an unknown outcome from the shutdown drain, or are
+            // about to.
             Err(_) => abort.abort(),
         }
     }
@@ -151,21 +155,21 @@ async fn wait(mut receiver: oneshot::Receiver<BatchResult>, claim: &Claim) -> Ba
     match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), receiver).await {
         Ok(result) => result.unwrap_or_else(|_| Err(channel_closed_error(claim))),
         Err(_) => {
-            Err(Reason::DatabaseUnavailable.outcome_unknown("the database did not answer in time"))
+            Err(Reason::DatabaseUnavailable.outcome_unknown("the database did not respond in time"))
         }
     }
 }
 
-/// What is left to say where nobody answers any more.
+/// Returns the error for a batch whose result channel was dropped.
 fn channel_closed_error(claim: &Claim) -> StoreError {
     if claim.is_taken() {
-        Reason::StoreFailed.outcome_unknown("the task that wrote it ended")
+        Reason::StoreFailed.outcome_unknown("the write task exited unexpectedly")
     } else {
         Reason::ShuttingDown.into()
     }
 }
 
-/// What batches may share: keys, and idempotency keys.
+/// A set of keys and idempotency keys, which is used to detect overlapping batches.
 #[derive(Default)]
 struct KeySet {
     keys: HashSet<Key>,
@@ -193,14 +197,14 @@ impl KeySet {
     }
 }
 
-/// The task's side.
+/// The state of the task that forms and starts groups.
 struct WriteQueueWorker {
     shared: Arc<PostgresState>,
     jobs: mpsc::UnboundedReceiver<QueuedBatch>,
     waiting: VecDeque<QueuedBatch>,
     busy: KeySet,
     running: JoinSet<()>,
-    /// What each group under way holds.
+    /// The batches of each in-flight group.
     in_flight: HashMap<Id, Vec<Arc<WriteBatch>>>,
     metrics: CommitterMetrics,
 }
@@ -223,8 +227,9 @@ impl WriteQueueWorker {
                 Some(finished) = self.running.join_next_with_id() => {
                     let id = match finished {
                         Ok((id, ())) => id,
-                        // Those who wait are told that they do not know: the task dropped their replies.
-                        Err(error) => { tracing::error!("a group of writes panicked"); error.id() }
+                        // The task has dropped the result channels, so the callers receive an
+                        // unknown outcome.
+                        Err(error) => { tracing::error!("a commit group task panicked"); error.id() }
                     };
                     for batch in self.in_flight.remove(&id).unwrap_or_default() {
                         self.busy.remove(&batch);
@@ -236,7 +241,8 @@ impl WriteQueueWorker {
                         self.waiting.push_back(next);
                     }
                 }
-                // Their turn may be far off where the database stands still, and their bodies are in no budget any more.
+                // If the database stalls, withdrawn batches could stay queued for a long time, and
+                // their memory no longer counts against any budget.
                 _ = sweep_timer.tick(), if !self.waiting.is_empty() => self.waiting.retain(|pending| !pending.claim.is_withdrawn()),
                 _ = &mut stopped, if !is_stopped => {
                     is_stopped = true;
@@ -264,7 +270,7 @@ impl WriteQueueWorker {
         }
     }
 
-    /// Takes what can go now, in the order in which it came.
+    /// Removes the batches that can be written now from the queue, in arrival order.
     fn next_group(&mut self) -> Vec<GroupedBatch> {
         let (mut group, mut bytes, mut skipped) = (Vec::new(), 0, VecDeque::new());
         let mut skipped_keys = KeySet { keys: HashSet::new(), idempotency_keys: HashSet::new() };
@@ -291,8 +297,9 @@ impl WriteQueueWorker {
     }
 }
 
-/// Whether another group may go beside these. A few of small batches keep the database busy, and the next one gathers meanwhile; those
-/// with a large batch take long, so they do not count as one of the few.
+/// Returns whether another group may start. A few groups of small batches are enough to keep the
+/// database busy while the next group accumulates. Groups with a large batch take a long time, so
+/// they do not count toward that lower limit.
 fn can_start_group<'a>(in_flight: impl ExactSizeIterator<Item = &'a Vec<Arc<WriteBatch>>>) -> bool {
     let all = in_flight.len();
     let is_light = |batches: &&Vec<Arc<WriteBatch>>| {
@@ -307,7 +314,7 @@ mod tests {
 
     use super::*;
 
-    /// A group of one batch with so many items.
+    /// Returns a group with one batch of `items` items.
     fn group(items: usize) -> Vec<Arc<WriteBatch>> {
         let item = |number| Item {
             key: Key::new(&format!("key-{number}")).unwrap(),
@@ -321,12 +328,15 @@ mod tests {
     fn small_groups_are_limited_and_not_blocked_by_large_groups() {
         let (small, large) = (group(1), group(DATABASE_LIGHT_ITEMS_MAX + 1));
         let can_start = |groups: &[&Vec<Arc<WriteBatch>>]| can_start_group(groups.iter().copied());
-        assert!(can_start(&[]) && can_start(&[&small]), "the first two of small batches");
-        assert!(!can_start(&[&small, &small]), "a third of small batches");
+        assert!(can_start(&[]) && can_start(&[&small]), "two groups of small batches are allowed");
+        assert!(!can_start(&[&small, &small]), "a third group of small batches must wait");
         assert!(
             can_start(&[&large, &large]) && can_start(&[&large, &large, &large]),
-            "one more beside large ones"
+            "groups with large batches do not count toward the lower limit"
         );
-        assert!(!can_start(&[&large, &large, &large, &large]), "a fifth of any kind");
+        assert!(
+            !can_start(&[&large, &large, &large, &large]),
+            "a fifth group of any kind must wait"
+        );
     }
 }

@@ -1,5 +1,6 @@
-//! Background operations on Redis: cache fills, evictions, and removing the marks of writes that have ended. They are sent
-//! together, in the order that is safe whatever came first. When too many wait, fills are dropped (load shedding): a cache may forget.
+//! Background operations on Redis: cache fills, evictions, and removal of the invalidation markers
+//! of finished writes. They are pipelined in an order that is safe regardless of the order in which
+//! they were queued. If too many are queued, fills are dropped, which is always safe for a cache.
 
 use std::{
     sync::{
@@ -23,14 +24,14 @@ use super::{
 
 use crate::redis_cache::limits::{CACHE_TASK_BATCH_MAX, CACHE_TASK_BYTES_MAX, CACHE_TASKS_MAX};
 
-/// How often marks that are still to be removed are thought of.
+/// The interval at which pending marker removals are retried.
 const UNMARK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Beyond this many, marks are left to end by themselves.
+/// The maximum number of pending marker removals. Any further markers are left to expire.
 const UNMARKS_MAX: usize = CACHE_TASKS_MAX * 4;
 
-/// Something to be done in Redis.
+/// A background operation on Redis.
 pub(super) enum CacheTask {
-    /// Store a payload under the token of its miss, for so long.
+    /// Stores a payload with the given TTL, using the fill token from its cache miss.
     Fill {
         key: Key,
         payload: Vec<u8>,
@@ -38,9 +39,9 @@ pub(super) enum CacheTask {
         ttl: Duration,
     },
     Evict(Key),
-    /// Remove the marks of writes that have ended.
+    /// Removes the markers of finished writes.
     Unmark,
-    /// Tell somebody that all that was left before is done.
+    /// Notifies the caller once all earlier tasks are done.
     Notify(oneshot::Sender<()>),
 }
 
@@ -53,11 +54,11 @@ impl CacheTask {
     }
 }
 
-/// Marks of writes that have ended. They do not wait in line with fills, which are dropped where these are too many: a mark that stays
-/// keeps its keys from being cached.
+/// The markers of finished writes. They have a separate queue because tasks are dropped under load,
+/// and a marker that is not removed prevents its keys from being cached.
 type FinishedMarkers = Arc<Mutex<Vec<(Arc<[Key]>, Arc<str>)>>>;
 
-/// Where chores are left.
+/// The handle for queueing background tasks.
 pub(super) struct BackgroundOps {
     sender: mpsc::Sender<CacheTask>,
     finished: FinishedMarkers,
@@ -66,7 +67,7 @@ pub(super) struct BackgroundOps {
 }
 
 impl BackgroundOps {
-    /// Gives the place to leave chores, and the task that does them.
+    /// Returns the handle and the worker that runs its tasks.
     pub(super) fn new(reconnector: Arc<Reconnector>, metrics: CacheMetrics) -> (Self, CacheWorker) {
         let (sender, receiver) = mpsc::channel(CACHE_TASKS_MAX);
         let (waiting_bytes, finished) = (Arc::new(AtomicUsize::new(0)), FinishedMarkers::default());
@@ -81,25 +82,25 @@ impl BackgroundOps {
         (Self { sender, finished, waiting_bytes, metrics }, worker)
     }
 
-    /// Waits until all that was left is done, but not for long.
+    /// Waits until all queued tasks are done, for at most `limit`.
     pub(super) async fn flush(&self, limit: Duration) {
         let (sender, receiver) = oneshot::channel();
         self.enqueue(CacheTask::Notify(sender));
         let _ = tokio::time::timeout(limit, receiver).await;
     }
 
-    /// Has the mark of a write that has ended removed from its keys.
+    /// Queues the removal of a finished write's marker from its keys.
     pub(super) fn unmark(&self, keys: Arc<[Key]>, marker: Arc<str>) {
         let mut finished = self.finished.lock();
         if finished.len() < UNMARKS_MAX {
             finished.push((keys, marker));
         }
         drop(finished);
-        // Where there is no room for the word, chores are under way, and these go along with the next.
+        // If the channel is full, the worker is busy and picks up the markers with its next batch.
         let _ = self.sender.try_send(CacheTask::Unmark);
     }
 
-    /// Leaves a chore.
+    /// Queues a task, or drops it if the queue is full.
     pub(super) fn enqueue(&self, task: CacheTask) {
         let bytes = task.bytes();
         if self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > CACHE_TASK_BYTES_MAX
@@ -111,14 +112,14 @@ impl BackgroundOps {
     }
 }
 
-/// Does chores until nobody can leave any more.
+/// Runs background tasks until the `BackgroundOps` handle is dropped.
 pub(super) struct CacheWorker {
     receiver: mpsc::Receiver<CacheTask>,
     finished: FinishedMarkers,
     waiting_bytes: Arc<AtomicUsize>,
     reconnector: Arc<Reconnector>,
     metrics: CacheMetrics,
-    /// Marks to remove: kept while Redis is away.
+    /// The markers to remove. They are kept while Redis is unavailable.
     unmarks: Vec<(Key, Arc<str>)>,
 }
 
@@ -144,7 +145,7 @@ impl CacheWorker {
     }
 
     async fn run_batch(&mut self, batch: &mut Vec<CacheTask>) {
-        // Dropped at the end, they are told.
+        // Dropping the senders at the end of this function notifies the waiting callers.
         let (mut evicted, mut fills, mut _waiters) = (Vec::new(), Vec::new(), Vec::new());
         for task in batch.drain(..) {
             match task {
@@ -213,7 +214,7 @@ impl CacheWorker {
         kind: CacheCommandKind,
     ) {
         match (reply, kind) {
-            // A fill that finds no room is no reason to give up what is cached.
+            // A fill that fails for lack of memory does not invalidate what is already cached.
             (Err(error), CacheCommandKind::Fill) if is_out_of_memory(&error) => {
                 self.metrics.fills_rejected.increment(1)
             }
@@ -257,7 +258,7 @@ mod tests {
     use super::*;
     use crate::redis_cache::{config::CacheConfig, id_generator::IdGenerator};
 
-    /// Each such mark kept its keys out of the cache for ten minutes.
+    /// A dropped marker removal would keep its keys out of the cache for ten minutes.
     #[tokio::test]
     async fn markers_are_removed_even_when_fill_queue_is_full() {
         let names = Arc::new(IdGenerator::new().unwrap());

@@ -1,4 +1,4 @@
-//! What a cache needs to know: where Redis is, and its times.
+//! Configuration of the Redis cache.
 
 use std::{fmt, path::PathBuf, time::Duration};
 
@@ -14,13 +14,14 @@ use crate::{
 
 #[derive(Clone)]
 pub struct CacheConfig {
-    /// Where Redis is: `redis://[user:password@]host:port[/database]`, `rediss://` for the same with TLS, or `unix:///path`. `None` for a
-    /// node without a cache.
+    /// The Redis URL, or `None` for a node without a cache. The supported forms are
+    /// `redis://[user:password@]host:port[/database]`, the same with `rediss://` for TLS, and
+    /// `unix:///path`.
     pub url: Option<String>,
-    /// With `rediss://`: a file with the certificates of the authorities that are trusted; `None` for those of the machine.
+    /// A file with the trusted CA certificates for `rediss://`, or `None` to use the system's.
     pub ca_file: Option<PathBuf>,
     pub times: CacheTimes,
-    /// What is read is taken out of this: the budget of all requests in flight.
+    /// The memory budget for in-flight requests, from which reads reserve memory.
     pub budget: Budget,
 }
 
@@ -30,38 +31,42 @@ impl CacheConfig {
         Self { url: Some(url.into()), ..Self::none() }
     }
 
-    /// No cache. The node still tells those that have one of its writes.
+    /// Returns the configuration for a node without a cache. Such a node still coordinates its
+    /// writes with the nodes that have one.
     #[must_use]
     pub fn none() -> Self {
         Self { url: None, ca_file: None, times: CacheTimes::default(), budget: Budget::default() }
     }
 }
 
-/// The URL may hold a password.
+/// Omits the URL, which may contain a password.
 impl fmt::Debug for CacheConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CacheConfig").field("times", &self.times).finish_non_exhaustive()
     }
 }
 
-/// A cache's times. Every node of one store must have the same, save in tests.
+/// The timing parameters of the cache. All nodes of a store must use the same values, except in
+/// tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CacheTimes {
-    /// How long what was read of the fence counts.
+    /// How long a reading of the fence remains valid.
     pub lease: Duration,
-    /// What is added to a wait for leases to end, for clocks that do not run at one speed.
+    /// The extra time to wait for leases to expire, which allows for clock drift.
     pub lease_margin: Duration,
-    /// What is added to the backing store's time, when an expiry is compared with it.
+    /// The margin added to the backing store's time when it is compared with an expiry time.
     pub clock_margin: Duration,
-    /// How long an answer of Redis is waited for.
+    /// How long to wait for a reply from Redis.
     pub reply_timeout: Duration,
-    /// How long a mark stands that nobody removes: longer than any transaction can last.
+    /// The TTL of an invalidation marker. It must be longer than any transaction can last.
     pub marker_ttl: Duration,
-    /// How old a node's last beat may be when it writes without asking the backing store first.
+    /// If a node's last heartbeat is older than this, it must check with the backing store before
+    /// it writes.
     pub lapse: Duration,
-    /// How long a node's beats must stand still before another removes it: longer than `lapse` and any write together.
+    /// How long a node's heartbeats must have stopped before another node removes it. This must
+    /// exceed `lapse` plus the duration of any write.
     pub removal: Duration,
-    /// One hit in this many is compared with the backing store.
+    /// One in this many cache hits is verified against the backing store.
     pub compare_one_in: u64,
 }
 

@@ -1,7 +1,8 @@
-//! One connection to one run of one Redis, and the commands that are sent on it.
+//! A connection to one incarnation of a Redis server, and the commands that are sent over it.
 //!
-//! A connection never reconnects. Whoever meets an error gives it up (`reconnect.rs`), and a new one finds out what it has
-//! reached. So all its answers come from one process, and what was true of its instance stays true.
+//! A connection never reconnects. After an error it is discarded (`reconnect.rs`), and its
+//! replacement identifies the instance again. All replies on a connection therefore come from the
+//! same process, so its knowledge of the instance stays valid.
 
 use std::{
     sync::{
@@ -22,16 +23,16 @@ use crate::{
     redis_cache::limits::{CACHE_MEMORY_PERCENT_MAX, CACHE_TOKEN_MS},
 };
 
-/// Requests that wait to be written to the socket; more wait for their turn.
+/// The maximum number of requests buffered for the socket. Further requests wait.
 const PIPELINE_BUFFER_SIZE: usize = 1_024;
-/// How long stays at most what a new connection is tried with.
+/// The TTL of the keys that the self-test of a new connection writes.
 const SELF_TEST_TTL: Duration = Duration::from_secs(1);
 
 pub(super) struct Connection {
     connection: MultiplexedConnection,
-    /// Which data it reaches.
+    /// Identifies the Redis process and its data.
     pub(super) instance: Arc<str>,
-    /// Redis's own time in milliseconds, and when it was read.
+    /// The Redis server's time in milliseconds, and when it was read.
     clock: (u64, BootInstant),
     reply_timeout: Duration,
     has_free_memory: AtomicBool,
@@ -41,23 +42,27 @@ pub(super) struct Connection {
 pub(super) enum ConnectionError {
     #[error("{}", describe_error(.0))]
     Redis(#[from] redis::RedisError),
-    #[error("it gives no answer in time")]
+    #[error("it did not reply in time")]
     Timeout,
-    #[error("it is a replica, which takes no writes")]
+    #[error("it is a replica, which does not accept writes")]
     Replica,
-    #[error("its answer to INFO lacks {0}; is it Redis?")]
+    #[error("its reply to INFO does not include {0}; check that it is a Redis server")]
     NoInfo(&'static str),
     #[error(
-        "it is in cluster mode (cluster_enabled), where one call can't use keys of several slots; name a Redis that is not"
+        "it is in cluster mode (cluster_enabled), in which a script cannot use keys from several \
+         slots; use a Redis server without cluster mode"
     )]
     Cluster,
     #[error("{}", super::REPLACED)]
     Replaced,
-    #[error("its maxmemory-policy is {0}, which may drop marks; set it to noeviction")]
+    #[error(
+        "its maxmemory-policy is {0}, which may evict invalidation markers; set it to noeviction"
+    )]
     Evicts(String),
 }
 
-/// An error of Redis. Of a certificate that is not taken it says what to give.
+/// Describes a Redis error. For a rejected certificate, the message names the setting that fixes
+/// it.
 fn describe_error(error: &redis::RedisError) -> String {
     match tls::tls_error(error) {
         Some(tls_error) => {
@@ -68,7 +73,7 @@ fn describe_error(error: &redis::RedisError) -> String {
 }
 
 impl Connection {
-    /// Connects, and looks at what it has reached.
+    /// Connects, and checks and identifies the server.
     pub(super) async fn open(
         client: &Client,
         reply_timeout: Duration,
@@ -91,7 +96,7 @@ impl Connection {
         opened.attach(fresh_id).await
     }
 
-    /// Finds out which instance this is, and loads the scripts.
+    /// Identifies the instance and loads the scripts.
     async fn attach(self, fresh_id: &str) -> Result<Self, ConnectionError> {
         let run_id = self.check_server().await?;
         let mut connection = self.connection.clone();
@@ -106,8 +111,8 @@ impl Connection {
         Ok(attached)
     }
 
-    /// Does once all that requests do, under the empty name, which no entry has. A user that lacks a right is found out here, and not by
-    /// each write anew.
+    /// Runs every command that requests use once, on the empty key, which is never cached. This
+    /// detects missing ACL permissions when connecting instead of on every write.
     async fn self_test(&self, name: &str) -> RedisResult<()> {
         let empty_key: &[u8] = b"";
         let mut commands = redis::pipe();
@@ -129,7 +134,8 @@ impl Connection {
         ));
         let [value, ..] = scripts::redis_keys(empty_key);
         commands.cmd("GET").arg(&value).cmd("DEL").arg(&value);
-        // Without memory it takes marks all the same, and that is enough.
+        // Ignore out-of-memory errors, because Redis then still accepts markers, which is
+        // sufficient.
         let failure = self
             .send(&commands)
             .await?
@@ -139,7 +145,7 @@ impl Connection {
         failure.map_or(Ok(()), Err)
     }
 
-    /// Asks Redis how it is, and gives its run.
+    /// Checks the server's configuration and memory usage, and returns its run ID.
     pub(super) async fn check_server(&self) -> Result<String, ConnectionError> {
         let info: String = redis::cmd("INFO").query_async(&mut self.connection.clone()).await?;
         let field = |name: &'static str| field(&info, name);
@@ -162,7 +168,7 @@ impl Connection {
         Ok(field("run_id")?.to_owned())
     }
 
-    /// Asks whether the data is still the one that the connection began with.
+    /// Checks that the data has not been flushed or replaced since the connection was opened.
     pub(super) async fn check_instance(&self) -> Result<(), ConnectionError> {
         let instance: Option<String> =
             redis::cmd("GET").arg(INSTANCE_KEY).query_async(&mut self.connection.clone()).await?;
@@ -173,7 +179,7 @@ impl Connection {
         }
     }
 
-    /// Whether there is room for more values.
+    /// Returns whether Redis has enough free memory for more values.
     pub(super) fn has_free_memory(&self) -> bool {
         self.has_free_memory.load(Ordering::Relaxed)
     }
@@ -189,7 +195,7 @@ impl Connection {
         }
     }
 
-    /// Sets a write's mark on keys.
+    /// Sets a write's invalidation marker on `keys`.
     pub(super) async fn mark(
         &self,
         keys: &[Key],
@@ -210,7 +216,7 @@ impl Connection {
         scripts::mark(&self.instance, keys, marker, millis(ttl), deadline)
     }
 
-    /// Asks for the right to fill a key.
+    /// Requests a token that permits filling `key`.
     pub(super) async fn token(&self, key: &Key, token: &str) -> RedisResult<ScriptReply> {
         let call = scripts::token(&self.instance, key.as_bytes(), token, CACHE_TOKEN_MS);
         match call.query_async(&mut self.connection.clone()).await {
@@ -220,7 +226,7 @@ impl Connection {
         }
     }
 
-    /// Sends commands together; an error of one is not one of the others.
+    /// Sends a pipeline and returns a separate result for each command.
     pub(super) async fn send(
         &self,
         pipeline: &redis::Pipeline,
@@ -229,18 +235,18 @@ impl Connection {
     }
 }
 
-/// What an answer to INFO says of this.
+/// Returns the value of a field in the reply to INFO.
 pub(super) fn field<'a>(info: &'a str, name: &'static str) -> Result<&'a str, ConnectionError> {
     let found = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     found.map(str::trim).ok_or(ConnectionError::NoInfo(name))
 }
 
-/// Whether Redis refused since it has no memory left.
+/// Returns whether Redis rejected a command because it is out of memory.
 pub(super) fn is_out_of_memory(error: &redis::RedisError) -> bool {
     error.code() == Some("OOM")
 }
 
-/// The key in Redis under which a key's value lies.
+/// Returns the Redis key under which the entry for `key` is cached.
 pub(super) fn value_key(key: &Key) -> Vec<u8> {
     let [value, ..] = scripts::redis_keys(key.as_bytes());
     value

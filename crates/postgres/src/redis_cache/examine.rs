@@ -1,4 +1,4 @@
-//! Diagnostics of a Redis, for `kvstore doctor`. Nothing is changed.
+//! Read-only Redis diagnostics for `kvstore doctor`.
 
 use std::time::{Duration, Instant};
 
@@ -11,31 +11,33 @@ use super::{
     reconnect::client,
 };
 
-/// Longer than a cache is waited for: whoever looks wants to know how slow it is.
+/// This is longer than the cache's own timeout, so that the diagnostics can report how slow Redis
+/// is.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedisFacts {
     pub version: String,
-    /// `master`, or what it is instead.
+    /// The replication role, such as `master`.
     pub role: String,
     pub is_cluster: bool,
-    /// How much memory it may take, in bytes; 0 for any.
+    /// The memory limit in bytes, or 0 if there is none.
     pub memory_max: u64,
     pub memory_used: u64,
-    /// What it does where it has no more.
+    /// The eviction policy (`maxmemory-policy`).
     pub policy: String,
     pub round_trip: Duration,
 }
 
-/// Connects and asks.
+/// Connects to Redis and collects the diagnostics.
 ///
 /// # Errors
-/// The URL can't be used, or Redis can't be reached, refuses, or is none.
+/// Fails if the URL is invalid, or if the server is unreachable, rejects the connection, or is not
+/// Redis.
 pub(crate) async fn examine(config: &CacheConfig) -> Result<RedisFacts, OpenError> {
     let client = client(config)
         .map_err(OpenError::Cache)?
-        .ok_or_else(|| OpenError::Cache("there is no URL".into()))?;
+        .ok_or_else(|| OpenError::Cache("no URL is configured".into()))?;
     let connection = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(REPLY_TIMEOUT))
         .set_response_timeout(Some(REPLY_TIMEOUT));

@@ -1,4 +1,5 @@
-//! A background task that renews the lease, agrees to openings, opens the fence, and removes nodes that have ended.
+//! The background task that maintains the fence. It renews the lease, agrees to reopen the fence,
+//! opens it, and removes nodes that have exited.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -17,7 +18,7 @@ use crate::{
     },
 };
 
-/// Keeps the fence for a node, for ever.
+/// Maintains the fence for this node until the task is aborted.
 pub(super) async fn maintain_fence(guard: Arc<CacheCoordinator>) {
     let mut keeper = FenceKeeper {
         guard,
@@ -32,25 +33,28 @@ pub(super) async fn maintain_fence(guard: Arc<CacheCoordinator>) {
         let renewed = renewed.reconnected.notified();
         keeper.step().await;
         keeper.guard.metrics.state(keeper.guard.state());
-        // Woken early where there is a new connection, since it may be of another instance.
+        // Wake up early after a reconnect, because the new connection may lead to a different
+        // instance.
         let _ = tokio::time::timeout(Duration::from_millis(CACHE_FENCE_POLL_MS), renewed).await;
     }
 }
 
 struct FenceKeeper {
     guard: Arc<CacheCoordinator>,
-    /// The beats of other nodes, and since when they have stood still.
+    /// The heartbeat counter of each node that is being waited for, and when it last changed.
     last_heartbeats: HashMap<NodeId, (u64, BootInstant)>,
-    /// When the fence was seen to be open, and since when it is closed.
+    /// When the fence was first seen open. `closed_since` is when it was first seen closed.
     opened: Option<BootInstant>,
     closed_since: Option<BootInstant>,
-    /// How long it stays closed at least: longer each time, where it does not stay open for long.
+    /// The minimum time for which the fence stays closed. It grows each time the fence closes again
+    /// soon after opening.
     reopen_backoff: Duration,
     has_warned: bool,
 }
 
 impl FenceKeeper {
-    /// A backing store that does not answer is no fault of the cache: the lease ends by itself, and the next turn comes.
+    /// Runs one maintenance round. Errors from the backing store are ignored, because the lease
+    /// then expires on its own and the next round tries again.
     async fn step(&mut self) {
         let guard = Arc::clone(&self.guard);
         let closed = guard.lease.get().is_none_or(|lease| !lease.fence.open);
@@ -84,7 +88,8 @@ impl FenceKeeper {
         }
     }
 
-    /// The writes of a node without Redis set no marks, so the fence must be closed for as long as it runs.
+    /// A node without Redis sets no markers for its writes, so the fence must stay closed for as
+    /// long as it runs.
     async fn keep_closed(&mut self) {
         let Ok(fence) =
             self.guard.run_fence_operation(FenceOperation::Heartbeat { agreed: None }).await
@@ -95,7 +100,8 @@ impl FenceKeeper {
         {
             self.has_warned = true;
             tracing::warn!(
-                "other nodes of this store have a Redis cache, which is off while this one runs without it: give it their REDIS_URL"
+                "other nodes of this store use a Redis cache, which is disabled while this node \
+                 runs without it; set REDIS_URL on this node to the same value"
             );
         }
         self.close().await;
@@ -107,7 +113,7 @@ impl FenceKeeper {
         }
     }
 
-    /// Agrees, and opens the fence if all have agreed.
+    /// Agrees to reopen the fence, and opens it if all nodes have agreed.
     async fn reopen(&mut self, connection: &Arc<Connection>, fence: &Fence) {
         let guard = Arc::clone(&self.guard);
         let agreement =
@@ -146,7 +152,8 @@ impl FenceKeeper {
         self.remove_dead_nodes(&waits_for).await;
     }
 
-    /// Writes whose outcome is not known keep their keys from being cached, here as they did there.
+    /// Sets the markers of writes with an unknown outcome in the new instance, so that their keys
+    /// are not cached there either.
     async fn mark_again(&self, connection: &Arc<Connection>, unresolved: &[UnresolvedWrite]) {
         for write in unresolved {
             if !self.guard.mark(connection, &write.keys, &self.guard.ids.next()).await {
@@ -156,7 +163,8 @@ impl FenceKeeper {
         self.guard.fencing.record_marked_again(unresolved, &connection.instance);
     }
 
-    /// Removes nodes whose beats have stood still for so long that none of their writes can be under way.
+    /// Removes nodes whose heartbeats have stopped for so long that none of their writes can still
+    /// be in flight.
     async fn remove_dead_nodes(&mut self, waits_for: &[(NodeId, u64)]) {
         let now = BootInstant::now();
         self.last_heartbeats.retain(|node, _| waits_for.iter().any(|(other, _)| other == node));
@@ -166,7 +174,7 @@ impl FenceKeeper {
                 *seen = (*heartbeats, now);
             }
             if seen.1.until(now) > self.guard.times.removal {
-                // The next turn shows what came of it.
+                // The next round shows whether this succeeded.
                 let _ = self
                     .guard
                     .run_fence_operation(FenceOperation::Remove {
@@ -184,7 +192,8 @@ impl FenceKeeper {
         self.opened.get_or_insert_with(BootInstant::now);
     }
 
-    /// Gives whether it is time to open. A Redis that fails again and again must not cost a wait for leases each time.
+    /// Records that the fence is closed, and returns whether it is time to reopen it. The backoff
+    /// prevents a flapping Redis from making writes wait for leases after every failure.
     fn observe_closed(&mut self) -> bool {
         if let Some(opened) = self.opened.take() {
             let (min, max) = (
@@ -202,7 +211,8 @@ impl FenceKeeper {
         if !self.has_warned && since > self.reopen_backoff + Duration::from_millis(CACHE_STUCK_MS) {
             self.has_warned = true;
             tracing::warn!(
-                "the cache stays closed: another node of this store has no REDIS_URL or another one, or crashed"
+                "the cache is still disabled because another node of this store has no REDIS_URL, \
+                 has a different one, or has crashed"
             );
         }
         since >= self.reopen_backoff

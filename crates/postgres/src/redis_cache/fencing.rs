@@ -1,9 +1,12 @@
-//! `Fencing`: what a node must remember of its own writes, so that it neither agrees to an opening too early nor writes without
-//! cover. One lock, no I/O, no clock.
+//! Tracks a node's own writes, so that it never agrees to open the fence too early and never writes
+//! while the cache could serve stale data. The state is behind one lock, and this module performs
+//! no I/O and reads no clock.
 //!
-//! A write under way is covered by a mark in an instance of Redis, or *bare*: covered by the fence being closed, for as long as
-//! this node does not agree to an opening. So the node agrees only when none of its writes is bare, and all marks stand where the
-//! fence is to be opened. Once it has agreed it is no longer closed by its own will, and the next bare write closes anew.
+//! An in-flight write either has a marker in a Redis instance or is *unprotected*. An unprotected
+//! write is safe only because the fence is closed, and the fence stays closed until this node
+//! agrees to open it. The node therefore agrees only when none of its writes is unprotected and all
+//! of its markers are in the instance with which the fence will open. After it has agreed, the
+//! fence can open at any time, so the next unprotected write must close it again.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -19,15 +22,15 @@ use crate::{
     redis_cache::limits::{CACHE_UNRESOLVED_KEYS_MAX, CACHE_UNRESOLVED_WRITES_MAX},
 };
 
-/// What keeps others from answering with what a write replaces.
+/// The mechanism that prevents other nodes from serving the data that a write replaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ProtectionKind {
-    /// Marks in this instance.
+    /// Invalidation markers in this instance.
     Marked(Arc<str>),
     FenceClosed,
 }
 
-/// A write whose outcome is unknown: it may take effect until `until`.
+/// A write with an unknown outcome, which may take effect until `until`.
 #[derive(Debug, Clone)]
 pub(super) struct UnresolvedWrite {
     pub(super) keys: Arc<[Key]>,
@@ -35,15 +38,15 @@ pub(super) struct UnresolvedWrite {
     pub(super) until: BootInstant,
 }
 
-/// A write under way.
+/// Identifies an in-flight write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct WriteId {
     number: u64,
-    /// The run of the backing store's server at whose fence it was covered.
+    /// The incarnation of the database server whose fence the write relies on.
     pub(super) server: u64,
 }
 
-/// What a node remembers of its writes.
+/// The state of this node's writes and of its agreement.
 #[derive(Debug, Default)]
 pub(super) struct Fencing {
     state: Mutex<FencingState>,
@@ -52,37 +55,43 @@ pub(super) struct Fencing {
 #[derive(Debug, Default)]
 struct FencingState {
     last: u64,
-    /// The run of the backing store's server that was last seen.
+    /// The most recently seen incarnation of the database server.
     server: Option<u64>,
     in_flight: HashMap<u64, ProtectionKind>,
     unresolved: Vec<UnresolvedWrite>,
-    /// Keys in all of them.
+    /// The total number of keys in `unresolved`.
     unresolved_keys: usize,
-    /// Until when writes may take effect whose keys are not remembered.
+    /// The time until which unresolved writes whose keys were not recorded may take effect.
     untracked_until: Option<BootInstant>,
-    /// The epoch in which the fence is closed, and since when, without a chance to be opened: this node has not agreed since.
+    /// The closed epoch and the time since which this node has kept the fence closed by not
+    /// agreeing to open it.
     closed: Option<(u64, BootInstant)>,
     agreed: Option<FenceAgreement>,
-    /// The closed epoch that was last seen, and since when.
+    /// The most recently seen closed epoch, and when it was first seen.
     seen_closed: Option<(u64, BootInstant)>,
 }
 
-/// Whether a node may agree.
+/// The result of trying to agree to open the fence.
 #[derive(Debug)]
 pub(super) enum AgreementResult {
     Yes,
-    /// Writes under way forbid it.
+    /// In-flight or untracked writes prevent an agreement.
     NotYet,
-    /// It has agreed to another instance: the fence must be closed anew first.
+    /// The node has already agreed to a different instance, so the fence must be closed again
+    /// first.
     AlreadyAgreedElsewhere,
-    /// The marks of these must be set in the new instance first.
+    /// The markers of these writes must first be set in the new instance.
     MarkFirst(Vec<UnresolvedWrite>),
 }
 
 impl Fencing {
-    /// Enters a write that is going to be marked in this instance. `None` where marks there would not be looked at: by others,
-    /// who look elsewhere, or after the opening that this node has agreed to. With it comes the moment whose leases must have ended,
-    /// if there is one: others may go on with an instance that was used before the closing, where this mark removes nothing.
+    /// Registers a write that will set its markers in `instance`. Returns `None` if markers there
+    /// would have no effect, because the fence is open with another instance or this node has
+    /// agreed to open it with another instance.
+    ///
+    /// The result may include a time. The write must then wait for the leases granted until that
+    /// time to expire, because other nodes may still be reading the previous instance, where the
+    /// marker invalidates nothing.
     pub(super) fn register_marked(
         &self,
         instance: &Arc<str>,
@@ -105,8 +114,8 @@ impl Fencing {
         is_effective.then(|| (state.register(ProtectionKind::Marked(Arc::clone(instance))), since))
     }
 
-    /// Makes a write bare, a new one where none is given, and tells since when the fence is closed. `None` where it must be closed
-    /// first.
+    /// Registers `write`, or a new write if it is `None`, as unprotected, and returns the time
+    /// since which the fence has been closed. Returns `None` if the fence must be closed first.
     pub(super) fn register_unprotected(
         &self,
         write: Option<WriteId>,
@@ -116,7 +125,8 @@ impl Fencing {
         Some((state.set_unprotected(write), since))
     }
 
-    /// Makes a write bare where the fence is seen closed, by whomever, and this node has not agreed to its opening.
+    /// Registers a write as unprotected if `fence` is already closed, possibly by another node, and
+    /// this node has not agreed to open it.
     pub(super) fn register_if_closed(
         &self,
         write: Option<WriteId>,
@@ -130,7 +140,7 @@ impl Fencing {
         {
             return None;
         }
-        // The first epoch was never open: no lease is out.
+        // The fence has never been open in the first epoch, so no leases exist.
         let seen =
             state.seen_closed.filter(|(epoch, _)| *epoch == fence.epoch).map(|(_, since)| since);
         let at =
@@ -139,7 +149,7 @@ impl Fencing {
         Some((state.set_unprotected(write), since))
     }
 
-    /// This node has closed the fence, for this write.
+    /// Records that this node has closed the fence, and registers the write as unprotected.
     pub(super) fn closed(
         &self,
         write: Option<WriteId>,
@@ -148,13 +158,15 @@ impl Fencing {
     ) -> (WriteId, BootInstant) {
         let mut state = self.state.lock();
         state.agreed = None;
-        // Closed before and not agreed since: closed all the time.
+        // If the fence was closed earlier and this node has not agreed since, it has been closed
+        // the whole time.
         let (_, since) = *state.closed.get_or_insert((epoch, at));
         (state.set_unprotected(write), since)
     }
 
-    /// Takes note of the backing store's server. `true` where it is another run than before: the fence there knows nothing of what this
-    /// node did since that record was copied, so all of it is forgotten.
+    /// Records the incarnation of the database server and returns whether it has changed. If so,
+    /// the node's fence state is reset, because the new server's fence may not reflect this node's
+    /// latest operations.
     pub(super) fn observe_server(&self, server: u64) -> bool {
         let mut state = self.state.lock();
         let has_changed = state.server.replace(server).is_some_and(|last| last != server);
@@ -164,12 +176,14 @@ impl Fencing {
         has_changed
     }
 
-    /// The node was away for so long that others may have gone on without it.
+    /// Records that the node's heartbeats have lapsed, so that other nodes may have opened the
+    /// fence without it.
     pub(super) fn record_lapse(&self) {
         self.state.lock().closed = None;
     }
 
-    /// Takes note of the fence: one that is open later than it was closed was opened without this node.
+    /// Records a reading of the fence. If it is open in a later epoch than the one in which this
+    /// node kept it closed, it was opened without this node.
     pub(super) fn observe_fence(&self, fence: &Fence, now: BootInstant) {
         let mut state = self.state.lock();
         if !fence.open
@@ -183,12 +197,12 @@ impl Fencing {
         }
     }
 
-    /// A write took no effect, or its effect is seen by all.
+    /// Records that a write either had no effect or is visible to all nodes.
     pub(super) fn record_finished(&self, write: WriteId) {
         self.state.lock().in_flight.remove(&write.number);
     }
 
-    /// A write may take effect later. Its keys are remembered, up to a number of them.
+    /// Records that a write may still take effect. Its keys are remembered, up to a limit.
     pub(super) fn record_unknown(
         &self,
         write: WriteId,
@@ -211,7 +225,8 @@ impl Fencing {
     pub(super) fn agree(&self, agreement: &FenceAgreement, now: BootInstant) -> AgreementResult {
         let mut state = self.state.lock();
         let is_in_instance = |protection: &ProtectionKind| matches!(protection, ProtectionKind::Marked(instance) if **instance == *agreement.instance);
-        // Marks that were set since stand where it was agreed before: an agreement to an epoch is never changed.
+        // An agreement for an epoch must never change, because markers set since then are in the
+        // agreed instance.
         if state
             .agreed
             .as_ref()
@@ -237,7 +252,7 @@ impl Fencing {
         AgreementResult::Yes
     }
 
-    /// The marks of unresolved writes stand in this instance now.
+    /// Records that the markers of these unresolved writes are now in `instance`.
     pub(super) fn record_marked_again(&self, marked: &[UnresolvedWrite], instance: &Arc<str>) {
         let mut state = self.state.lock();
         let marked: HashSet<*const Key> = marked.iter().map(|write| write.keys.as_ptr()).collect();
@@ -252,7 +267,7 @@ impl Fencing {
         self.state.lock().agreed.clone()
     }
 
-    /// Whether no write is under way and none is unresolved.
+    /// Returns whether there are no in-flight or unresolved writes.
     pub(super) fn is_idle(&self, now: BootInstant) -> bool {
         let mut state = self.state.lock();
         state.prune_expired(now);
@@ -261,7 +276,7 @@ impl Fencing {
 }
 
 impl FencingState {
-    /// Forgets writes that can't take effect any more.
+    /// Removes the unresolved writes that can no longer take effect.
     fn prune_expired(&mut self, now: BootInstant) {
         let mut pruned_keys = 0;
         self.unresolved.retain(|write| {
@@ -298,7 +313,8 @@ mod tests {
         (0..count).filter_map(|number| Key::new(&format!("key-{number}")).ok()).collect()
     }
 
-    /// Every write whose caller went away was remembered with all its keys, for as long as the fence stayed open or for ever.
+    /// Writes whose callers have stopped waiting must not accumulate in memory while the fence
+    /// stays open.
     #[test]
     fn abandoned_writes_expire_and_track_a_bounded_number_of_keys() {
         let fencing = Fencing::default();
@@ -328,12 +344,12 @@ mod tests {
         let agreement = FenceAgreement { epoch: 4, instance: "two".into() };
         assert!(
             matches!(fencing.agree(&agreement, start), AgreementResult::NotYet),
-            "marks of unknown keys can't be set elsewhere"
+            "markers for untracked keys cannot be set in another instance"
         );
         assert!(!fencing.is_idle(start));
         assert!(
             matches!(fencing.agree(&agreement, late), AgreementResult::Yes),
-            "none of them can take effect any more"
+            "none of the writes can still take effect"
         );
         assert!(fencing.is_idle(late) && fencing.state.lock().unresolved.is_empty());
     }

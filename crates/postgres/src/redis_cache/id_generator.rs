@@ -1,4 +1,4 @@
-//! Unique names for marks, tokens and instances.
+//! Generates unique IDs for invalidation markers, fill tokens and instances.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,12 +11,12 @@ pub(super) struct IdGenerator {
 }
 
 impl IdGenerator {
-    /// Draws the node's number.
+    /// Creates a generator with a random node ID.
     pub(super) fn new() -> Result<Self, getrandom::Error> {
         Ok(Self { node: NodeId(getrandom::u64()?), last: AtomicU64::new(0) })
     }
 
-    /// A name that was never given.
+    /// Returns a new unique ID.
     pub(super) fn next(&self) -> String {
         format!("{:016x}-{:x}", self.node.0, self.last.fetch_add(1, Ordering::Relaxed))
     }

@@ -1,4 +1,4 @@
-//! `Lease`: the fence as this node last saw it, and for how long that counts.
+//! Defines `Lease`, this node's latest reading of the fence, which is valid for a limited time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,7 +9,8 @@ use kvstore_types::{Entry, Timestamp};
 use super::{config::CacheTimes, connection::Connection, payload::Payload};
 use crate::{boot_instant::BootInstant, redis_cache::limits::CACHE_ENTRY_SECONDS};
 
-/// What was seen, and when the question was sent: what the fence said then or later.
+/// A reading of the fence and the time at which it was requested. The reading reflects the fence at
+/// that time or later.
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) fence: Fence,
@@ -17,7 +18,8 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Whether entries of its epoch count on this connection at this moment.
+    /// Returns whether cached entries from the lease's epoch may be served from `connection` at
+    /// `now`.
     pub(super) fn is_valid(
         &self,
         connection: &Connection,
@@ -29,7 +31,7 @@ impl Lease {
             && *self.fence.instance == *connection.instance
     }
 
-    /// Whether this payload is the truth at this moment.
+    /// Returns whether `payload` is guaranteed to be up to date at `now`.
     pub(super) fn is_current(
         &self,
         payload: &Payload,
@@ -42,8 +44,9 @@ impl Lease {
             && payload.entry.as_ref().is_none_or(|entry| self.is_alive(entry, times, now))
     }
 
-    /// For how long Redis may keep what ends at this time. Redis counts it by itself, so an entry that has ended does not come back where
-    /// the backing store's clock is set back.
+    /// Returns the Redis TTL for an entry that expires at `expires_at`. Redis measures the TTL
+    /// independently, so an expired entry does not come back if the backing store's clock is set
+    /// back.
     pub(super) fn cache_ttl(&self, expires_at: Option<Timestamp>, now: BootInstant) -> Duration {
         let max_ttl = Duration::from_secs(CACHE_ENTRY_SECONDS);
         expires_at.map_or(max_ttl, |at| {
@@ -54,7 +57,8 @@ impl Lease {
         })
     }
 
-    /// Whether an entry has certainly not expired: the backing store's clock was read after the question was sent.
+    /// Returns whether an entry has certainly not expired. The estimate is an upper bound, because
+    /// the backing store's clock was read after the request was sent.
     fn is_alive(&self, entry: &Entry, times: &CacheTimes, now: BootInstant) -> bool {
         let passed = (self.requested_at.until(now) + times.clock_margin).as_micros();
         let latest =
@@ -71,11 +75,12 @@ impl LastLease {
         self.0.load_full()
     }
 
-    /// Takes note of what was seen, unless something later was seen meanwhile.
+    /// Records a reading of the fence, unless a more recent one has been recorded concurrently.
     pub(super) fn update(&self, fence: Fence, requested_at: BootInstant) {
         let lease = Arc::new(Lease { fence, requested_at });
         self.0.rcu(|last| match last {
-            // Another run of the server counts its epochs anew, or from where it had them.
+            // Epochs of different server incarnations are not comparable, so compare the request
+            // times instead.
             Some(last)
                 if last.fence.server != lease.fence.server && last.requested_at > requested_at =>
             {

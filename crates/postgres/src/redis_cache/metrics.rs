@@ -1,15 +1,15 @@
-//! Metrics of the cache: handles that are looked up once.
+//! Metric handles of the cache, which are looked up only once.
 
 use metrics::{Counter, Gauge, counter, gauge};
 
-/// How the cache is, as the gauge tells it.
+/// The state of the cache. The discriminants are the values of the gauge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CacheState {
-    /// Redis does not serve: all reads go to the backing store.
+    /// Redis is unavailable, so all reads go to the backing store.
     Off = 0,
-    /// Redis serves, but the fence is closed: all reads go to the backing store.
+    /// Redis is available but the fence is closed, so all reads go to the backing store.
     Closed = 1,
-    /// Hits are answered.
+    /// Reads are served from the cache.
     On = 2,
 }
 
@@ -57,7 +57,7 @@ impl Default for CacheMetrics {
 }
 
 impl CacheMetrics {
-    /// Those of a node without a cache: there is nothing to tell.
+    /// Returns no-op metrics for a node without a cache.
     pub(super) fn none() -> Self {
         let (counter, gauge) = (Counter::noop, Gauge::noop);
         Self {
@@ -79,7 +79,10 @@ impl CacheMetrics {
         self.state.set(f64::from(state as u8));
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "a gauge; an epoch grows by two at an outage")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "the epoch only increases by two per outage, so it stays small"
+    )]
     pub(super) fn epoch(&self, epoch: u64) {
         self.epoch.set(epoch as f64);
     }

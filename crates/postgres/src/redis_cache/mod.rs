@@ -1,53 +1,89 @@
-//! The cache: a [`Store`](kvstore_storage::Store) that wraps a store, over Redis. It keeps the whole contract of what it wraps, and knows no more
-//! of that than the trait [`BackingStore`](kvstore_storage::BackingStore).
+//! A [`Store`](kvstore_storage::Store) that caches another store in Redis. It preserves the whole
+//! contract of the wrapped store, and only uses it through the
+//! [`BackingStore`](kvstore_storage::BackingStore) trait.
 //!
-//! Under `kv:<key>` lies an entry, or that there is none (`payload.rs`). Redis may lose it, bring an old one back, or be away; none of
-//! that may be seen in an answer.
+//! The Redis key `kv:<key>` contains a cached entry or records that the key is missing
+//! (`payload.rs`). Redis may lose data, bring back old data, or be unavailable, and none of that
+//! may be visible in a response.
 //!
-//! A hit counts without a question. The *fence* vouches for it, a record of the backing store's (`backing_store.rs`): an epoch, open or
-//! closed, and the *instance* of Redis that is used. An instance is a run of a Redis process with a name that is lost when the data is.
-//! Every payload carries the epoch in which its fill began, and counts only if the fence was open in this epoch at most a lease ago, on
-//! the node's monotonic clock, when the answer arrives (`lease.rs`).
+//! # Cache hits
 //!
-//! *A write marks, commits, unmarks* (`write_guard.rs`). Before it reaches the backing store, one script sets its mark on its keys and
-//! removes what is cached and the tokens of fills. After a known outcome its mark is removed, whether somebody waits for it or not. If
-//! the outcome is unknown the mark stays, longer than any transaction can last.
+//! A hit is served without querying the backing store. Its validity is guaranteed by the *fence*, a
+//! record in the backing store (`backing_store.rs`). The fence has an epoch, is open or closed, and
+//! names the Redis *instance* in use. An instance is one incarnation of a Redis process together
+//! with an identifier that is lost when its data is lost.
 //!
-//! *A fill* needs the token that its miss was given, and no mark. Both scripts, and the mark's, refuse where the instance is not the
-//! one that the connection began with.
+//! Every payload contains the epoch in which its fill started. It is valid only if, when the reply
+//! from Redis arrives, the node has seen the fence open in that epoch within the last lease period.
+//! Leases are measured on the node's monotonic clock (`lease.rs`).
 //!
-//! *A mark that is not certain*: the write is bare. Its node closes the fence (the epoch grows), waits until no lease from before can
-//! be alive, and goes on. While the fence stays closed on its account, further bare writes do not wait.
+//! # Writes and fills
 //!
-//! *A mark while the fence is closed* is set where this node is connected. If that is not the instance that was used last, what others
-//! may still read is not removed by it, so the write waits for leases too.
+//! Before a write reaches the backing store, one script sets an invalidation marker on its keys and
+//! deletes their cached entries and fill tokens (`write_guard.rs`). The marker is removed once the
+//! outcome is known, even if the caller has stopped waiting. If the outcome is unknown, the marker
+//! stays for longer than any transaction can last.
 //!
-//! *Opening again* (`fence_keeper.rs`). A node agrees to the opening of an epoch with an instance when none of its writes under way is
-//! bare and all their marks stand in that instance (`fencing.rs`). The fence opens, with a new epoch, once every node has agreed to the
-//! same. So between a write's cover and its outcome no other cover can take its place unnoticed: after a flush, or a start with old
-//! data, the marks are gone, but nothing is filled in before every node has finished, or marked anew, what it had under way. The
-//! removal of marks is therefore no condition of the acknowledgement, and is done in the background (`background_ops.rs`).
+//! A fill succeeds only if the token issued for its cache miss still exists and the key has no
+//! marker. The scripts for misses, fills and markers all fail if the instance has changed since the
+//! connection was opened.
 //!
-//! *Another run of the backing store's server* may have an older record, after a failover, or be a copy with other data. So what is
-//! cached under one run counts for nothing under another, and neither does what a node did at its fence: it joins anew before it
-//! writes. A write that was brought under cover at one run is not made at another. What a lease vouched for before a failover it
-//! vouches for until it ends.
+//! If a node cannot confirm that it set the marker, the write is *unprotected*. The node closes the
+//! fence, which advances the epoch, and waits for all earlier leases to expire before it writes.
+//! Later unprotected writes do not wait as long as this node keeps the fence closed.
 //!
-//! *A node without Redis* sets no marks. It closes the fence and never agrees, so that it stays closed for as long as this node runs.
+//! While the fence is closed, a node sets markers in the instance to which it is connected. If that
+//! is not the instance that was last in use, the marker does not invalidate what other nodes may
+//! still read, so the write also waits for the leases to expire.
 //!
-//! *A node that ended* does not agree; another removes it once its beats have stood still for longer than any of its writes can last. A
-//! node whose own beats did not arrive for a while asks the backing store before it writes.
+//! # Reopening the fence
 //!
-//! **Redis itself** is one connection (`connection.rs`). The first error ends it for all, and requests go to the backing store until a
-//! task has a new one (`reconnect.rs`), which begins with the question what it has reached. An instance with a policy that may evict
-//! marks is not used. One that has no memory left takes marks all the same, and no fills.
+//! A node agrees to open a new epoch with an instance once none of its in-flight writes is
+//! unprotected and all of their markers are in that instance (`fencing.rs`). The fence opens when
+//! every node has agreed to the same epoch and instance (`fence_keeper.rs`).
 //!
-//! `tools/models` has a model of this protocol, checked through all its interleavings within its bounds. It has no removal of a
-//! node that is gone and no end of a mark's time: these rest on the bound on how late a write can take effect, which the backing store
-//! and `CACHE_REMOVAL_MS` keep.
+//! A write therefore cannot lose its protection unnoticed. If Redis is flushed or restarts with old
+//! data, the markers are gone, but nothing is filled until every node has finished its in-flight
+//! writes or set their markers again. This is also why a write can be acknowledged before its
+//! markers are removed, which happens in the background (`background_ops.rs`).
 //!
-//! Not promised: that a Redis behind a proxy which keeps connections while it replaces the server is noticed; that writes past kvstore
-//! are; that a wall clock of Redis which jumps by ten minutes keeps a mark of a write whose outcome is unknown.
+//! # Database failover
+//!
+//! A new incarnation of the database server may have an older fence record after a failover, or may
+//! be a copy with different data. Cached entries and fence operations from one incarnation are
+//! therefore invalid in another, and a node rejoins the fence before it writes. A write that was
+//! protected in one incarnation is never performed in another. A lease that was granted before a
+//! failover stays valid until it expires.
+//!
+//! # Nodes without Redis and failed nodes
+//!
+//! A node without Redis sets no markers. It closes the fence and never agrees to reopen it, so the
+//! fence stays closed for as long as that node runs.
+//!
+//! A node that has exited cannot agree either. Another node removes it once its heartbeats have
+//! stopped for longer than any of its writes can last. A node whose own heartbeats have been
+//! failing checks with the backing store before it writes.
+//!
+//! # The Redis connection
+//!
+//! Each node uses one Redis connection (`connection.rs`). The first error closes it for all
+//! requests, which then go to the backing store until a task has reconnected and identified the
+//! instance (`reconnect.rs`). An instance whose eviction policy could remove markers is not used.
+//! An instance that is out of memory still accepts markers, but rejects fills.
+//!
+//! # Verification and limitations
+//!
+//! `tools/models` contains a model of this protocol, which is checked for all interleavings within
+//! its bounds. It does not model the removal of a failed node or the expiry of markers. Both depend
+//! on the limit on how late a write can take effect, which the backing store and `CACHE_REMOVAL_MS`
+//! enforce.
+//!
+//! The cache does not handle these cases:
+//!
+//! - A proxy replaces the Redis server while keeping client connections open.
+//! - Another program writes to the database without going through kvstore.
+//! - The wall clock of Redis jumps by ten minutes, which can expire the marker of a write whose
+//!   outcome is unknown.
 
 mod background_ops;
 mod config;
@@ -72,5 +108,5 @@ pub use self::{
 };
 pub(crate) use self::{examine::examine, store::CachedStore};
 
-/// Why a connection is given up whose data is no longer there.
+/// The reason for closing a connection to an instance that has lost its data.
 const REPLACED: &str = "its data was flushed or replaced";

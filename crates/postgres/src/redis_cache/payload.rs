@@ -1,8 +1,10 @@
-//! `Payload`: what lies in Redis under a key. An entry, or that there is none.
+//! Defines `Payload`, the data cached in Redis for a key. It is either an entry or a record that
+//! the key is missing.
 //!
-//! Format 1: the format byte, a CRC-32C over the key and all that follows, the kind, the store's identity, the epoch, and of an
-//! entry its header, of a typed one the length of its media type in a byte and its text, and its value. Redis is shared and can be written
-//! by anybody, so nothing is taken on trust.
+//! Format 1 starts with the format byte, a CRC-32C of the key and all following bytes, the kind,
+//! the store's identity and the epoch. For an entry, these are followed by the header, the media
+//! type with a one-byte length if there is one, and the value. Everything is validated, because
+//! other programs may write to the same Redis.
 
 use bytes::Bytes;
 use kvstore_types::{Entry, Header, Key};
@@ -16,29 +18,29 @@ const PRESENT: u8 = 1;
 const TYPED: u8 = 2;
 const CRC_OFFSET: usize = 1;
 const KIND_OFFSET: usize = 5;
-/// Format, checksum, kind, identity, epoch.
+/// The size of the format byte, checksum, kind, identity and epoch.
 const PREFIX_BYTES: usize = 1 + 4 + 1 + 8 + 8;
 
-/// A cached answer.
+/// The cached result of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Payload {
-    /// Whose it is.
+    /// The identity of the store that the payload belongs to.
     pub(super) store: u64,
-    /// The epoch in which its fill began.
+    /// The epoch in which the fill started.
     pub(super) epoch: u64,
-    /// The entry with its value, or that the key is absent.
+    /// The entry with its value, or `None` if the key is missing.
     pub(super) entry: Option<Entry>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PayloadError {
-    #[error("a cached entry has a format that this version does not know")]
+    #[error("a cached entry has a format that this version does not support")]
     UnknownFormat,
-    #[error("a cached entry is damaged")]
+    #[error("a cached entry is corrupt")]
     Corrupt,
 }
 
-/// The stored form of an answer for this key.
+/// Encodes the result of a read of `key` for caching.
 pub(super) fn encode(
     key: &Key,
     store: u64,
@@ -58,7 +60,7 @@ pub(super) fn encode(
         header.encode(&mut out);
         if let Some(media_type) = media_type {
             let tagged = tagged_media_type(media_type, header.revision);
-            // It has at most 255 characters of a byte each.
+            // A media type has at most 255 ASCII characters, so its length fits in a byte.
             out.push(tagged.len() as u8);
             out.extend_from_slice(tagged.as_bytes());
         }
@@ -148,14 +150,19 @@ mod tests {
 
     #[test]
     fn reads_format_version_1() {
-        // Written by the first version; what a running cluster holds must stay readable, or be refused by its format byte.
+        // These bytes were written by the first version. Payloads in a running deployment must
+        // either stay readable or be rejected because of their format byte.
         let stored = Bytes::from_static(&[
             1, 82, 168, 50, 98, 1, 7, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 3, 172, 2, 1, 0,
             0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 2, b'h', b'i',
         ]);
         let (value, entry) =
             (Bytes::from_static(b"hi"), Entry::new(key("a"), header(2), "hi".into()));
-        assert_eq!(encode(&key("a"), 7, 9, Some((&entry, &value))), stored, "the stored form");
+        assert_eq!(
+            encode(&key("a"), 7, 9, Some((&entry, &value))),
+            stored,
+            "the encoding must not change"
+        );
         assert_eq!(
             Payload::decode(&key("a"), &stored),
             Ok(Payload { store: 7, epoch: 9, entry: Some(entry) })
@@ -184,29 +191,33 @@ mod tests {
         for len in 0..stored.len() {
             assert!(
                 Payload::decode(&key("a"), &Bytes::copy_from_slice(&stored[..len])).is_err(),
-                "cut to {len} bytes"
+                "truncated to {len} bytes"
             );
         }
         assert_eq!(
             Payload::decode(&key("b"), &stored.into()),
             Err(PayloadError::Corrupt),
-            "the payload of another key"
+            "a payload must not be valid for another key"
         );
     }
 
-    /// An earlier version filled it from a row that a still earlier one had written over JSON.
+    /// A version without JSON tags may have cached a row whose JSON value a version without media
+    /// types had overwritten with plain text.
     #[test]
     fn text_mislabeled_as_json_loses_its_media_type() {
         let named = |name: &str| MediaType::new(name).ok();
         for (text, expected) in [("hi", None), ("[]", named("application/json"))] {
-            // A type of the same length, whose name is changed in the payload.
+            // Encode a media type of the same length, and then patch its name in the payload.
             let typed = Entry {
                 media_type: named("application/abcd"),
                 ..Entry::new(key("a"), header(2), text.into())
             };
             let mut stored =
                 encode(&key("a"), 7, 9, Some((&typed, &Bytes::copy_from_slice(text.as_bytes()))));
-            let at = stored.windows(4).position(|part| part == b"abcd").expect("its type");
+            let at = stored
+                .windows(4)
+                .position(|part| part == b"abcd")
+                .expect("the media type should be in the payload");
             stored[at..at + 4].copy_from_slice(b"json");
             let sum = checksum(&key("a"), &stored[KIND_OFFSET..]).to_le_bytes();
             stored[CRC_OFFSET..KIND_OFFSET].copy_from_slice(&sum);

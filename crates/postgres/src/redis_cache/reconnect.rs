@@ -1,5 +1,5 @@
-//! Reconnecting to Redis, with a circuit breaker: the first error ends the one connection for all requests, and while there is none
-//! nobody waits for Redis.
+//! Manages the Redis connection as a circuit breaker. The first error closes the connection for all
+//! requests, and no request waits for Redis until it has been reopened.
 
 use std::{
     sync::{
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::redis_cache::limits::{CACHE_PING_MS, CACHE_RETRY_MS_MAX, CACHE_RETRY_MS_MIN};
 
-/// A client of the Redis that the settings name, if they name one.
+/// Returns a client for the configured Redis URL, if there is one.
 pub(super) fn client(config: &CacheConfig) -> Result<Option<Client>, String> {
     config.url.as_deref().map(|url| build_client(url, config)).transpose()
 }
@@ -38,11 +38,16 @@ fn build_client(url: &str, config: &CacheConfig) -> Result<Client, String> {
     };
     match (secure, &config.ca_file) {
         (Some(true), _) => {
-            Err("#insecure is not taken: TLS with a server that anybody may be; name its authority by --redis-ca-file".into())
+            Err("#insecure is not supported because it disables server verification; specify the \
+                server's CA certificate with --redis-ca-file"
+                .into())
         }
-        (None, Some(_)) => Err("certificates for Redis are given (--redis-ca-file), and the URL is not a rediss:// one".into()),
+        (None, Some(_)) => {
+            Err("--redis-ca-file is set, but the URL does not start with rediss://".into())
+        }
         (Some(false), Some(path)) => {
-            let certificates = TlsCertificates { client_tls: None, root_cert: Some(tls::read_ca_pem(path)?) };
+            let certificates =
+                TlsCertificates { client_tls: None, root_cert: Some(tls::read_ca_pem(path)?) };
             Client::build_with_tls(info, certificates).map_err(|error| error.to_string())
         }
         (Some(false), None) => {
@@ -61,9 +66,9 @@ pub(super) struct Reconnector {
     client: Option<Client>,
     reply_timeout: Duration,
     current: ArcSwapOption<Connection>,
-    /// A connection was given up, or the last one is to be.
+    /// Notified when the current connection is discarded.
     disconnected: Notify,
-    /// A new connection is there.
+    /// Notified when a new connection has been opened.
     pub(super) reconnected: Notify,
     last_logged: AtomicU8,
     latency_micros: AtomicU64,
@@ -72,7 +77,7 @@ pub(super) struct Reconnector {
 }
 
 impl Reconnector {
-    /// Takes note of where Redis is. Nothing is connected yet.
+    /// Validates the configuration without connecting.
     pub(super) fn new(
         config: &CacheConfig,
         ids: Arc<IdGenerator>,
@@ -92,7 +97,7 @@ impl Reconnector {
         })
     }
 
-    /// Whether this node has a Redis, be it there or not.
+    /// Returns whether this node is configured with Redis, regardless of whether it is available.
     pub(super) const fn has_redis(&self) -> bool {
         self.client.is_some()
     }
@@ -101,13 +106,13 @@ impl Reconnector {
         self.current.load_full()
     }
 
-    /// How long the last look at Redis took, once there was one.
+    /// Returns the latency of the last health check, if there has been one.
     pub(super) fn latency(&self) -> Option<Duration> {
         let micros = self.latency_micros.load(Ordering::Relaxed);
         self.current.load().as_ref().filter(|_| micros > 0).map(|_| Duration::from_micros(micros))
     }
 
-    /// The answer, if it is none that ends the connection.
+    /// Returns the reply, or discards the connection and returns `None` if the command failed.
     pub(super) fn check_reply<T>(
         &self,
         connection: &Arc<Connection>,
@@ -116,7 +121,7 @@ impl Reconnector {
         reply.map_err(|error| self.disconnect(connection, &error.to_string())).ok()
     }
 
-    /// Ends a connection for all, if it is still the one in use.
+    /// Discards `connection` for all requests, if it is still the current one.
     pub(super) fn disconnect(&self, connection: &Arc<Connection>, reason: &str) {
         self.metrics.errors.increment(1);
         let previous = self.current.compare_and_swap(connection, None);
@@ -130,12 +135,13 @@ impl Reconnector {
         if self.last_logged.swap(LOGGED_OFF, Ordering::Relaxed) != LOGGED_OFF {
             tracing::warn!(
                 reason,
-                "the cache is off: Redis does not serve; requests go to the database until it does"
+                "the cache is off because Redis is unavailable; requests go to the database until \
+                 it is back"
             );
         }
     }
 
-    /// Says, if it was not said last, that hits are answered from now on.
+    /// Logs that the cache is on, unless that was the last state logged.
     pub(super) fn log_on(&self) {
         if self.last_logged.swap(LOGGED_ON, Ordering::Relaxed) != LOGGED_ON {
             tracing::info!("the cache is on");
@@ -172,7 +178,8 @@ impl Reconnector {
 
     async fn connect(&self, client: &Client) -> Result<(), ConnectionError> {
         let fresh_id = self.ids.next();
-        // Each answer has a time of its own; something that is not Redis may keep giving bytes.
+        // Each reply has its own timeout, but a server that is not Redis may keep sending bytes
+        // indefinitely.
         let opening = Connection::open(client, self.reply_timeout, &fresh_id);
         let connection = tokio::time::timeout(self.reply_timeout * 4, opening)
             .await
@@ -185,7 +192,7 @@ impl Reconnector {
     async fn health_check(&self, connection: &Arc<Connection>) {
         let start = Instant::now();
         let result = match connection.check_server().await {
-            // A flush is noticed where nothing else would meet it.
+            // This detects a flush even if no write or fill encounters it.
             Ok(_) => connection.check_instance().await,
             Err(error) => Err(error),
         };

@@ -1,4 +1,4 @@
-//! A sampled audit of cache hits: one in many is compared with the backing store, in the background.
+//! Verifies a sample of cache hits against the backing store in the background.
 
 use std::sync::{
     Arc,
@@ -10,7 +10,7 @@ use kvstore_types::{Consistency, Entry, Key, Projection};
 use super::{background_ops::CacheTask, payload::Payload, write_guard::CacheCoordinator};
 use crate::boot_instant::BootInstant;
 
-/// Counts hits, and compares some.
+/// Counts cache hits and selects the ones to verify.
 pub(super) struct SampledAudit {
     one_in: u64,
     hits: AtomicU64,
@@ -21,7 +21,7 @@ impl SampledAudit {
         Self { one_in, hits: AtomicU64::new(0) }
     }
 
-    /// Compares this hit, if it is its turn.
+    /// Verifies this hit if it is part of the sample.
     pub(super) fn sample(&self, guard: &Arc<CacheCoordinator>, key: &Key, payload: &Payload) {
         if self.one_in > 0 && self.hits.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.one_in)
         {
@@ -31,7 +31,7 @@ impl SampledAudit {
 }
 
 async fn compare(guard: Arc<CacheCoordinator>, key: Key, payload: Payload) {
-    // A backing store that can't be asked now says nothing about the cache.
+    // An error from the backing store reveals nothing about the cache.
     let Ok(stored) =
         guard.backing_store.read(&key, Projection::Full, Consistency::Linearizable).await
     else {
@@ -42,7 +42,8 @@ async fn compare(guard: Arc<CacheCoordinator>, key: Key, payload: Payload) {
         return;
     }
     let revision = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.header.revision);
-    // Another revision may have come after the hit. It is a fault only if the cache still answers with the old one.
+    // The key may have been written after the hit, so this is only a bug if the cache still serves
+    // the old revision.
     if revision(&stored) != revision(&payload.entry)
         && !is_still_served(&guard, &key, &payload).await
     {
@@ -53,12 +54,13 @@ async fn compare(guard: Arc<CacheCoordinator>, key: Key, payload: Payload) {
         key = ?key,
         cached = ?revision(&payload.entry),
         stored = ?revision(&stored),
-        "the cache held another entry than the database; it was evicted. Report it, and serve without REDIS_URL"
+        "a cached entry did not match the database and has been evicted; report this bug, and run \
+         without REDIS_URL"
     );
     guard.background_ops.enqueue(CacheTask::Evict(key));
 }
 
-/// Whether a read that begins now would get this payload.
+/// Returns whether a read that starts now would be served this payload.
 async fn is_still_served(guard: &CacheCoordinator, key: &Key, payload: &Payload) -> bool {
     let (Some(connection), Some(_)) = (guard.reconnector.current(), guard.lease.get()) else {
         return false;

@@ -1,4 +1,4 @@
-//! The scripts that run inside Redis, each as one step that nothing comes between.
+//! The Lua scripts that Redis executes atomically.
 
 use std::sync::LazyLock;
 
@@ -13,26 +13,29 @@ static UNMARK: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scr
 static TOKEN: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/token.lua")));
 static FILL: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/fill.lua")));
 
-/// All but the one that is run once per connection.
+/// Returns all scripts except the one that runs only once per connection.
 pub(super) fn preloaded() -> [&'static Script; 4] {
     [&MARK, &UNMARK, &TOKEN, &FILL]
 }
 
-/// What lies in Redis under a key: what is cached, the token of a fill under way, and the marks of writes. Redis wants the names of all
-/// that a script uses: it checks a user's rights by them.
+/// Returns the Redis keys for the cached entry, the fill token and the invalidation markers of
+/// `key`. A script call must list every key that it uses, because Redis checks ACL permissions
+/// against that list.
 pub(super) fn redis_keys(key: &[u8]) -> [Vec<u8>; 3] {
     [&b"kv:"[..], b"kvt:", b"kvm:"].map(|prefix| [prefix, key].concat())
 }
 
-/// A call of a script that the connection's start has loaded; its arguments follow. Where the script is gone, the answer is an error, the
-/// connection is given up, and the next one loads it again.
+/// Starts a call of a script that was loaded when the connection was opened. The caller appends the
+/// arguments. If Redis has lost the script, the call fails and the connection is discarded, and the
+/// next connection loads the script again.
 fn call(script: &Script, keys: &[Vec<u8>]) -> Cmd {
     let mut command = redis::cmd("EVALSHA");
     command.arg(script.get_hash()).arg(keys.len()).arg(keys);
     command
 }
 
-/// Sets a write's mark on keys, for so many milliseconds, unless Redis's time is after `deadline`.
+/// Sets a write's marker on `keys` for `ttl` milliseconds, unless the time in Redis is past
+/// `deadline`.
 pub(super) fn mark<'a>(
     instance: &str,
     keys: impl Iterator<Item = &'a [u8]>,
@@ -47,7 +50,7 @@ pub(super) fn mark<'a>(
     call
 }
 
-/// Removes marks, each from its key.
+/// Removes each marker from its key.
 pub(super) fn unmark<'a>(marks: impl Iterator<Item = (&'a [u8], &'a str)>) -> Cmd {
     let (keys, marks): (Vec<_>, Vec<_>) = marks.map(|(key, mark)| (redis_keys(key), mark)).unzip();
     let mut call = call(&UNMARK, &keys.concat());
@@ -55,7 +58,7 @@ pub(super) fn unmark<'a>(marks: impl Iterator<Item = (&'a [u8], &'a str)>) -> Cm
     call
 }
 
-/// Asks for the right to fill a key, for so many milliseconds.
+/// Requests a token that permits filling `key` within `ttl` milliseconds.
 pub(super) fn token(instance: &str, key: &[u8], token: &str, ttl: u64) -> Cmd {
     let [_, token_key, markers_key] = redis_keys(key);
     let mut call = call(&TOKEN, &[INSTANCE_KEY.into(), token_key, markers_key]);
@@ -63,7 +66,8 @@ pub(super) fn token(instance: &str, key: &[u8], token: &str, ttl: u64) -> Cmd {
     call
 }
 
-/// Stores a payload under the token of its miss, for so many milliseconds.
+/// Caches a payload for `ttl` milliseconds, provided that the token from its cache miss is still
+/// valid.
 pub(super) fn fill(instance: &str, key: &[u8], token: &str, ttl: u64, payload: &[u8]) -> Cmd {
     let [value, token_key, markers_key] = redis_keys(key);
     let mut call = call(&FILL, &[INSTANCE_KEY.into(), value, token_key, markers_key]);
@@ -71,14 +75,15 @@ pub(super) fn fill(instance: &str, key: &[u8], token: &str, ttl: u64, payload: &
     call
 }
 
-/// What a script says of itself.
+/// The status code returned by a script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ScriptReply {
-    /// It did what it is for.
+    /// The script succeeded.
     Done,
-    /// It may not: a mark stands, a token is gone, or it came too late.
+    /// The operation was rejected because a marker exists, the token is gone, or the deadline has
+    /// passed.
     Rejected,
-    /// The data is not the one that the connection began with: it was flushed or replaced.
+    /// The data has been flushed or replaced since the connection was opened.
     OtherInstance,
 }
 

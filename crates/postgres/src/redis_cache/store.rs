@@ -1,6 +1,7 @@
-//! `CachedStore`: the Store. Single keys are read through Redis; pages, and reads of many keys, are
-//! snapshots of the backing store's, so they go to it, and so does every write, once it is under
-//! cover. A node without Redis needs it too: others may have one.
+//! Defines `CachedStore`, the `Store` implementation of the cache. Single keys are read through
+//! Redis. Pages and multi-key reads need a snapshot, so they go to the backing store. Writes go to
+//! the backing store once the cache can no longer serve the data that they replace. A node without
+//! Redis needs this wrapper too, because other nodes may have a cache.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,7 +33,7 @@ use super::{
 };
 use crate::{boot_instant::BootInstant, redis_cache::limits::CACHE_VALUE_BYTES_MAX};
 
-/// A store with a cache before it.
+/// A store with a cache in front of it.
 pub(crate) struct CachedStore {
     guard: Arc<CacheCoordinator>,
     audit: SampledAudit,
@@ -41,7 +42,7 @@ pub(crate) struct CachedStore {
 }
 
 impl CachedStore {
-    /// Starts the tasks of a cache. Redis need not be there.
+    /// Starts the cache's background tasks. Redis does not need to be available.
     pub(crate) fn start(
         backing_store: Arc<dyn BackingStore>,
         config: &CacheConfig,
@@ -56,7 +57,7 @@ impl CachedStore {
         let connected = (Arc::clone(&reconnector), background_ops);
         let guard =
             Arc::new(CacheCoordinator::new(backing_store, config.times, connected, ids, metrics));
-        // It ends by itself, once all that was left is done.
+        // The worker exits on its own after it has finished all queued tasks.
         tokio::spawn(worker.run());
         let tasks = [
             tokio::spawn(reconnector.run()).abort_handle(),
@@ -74,14 +75,15 @@ impl CachedStore {
         &*self.guard.backing_store
     }
 
-    /// What lies under a key, if it is sound and of this store. Damage is evicted.
+    /// Looks up the payload for `key`. A corrupt payload is evicted and treated as a miss.
     async fn look_up(&self, connection: &Arc<Connection>, key: &Key) -> Option<CacheLookup> {
         let reply = connection.get(key).await;
         let Some(bytes) = self.guard.reconnector.check_reply(connection, reply)? else {
             return Some(CacheLookup::Miss);
         };
         match Payload::decode(key, &bytes) {
-            // Where the budget has no room for it the backing store is asked, and says so.
+            // If the memory budget is exhausted, treat this as a miss and let the backing store
+            // report the error.
             Ok(Payload { entry, store, epoch }) => {
                 match entry.map(|entry| reserve_for_entry(&self.budget, entry)).transpose() {
                     Ok(entry) => Some(CacheLookup::Payload(Payload { entry, store, epoch })),
@@ -90,7 +92,7 @@ impl CachedStore {
             }
             Err(error) => {
                 self.guard.metrics.errors.increment(1);
-                tracing::debug!(%error, key = ?key, "what is cached can't be used");
+                tracing::debug!(%error, key = ?key, "a cached entry is unusable");
                 self.guard.background_ops.enqueue(CacheTask::Evict(key.clone()));
                 Some(CacheLookup::Miss)
             }
@@ -109,7 +111,8 @@ impl CachedStore {
             return self.backing_store().read(key, projection, Consistency::Linearizable).await;
         }
         if let Some(CacheLookup::Payload(payload)) = self.look_up(connection, key).await
-            // The lease at this moment, when the answer is here, not the one from before the question.
+            // Check the lease again now that the reply has arrived, instead of relying on the
+            // earlier check.
             && lease.get().is_some_and(|lease| lease.is_current(&payload, connection, times, BootInstant::now()))
         {
             metrics.hits.increment(1);
@@ -117,7 +120,9 @@ impl CachedStore {
             return Ok(project(payload.entry, projection));
         }
         metrics.misses.increment(1);
-        // The epoch is taken before the token, and the token before the read: what is filled in is not newer than it says.
+        // Read the epoch before requesting the token, and request the token before reading the
+        // entry. This ensures that a fill never claims a later epoch than the one in which its data
+        // was read.
         let (Some(fill_lease), Projection::Full) = (lease.get(), projection) else {
             return self.backing_store().read(key, projection, Consistency::Linearizable).await;
         };
@@ -129,7 +134,7 @@ impl CachedStore {
         Ok(entry)
     }
 
-    /// The right to fill a key.
+    /// Requests a token that permits filling `key`.
     async fn token(&self, connection: &Arc<Connection>, key: &Key) -> Option<String> {
         if !connection.has_free_memory() {
             self.guard.metrics.fills_rejected.increment(1);
@@ -174,12 +179,12 @@ impl CachedStore {
         });
     }
 
-    /// Brings a write of these keys under cover.
+    /// Protects the cache against a write of these keys.
     async fn protect_write(
         &self,
         keys: impl Iterator<Item = &Key> + Send,
     ) -> Result<Box<dyn CacheWriteGuard>, StoreError> {
-        // Without Redis there is nowhere to mark them.
+        // Without Redis, no markers can be set, so the keys are not needed.
         let keys = if self.guard.reconnector.has_redis() {
             keys.cloned().collect()
         } else {
@@ -272,7 +277,8 @@ impl Store for CachedStore {
 
     async fn shutdown(&self) -> Result<(), StoreError> {
         self.tasks.iter().for_each(AbortHandle::abort);
-        // The last writes end with the backing store: only then can their marks go, and this node.
+        // Shut down the backing store first, because markers can only be removed and this node can
+        // only leave the fence after the last writes have finished.
         let result = self.backing_store().shutdown().await;
         self.guard.background_ops.flush(self.guard.times.reply_timeout).await;
         self.guard.leave().await;

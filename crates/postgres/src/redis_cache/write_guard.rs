@@ -1,4 +1,5 @@
-//! Cache invalidation for writes: sets marks in Redis before a write, closes the fence where it can't, and keeps the lease.
+//! Cache invalidation for writes. This module sets markers in Redis before a write, closes the
+//! fence if that fails, and maintains the lease.
 
 use std::{
     sync::{
@@ -28,7 +29,7 @@ use crate::{
     redis_cache::limits::{CACHE_FENCE_OPERATION_MS_MAX, CACHE_MARK_KEYS_MAX},
 };
 
-/// What a node does to keep cached answers true.
+/// The per-node state that keeps the cache consistent with writes.
 pub(super) struct CacheCoordinator {
     pub(super) backing_store: Arc<dyn BackingStore>,
     pub(super) ids: Arc<IdGenerator>,
@@ -38,9 +39,9 @@ pub(super) struct CacheCoordinator {
     pub(super) lease: LastLease,
     pub(super) fencing: Fencing,
     pub(super) metrics: CacheMetrics,
-    /// When the last beat that arrived was sent.
+    /// When the last successful heartbeat was sent.
     last_heartbeat: Mutex<Option<BootInstant>>,
-    /// One turn for all writes that need it.
+    /// Lets concurrent writes share one fence operation.
     fence_lock: tokio::sync::Mutex<()>,
 }
 
@@ -66,7 +67,7 @@ impl CacheCoordinator {
         }
     }
 
-    /// Takes a turn, within a time, and keeps what it shows.
+    /// Runs a fence operation with a timeout, and records the resulting fence.
     pub(super) async fn run_fence_operation(
         &self,
         operation: FenceOperation,
@@ -78,14 +79,15 @@ impl CacheCoordinator {
                 .await
             {
                 Ok(Ok(fence)) => fence,
-                // A turn is no write of a caller's: whether it was taken or not, taking it again is safe.
+                // A fence operation is not a client's write. It is always safe to retry, so report
+                // an unknown outcome as a rejection.
                 Ok(Err(StoreError::Unknown(rejection))) => {
                     return Err(rejection.reason.caused_by(rejection.cause.unwrap_or_default()));
                 }
                 Ok(Err(error)) => return Err(error),
                 Err(_) => {
                     return Err(Reason::DatabaseUnavailable
-                        .caused_by("the fence of the cache could not be reached in time"));
+                        .caused_by("timed out accessing the cache fence"));
                 }
             };
         let is_other_server = self.fencing.observe_server(fence.server);
@@ -94,12 +96,14 @@ impl CacheCoordinator {
         }
         let has_joined = match operation {
             FenceOperation::Close | FenceOperation::Heartbeat { agreed: None } => true,
-            // What it had agreed to elsewhere stands there now, and is to be taken back first.
+            // This heartbeat stored an agreement from the previous server, which must be withdrawn
+            // before the node counts as joined.
             FenceOperation::Heartbeat { .. } => !is_other_server,
             _ => false,
         };
         if has_joined {
-            // After a long silence others may have removed this node, and gone on without it.
+            // After a long gap, the other nodes may have removed this node and continued without
+            // it.
             if self.since_heartbeat().is_none_or(|age| age > self.times.lapse) {
                 self.fencing.record_lapse();
             }
@@ -111,7 +115,8 @@ impl CacheCoordinator {
         Ok(fence)
     }
 
-    /// Takes leave of the others, if no write is under way. Where that fails, they find out that this node's beats stand still.
+    /// Removes this node from the fence if it has no in-flight writes. If that fails, the other
+    /// nodes remove it once its heartbeats have stopped.
     pub(super) async fn leave(&self) {
         *self.last_heartbeat.lock() = None;
         if self.fencing.is_idle(BootInstant::now()) {
@@ -119,7 +124,7 @@ impl CacheCoordinator {
         }
     }
 
-    /// How the cache is.
+    /// Returns the current state of the cache.
     pub(super) fn state(&self) -> CacheState {
         let Some(connection) = self.reconnector.current() else { return CacheState::Off };
         let is_valid = self
@@ -133,15 +138,17 @@ impl CacheCoordinator {
         self.last_heartbeat.lock().map(BootInstant::elapsed)
     }
 
-    /// Makes sure that others count with this node, and gives the fence as it was last seen.
+    /// Ensures that this node has joined the fence, and returns the latest lease.
     async fn ensure_joined(&self) -> Result<Arc<Lease>, StoreError> {
-        // Read before the beat is looked at: it is not of a server that this node has not joined.
+        // Read the lease before checking the heartbeat, so that the lease cannot come from a server
+        // that this node has not joined.
         let fresh = || {
             self.lease
                 .get()
                 .filter(|_| self.since_heartbeat().is_some_and(|age| age <= self.times.lapse))
         };
-        // The first beat at another server may only take back what was agreed to before.
+        // The first heartbeat to a new server may only withdraw an earlier agreement, so allow
+        // several attempts.
         for _ in 0..3 {
             if let Some(lease) = fresh() {
                 return Ok(lease);
@@ -154,10 +161,12 @@ impl CacheCoordinator {
                 .await?;
             }
         }
-        Err(Reason::DatabaseUnavailable.caused_by("the database changes all the time"))
+        Err(Reason::DatabaseUnavailable.caused_by("the database server keeps changing"))
     }
 
-    /// The turn of one for all. Where the backing store does not answer, those who wait must not ask one after the other.
+    /// Acquires the lock for a fence operation that concurrent writes share. The wait has a
+    /// timeout, so that writes do not time out one after another if the backing store is not
+    /// responding.
     async fn lock_fence(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, StoreError> {
         let waited = tokio::time::timeout(
             Duration::from_millis(CACHE_FENCE_OPERATION_MS_MAX),
@@ -165,12 +174,12 @@ impl CacheCoordinator {
         )
         .await;
         waited.map_err(|_| {
-            Reason::DatabaseUnavailable
-                .caused_by("the fence of the cache could not be reached in time")
+            Reason::DatabaseUnavailable.caused_by("timed out accessing the cache fence")
         })
     }
 
-    /// Brings a write of these keys under cover. Only after that may it reach the backing store.
+    /// Prevents the cache from serving the old data of `keys`. A write may reach the backing store
+    /// only after this has succeeded.
     pub(super) async fn prepare_write(
         self: &Arc<Self>,
         keys: Arc<[Key]>,
@@ -224,7 +233,7 @@ impl CacheCoordinator {
         }
     }
 
-    /// Closes the fence, unless it is closed and this node has not agreed since.
+    /// Closes the fence, unless it is already closed and this node has not agreed to open it since.
     pub(super) async fn ensure_closed(
         &self,
         write: Option<WriteId>,
@@ -236,7 +245,7 @@ impl CacheCoordinator {
         if let Some(registered) = self.fencing.register_unprotected(write) {
             return Ok(registered);
         }
-        // Where others do not know this node, it can't go by what they closed.
+        // A node that has not joined cannot rely on another node having closed the fence.
         let joined_lease = self.lease.get().filter(|_| self.since_heartbeat().is_some());
         if let Some(registered) = joined_lease.and_then(|lease| {
             self.fencing.register_if_closed(write, &lease.fence, BootInstant::now())
@@ -248,7 +257,7 @@ impl CacheCoordinator {
         Ok(self.fencing.closed(write, closed.epoch, BootInstant::now()))
     }
 
-    /// Waits until every lease that was taken before the closing has ended.
+    /// Waits until every lease that was granted before the fence was closed has expired.
     async fn wait_for_leases(&self, since: BootInstant) {
         let needed = self.times.lease + self.times.lease_margin;
         while let Some(remaining) =
@@ -258,7 +267,8 @@ impl CacheCoordinator {
         }
     }
 
-    /// Sets a mark on all keys. `false` where that is not certain; the connection is given up then.
+    /// Sets a marker on all keys. If that cannot be confirmed, discards the connection and returns
+    /// `false`.
     pub(super) async fn mark(
         &self,
         connection: &Arc<Connection>,
@@ -270,7 +280,8 @@ impl CacheCoordinator {
             match self.reconnector.check_reply(connection, reply) {
                 Some(ScriptReply::Done) => {}
                 Some(ScriptReply::Rejected) => {
-                    self.reconnector.disconnect(connection, "it was too slow to mark a write");
+                    self.reconnector
+                        .disconnect(connection, "it was too slow to set an invalidation marker");
                     return false;
                 }
                 Some(ScriptReply::OtherInstance) => {
@@ -288,7 +299,7 @@ pub(super) struct PendingCacheWrite {
     coordinator: Arc<CacheCoordinator>,
     write: WriteId,
     keys: Arc<[Key]>,
-    /// The mark that was set, or may have been.
+    /// The marker that was set or may have been set.
     mark: Option<Arc<str>>,
     since: BootInstant,
     /// Whether the write may take effect.
@@ -296,10 +307,11 @@ pub(super) struct PendingCacheWrite {
 }
 
 impl CacheWriteGuard for PendingCacheWrite {
-    /// After too long a time others may have gone on without this node.
+    /// The guard also expires after a while, because the other nodes may have continued without
+    /// this one.
     fn is_valid_for(&self, server: u64) -> bool {
         if self.write.server != server {
-            // The next write joins there first.
+            // Make the next write join the new server first.
             *self.coordinator.last_heartbeat.lock() = None;
             return false;
         }

@@ -1,4 +1,4 @@
-//! The conformance suite on every backend of this crate.
+//! Runs the conformance suite against every backend of this crate.
 
 use kvstore_conformance::{PERSISTENCE_CLAUSES, run_suite, unproven_store_clauses};
 
@@ -7,7 +7,7 @@ use crate::{
     postgres::{Postgres, is_external},
 };
 
-/// What PostgreSQL's own tools are for: copies and changes.
+/// The clauses for checkpoints and the change feed, which are left to PostgreSQL's own tools.
 const UNSUPPORTED_CLAUSES: [&str; 2] = ["C26", "C30"];
 
 #[test]
@@ -16,7 +16,7 @@ fn memory_behind_a_cache_conforms() {
     assert_eq!(
         unproven_store_clauses(&report),
         PERSISTENCE_CLAUSES,
-        "clauses that no passed case cites"
+        "clauses that no passing case covers"
     );
 }
 
@@ -26,10 +26,15 @@ fn postgres_conforms() {
     assert_eq!(
         unproven_store_clauses(&report),
         UNSUPPORTED_CLAUSES,
-        "clauses that no passed case cites"
+        "clauses that no passing case covers"
     );
     if !is_external() {
-        assert_eq!(report.weaker().len(), 2, "cases in a weaker form: {:?}", report.weaker());
+        assert_eq!(
+            report.weaker().len(),
+            2,
+            "cases that ran with weaker guarantees: {:?}",
+            report.weaker()
+        );
     }
     let skipped: Vec<_> = report.skipped().collect();
     assert!(
@@ -48,28 +53,33 @@ fn postgres_behind_a_cache_conforms() {
     assert_eq!(
         unproven_store_clauses(&report),
         UNSUPPORTED_CLAUSES,
-        "clauses that no passed case cites"
+        "clauses that no passing case covers"
     );
 }
 
 #[test]
 fn postgres_conforms_through_pooler_that_survives_cancellations() {
-    // Cases that end cancel what their stores work on. PgBouncer 1.18 ended within seconds where whoever cancelled was gone first.
+    // At the end of each case, the store cancels its running statements. PgBouncer 1.18 crashes
+    // within seconds if the canceling client disconnects first.
     let report = run_suite(&Postgres::pooled);
     assert_eq!(
         unproven_store_clauses(&report),
         UNSUPPORTED_CLAUSES,
-        "clauses that no passed case cites"
+        "clauses that no passing case covers"
     );
 }
 
 #[test]
 fn distributed_postgres_conforms_with_eager_reclamation() {
     let report = run_suite(&Postgres::distributed);
-    assert!(report.weaker().len() > 2, "cases in a weaker form: {:?}", report.weaker());
+    assert!(
+        report.weaker().len() > 2,
+        "cases that ran with weaker guarantees: {:?}",
+        report.weaker()
+    );
     assert_eq!(
         unproven_store_clauses(&report),
         UNSUPPORTED_CLAUSES,
-        "clauses that no passed case cites"
+        "clauses that no passing case covers"
     );
 }

@@ -1,4 +1,5 @@
-//! The tests over real PostgreSQL and Redis, in one binary: the conformance suite, and failures of both.
+//! The tests against real PostgreSQL and Redis servers, in one binary. They include the conformance
+//! suite and failure scenarios for both servers.
 
 mod backends;
 mod cache;

@@ -1,5 +1,6 @@
-//! The store over PostgreSQL as a fixture: an empty database for each case, on a server that the tests start, or on the one that
-//! `KVSTORE_TEST_DATABASE_URL` names, whose tables of kvstore are removed before each case.
+//! The conformance fixture for the PostgreSQL store. Each case gets an empty database on a server
+//! that the tests start. If `KVSTORE_TEST_DATABASE_URL` is set, that database is used instead, and
+//! its kvstore tables are dropped before each case.
 
 use std::{
     process::Command,
@@ -27,23 +28,30 @@ use crate::cache::{
 };
 
 const DATABASE_URL_VAR: &str = "KVSTORE_TEST_DATABASE_URL";
-/// What kvstore makes in a database.
-const DROP_TABLES: &str = "DROP TABLE IF EXISTS kv, kv_requests, kv_meta, kv_fence, kv_fence_nodes, refinery_schema_history; DROP SEQUENCE IF EXISTS kv_revision";
+/// Drops everything that kvstore creates in a database.
+const DROP_TABLES: &str = "DROP TABLE IF EXISTS kv, kv_requests, kv_meta, kv_fence, \
+    kv_fence_nodes, refinery_schema_history; DROP SEQUENCE IF EXISTS kv_revision";
 
-/// Empties a database of the tests for the next case: making a database and its tables takes longer than most cases.
-const EMPTY_TABLES: &str = "TRUNCATE kv, kv_requests, kv_meta, kv_fence_nodes; ALTER SEQUENCE kv_revision RESTART; \
-    UPDATE kv_fence SET store = store + 1, epoch = 1, is_open = false, instance = ''";
+/// Empties a test database for reuse, because creating a database and its tables takes longer than
+/// most cases.
+const EMPTY_TABLES: &str = "TRUNCATE kv, kv_requests, kv_meta, kv_fence_nodes; ALTER SEQUENCE \
+    kv_revision RESTART; UPDATE kv_fence SET store = store + 1, epoch = 1, is_open = false, \
+    instance = ''";
 
-/// Where it has Citus, the table is distributed.
+/// Checks for Citus. If it is installed, the fixture distributes the table.
 const HAS_CITUS: &str = "SELECT count(*) FROM pg_extension WHERE extname = 'citus'";
 
-/// Makes a plain PostgreSQL look like a Citus that holds a distributed table: the store then takes the ways that need no common snapshot.
-pub(crate) const LOOK_DISTRIBUTED: &str = "INSERT INTO pg_extension (oid, extname, extowner, extnamespace, extrelocatable, extversion) \
-    SELECT 1, 'citus', 10, oid, false, '0' FROM pg_namespace WHERE nspname = 'public'; \
-    CREATE TABLE pg_dist_partition AS SELECT 'kv'::regclass AS logicalrelid, 'h'::\"char\" AS partmethod; \
-    CREATE FUNCTION get_shard_id_for_distribution_column(regclass, text) RETURNS bigint LANGUAGE sql AS 'SELECT hashtext($2)::bigint & 3'";
+/// Makes plain PostgreSQL look like Citus with a distributed table, so that the store uses the code
+/// paths that need no shared snapshot.
+pub(crate) const LOOK_DISTRIBUTED: &str = "INSERT INTO pg_extension (oid, extname, extowner, \
+    extnamespace, extrelocatable, extversion) SELECT 1, 'citus', 10, oid, false, '0' FROM \
+    pg_namespace WHERE nspname = 'public'; CREATE TABLE pg_dist_partition AS SELECT \
+    'kv'::regclass AS logicalrelid, 'h'::\"char\" AS partmethod; CREATE FUNCTION \
+    get_shard_id_for_distribution_column(regclass, text) RETURNS bigint LANGUAGE sql AS 'SELECT \
+    hashtext($2)::bigint & 3'";
 
-/// Whether the database is somebody's own, of whatever make.
+/// Returns whether the tests use an external database, which may be any PostgreSQL-compatible
+/// system.
 pub(crate) fn is_external() -> bool {
     std::env::var(DATABASE_URL_VAR).is_ok()
 }
@@ -51,9 +59,9 @@ pub(crate) fn is_external() -> bool {
 pub(crate) struct Postgres {
     reclaim_every: Option<Duration>,
     cache: Option<PooledRedis>,
-    /// Whether the store reaches its database through a pooler in transaction mode.
+    /// Whether the store connects through a pooler in transaction mode.
     is_pooled: bool,
-    /// Whether its table looks distributed.
+    /// Whether the table is made to look distributed.
     is_distributed: bool,
     clock: Arc<ManualClock>,
     opened: Mutex<Option<OpenedStore>>,
@@ -65,14 +73,14 @@ struct OpenedStore {
 }
 
 enum TestDatabase {
-    /// A database of its own.
+    /// A dedicated database on the test server.
     Dedicated { server: Arc<kvstore_testkit::Postgres>, url: String, looks_distributed: bool },
-    /// The one database there is: one case after the other.
+    /// The external database, which cases use one at a time.
     External { url: String, _lock: OwnedMutexGuard<()> },
 }
 
 static CASES: AtomicU32 = AtomicU32::new(0);
-/// Databases that cases have left, and whether their table looks distributed.
+/// The databases that are available for reuse, each with whether its table looks distributed.
 static IDLE_DATABASES: std::sync::Mutex<Vec<(String, bool)>> = std::sync::Mutex::new(Vec::new());
 
 fn idle_databases() -> std::sync::MutexGuard<'static, Vec<(String, bool)>> {
@@ -127,7 +135,8 @@ impl TestDatabase {
         }
     }
 
-    /// Makes the tables, and what tells that one of them is distributed.
+    /// Creates the tables and the fake Citus catalog entries that make the entries table look
+    /// distributed.
     async fn look_distributed(&self) -> Result<(), CaseError> {
         let Self::Dedicated { server, url, .. } = self else { return Ok(()) };
         migrate_postgres(PostgresConfig::from_url(url)?).await?;
@@ -147,19 +156,21 @@ impl TestDatabase {
             .map(drop)
     }
 
-    /// Leaves the database to another case, empty and under another name: what a case left running must not find it.
+    /// Empties the database and makes it available for reuse. It is renamed so that tasks left
+    /// running by this case cannot connect to it.
     async fn release(self) -> Result<(), CaseError> {
         let name = self.name().to_owned();
         let Self::Dedicated { server, looks_distributed, .. } = self else { return Ok(()) };
         let next = format!("case_{}", CASES.fetch_add(1, Ordering::Relaxed));
         let disallow = format!("ALTER DATABASE {name} ALLOW_CONNECTIONS false");
         let rename = format!(
-            "SELECT count(pg_terminate_backend(pid, 10000)) FROM pg_stat_activity WHERE datname = '{name}'; \
-             ALTER DATABASE {name} RENAME TO {next}; ALTER DATABASE {next} ALLOW_CONNECTIONS true"
+            "SELECT count(pg_terminate_backend(pid, 10000)) FROM pg_stat_activity WHERE datname = \
+             '{name}'; ALTER DATABASE {name} RENAME TO {next}; ALTER DATABASE {next} \
+             ALLOW_CONNECTIONS true"
         );
         let url = server.url("postgres");
         if execute(&url, &[&disallow, &rename]).await.is_err() {
-            // A session of the case may still be in the way. What fails twice is told.
+            // A session of this case may still block the rename, so retry once.
             execute(&url, &[&rename]).await?;
         }
         execute(&server.url(&next), &[EMPTY_TABLES]).await?;
@@ -168,9 +179,9 @@ impl TestDatabase {
     }
 }
 
-/// Runs SQL in a session of its own: a step is one transaction.
+/// Runs SQL in a new session, with one transaction per step.
 async fn execute(url: &str, steps: &[&str]) -> Result<(), CaseError> {
-    // As text an error says no more than "db error".
+    // Use `Debug`, because the `Display` output is just "db error".
     let failed = |context: &str, error: tokio_postgres::Error| {
         CaseError::Failed(format!("{context}: {error:?}"))
     };
@@ -181,7 +192,7 @@ async fn execute(url: &str, steps: &[&str]) -> Result<(), CaseError> {
         session.batch_execute(step).await.map_err(|error| failed(step, error))?;
     }
     drop(session);
-    driver_task.await?.map_err(|error| failed("the end of a session", error))
+    driver_task.await?.map_err(|error| failed("closing the session", error))
 }
 
 async fn blocking<T: Send + 'static>(
@@ -192,7 +203,8 @@ async fn blocking<T: Send + 'static>(
         .map_err(|error| CaseError::Failed(format!("{error:#}")))
 }
 
-/// The pooler that all cases share. Fewer connections than clients, so that they do change hands.
+/// Returns the pooler that all cases share. It has fewer server connections than clients, so that
+/// connections really are reassigned.
 pub(crate) fn pooler() -> anyhow::Result<Arc<PgBouncer>> {
     static SHARED: std::sync::Mutex<Option<Arc<PgBouncer>>> = std::sync::Mutex::new(None);
     let mut shared = SHARED.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -212,12 +224,13 @@ impl Postgres {
         Arc::new(Self::new(None, None))
     }
 
-    /// The same through PgBouncer in transaction mode, while expired entries are removed as soon as they can be.
+    /// Returns a fixture that connects through PgBouncer in transaction mode and reclaims expired
+    /// entries eagerly.
     pub(crate) fn pooled() -> Arc<dyn Fixture> {
         Arc::new(Self { is_pooled: true, ..Self::new(EAGER_RECLAIM_INTERVAL, None) })
     }
 
-    /// The same over a table that looks distributed, while expired entries are removed as soon as they can be.
+    /// Returns a fixture whose table looks distributed and that reclaims expired entries eagerly.
     pub(crate) fn distributed() -> Arc<dyn Fixture> {
         Arc::new(Self { is_distributed: true, ..Self::new(EAGER_RECLAIM_INTERVAL, None) })
     }
@@ -227,7 +240,7 @@ impl Postgres {
         Self { reclaim_every, cache, is_pooled: false, is_distributed: false, clock, opened }
     }
 
-    /// The same behind a cache of its own.
+    /// Returns a fixture with a dedicated Redis cache.
     pub(crate) fn cached() -> Arc<dyn Fixture> {
         Arc::new(Self::new(None, Some(PooledRedis::get())))
     }
@@ -254,12 +267,12 @@ impl Postgres {
         Ok(config)
     }
 
-    /// Another store on the data of the first.
+    /// Opens another store on the same database.
     async fn open_another(&self) -> Result<Arc<dyn Store>, CaseError> {
         let opened = self.opened.lock().await;
         let database = &opened
             .as_ref()
-            .ok_or_else(|| CaseError::Failed("no store was opened before".into()))?
+            .ok_or_else(|| CaseError::Failed("no store has been opened yet".into()))?
             .database;
         self.open(database.url()).await
     }
@@ -283,17 +296,18 @@ impl Fixture for Postgres {
     async fn store(&self) -> Result<Arc<dyn Store>, CaseError> {
         let mut opened = self.opened.lock().await;
         if opened.is_none() {
-            // A pooler stands before the server of the tests, and a database of somebody's own is as it is.
+            // These variants never use the external database, because the pooler is in front of the
+            // test server and the external database must not be modified to look distributed.
             let database =
                 TestDatabase::acquire(self.is_pooled || self.is_distributed, self.is_distributed)
                     .await?;
             *opened = Some(OpenedStore { database, store: None });
         }
-        let opened = opened.as_mut().expect("it was just made");
+        let opened = opened.as_mut().expect("the database was just created");
         if opened.store.is_none() {
             opened.store = Some(self.open(opened.database.url()).await?);
         }
-        Ok(opened.store.clone().expect("it was just opened"))
+        Ok(opened.store.clone().expect("the store was just opened"))
     }
 
     async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
@@ -308,7 +322,7 @@ impl Fixture for Postgres {
     }
 
     async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
-        // What a killed node leaves is what it committed: another one opens beside it.
+        // A killed node leaves only its committed data, so opening another node simulates a crash.
         self.open_another().await.map(Some)
     }
 
@@ -320,7 +334,7 @@ impl Fixture for Postgres {
         let Some(OpenedStore { database, store }) = self.opened.lock().await.take() else {
             return Ok(());
         };
-        // Where no store was opened there may be no tables.
+        // If no store was opened, the tables may not exist.
         if store.is_none() { database.remove().await } else { database.release().await }
     }
 }

@@ -1,4 +1,5 @@
-//! A database whose clock is set back while its nodes run: they keep one time.
+//! Tests that all nodes keep a consistent store clock when the database's system clock is set back
+//! while they run.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +13,7 @@ use crate::postgres_failures::{DEADLINE, cluster, key, run, value};
 
 const CLOCK_STEP_MICROS: i64 = 20_000_000;
 
-/// A database, and the clock of its machine.
+/// A database together with the simulated clock of its machine.
 struct ClockHarness {
     postgres: Arc<Postgres>,
     url: String,
@@ -36,31 +37,33 @@ impl ClockHarness {
         self.clock.set(Timestamp::from_micros(self.clock.now().as_micros() - CLOCK_STEP_MICROS));
     }
 
-    /// Entries, without those that were reclaimed.
+    /// Returns the keys of all entries that have not been reclaimed, separated by spaces.
     fn entries(&self) -> String {
         let name = self.url.rsplit('/').next().expect("a name");
         self.postgres
             .sql(name, "SELECT string_agg(key, ' ' ORDER BY key) FROM kv WHERE value IS NOT NULL")
-            .expect("an answer")
+            .expect("the query succeeds")
     }
 }
 
 fn put_with_ttl(name: &str, seconds: u64) -> Item {
-    let ttl = Some(Ttl::from_seconds(seconds).expect("a time to live"));
+    let ttl = Some(Ttl::from_seconds(seconds).expect("a valid TTL"));
     Item { key: key(name), mutation: Mutation::Put { value: "v".into(), ttl }, condition: None }
 }
 
 async fn write(node: &dyn Store, items: Vec<Item>) -> Outcome {
-    node.write(Arc::new(WriteBatch::new(items, None).expect("a batch"))).await.expect("an answer")
+    node.write(Arc::new(WriteBatch::new(items, None).expect("a batch")))
+        .await
+        .expect("the write succeeds")
 }
 
-/// Takes a lock of ten seconds. Says whether it was free.
+/// Tries to acquire a lock with a TTL of ten seconds, and returns whether it succeeded.
 async fn try_lock(node: &dyn Store, name: &str) -> bool {
     let item = Item { condition: Some(Condition::Absent), ..put_with_ttl(name, 10) };
     matches!(write(node, vec![item]).await, Outcome::Applied(_))
 }
 
-/// The node that had seen the later time took the lock of the other for expired.
+/// A node that has seen the later time must not treat another node's lock as expired.
 #[test]
 fn lock_stays_exclusive_after_clock_is_set_back() {
     run(async {
@@ -69,18 +72,21 @@ fn lock_stays_exclusive_after_clock_is_set_back() {
         assert!(try_lock(&*older, "before").await);
         harness.step_back();
         let younger = harness.node(None).await;
-        assert!(try_lock(&*younger, "lock").await, "it is free");
-        assert!(!try_lock(&*older, "lock").await, "it is held");
+        assert!(try_lock(&*younger, "lock").await, "the lock is free");
+        assert!(!try_lock(&*older, "lock").await, "the lock is held");
         assert_eq!(value(&*older, "lock").await.expect("a read").as_deref(), Some("v"));
-        // The stamp of another key in the batch is from before the step.
+        // The other key in the batch has a timestamp from before the clock was set back.
         let both = vec![
             Item { condition: Some(Condition::Absent), ..put_with_ttl("lock", 10) },
             put_with_ttl("before", 10),
         ];
-        assert!(matches!(write(&*younger, both).await, Outcome::ConditionFailed(_)), "it is held");
+        assert!(
+            matches!(write(&*younger, both).await, Outcome::ConditionFailed(_)),
+            "the lock is held"
+        );
         harness.clock.advance(Duration::from_secs(10));
-        assert!(try_lock(&*older, "lock").await, "it has expired");
-        assert!(!try_lock(&*younger, "lock").await, "it is held again");
+        assert!(try_lock(&*older, "lock").await, "the lock has expired");
+        assert!(!try_lock(&*younger, "lock").await, "the lock is held again");
     });
 }
 
@@ -123,7 +129,7 @@ fn expired_entry_stays_expired_on_all_nodes_after_clock_is_set_back() {
                 Item { condition: Some(Condition::Present), ..put_with_ttl("read", 10) };
             assert!(
                 matches!(write(&**node, vec![if_present]).await, Outcome::ConditionFailed(_)),
-                "it is absent to writes too"
+                "writes also treat the key as missing"
             );
             assert_eq!(value(&**node, "later").await.expect("a read").as_deref(), Some("v"));
         }

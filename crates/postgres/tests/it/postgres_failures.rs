@@ -1,4 +1,5 @@
-//! What the store over PostgreSQL says when the database is stopped, killed, or cut off in the middle of a commit.
+//! Tests the errors that the PostgreSQL store returns when the database is stopped, killed, or
+//! disconnected during a commit.
 
 use std::{
     sync::{
@@ -29,10 +30,11 @@ pub(crate) fn run(test: impl Future<Output = ()>) {
         .enable_all()
         .build()
         .expect("a runtime");
-    runtime.block_on(async { timeout(DEADLINE * 2, test).await.expect("an end in time") });
+    runtime
+        .block_on(async { timeout(DEADLINE * 2, test).await.expect("the test finishes in time") });
 }
 
-/// The cluster that tests share.
+/// Returns the PostgreSQL cluster that the tests share.
 pub(crate) async fn cluster() -> Arc<Postgres> {
     tokio::task::spawn_blocking(Postgres::shared).await.expect("a task").expect("a cluster")
 }
@@ -56,14 +58,14 @@ pub(crate) async fn value(store: &dyn Store, name: &str) -> Result<Option<String
     Ok(read.and_then(|entry| entry.value).map(|value| String::from_utf8_lossy(&value).into_owned()))
 }
 
-/// Waits until a write is applied.
+/// Retries a write until it is applied.
 async fn wait_until_writable(store: &dyn Store, name: &str) {
     let applied = async {
         while !matches!(store.write(put(name, "1")).await, Ok(Outcome::Applied(_))) {
             kvstore_testkit::pause().await
         }
     };
-    timeout(DEADLINE, applied).await.expect("writes come back");
+    timeout(DEADLINE, applied).await.expect("writes resume");
 }
 
 #[test]
@@ -103,16 +105,17 @@ fn store_survives_database_crash_without_data_loss_or_restart() {
             }
             let server = Arc::clone(&postgres);
             let done = move || if round == 1 { server.stop() } else { server.kill() };
-            tokio::task::spawn_blocking(done).await.expect("a task").expect("an end");
+            tokio::task::spawn_blocking(done).await.expect("a task").expect("the database stops");
             for writer in writers {
                 acknowledged.extend(writer.await.expect("a writer"));
             }
             assert!(
                 store.probe().await.is_err_and(|error| error.is_retryable()),
-                "the probe of a database that is away"
+                "probing an unavailable database returns a retryable error"
             );
             assert_eq!(store.status().state, StoreState::Unreachable);
-            let rejected = store.write(put("refused", "x")).await.expect_err("a refusal");
+            let rejected =
+                store.write(put("refused", "x")).await.expect_err("the write is rejected");
             assert_eq!(
                 rejected.rejection_reason(),
                 Some(Reason::DatabaseUnavailable),
@@ -122,16 +125,16 @@ fn store_survives_database_crash_without_data_loss_or_restart() {
             tokio::task::spawn_blocking(move || server.restart())
                 .await
                 .expect("a task")
-                .expect("a start");
+                .expect("the database restarts");
             wait_until_writable(&*store, &format!("back-{round}")).await;
             assert_eq!(store.status().state, StoreState::Ready);
         }
         for (name, result) in acknowledged {
             let found = value(&*store, &name).await.expect("a read").is_some();
             match result {
-                Ok(()) => assert!(found, "{name} was acknowledged and is lost"),
+                Ok(()) => assert!(found, "{name} was acknowledged but was lost"),
                 Err(error) if error.is_not_applied() => {
-                    assert!(!found, "{name} is there and got {error}")
+                    assert!(!found, "{name} exists although its write failed with {error}")
                 }
                 Err(_) => {}
             }
@@ -140,22 +143,25 @@ fn store_survives_database_crash_without_data_loss_or_restart() {
     });
 }
 
-/// What a proxy does: nothing, or it cuts off the next commit of this kind, which the database still gets or does not.
+/// The proxy's modes. `FORWARD` passes everything through. The next four close the connection at
+/// the next commit or marked statement, either before it reaches the database (`_LOST`) or after
+/// (`_SENT`).
 pub(crate) const FORWARD: u8 = 0;
 const COMMIT_LOST: u8 = 1;
 const COMMIT_SENT: u8 = 2;
 const STATEMENT_LOST: u8 = 3;
 const STATEMENT_SENT: u8 = 4;
-/// Nothing is cut: the next BEGIN reaches the database misspelt.
+/// Keeps the connection open but corrupts the next BEGIN, so that the database rejects it.
 const BEGIN_CORRUPTED: u8 = 5;
-/// Nothing is cut: what goes to the database waits, from the next piece with the mark on.
+/// Keeps the connection open but holds back data for the database, starting with the next chunk
+/// that contains `MARKER`.
 pub(crate) const HOLD: u8 = 6;
-/// It waits, until this is `FORWARD` again.
+/// The proxy is holding back data until the mode is set to `FORWARD` again.
 pub(crate) const HELD: u8 = 7;
-/// A value that tells the proxy which statement is its own commit.
+/// A value by which the proxy recognizes the statement to intercept.
 pub(crate) const MARKER: &str = "cut-off-here";
 
-/// A proxy in front of the database; gives its port.
+/// Starts a proxy in front of the database and returns its port.
 pub(crate) async fn proxy(database: u16, mode: Arc<AtomicU8>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -180,7 +186,7 @@ async fn relay(
     loop {
         tokio::select! {
             read = client.read(&mut request_buffer) => {
-                let bytes = request_buffer.get_mut(..read?).expect("no more than was asked for");
+                let bytes = request_buffer.get_mut(..read?).expect("the read fits in the buffer");
                 if bytes.is_empty() {
                     return Ok(());
                 }
@@ -214,7 +220,7 @@ async fn relay(
                 }
             }
             read = server.read(&mut response_buffer) => {
-                let bytes = response_buffer.get(..read?).expect("no more than was asked for");
+                let bytes = response_buffer.get(..read?).expect("the read fits in the buffer");
                 if bytes.is_empty() {
                     return Ok(());
                 }
@@ -233,14 +239,15 @@ fn commit_with_lost_response_has_unknown_outcome() {
         let port = proxy(postgres.port(), Arc::clone(&mode)).await;
         let proxied = open(&url.replace(&postgres.port().to_string(), &port.to_string())).await;
         let direct = open(&url).await;
-        proxied.write(put("before", "1")).await.expect("an answer");
+        proxied.write(put("before", "1")).await.expect("the write succeeds");
         for (name, cut_mode) in [
             ("lost", COMMIT_LOST),
             ("sent", COMMIT_SENT),
             ("lost-statement", STATEMENT_LOST),
             ("sent-statement", STATEMENT_SENT),
         ] {
-            // With an idempotency key it takes a transaction; without, one statement.
+            // A write with an idempotency key uses a transaction. Without one, it is a single
+            // statement.
             let idempotency_key = (cut_mode == COMMIT_LOST || cut_mode == COMMIT_SENT)
                 .then(|| IdempotencyKey::new(name).expect("a key"));
             let mutation =
@@ -250,16 +257,16 @@ fn commit_with_lost_response_has_unknown_outcome() {
                 idempotency_key,
             ));
             mode.store(cut_mode, Ordering::SeqCst);
-            let error = proxied.write(batch).await.expect_err("no answer came");
+            let error = proxied.write(batch).await.expect_err("the response was lost");
             assert!(
                 matches!(error, StoreError::Unknown(_)),
-                "{name} got {error}, though its commit may have been applied"
+                "{name} failed with {error}, although its commit may have been applied"
             );
-            assert_eq!(mode.load(Ordering::SeqCst), FORWARD, "the proxy has cut");
+            assert_eq!(mode.load(Ordering::SeqCst), FORWARD, "the proxy closed the connection");
         }
-        // The next ones go over new connections.
+        // Subsequent writes use new connections.
         for number in 0..20 {
-            proxied.write(put(&format!("after-{number}"), "1")).await.expect("an answer");
+            proxied.write(put(&format!("after-{number}"), "1")).await.expect("the write succeeds");
         }
         for name in ["sent", "sent-statement"] {
             let appears = async {
@@ -267,15 +274,22 @@ fn commit_with_lost_response_has_unknown_outcome() {
                     kvstore_testkit::pause().await;
                 }
             };
-            timeout(DEADLINE, appears).await.expect("what was sent is applied");
+            timeout(DEADLINE, appears)
+                .await
+                .expect("the write that reached the database is applied");
         }
         for name in ["lost", "lost-statement"] {
-            assert_eq!(value(&*direct, name).await.expect("a read"), None, "what was not sent");
+            assert_eq!(
+                value(&*direct, name).await.expect("a read"),
+                None,
+                "a write that did not reach the database must not be applied"
+            );
         }
     });
 }
 
-/// What is sent behind a BEGIN commits by itself where the BEGIN fails: it was reported as not applied.
+/// If BEGIN fails, the statements pipelined after it are committed automatically, so the write must
+/// not be reported as not applied.
 #[test]
 fn write_has_unknown_outcome_if_only_begin_fails() {
     run(async {
@@ -286,28 +300,29 @@ fn write_has_unknown_outcome_if_only_begin_fails() {
         let store = open(&url.replace(&postgres.port().to_string(), &port.to_string())).await;
         let mutation = Mutation::Put { value: "1".into(), ttl: None };
         let item = Item { key: key("spoilt"), mutation, condition: None };
-        // With an idempotency key it takes a transaction.
+        // A write with an idempotency key uses a transaction.
         let batch =
             Arc::new(WriteBatch::one(item, Some(IdempotencyKey::new("once").expect("a key"))));
         mode.store(BEGIN_CORRUPTED, Ordering::SeqCst);
         let error =
             store.write(Arc::clone(&batch)).await.expect_err("the transaction did not begin");
-        assert_eq!(mode.load(Ordering::SeqCst), FORWARD, "the proxy has spoilt a BEGIN");
+        assert_eq!(mode.load(Ordering::SeqCst), FORWARD, "the proxy corrupted a BEGIN");
         assert_eq!(
             value(&*store, "spoilt").await.expect("a read").as_deref(),
             Some("1"),
-            "what was sent behind it is applied"
+            "the statement after the failed BEGIN is applied"
         );
-        assert!(matches!(error, StoreError::Unknown(_)), "a write that is applied got {error}");
-        let retried = store.write(batch).await.expect("an answer");
+        assert!(matches!(error, StoreError::Unknown(_)), "an applied write failed with {error}");
+        let retried = store.write(batch).await.expect("the write succeeds");
         assert!(
             matches!(retried, Outcome::Applied(ref applied) if applied.replayed),
-            "the repeat got {retried:?}"
+            "the retry returned {retried:?}"
         );
     });
 }
 
-/// A restore set the sequence to the greatest revision that it knew, also where a writer had drawn a greater one meanwhile.
+/// A restore advances the sequence to the highest revision that it knows. It must not move the
+/// sequence back if a concurrent writer has already allocated a higher revision.
 #[test]
 fn restore_does_not_move_the_sequence_back() {
     run(async {
@@ -317,21 +332,24 @@ fn restore_does_not_move_the_sequence_back() {
         let name = url.rsplit('/').next().expect("a name");
         let allocated = postgres
             .sql(name, "SELECT max(nextval('kv_revision')) FROM generate_series(1, 10)")
-            .expect("an answer");
+            .expect("the query succeeds");
         let reach = |revision: &str| {
             include_str!("../../src/database/sql/reach_revision.sql").replace("$1", revision)
         };
         assert_eq!(
-            postgres.sql(name, &reach("5")).expect("an answer"),
+            postgres.sql(name, &reach("5")).expect("the query succeeds"),
             "",
-            "what was drawn stays drawn"
+            "the sequence does not move back"
         );
         assert_eq!(
-            postgres.sql(name, "SELECT last_value FROM kv_revision").expect("an answer"),
+            postgres.sql(name, "SELECT last_value FROM kv_revision").expect("the query succeeds"),
             allocated
         );
-        assert_eq!(postgres.sql(name, &reach("70")).expect("an answer"), "70");
-        assert_eq!(postgres.sql(name, "SELECT nextval('kv_revision')").expect("an answer"), "71");
+        assert_eq!(postgres.sql(name, &reach("70")).expect("the query succeeds"), "70");
+        assert_eq!(
+            postgres.sql(name, "SELECT nextval('kv_revision')").expect("the query succeeds"),
+            "71"
+        );
     });
 }
 
@@ -350,19 +368,21 @@ fn concurrent_startups_run_each_migration_once() {
             .collect();
         for (number, node) in nodes.into_iter().enumerate() {
             let node = node.await.expect("a node");
-            node.write(put(&number.to_string(), "1")).await.expect("an answer");
+            node.write(put(&number.to_string(), "1")).await.expect("the write succeeds");
         }
         let name = url.rsplit('/').next().expect("a name");
-        let each_once = "SELECT count(*) = max(version) AND count(*) = count(DISTINCT version) FROM refinery_schema_history";
+        let each_once = "SELECT count(*) = max(version) AND count(*) = count(DISTINCT version) \
+            FROM refinery_schema_history";
         assert_eq!(
-            postgres.sql(name, each_once).expect("an answer"),
+            postgres.sql(name, each_once).expect("the query succeeds"),
             "t",
             "each migration ran once"
         );
     });
 }
 
-/// A node with old connections to one primary and new ones to the other served both, and called itself ready.
+/// A node must not keep serving from old connections to one primary once its new connections reach
+/// another primary.
 #[test]
 fn unfenced_old_primary_is_abandoned_once_new_primary_responds() {
     run(async {
@@ -378,21 +398,21 @@ fn unfenced_old_primary_is_abandoned_once_new_primary_responds() {
         let second = tokio::task::spawn_blocking(move || original.copy())
             .await
             .expect("a task")
-            .expect("the other");
-        let tcp_proxy = Proxy::start(first.port()).expect("a link");
+            .expect("a copy of the cluster");
+        let tcp_proxy = Proxy::start(first.port()).expect("a proxy");
         let store =
             open(&url.replace(&first.port().to_string(), &tcp_proxy.port().to_string())).await;
-        store.write(put("where", "first")).await.expect("an answer");
+        store.write(put("where", "first")).await.expect("the write succeeds");
         tcp_proxy.route_new_connections_to(second.port());
-        // Questions that are asked at once need new connections.
+        // Concurrent probes force the store to open new connections.
         let results = futures_util::future::join_all((0..8).map(|_| store.probe())).await;
         assert!(results.iter().all(Result::is_ok), "{results:?}");
-        assert!(tcp_proxy.accepted() > 1, "no connection was made");
+        assert!(tcp_proxy.accepted() > 1, "no new connection was opened");
         for _ in 0..20 {
             assert_eq!(
-                value(&*store, "where").await.expect("an answer"),
+                value(&*store, "where").await.expect("the read succeeds"),
                 None,
-                "the first primary answered"
+                "the read was served by the old primary"
             );
         }
     });

@@ -1,4 +1,5 @@
-//! Writes that come too late: nobody waits for them any more, or their node stood still. They must not take effect then.
+//! Tests that late writes do not take effect. A write is late if its caller has stopped waiting or
+//! its node has stalled.
 
 use std::{
     sync::{
@@ -32,24 +33,26 @@ async fn open_with_short_timeouts(url: &str) -> Arc<dyn Store> {
     open_postgres(config).await.expect("a store")
 }
 
-/// Another session of the database.
+/// Opens a separate database session.
 async fn session(url: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await.expect("a session");
     tokio::spawn(connection);
     client
 }
 
-/// Waits until the database's clock says that so much time has passed.
+/// Waits until `time` has elapsed on the database's clock.
 async fn wait_on_database_clock(session: &Client, time: Duration) {
     let clock = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint";
-    let now = async || session.query_one(clock, &[]).await.expect("an answer").get::<_, i64>(0);
+    let now =
+        async || session.query_one(clock, &[]).await.expect("the query succeeds").get::<_, i64>(0);
     let end = now().await + i64::try_from(time.as_micros()).expect("a short time");
     while now().await < end {
         kvstore_testkit::pause().await;
     }
 }
 
-/// 33 of 63 writes that had been answered "unknown" were applied up to ten minutes later, when a lock on their rows ended.
+/// A write that timed out while waiting for a row lock must not be applied when the lock is
+/// released.
 #[test]
 fn timed_out_writes_are_not_applied_when_rows_are_unlocked() {
     run(async {
@@ -57,7 +60,7 @@ fn timed_out_writes_are_not_applied_when_rows_are_unlocked() {
         let (store, other) = (open_with_short_timeouts(&url).await, open(&url).await);
         let names: Vec<String> = (0..8).map(|number| format!("held-{number}")).collect();
         for name in &names {
-            store.write(put(name, "old")).await.expect("an answer");
+            store.write(put(name, "old")).await.expect("the write succeeds");
         }
         let mut holder = session(&url).await;
         let held = holder.transaction().await.expect("a transaction");
@@ -71,26 +74,26 @@ fn timed_out_writes_are_not_applied_when_rows_are_unlocked() {
             .map(|(batch, store)| tokio::spawn(async move { store.write(batch).await }))
             .collect();
         for write in writes {
-            let error = write.await.expect("a task").expect_err("its row is held");
+            let error = write.await.expect("a task").expect_err("the row is locked");
             assert!(
                 matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),
-                "a write that was not applied got {error}"
+                "a write that was not applied failed with {error}"
             );
         }
-        held.commit().await.expect("the end of the lock");
-        // What was still under way would have gone before this.
-        store.write(put("after", "1")).await.expect("an answer");
+        held.commit().await.expect("the lock is released");
+        // Any write that was still in flight would complete before this one.
+        store.write(put("after", "1")).await.expect("the write succeeds");
         for name in &names {
             assert_eq!(
                 value(&*other, name).await.expect("a read").as_deref(),
                 Some("old"),
-                "{name} was given up"
+                "the timed-out write to {name} was applied"
             );
         }
     });
 }
 
-/// The bodies of writes that had been given up stayed in the queue for as long as the database stood still.
+/// The bodies of canceled writes must not stay in the queue while the database is stalled.
 #[test]
 fn canceled_write_frees_its_body_while_other_writes_are_blocked() {
     run(async {
@@ -98,34 +101,40 @@ fn canceled_write_frees_its_body_while_other_writes_are_blocked() {
         let store = open(&url).await;
         let names = ["held-1", "held-2"];
         for name in names {
-            store.write(put(name, "old")).await.expect("an answer");
+            store.write(put(name, "old")).await.expect("the write succeeds");
         }
         let (mut holder, watcher) = (session(&url).await, session(&url).await);
         let held = holder.transaction().await.expect("a transaction");
         held.execute("SELECT key FROM kv WHERE key LIKE 'held-%' FOR UPDATE", &[])
             .await
             .expect("the rows");
-        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
+            AND wait_event_type = 'Lock'";
         let mut others = Vec::new();
-        // As many groups as may be under way.
+        // Start the maximum number of concurrent commit groups.
         for (number, name) in (1_i64..).zip(names) {
             let store = Arc::clone(&store);
             others.push(tokio::spawn(async move { store.write(put(name, "new")).await }));
             let is_in_flight = async {
-                while watcher.query_one(waiting, &[]).await.expect("an answer").get::<_, i64>(0)
+                while watcher
+                    .query_one(waiting, &[])
+                    .await
+                    .expect("the query succeeds")
+                    .get::<_, i64>(0)
                     < number
                 {
                     kvstore_testkit::pause().await;
                 }
             };
-            timeout(DEADLINE, is_in_flight).await.expect("it waits for its row");
+            timeout(DEADLINE, is_in_flight).await.expect("the write waits for its row lock");
         }
         let batch = put("given-up", "1");
         let body = Arc::downgrade(&batch);
         let mut write = store.write(batch);
         tokio::select! {
             biased;
-            written = &mut write => panic!("no group can go now: {written:?}"),
+            written = &mut write => panic!("no further commit group should be able to start: \
+                {written:?}"),
             () = std::future::ready(()) => {}
         }
         drop(write);
@@ -135,15 +144,19 @@ fn canceled_write_frees_its_body_while_other_writes_are_blocked() {
             }
         };
         timeout(DEADLINE, is_freed).await.expect("the body is freed");
-        assert!(others.iter().all(|other| !other.is_finished()), "the others are still under way");
-        held.rollback().await.expect("the end of the lock");
+        assert!(
+            others.iter().all(|other| !other.is_finished()),
+            "the other writes are still in flight"
+        );
+        held.rollback().await.expect("the lock is released");
         for other in others {
-            other.await.expect("a task").expect("an answer");
+            other.await.expect("a task").expect("the write succeeds");
         }
     });
 }
 
-/// A node that stood still between its snapshot and its statement wrote what others had stopped to count with.
+/// If a node stalls between taking its snapshot and sending its statement, the statement must not
+/// write anything, because other nodes no longer expect it.
 #[test]
 fn late_statement_writes_nothing() {
     run(async {
@@ -166,33 +179,39 @@ fn late_statement_writes_nothing() {
                 kvstore_testkit::pause().await;
             }
         };
-        timeout(DEADLINE, is_held).await.expect("the statement is held on its way");
+        timeout(DEADLINE, is_held).await.expect("the proxy holds the statement");
         wait_on_database_clock(&direct, SHORT_TIMEOUT * 2).await;
         mode.store(FORWARD, Ordering::SeqCst);
-        let error = write.await.expect("a task").expect_err("it came too late");
+        let error = write.await.expect("a task").expect_err("the statement arrived too late");
         assert!(
             matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),
-            "a write that was not applied got {error}"
+            "a write that was not applied failed with {error}"
         );
         assert_eq!(value(&*other, "late").await.expect("a read"), None);
-        store.write(put("late", "in time")).await.expect("an answer");
+        store.write(put("late", "in time")).await.expect("the write succeeds");
         assert_eq!(value(&*other, "late").await.expect("a read").as_deref(), Some("in time"));
     });
 }
 
-/// Each conflict closed its connection, and made another with all its statements.
+/// A lock conflict must not close the connection, because a new connection has to prepare all
+/// statements again.
 #[test]
 fn lock_conflict_keeps_the_connection_open() {
     run(async {
         let (_postgres, url) = database().await;
         let store = open_with_short_timeouts(&url).await;
-        store.write(put("held", "1")).await.expect("an answer");
+        store.write(put("held", "1")).await.expect("the write succeeds");
         let mut holder = session(&url).await;
         let pids_query = "SELECT string_agg(pid::text, ' ' ORDER BY pid) FROM pg_stat_activity \
-                    WHERE datname = current_database() AND query NOT LIKE '%pg_stat_activity%' AND query NOT LIKE '%FOR UPDATE%'";
+            WHERE datname = current_database() AND query NOT LIKE '%pg_stat_activity%' AND query \
+            NOT LIKE '%FOR UPDATE%'";
         let watcher = session(&url).await;
         let pids = async || {
-            watcher.query_one(pids_query, &[]).await.expect("an answer").get::<_, Option<String>>(0)
+            watcher
+                .query_one(pids_query, &[])
+                .await
+                .expect("the query succeeds")
+                .get::<_, Option<String>>(0)
         };
         let before = pids().await;
         assert!(before.is_some(), "the store has a connection");
@@ -200,8 +219,8 @@ fn lock_conflict_keeps_the_connection_open() {
         held.execute("SELECT key FROM kv WHERE key = 'held' FOR UPDATE", &[])
             .await
             .expect("the row");
-        store.write(put("held", "2")).await.expect_err("its row is held");
-        held.rollback().await.expect("the end of the lock");
+        store.write(put("held", "2")).await.expect_err("the row is locked");
+        held.rollback().await.expect("the lock is released");
         let store_write = store.write(put("held", "3")).await;
         assert!(store_write.is_ok(), "{store_write:?}");
         assert_eq!(value(&*store, "held").await.expect("a read").as_deref(), Some("3"));
@@ -209,12 +228,13 @@ fn lock_conflict_keeps_the_connection_open() {
         let before = before.expect("a connection");
         assert!(
             before.split(' ').all(|pid| after.split(' ').any(|other| other == pid)),
-            "{before} became {after}"
+            "the backend PIDs changed from {before} to {after}"
         );
     });
 }
 
-/// A role that may only read started as ready, and had every write told to come again later.
+/// A read-only role must fail at startup. Otherwise the node would report itself as ready and
+/// reject every write as retryable.
 #[test]
 fn role_without_permissions_is_rejected_at_startup() {
     run(async {
@@ -223,7 +243,8 @@ fn role_without_permissions_is_rejected_at_startup() {
         let owner = session(&url).await;
         let role = format!("reader_{}", url.rsplit('/').next().expect("a name").replace('-', "_"));
         let grants = format!(
-            "CREATE ROLE {role} LOGIN; GRANT SELECT ON ALL TABLES IN SCHEMA public TO {role}; GRANT SELECT ON kv_revision TO {role}"
+            "CREATE ROLE {role} LOGIN; GRANT SELECT ON ALL TABLES IN SCHEMA public TO {role}; \
+             GRANT SELECT ON kv_revision TO {role}"
         );
         owner.batch_execute(&grants).await.expect("a role");
         let as_reader = url.replacen("postgres@", &format!("{role}@"), 1);
@@ -232,7 +253,7 @@ fn role_without_permissions_is_rejected_at_startup() {
         owner
             .batch_execute(&format!("DROP OWNED BY {role}; DROP ROLE {role}"))
             .await
-            .expect("the role goes");
+            .expect("the role is dropped");
         let Some(OpenError::Database(reason)) = error else { panic!("{error:?}") };
         assert!(
             reason.contains(&role) && reason.contains("INSERT on kv") && reason.contains("GRANT"),

@@ -1,4 +1,5 @@
-//! A database that takes fewer connections than a node would use, that only reads, or that several hosts are named for.
+//! Tests databases with restrictions or unusual settings: a low connection limit, read-only mode,
+//! multiple hosts, and non-default encodings and isolation levels.
 
 use std::{
     sync::{
@@ -17,7 +18,8 @@ use tokio::{net::TcpListener, time::timeout};
 
 use crate::postgres_failures::{DEADLINE, cluster, key, open, put, run, value};
 
-/// Waits until a store is in a state, by the look at the database that a balancer's question makes.
+/// Waits until the store reaches `state`, probing the database as a load balancer's health check
+/// would.
 async fn wait_for_state(store: &dyn kvstore_storage::Store, state: StoreState, limit: Duration) {
     let waited = timeout(limit, async {
         while store.probe().await.is_err() || store.status().state != state {
@@ -26,12 +28,13 @@ async fn wait_for_state(store: &dyn kvstore_storage::Store, state: StoreState, l
     });
     assert!(
         waited.await.is_ok(),
-        "it is {:?}, and not {state:?}, after {limit:?}",
+        "the state is {:?} instead of {state:?} after {limit:?}",
         store.status().state
     );
 }
 
-/// One refused connection took a node out for ten minutes, though those that it had served all requests.
+/// A rejected connection must not make a node unavailable while its open connections can still
+/// serve requests.
 #[test]
 fn burst_beyond_connection_limit_waits_for_open_connections() {
     run(async {
@@ -41,8 +44,8 @@ fn burst_beyond_connection_limit_waits_for_open_connections() {
         open(&url).await.shutdown().await.expect("tables");
         let role = format!("few_{name}");
         let grants = format!(
-            "CREATE ROLE {role} LOGIN CONNECTION LIMIT 4; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}; \
-             GRANT ALL ON ALL SEQUENCES IN SCHEMA public TO {role}"
+            "CREATE ROLE {role} LOGIN CONNECTION LIMIT 4; GRANT ALL ON ALL TABLES IN SCHEMA \
+             public TO {role}; GRANT ALL ON ALL SEQUENCES IN SCHEMA public TO {role}"
         );
         postgres.sql(name, &grants).expect("a role");
         let limited = url.replace("postgres@", &format!("{role}@"));
@@ -60,7 +63,7 @@ fn burst_beyond_connection_limit_waits_for_open_connections() {
                 }
             });
             for result in join_all(burst).await {
-                result.expect("a node that has a connection serves");
+                result.expect("a node with an open connection serves requests");
                 requests += 1;
             }
         }
@@ -83,10 +86,10 @@ fn read_only_primary_serves_reads_and_rejects_writes() {
         let postgres = started.await.expect("a task").expect("a cluster");
         let url = postgres.database().expect("a database");
         let store = open(&url).await;
-        store.write(put("k", "v")).await.expect("an answer");
+        store.write(put("k", "v")).await.expect("the write succeeds");
         let mutation = Mutation::Put {
             value: "short".into(),
-            ttl: Some(Ttl::from_seconds(1).expect("a time to live")),
+            ttl: Some(Ttl::from_seconds(1).expect("a valid TTL")),
         };
         store
             .write(Arc::new(WriteBatch::one(
@@ -94,7 +97,7 @@ fn read_only_primary_serves_reads_and_rejects_writes() {
                 None,
             )))
             .await
-            .expect("an answer");
+            .expect("the write succeeds");
         let set = |value: &str| {
             postgres
                 .sql(
@@ -102,12 +105,13 @@ fn read_only_primary_serves_reads_and_rejects_writes() {
                     &format!("ALTER SYSTEM SET default_transaction_read_only = {value}"),
                 )
                 .expect("a setting");
-            postgres.sql("postgres", "SELECT pg_reload_conf()").expect("an answer");
-            // The reload is asynchronous: the postmaster sends SIGHUP to its backends before a new connection sees the value.
+            postgres.sql("postgres", "SELECT pg_reload_conf()").expect("the query succeeds");
+            // The reload is asynchronous. The postmaster sends SIGHUP to its backends before a new
+            // connection sees the value.
             let is_set = || {
                 Ok(postgres.sql("postgres", "SHOW default_transaction_read_only")?.trim() == value)
             };
-            wait_until("the reload", DEADLINE, is_set).expect("the setting is in force");
+            wait_until("the reload", DEADLINE, is_set).expect("the setting takes effect");
         };
         set("on");
         wait_for_state(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
@@ -120,23 +124,25 @@ fn read_only_primary_serves_reads_and_rejects_writes() {
         for store in [store, open(&url).await] {
             assert_eq!(value(&*store, "k").await.expect("a read").as_deref(), Some("v"));
             let expired = timeout(DEADLINE, async {
-                while value(&*store, "brief").await.expect("a read of what expires").is_some() {
+                while value(&*store, "brief").await.expect("a read of the expiring entry").is_some()
+                {
                     kvstore_testkit::pause().await;
                 }
             });
-            expired.await.expect("it expires");
-            let error = store.write(put("k", "w")).await.expect_err("a refusal");
+            expired.await.expect("the entry expires");
+            let error = store.write(put("k", "w")).await.expect_err("the write is rejected");
             assert_eq!(error.rejection_reason(), Some(Reason::DatabaseReadOnly), "{error}");
             wait_for_state(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
             set("off");
             wait_for_state(&*store, StoreState::Ready, Duration::from_secs(10)).await;
-            store.write(put("k", "v")).await.expect("writes are taken again");
+            store.write(put("k", "v")).await.expect("writes are accepted again");
             set("on");
         }
     });
 }
 
-/// A server that takes connections and says nothing, and how many it took.
+/// Starts a server that accepts connections but never responds. Returns its port and a counter of
+/// accepted connections.
 async fn start_unresponsive_server() -> (u16, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let (port, accepted_count) =
@@ -164,15 +170,19 @@ fn unresponsive_host_falls_back_to_the_next_host() {
             postgres.port()
         );
         let store = open(&hosts).await;
-        store.write(put("k", "v")).await.expect("an answer");
+        store.write(put("k", "v")).await.expect("the write succeeds");
         assert_eq!(
             accepted_count.load(Ordering::SeqCst),
             1,
-            "the host that answered is asked first from then on"
+            "the host that responded is tried first from then on"
         );
         let results = join_all((0..8).map(|_| store.probe())).await;
         assert!(results.iter().all(Result::is_ok), "{results:?}");
-        assert_eq!(accepted_count.load(Ordering::SeqCst), 1, "new connections begin with it too");
+        assert_eq!(
+            accepted_count.load(Ordering::SeqCst),
+            1,
+            "new connections also try that host first"
+        );
     });
 }
 
@@ -201,7 +211,8 @@ fn wrong_encoding_is_rejected_and_session_defaults_are_overridden() {
                 .expect("a setting");
         }
         let store = open(&url).await;
-        // As many as meet each other: reads of serializable transactions fail now and then.
+        // Run enough concurrent requests to cause conflicts, which would make some reads fail under
+        // serializable isolation.
         let mixed = (0..400).map(|number| {
             let store = &store;
             async move {
@@ -214,7 +225,7 @@ fn wrong_encoding_is_rejected_and_session_defaults_are_overridden() {
             }
         });
         for result in join_all(mixed).await {
-            result.expect("an answer");
+            result.expect("the request succeeds");
         }
     });
 }

@@ -1,4 +1,4 @@
-//! Changes of the tables beside others who use them, and locks on the whole table.
+//! Tests schema migrations and whole-table locks while other sessions use the tables.
 
 use std::sync::Arc;
 
@@ -18,26 +18,26 @@ async fn session(url: &str) -> Client {
 }
 
 async fn count(session: &Client, sql: &str) -> i64 {
-    session.query_one(sql, &[]).await.expect("an answer").get(0)
+    session.query_one(sql, &[]).await.expect("the query succeeds").get(0)
 }
 
-/// Asks until there is one.
+/// Polls a counting query until it returns a nonzero result.
 async fn wait_until_nonzero(what: &str, session: &Client, sql: &str) {
     let waited = timeout(DEADLINE, async {
         while count(session, sql).await == 0 {
             kvstore_testkit::pause().await;
         }
     });
-    assert!(waited.await.is_ok(), "{what}: not within {DEADLINE:?}");
+    assert!(waited.await.is_ok(), "timed out after {DEADLINE:?} waiting until {what}");
 }
 
-/// The tables as the version before the last migration left them.
-const REVERT_LAST_MIGRATION: &str =
-    "ALTER TABLE kv DROP COLUMN media_type; DELETE FROM refinery_schema_history WHERE version = 3";
-const KVSTORE_SESSIONS: &str =
-    "FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'kvstore'";
+/// Reverts the schema to its state before the last migration.
+const REVERT_LAST_MIGRATION: &str = "ALTER TABLE kv DROP COLUMN media_type; DELETE FROM \
+    refinery_schema_history WHERE version = 3";
+const KVSTORE_SESSIONS: &str = "FROM pg_stat_activity WHERE datname = current_database() AND \
+    application_name = 'kvstore'";
 
-/// All reads stood still until the dump was done, and each attempt to connect left a session behind.
+/// A migration that waits for a dump must not block reads, and its retries must not leak sessions.
 #[test]
 fn reads_continue_while_a_migration_waits_for_a_dump() {
     run(async {
@@ -45,36 +45,37 @@ fn reads_continue_while_a_migration_waits_for_a_dump() {
         let url = postgres.database().expect("a database");
         open(&url).await.shutdown().await.expect("tables");
         let (dump, reader) = (session(&url).await, session(&url).await);
-        reader.batch_execute(REVERT_LAST_MIGRATION).await.expect("the tables of before");
+        reader.batch_execute(REVERT_LAST_MIGRATION).await.expect("the previous schema");
         dump.batch_execute("BEGIN; SELECT count(*) FROM kv").await.expect("a dump");
         let mut config = PostgresConfig::from_url(&url).expect("a URL");
         (config.connections, config.reclaim_every) = (4, None);
         let opening = tokio::spawn(open_postgres(config));
         let waits = format!(
-            "SELECT count(*) {KVSTORE_SESSIONS} AND wait_event_type = 'Lock' AND query LIKE '%ADD COLUMN%'"
+            "SELECT count(*) {KVSTORE_SESSIONS} AND wait_event_type = 'Lock' AND query LIKE '%ADD \
+             COLUMN%'"
         );
-        // As long as the sessions of other nodes wait for a table.
-        reader.batch_execute("SET lock_timeout = 1000").await.expect("a limit");
+        // Use the same lock timeout as the sessions of other nodes.
+        reader.batch_execute("SET lock_timeout = 1000").await.expect("a lock timeout");
         for round in 0..2 {
-            wait_until_nonzero("the change waits for the dump", &reader, &waits).await;
+            wait_until_nonzero("the migration waits for the dump", &reader, &waits).await;
             assert!(
                 reader.query_one("SELECT count(*) FROM kv", &[]).await.is_ok(),
-                "a read beside a change that waits, round {round}"
+                "a read failed while the migration was waiting, in round {round}"
             );
         }
         let store = opening.await.expect("a task").expect("a store that waits for its database");
-        let error = store.write(put("k", "1")).await.expect_err("the tables are not changed yet");
+        let error = store.write(put("k", "1")).await.expect_err("the migration has not run yet");
         assert!(error.to_string().contains("pg_dump"), "{error}");
-        dump.batch_execute("COMMIT").await.expect("the end of the dump");
-        store.write(put("k", "1")).await.expect("a write, once the dump is done");
+        dump.batch_execute("COMMIT").await.expect("the dump finishes");
+        store.write(put("k", "1")).await.expect("a write succeeds after the dump");
         assert!(
             count(&reader, &format!("SELECT count(*) {KVSTORE_SESSIONS}")).await <= 4,
-            "sessions were left behind"
+            "sessions were leaked"
         );
     });
 }
 
-/// PostgreSQL does not notice that a client is gone while it waits for a lock.
+/// PostgreSQL does not notice a client disconnect while the session waits for a lock.
 #[test]
 fn canceled_connection_attempt_does_not_leak_a_session() {
     run(async {
@@ -83,7 +84,7 @@ fn canceled_connection_attempt_does_not_leak_a_session() {
         open(&url).await.shutdown().await.expect("tables");
         let (holder, watcher) = (session(&url).await, session(&url).await);
         wait_until_nonzero(
-            "the first node is gone",
+            "the first node has disconnected",
             &watcher,
             &format!("SELECT (count(*) = 0)::int::bigint {KVSTORE_SESSIONS}"),
         )
@@ -91,14 +92,14 @@ fn canceled_connection_attempt_does_not_leak_a_session() {
         holder.batch_execute("BEGIN; LOCK TABLE refinery_schema_history").await.expect("a lock");
         let opening = tokio::spawn(open_postgres(PostgresConfig::from_url(&url).expect("a URL")));
         wait_until_nonzero(
-            "a node waits",
+            "a node waits for the lock",
             &watcher,
             &format!("SELECT count(*) {KVSTORE_SESSIONS} AND wait_event_type = 'Lock'"),
         )
         .await;
         opening.abort();
         wait_until_nonzero(
-            "its session is gone",
+            "the node's session has closed",
             &watcher,
             &format!("SELECT (count(*) = 0)::int::bigint {KVSTORE_SESSIONS}"),
         )
@@ -106,7 +107,8 @@ fn canceled_connection_attempt_does_not_leak_a_session() {
     });
 }
 
-/// Where sessions change with each transaction, a lock of the session stayed at the pooler, and the next migration waited for ever.
+/// In transaction pooling mode, a session-level lock would stay with the pooler's session and block
+/// the next migration forever.
 #[test]
 fn migration_through_a_pooler_does_not_leak_a_lock() {
     run(async {
@@ -116,7 +118,8 @@ fn migration_through_a_pooler_does_not_leak_a_lock() {
             .await
             .expect("a task")
             .expect("a pooler");
-        // Sessions take turns: with one of these numbers the last transaction of a migration does not meet the session of the first.
+        // The pooler uses its sessions in rotation. With one of these session counts, the first and
+        // last transactions of a migration run in different sessions.
         for sessions in [4, 5] {
             let direct = postgres.database().expect("a database");
             let url = pooler.url(direct.rsplit('/').next().expect("a name"));
@@ -126,21 +129,21 @@ fn migration_through_a_pooler_does_not_leak_a_lock() {
                     client.batch_execute(statement).await.expect("a transaction");
                 }
             }
-            // The setting for a pooler in transaction mode is missing.
+            // Deliberately omit the setting for a pooler in transaction mode.
             let migrated = migrate_postgres(PostgresConfig::from_url(&url).expect("a URL")).await;
-            assert!(migrated.expect("the tables") > 0);
-            let locks = "SELECT count(*) FROM pg_locks JOIN pg_database ON pg_database.oid = database \
-                WHERE locktype = 'advisory' AND datname = current_database()";
+            assert!(migrated.expect("the migration succeeds") > 0);
+            let locks = "SELECT count(*) FROM pg_locks JOIN pg_database ON pg_database.oid = \
+                database WHERE locktype = 'advisory' AND datname = current_database()";
             assert_eq!(
                 count(&session(&direct).await, locks).await,
                 0,
-                "locks left behind at one of {sessions} sessions"
+                "a lock was leaked in one of {sessions} sessions"
             );
         }
     });
 }
 
-/// The restore gave up in the moment in which PostgreSQL would have interrupted the autovacuum for it, each time anew.
+/// A restore must wait for its lock long enough for PostgreSQL to cancel a conflicting autovacuum.
 #[test]
 fn restore_interrupts_an_autovacuum() {
     run(async {
@@ -155,14 +158,15 @@ fn restore_interrupts_an_autovacuum() {
         let url = postgres.database().expect("a database");
         let store = open(&url).await;
         let watcher = session(&url).await;
-        // A page of the table takes a tenth of a second, as in a large table under load all of them take long.
-        let slow = "ALTER TABLE kv SET (autovacuum_vacuum_threshold = 1, autovacuum_vacuum_scale_factor = 0, \
-            autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1); \
-            INSERT INTO kv SELECT 'old-' || n, repeat('x', 1000)::bytea, 1000, 1, n, 0, 1, 1 FROM generate_series(1, 5000) AS n; \
-            SELECT setval('kv_revision', 5000); UPDATE kv SET version = 2";
-        watcher.batch_execute(slow).await.expect("a table with much to clean up");
+        // Slow the vacuum to a tenth of a second per page, to imitate a large table under load.
+        let slow = "ALTER TABLE kv SET (autovacuum_vacuum_threshold = 1, \
+            autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_cost_delay = 100, \
+            autovacuum_vacuum_cost_limit = 1); INSERT INTO kv SELECT 'old-' || n, repeat('x', \
+            1000)::bytea, 1000, 1, n, 0, 1, 1 FROM generate_series(1, 5000) AS n; SELECT \
+            setval('kv_revision', 5000); UPDATE kv SET version = 2";
+        watcher.batch_execute(slow).await.expect("a table with many dead rows");
         wait_until_nonzero(
-            "an autovacuum",
+            "an autovacuum is running",
             &watcher,
             "SELECT count(*) FROM pg_stat_progress_vacuum WHERE relid = 'kv'::regclass",
         )

@@ -1,4 +1,4 @@
-//! Query plans on a table without statistics.
+//! Tests query plans on a table without statistics.
 
 use std::sync::Arc;
 
@@ -10,25 +10,26 @@ use crate::postgres_failures::{DEADLINE, cluster, key, open, run};
 const ENTRIES: usize = 10_000;
 const PAGE_SIZE: usize = 1_000;
 
-/// It read and sorted all entries for each page, until the first ANALYZE after an import.
+/// After an import and before the first ANALYZE, the planner must not read and sort the whole table
+/// for each page.
 #[test]
 fn page_of_unanalyzed_table_reads_only_its_own_rows() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
         let name = url.rsplit('/').next().expect("a name").to_owned();
-        let sql = |text: &str| postgres.sql(&name, text).expect("an answer");
-        // What a session has read is counted once it has ended.
+        let sql = |text: &str| postgres.sql(&name, text).expect("the query succeeds");
+        // A session's reads appear in the statistics only after the session has closed.
         let wait_until_idle = async || {
             let waited = timeout(DEADLINE, async {
-                while sql(
-                    "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()",
-                ) != "1"
+                while sql("SELECT count(*) FROM pg_stat_activity WHERE datname = \
+                    current_database()")
+                    != "1"
                 {
                     kvstore_testkit::pause().await;
                 }
             });
-            waited.await.expect("the store's sessions end");
+            waited.await.expect("the store's sessions close");
         };
         let store = open(&url).await;
         sql("ALTER TABLE kv SET (autovacuum_enabled = off)");
@@ -39,7 +40,7 @@ fn page_of_unanalyzed_table_reads_only_its_own_rows() {
         };
         let batch = WriteBatch::new((0..ENTRIES).map(item).collect(), None).expect("a batch");
         assert!(matches!(store.write(Arc::new(batch)).await, Ok(Outcome::Applied(_))));
-        store.shutdown().await.expect("an end");
+        store.shutdown().await.expect("a clean shutdown");
         drop(store);
         wait_until_idle().await;
         let read_so_far = || {
@@ -73,13 +74,13 @@ fn page_of_unanalyzed_table_reads_only_its_own_rows() {
         ];
         assert_eq!(read, [PAGE_SIZE, PAGE_SIZE, PAGE_SIZE, 100]);
         let needed: usize = read.iter().sum();
-        store.shutdown().await.expect("an end");
+        store.shutdown().await.expect("a clean shutdown");
         drop(store);
         wait_until_idle().await;
         let read = read_so_far() - before;
         assert!(
             (needed..needed + 100).contains(&read),
-            "{read} rows of {ENTRIES} were read for pages of {needed}"
+            "{read} of {ENTRIES} rows were read for pages with {needed} entries"
         );
     });
 }

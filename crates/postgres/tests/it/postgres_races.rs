@@ -1,5 +1,5 @@
-//! Races with other sessions of the database, which the tests decide: a row that is always changed in time, one that is held, and one that
-//! changes between two statements of a page.
+//! Tests deterministic races with other database sessions: a row that another session always
+//! changes first, a locked row, and a row that changes between the two statements that read a page.
 
 use std::sync::{
     Arc,
@@ -24,7 +24,8 @@ use crate::{
     },
 };
 
-/// A database of its own on the shared cluster: its URL and its name.
+/// Creates a dedicated database in the shared cluster. Returns the cluster, the database's URL and
+/// its name.
 async fn database() -> (Arc<Postgres>, String, String) {
     let postgres = cluster().await;
     let url = postgres.database().expect("a database");
@@ -32,27 +33,30 @@ async fn database() -> (Arc<Postgres>, String, String) {
     (postgres, url, name)
 }
 
-/// Until a session of this database waits for a row that another one holds.
+/// Waits until a session in this database is blocked on a row lock.
 async fn wait_for_blocked_session(postgres: &Postgres, database: &str) {
-    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND \
+        wait_event_type = 'Lock'";
     let waits = async {
-        while postgres.sql(database, waiting).expect("an answer") == "0" {
+        while postgres.sql(database, waiting).expect("the query succeeds") == "0" {
             kvstore_testkit::pause().await;
         }
     };
     timeout(DEADLINE, waits).await.expect("a session waits for a row");
 }
 
-/// Another session changes each row that is about to be written, right before, unless somebody holds it.
+/// Returns SQL that installs a trigger through which another session updates each row just before
+/// it is written, unless the row is locked.
 fn race_trigger_sql(postgres: &Postgres, database: &str) -> String {
     let connection_string =
         format!("host=127.0.0.1 port={} user=postgres dbname={database}", postgres.port());
     format!(
-        "CREATE EXTENSION dblink; CREATE SEQUENCE won; CREATE SEQUENCE kept_out; \
-         CREATE FUNCTION race() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
-         IF dblink_exec('{connection_string}', format('SET lock_timeout = 20; UPDATE kv SET revision = nextval(''kv_revision'') WHERE key = %L', NEW.key), \
-         false) = 'ERROR' THEN PERFORM nextval('kept_out'); ELSE PERFORM nextval('won'); END IF; RETURN NEW; END $$; \
-         CREATE TRIGGER race BEFORE INSERT ON kv FOR EACH ROW EXECUTE FUNCTION race()"
+        "CREATE EXTENSION dblink; CREATE SEQUENCE won; CREATE SEQUENCE kept_out; CREATE FUNCTION \
+         race() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF \
+         dblink_exec('{connection_string}', format('SET lock_timeout = 20; UPDATE kv SET revision \
+         = nextval(''kv_revision'') WHERE key = %L', NEW.key), false) = 'ERROR' THEN PERFORM \
+         nextval('kept_out'); ELSE PERFORM nextval('won'); END IF; RETURN NEW; END $$; CREATE \
+         TRIGGER race BEFORE INSERT ON kv FOR EACH ROW EXECUTE FUNCTION race()"
     )
 }
 
@@ -61,16 +65,17 @@ fn write_that_keeps_losing_races_locks_its_row() {
     run(async {
         let (postgres, url, name) = database().await;
         let store = open(&url).await;
-        store.write(put("hot", "1")).await.expect("an answer");
-        postgres.sql(&name, &race_trigger_sql(&postgres, &name)).expect("a racer");
+        store.write(put("hot", "1")).await.expect("the write succeeds");
+        postgres.sql(&name, &race_trigger_sql(&postgres, &name)).expect("the trigger is installed");
         let outcome = store.write(put("hot", "2")).await;
         assert!(matches!(outcome, Ok(Outcome::Applied(_))), "{outcome:?}");
         assert_eq!(value(&*store, "hot").await.expect("a read").as_deref(), Some("2"));
-        let races = "SELECT (SELECT last_value FROM won) || ' ' || (SELECT last_value || ' ' || is_called FROM kept_out)";
+        let races = "SELECT (SELECT last_value FROM won) || ' ' || (SELECT last_value || ' ' || \
+            is_called FROM kept_out)";
         assert_eq!(
-            postgres.sql(&name, races).expect("an answer"),
+            postgres.sql(&name, races).expect("the query succeeds"),
             "3 1 true",
-            "races that the other session won, and did not"
+            "the numbers of races that the other session won and lost"
         );
     });
 }
@@ -90,40 +95,43 @@ fn read_of_locked_row_through_pooler_respects_lock_timeout() {
             mutation: Mutation::Put { value: "1".into(), ttl },
             condition: None,
         };
-        store.write(Arc::new(WriteBatch::one(item, None))).await.expect("an answer");
+        store.write(Arc::new(WriteBatch::one(item, None))).await.expect("the write succeeds");
         clock.set(START.plus_seconds(2));
         let (holder, connection) = tokio_postgres::connect(&url, NoTls).await.expect("a session");
         tokio::spawn(connection);
         holder
             .batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due' FOR UPDATE")
             .await
-            .expect("a held row");
-        // Whoever just cancels it after the longest wait says that the database did not answer.
-        let error = value(&*store, "due").await.expect_err("the row is held");
+            .expect("the row is locked");
+        // Simply canceling the query after the timeout would report an unresponsive database
+        // instead of a lock conflict.
+        let error = value(&*store, "due").await.expect_err("the row is locked");
         assert!(
             matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),
-            "a read of a held row got {error}"
+            "a read of a locked row failed with {error}"
         );
         let error = store
             .read_range(&RangeQuery::of(KeyRange::all()), Consistency::Linearizable)
             .await
-            .expect_err("the row is held");
+            .expect_err("the row is locked");
         assert!(
             matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),
-            "a page with a held row got {error}"
+            "a page with a locked row failed with {error}"
         );
-        holder.batch_execute("ROLLBACK").await.expect("an end");
+        holder.batch_execute("ROLLBACK").await.expect("the transaction finishes");
         assert_eq!(value(&*store, "due").await.expect("a read"), None);
     });
 }
 
-/// A sweeper locks what is due in all shards, and so does a page that asks whether anybody holds it still. Who met it halfway got 503.
+/// A sweeper locks expired rows in all shards, and so does a page read that checks whether those
+/// rows are still being written. If the two deadlock, the read must be retried instead of failing
+/// with 503.
 #[test]
 fn distributed_page_is_retried_after_deadlock_with_sweeper() {
     run(async {
         let (postgres, url, name) = database().await;
         drop(open(&url).await);
-        postgres.sql(&name, LOOK_DISTRIBUTED).expect("what tells of a distributed table");
+        postgres.sql(&name, LOOK_DISTRIBUTED).expect("the table is marked as distributed");
         let clock = Arc::new(ManualClock::at(START));
         let mut config = PostgresConfig::from_url(&url).expect("a URL");
         config.reclaim_every = None;
@@ -139,14 +147,14 @@ fn distributed_page_is_retried_after_deadlock_with_sweeper() {
         store
             .write(Arc::new(WriteBatch::new((0..20).map(item).collect(), None).expect("a batch")))
             .await
-            .expect("an answer");
+            .expect("the write succeeds");
         clock.set(START.plus_seconds(2));
         let (sweeper, connection) = tokio_postgres::connect(&url, NoTls).await.expect("a session");
         tokio::spawn(connection);
         sweeper
             .batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due-19' FOR UPDATE")
             .await
-            .expect("a held row");
+            .expect("the row is locked");
         let reading = tokio::spawn({
             let store = Arc::clone(&store);
             async move {
@@ -154,26 +162,27 @@ fn distributed_page_is_retried_after_deadlock_with_sweeper() {
             }
         });
         wait_for_blocked_session(&postgres, &name).await;
-        // One of both is told of a deadlock.
+        // One of the two sessions gets a deadlock error.
         let _ = sweeper.batch_execute("SELECT 1 FROM kv ORDER BY key FOR UPDATE").await;
-        sweeper.batch_execute("ROLLBACK").await.expect("an end");
+        sweeper.batch_execute("ROLLBACK").await.expect("the transaction finishes");
         let page = reading.await.expect("a task").expect("a page").value;
         assert!(page.entries.is_empty() && page.next.is_none(), "{page:?}");
     });
 }
 
-/// The values of such a page are read by a statement of its own, and without a common snapshot a row may be another one by then.
+/// Large values are read by a separate statement. Without a common snapshot, a row may have changed
+/// by then.
 #[test]
 fn distributed_page_rereads_changed_entries() {
     run(async {
         let (postgres, url, name) = database().await;
         let direct = open(&url).await;
-        // So large that they do not come with their headers.
+        // The values are too large to be returned together with their headers.
         let large = |letter: &str| letter.repeat(100_000);
         for name in ["first", MARKER, "gone", "last"] {
-            direct.write(put(name, &large("a"))).await.expect("an answer");
+            direct.write(put(name, &large("a"))).await.expect("the write succeeds");
         }
-        postgres.sql(&name, LOOK_DISTRIBUTED).expect("what tells of a distributed table");
+        postgres.sql(&name, LOOK_DISTRIBUTED).expect("the table is marked as distributed");
         let mode = Arc::new(AtomicU8::new(FORWARD));
         let port = proxy(postgres.port(), Arc::clone(&mode)).await;
         let proxied = open(&url.replace(&postgres.port().to_string(), &port.to_string())).await;
@@ -192,13 +201,13 @@ fn distributed_page_rereads_changed_entries() {
                 kvstore_testkit::pause().await;
             }
         };
-        timeout(DEADLINE, is_held).await.expect("the values are asked for");
-        direct.write(put(MARKER, &large("b"))).await.expect("an answer");
+        timeout(DEADLINE, is_held).await.expect("the proxy holds the query for the values");
+        direct.write(put(MARKER, &large("b"))).await.expect("the write succeeds");
         let delete = Item { key: key("gone"), mutation: Mutation::Delete, condition: None };
-        direct.write(Arc::new(WriteBatch::one(delete, None))).await.expect("an answer");
+        direct.write(Arc::new(WriteBatch::one(delete, None))).await.expect("the write succeeds");
         mode.store(FORWARD, Ordering::SeqCst);
         let page = scanning.await.expect("a task").expect("a page").value;
-        // A page that was held for longer than a scan may take ends early and says where to go on.
+        // If the page was delayed beyond the scan's time limit, it ends early and returns a cursor.
         let (mut entries, mut next) = (page.entries, page.next);
         while let Some(after) = next {
             let rest = RangeQuery { after: Some(after), ..RangeQuery::of(KeyRange::all()) };
@@ -222,11 +231,12 @@ fn distributed_page_rereads_changed_entries() {
             .read(&key(MARKER), Projection::Full, Consistency::Linearizable)
             .await
             .expect("a read");
-        assert_eq!(entries.first(), reread.as_ref(), "the entry that changed is whole");
+        assert_eq!(entries.first(), reread.as_ref(), "the changed entry is internally consistent");
     });
 }
 
-/// Where entries that have just expired are written all the time, reading the whole page again may never end.
+/// If recently expired entries are rewritten continuously, retrying the whole page might never
+/// finish.
 #[test]
 fn page_ends_before_concurrently_rewritten_expired_key() {
     run(async {
@@ -247,7 +257,7 @@ fn page_ends_before_concurrently_rewritten_expired_key() {
         store
             .write(Arc::new(WriteBatch::new(items, None).expect("a batch")))
             .await
-            .expect("an answer");
+            .expect("the write succeeds");
         clock.set(START.plus_seconds(2));
         let (writer, connection) = tokio_postgres::connect(&url, NoTls).await.expect("a session");
         tokio::spawn(connection);
@@ -259,7 +269,7 @@ fn page_ends_before_concurrently_rewritten_expired_key() {
             let write = format!(
                 "BEGIN; UPDATE kv SET revision = nextval('kv_revision') WHERE key = '{changed}'"
             );
-            writer.batch_execute(&write).await.expect("a held row");
+            writer.batch_execute(&write).await.expect("the row is locked");
             let reading = tokio::spawn({
                 let store = Arc::clone(&store);
                 async move {
@@ -272,7 +282,7 @@ fn page_ends_before_concurrently_rewritten_expired_key() {
                 }
             });
             wait_for_blocked_session(&postgres, &name).await;
-            writer.batch_execute("COMMIT").await.expect("an end");
+            writer.batch_execute("COMMIT").await.expect("the transaction finishes");
             let page = reading.await.expect("a task").expect("a page").value;
             assert_eq!(
                 page.entries.iter().map(|entry| entry.key.as_str()).collect::<Vec<_>>(),
@@ -284,7 +294,8 @@ fn page_ends_before_concurrently_rewritten_expired_key() {
     });
 }
 
-/// A writer may hold its row for as long as it waits for a standby. What lies far before it can be read.
+/// A writer may keep its row locked for as long as it waits for a standby. Keys well before that
+/// row must remain readable.
 #[test]
 fn page_ends_before_expired_keys_that_include_a_locked_row() {
     run(async {
@@ -304,16 +315,16 @@ fn page_ends_before_expired_keys_that_include_a_locked_row() {
                     WriteBatch::new((0..1_000).map(item).collect(), None).expect("a batch"),
                 ))
                 .await
-                .expect("an answer");
+                .expect("the write succeeds");
         }
-        store.write(put("zone", "1")).await.expect("an answer");
+        store.write(put("zone", "1")).await.expect("the write succeeds");
         clock.set(START.plus_seconds(2));
         let (holder, connection) = tokio_postgres::connect(&url, NoTls).await.expect("a session");
         tokio::spawn(connection);
         holder
             .batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due-2500' FOR UPDATE")
             .await
-            .expect("a held row");
+            .expect("the row is locked");
         let page = |reverse| {
             let scan = RangeQuery { reverse, ..RangeQuery::of(KeyRange::all()) };
             let store = Arc::clone(&store);
@@ -324,9 +335,11 @@ fn page_ends_before_expired_keys_that_include_a_locked_row() {
         assert_eq!(
             before.next.as_ref().map(|key| key.as_str()),
             Some("due-1999"),
-            "the last that was confirmed"
+            "the page ends at the last key that was confirmed as expired"
         );
-        let error = page(true).await.expect_err("it is among the first that must be confirmed");
+        let error = page(true)
+            .await
+            .expect_err("the locked row is in the first group that must be confirmed as expired");
         assert!(
             matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),
             "{error}"

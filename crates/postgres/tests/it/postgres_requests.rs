@@ -1,4 +1,4 @@
-//! How many idempotency records PostgreSQL keeps.
+//! Tests the limit on the idempotency records that PostgreSQL keeps.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,8 +28,9 @@ async fn is_replayed(store: &dyn Store, number: usize) -> bool {
         condition: None,
     };
     let key = IdempotencyKey::new(&format!("request-{number:04}")).expect("an idempotency key");
-    let outcome = store.write(Arc::new(WriteBatch::one(item, Some(key)))).await.expect("an answer");
-    assert!(matches!(outcome, Outcome::Applied(_)), "write {number} got {outcome:?}");
+    let outcome =
+        store.write(Arc::new(WriteBatch::one(item, Some(key)))).await.expect("the write succeeds");
+    assert!(matches!(outcome, Outcome::Applied(_)), "write {number} returned {outcome:?}");
     matches!(outcome, Outcome::Applied(applied) if applied.replayed)
 }
 
@@ -50,22 +51,26 @@ async fn oldest_idempotency_records_are_evicted_over_budget() {
 
     let store = open(&url, None, u64::MAX >> 1).await;
     for number in 0..RECORDS {
-        assert!(!is_replayed(&*store, number).await, "write {number} is the first of its key");
+        assert!(
+            !is_replayed(&*store, number).await,
+            "write {number} is the first with its idempotency key"
+        );
     }
-    assert_eq!(count(), RECORDS, "nothing was forgotten without a sweep");
-    store.shutdown().await.expect("an end");
+    assert_eq!(count(), RECORDS, "no record is deleted without a sweep");
+    store.shutdown().await.expect("a clean shutdown");
 
-    // Room for a few of them. A record takes some bytes more than its key twice.
+    // This budget fits only a few records. Each one uses slightly more than twice the size of its
+    // key.
     let store = open(&url, Some(Duration::from_millis(10)), 1_000).await;
     let evicted = async {
         while count() == RECORDS {
             kvstore_testkit::pause().await;
         }
     };
-    tokio::time::timeout(DEADLINE, evicted).await.expect("records are forgotten");
+    tokio::time::timeout(DEADLINE, evicted).await.expect("records are deleted");
     let left = count();
-    assert!((1..RECORDS / 2).contains(&left), "{left} records are left of {RECORDS}");
-    assert!(is_replayed(&*store, RECORDS - 1).await, "the newest is kept");
-    assert!(!is_replayed(&*store, 0).await, "the oldest went");
-    store.shutdown().await.expect("an end");
+    assert!((1..RECORDS / 2).contains(&left), "{left} of {RECORDS} records remain");
+    assert!(is_replayed(&*store, RECORDS - 1).await, "the newest record is kept");
+    assert!(!is_replayed(&*store, 0).await, "the oldest record was deleted");
+    store.shutdown().await.expect("a clean shutdown");
 }

@@ -1,4 +1,5 @@
-//! Revisions where the sequence that they come from lags behind the entries, or behind what clients were told.
+//! Tests revisions when their sequence lags behind the stored entries, or behind revisions that
+//! clients have already received.
 
 use std::{collections::HashSet, process::Command, sync::Arc};
 
@@ -17,13 +18,13 @@ fn database_name(url: &str) -> &str {
     url.rsplit('/').next().expect("a name")
 }
 
-/// Writes a key and gives the revision; 0 where it was not applied.
+/// Writes a key and returns its revision, or 0 if the write was not applied.
 async fn write(store: &dyn Store, name: &str) -> u64 {
-    let outcome = store.write(put(name, "value")).await.expect("an answer");
+    let outcome = store.write(put(name, "value")).await.expect("the write succeeds");
     if let Outcome::Applied(applied) = outcome { applied.revision.0 } else { 0 }
 }
 
-/// Each write of a key that was there got 503.
+/// A lagging sequence must not cause writes to existing keys to fail with 503.
 #[test]
 fn lagging_sequence_neither_rejects_writes_nor_reuses_revisions() {
     run(async {
@@ -38,7 +39,8 @@ fn lagging_sequence_neither_rejects_writes_nor_reuses_revisions() {
         for name in &keys {
             write(&*nodes[0], name).await;
         }
-        // As logical replication leaves it: entries of different ages, and a sequence that nobody used.
+        // Imitate the result of logical replication, which copies entries with various revisions
+        // but leaves the sequence unused.
         let lag = "UPDATE kv SET revision = revision * 1000000; ALTER SEQUENCE kv_revision RESTART";
         postgres.sql(database_name(&url), lag).expect("a lagging sequence");
         let writes =
@@ -48,22 +50,22 @@ fn lagging_sequence_neither_rejects_writes_nor_reuses_revisions() {
         assert_eq!(
             revisions.iter().collect::<HashSet<_>>().len(),
             revisions.len(),
-            "a revision was given twice: {revisions:?}"
+            "a revision was assigned twice: {revisions:?}"
         );
     });
 }
 
-/// Keys that were deleted before the copy would have got revisions that they had had.
+/// Keys that were deleted before the copy must not get revisions that they already had.
 #[test]
 fn revisions_increase_after_copying_only_the_entries_table() {
     run(async {
         let postgres = cluster().await;
         let url = postgres.database().expect("a database");
         let before = write(&*open(&url).await, "k").await;
-        // As `pg_dump -t kv` leaves it, or COPY into new tables.
+        // Imitate the result of `pg_dump -t kv`, or of a COPY into new tables.
         postgres
             .sql(database_name(&url), "DELETE FROM kv_meta; ALTER SEQUENCE kv_revision RESTART")
-            .expect("the entries alone");
+            .expect("only the entries remain");
         let after = write(&*open(&url).await, "another").await;
         assert!(after > before, "{after} after {before}");
     });
@@ -81,7 +83,7 @@ fn new_database_starts_at_revision_1_and_more_nodes_skip_none() {
 }
 
 fn assert_succeeds(command: &mut Command) {
-    let output = command.output().expect("it runs");
+    let output = command.output().expect("the command starts");
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -95,7 +97,8 @@ fn restore(postgres: &Postgres, dump: &std::path::Path, database: &str) {
     );
 }
 
-/// The next write got the ETag of one that was lost, and `If-Match` with the old one overwrote it.
+/// If a write reused the ETag of a lost write, an `If-Match` request with the old ETag could
+/// overwrite it.
 #[test]
 fn revisions_are_not_reused_after_a_restore() {
     run(async {
@@ -117,7 +120,8 @@ fn revisions_are_not_reused_after_a_restore() {
         restore(&postgres, dump.path(), database_name(&other));
         let elsewhere = write(&*open(&other).await, "k").await;
         assert!(elsewhere > lost, "{elsewhere} in another database, after {lost}");
-        // The node runs on meanwhile: what it knows of the tables is of those before.
+        // The node keeps running during the restore, so its cached knowledge describes the old
+        // tables.
         restore(&postgres, dump.path(), database_name(&url));
         let in_place = async {
             loop {
@@ -127,12 +131,13 @@ fn revisions_are_not_reused_after_a_restore() {
                 kvstore_testkit::pause().await;
             }
         };
-        let in_place = timeout(DEADLINE, in_place).await.expect("writes come back");
+        let in_place = timeout(DEADLINE, in_place).await.expect("writes resume");
         assert!(in_place > lost, "{in_place} in the same database, after {lost}");
     });
 }
 
-/// A snapshot of a disk, and a standby that had not got the last writes, look like this.
+/// Imitates a server that starts from a disk snapshot, or a standby that is missing the last
+/// writes.
 #[test]
 fn revisions_are_not_reused_after_failover_to_a_lagging_server() {
     run(async {
@@ -147,7 +152,7 @@ fn revisions_are_not_reused_after_failover_to_a_lagging_server() {
         let copy = spawn_blocking(move || original.copy().expect("a copy")).await.expect("a task");
         let lost = write(&*open(&url).await, "k").await;
         let after = write(&*open(&copy.url(database_name(&url))).await, "k").await;
-        // The original was restarted too, so it had left out revisions itself.
+        // The original server was also restarted, so it skipped revisions too.
         assert!(lost > 1_000_000 && after > lost, "{after} after {lost}");
     });
 }

@@ -1,4 +1,5 @@
-//! TLS to PostgreSQL with certificates as its manual makes them, and with channel binding.
+//! Tests TLS connections to PostgreSQL, including channel binding and certificates created as the
+//! PostgreSQL manual describes.
 
 use std::{fs, process::Command};
 
@@ -18,7 +19,7 @@ async fn cluster(certificate: ServerCertificate, settings: &[(&str, &str)]) -> P
         .expect("a cluster")
 }
 
-/// Connects and makes the tables.
+/// Connects and runs the migrations.
 async fn migrate(url: &str) -> Result<usize, String> {
     let config = PostgresConfig::from_url(url).map_err(|error| error.to_string())?;
     migrate_postgres(config).await.map_err(|error| error.to_string())
@@ -29,9 +30,10 @@ fn openssl(arguments: &[&str]) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// The recipe of PostgreSQL's manual, which gives a certificate of X.509 version 1.
+/// Creates a certificate with the commands from the PostgreSQL manual, which produce an X.509
+/// version 1 certificate.
 fn version_1_certificate() -> ServerCertificate {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name).display().to_string();
     let (request, key, certificate) = (path("server.csr"), path("server.key"), path("server.crt"));
     openssl(&[
@@ -65,7 +67,7 @@ fn version_1_certificate() -> ServerCertificate {
 #[test]
 fn url_requiring_channel_binding_connects() {
     run(async {
-        let ca = TestCa::new().expect("an authority");
+        let ca = TestCa::new().expect("a test CA");
         let postgres = cluster(ca.issue(&["localhost"]).expect("a certificate"), &[]).await;
         postgres
             .sql("postgres", "CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'secret'")
@@ -76,25 +78,27 @@ fn url_requiring_channel_binding_connects() {
         migrate(&url("sslmode=require&channel_binding=require")).await.expect("a connection");
         let error = migrate(&url("sslmode=disable&channel_binding=require"))
             .await
-            .expect_err("there is nothing to bind to");
+            .expect_err("channel binding requires TLS");
         assert!(error.contains("channel binding"), "{error}");
     });
 }
 
-/// Without an `sslmode` such a server was spoken to in plain text, and no word told of it.
+/// Without an explicit `sslmode`, a version 1 certificate must not cause a silent fallback to plain
+/// text.
 #[test]
 fn non_verifying_modes_accept_a_version_1_certificate() {
     run(async {
         let issued = version_1_certificate();
         for newest in ["TLSv1.2", "TLSv1.3"] {
             let postgres = cluster(issued.clone(), &[("ssl_max_protocol_version", newest)]).await;
-            // Plain text has no rule, so what connects has TLS.
-            let rules = "local all all trust\nhostssl all guarded 127.0.0.1/32 scram-sha-256\nhostssl all all 127.0.0.1/32 trust\n";
+            // No rule allows plain text, so every successful connection uses TLS.
+            let rules = "local all all trust\nhostssl all guarded 127.0.0.1/32 scram-sha-256\n\
+             hostssl all all 127.0.0.1/32 trust\n";
             fs::write(postgres.socket_dir().join("data/pg_hba.conf"), rules).expect("the rules");
             postgres
                 .sql("postgres", "CREATE ROLE guarded SUPERUSER LOGIN PASSWORD 'secret'")
                 .expect("a role");
-            postgres.sql("postgres", "SELECT pg_reload_conf()").expect("an answer");
+            postgres.sql("postgres", "SELECT pg_reload_conf()").expect("the query succeeds");
             let url = |query: &str| {
                 format!("postgres://postgres@localhost:{}/postgres?{query}", postgres.port())
             };
@@ -108,13 +112,13 @@ fn non_verifying_modes_accept_a_version_1_certificate() {
             }
             let bound = url("sslmode=require&channel_binding=require")
                 .replace("postgres@", "guarded:secret@");
-            migrate(&bound).await.expect("its key is checked");
+            migrate(&bound).await.expect("channel binding works with this certificate");
             let file = tempfile::NamedTempFile::new().expect("a file");
             fs::write(file.path(), &issued.certificate).expect("a file");
             let refused =
                 migrate(&url(&format!("sslmode=verify-ca&sslrootcert={}", file.path().display())))
                     .await
-                    .expect_err("a refusal");
+                    .expect_err("the certificate is rejected");
             assert!(refused.contains("X.509 version 1"), "{refused}");
         }
     });
@@ -123,19 +127,20 @@ fn non_verifying_modes_accept_a_version_1_certificate() {
 #[test]
 fn certificate_without_subject_alt_names_gets_a_specific_error() {
     run(async {
-        let ca = TestCa::new().expect("an authority");
+        let ca = TestCa::new().expect("a test CA");
         let postgres = cluster(ca.issue(&[]).expect("a certificate"), &[]).await;
         let url = format!(
             "postgres://postgres@localhost:{}/postgres?sslrootcert={}",
             postgres.port(),
             ca.file().display()
         );
-        let error = migrate(&url).await.expect_err("a refusal");
+        let error = migrate(&url).await.expect_err("the certificate is rejected");
         assert!(error.contains("no subjectAltName"), "{error}");
     });
 }
 
-/// docs/operations/postgres.md gives the recipe. What `openssl req -x509` makes by itself is an authority's certificate.
+/// Uses the command from kvstore's manual. By default, `openssl req -x509` creates a CA
+/// certificate, which a server must not present.
 #[test]
 fn self_signed_certificate_is_accepted_unless_marked_as_ca() {
     run(async {
@@ -148,7 +153,7 @@ fn self_signed_certificate_is_accepted_unless_marked_as_ca() {
             (recipe.to_owned(), true),
             (recipe.replace(" -addext basicConstraints=critical,CA:FALSE", ""), false),
         ] {
-            let dir = tempfile::tempdir().expect("a folder");
+            let dir = tempfile::tempdir().expect("a directory");
             let path = |name: &str| dir.path().join(name).display().to_string();
             let (key, certificate) = (path("server.key"), path("server.crt"));
             let recipe = recipe
@@ -168,9 +173,9 @@ fn self_signed_certificate_is_accepted_unless_marked_as_ca() {
             );
             let connected = migrate(&url).await;
             if is_accepted {
-                connected.expect("the recipe's certificate is taken");
+                connected.expect("the certificate from the documented command is accepted");
             } else {
-                let error = connected.expect_err("a refusal");
+                let error = connected.expect_err("the certificate is rejected");
                 assert!(error.contains("CA:TRUE") && error.contains("CA:FALSE"), "{error}");
             }
         }

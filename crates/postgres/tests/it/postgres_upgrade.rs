@@ -1,4 +1,5 @@
-//! A node of an earlier version on the same database: it knows nothing of the columns that were added since.
+//! Tests sharing a database with a node of an earlier version, which does not know about newer
+//! columns.
 
 use std::sync::Arc;
 
@@ -11,11 +12,13 @@ use kvstore_types::{
 
 use crate::postgres_failures::{cluster, key, open, run};
 
-/// What a node writes that does not know of media types: their column stays as it was. The text ends with so many letters.
+/// Writes like a node that does not support media types, which leaves that column unchanged. The
+/// value ends with `padding` extra letters.
 fn write_as_older_node(postgres: &Postgres, database: &str, padding: usize) {
     let update = format!(
-        "UPDATE kv SET value = convert_to('no JSON' || repeat('x', {padding}), 'UTF8'), value_len = 7 + {padding}, version = version + 1, \
-         prior = revision, revision = nextval('kv_revision')"
+        "UPDATE kv SET value = convert_to('no JSON' || repeat('x', {padding}), 'UTF8'), value_len \
+         = 7 + {padding}, version = version + 1, prior = revision, revision = \
+         nextval('kv_revision')"
     );
     postgres.sql(database, &update).expect("an update");
 }
@@ -24,10 +27,10 @@ async fn put_json(store: &dyn Store, name: &str, text: &str) {
     let value = Value::from_stored(text.to_owned().into(), Some(MediaType::json()));
     let item =
         Item { key: key(name), mutation: Mutation::Put { value, ttl: None }, condition: None };
-    store.write(Arc::new(WriteBatch::one(item, None))).await.expect("an answer");
+    store.write(Arc::new(WriteBatch::one(item, None))).await.expect("the write succeeds");
 }
 
-/// An entry in each way in which it can be read.
+/// Reads an entry with every available read method.
 async fn read_with_every_method(
     store: &dyn Store,
     name: &str,
@@ -41,20 +44,18 @@ async fn read_with_every_method(
     let many = store
         .read_many(std::slice::from_ref(&key), consistency)
         .await
-        .expect("a read of many")
+        .expect("a multi-key read")
         .value;
     vec![
         ("a read", store.read(&key, Projection::Full, consistency).await.expect("a read")),
-        (
-            "a read of the header",
-            store.read(&key, Projection::Header, consistency).await.expect("a read"),
-        ),
-        ("a read of many", many.into_iter().next().flatten()),
+        ("a header read", store.read(&key, Projection::Header, consistency).await.expect("a read")),
+        ("a multi-key read", many.into_iter().next().flatten()),
         ("a page", page.entries.into_iter().find(|entry| entry.key == key)),
     ]
 }
 
-/// It was answered as it is where JSON belongs, and nobody could parse a page that held it.
+/// If plain text kept the JSON media type, it would be embedded in responses unescaped and make the
+/// whole page unparsable.
 #[test]
 fn text_written_over_json_by_an_older_node_is_not_json() {
     run(async {
@@ -62,7 +63,7 @@ fn text_written_over_json_by_an_older_node_is_not_json() {
         let url = postgres.database().expect("a database");
         let name = url.rsplit('/').next().expect("a name");
         let store = open(&url).await;
-        // Larger values are read after their headers.
+        // Larger values are read separately from their headers.
         for padding in [0, 100_000, 2_000_000] {
             put_json(&*store, "k", "{\"a\": 1}").await;
             write_as_older_node(&postgres, name, padding);
@@ -71,7 +72,7 @@ fn text_written_over_json_by_an_older_node_is_not_json() {
                 assert_eq!(
                     (entry.header.version, entry.media_type),
                     (2, None),
-                    "{method}, with {padding} letters"
+                    "{method}, with {padding} bytes of padding"
                 );
             }
             put_json(&*store, "k", &format!("\"{}\"", "x".repeat(padding))).await;
@@ -79,19 +80,19 @@ fn text_written_over_json_by_an_older_node_is_not_json() {
                 assert_eq!(
                     entry.expect(method).media_type,
                     Some(MediaType::json()),
-                    "{method}, with {padding} letters, written anew"
+                    "{method}, with {padding} bytes of padding, after rewriting"
                 );
             }
             postgres.sql(name, "DELETE FROM kv").expect("an empty table");
         }
-        // Versions that knew media types, but no marks.
+        // Imitate a version that supports media types but does not tag JSON values.
         put_json(&*store, "k", "[1]").await;
         postgres.sql(name, "UPDATE kv SET media_type = 'application/json'").expect("an update");
         for (method, entry) in read_with_every_method(&*store, "k").await {
             assert_eq!(
                 entry.expect(method).media_type,
                 Some(MediaType::json()),
-                "{method} of JSON without a mark"
+                "{method} of untagged JSON"
             );
         }
     });

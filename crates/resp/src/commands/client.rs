@@ -1,4 +1,4 @@
-//! A connection's own commands: HELLO, AUTH, SELECT, CLIENT, READONLY and READWRITE.
+//! Connection commands: `HELLO`, `AUTH`, `SELECT`, `CLIENT`, `READONLY` and `READWRITE`.
 
 use bytes::Bytes;
 use kvstore_service::{Permission, Unauthenticated};
@@ -18,7 +18,8 @@ use crate::{
 const WRONG_PASSWORD: CommandError =
     CommandError::text("WRONGPASS invalid username-password pair or user is disabled.");
 
-/// The password is a token, and the user is `default` or the token's name.
+/// Authenticates the connection. The password is a token, and the user must be `default` or the
+/// token's name.
 fn authenticate(
     context: &mut Context<'_>,
     user: &[u8],
@@ -31,7 +32,7 @@ fn authenticate(
     if user != b"default" && user != caller.name().as_bytes() {
         return Err(WRONG_PASSWORD);
     }
-    // A server without tokens takes any password, and keeps none.
+    // A server without tokens accepts any password and does not store it.
     context.settings().token =
         context.node.service.token_cache().has_root().then(|| password.into());
     context.settings().user = caller.name().into();
@@ -41,7 +42,8 @@ fn authenticate(
 pub(super) fn auth(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     match arguments {
         [_] if context.node.service.token_cache().caller(None).is_ok() => Err(CommandError::text(
-            "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
+            "ERR AUTH <password> called without any password configured for the default user. Are \
+             you sure your configuration is correct?",
         )),
         [password] => authenticate(context, b"default", password),
         [user, password] => authenticate(context, user, password),
@@ -73,9 +75,11 @@ pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRe
                 (name, options) = (Some(parse_label("Client names", new)?), rest)
             }
             _ => {
-                return Err(
-                    format!("ERR Syntax error in HELLO option '{}'", display_bytes(option)).into()
-                );
+                return Err(format!(
+                    "ERR Syntax error in HELLO option '{}'",
+                    display_bytes(option)
+                )
+                .into());
             }
         }
     }
@@ -85,8 +89,9 @@ pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRe
     match context.node.service.token_cache().caller(context.client.token.as_deref()) {
         Err(Unauthenticated::NoToken | Unauthenticated::Unknown) => {
             return Err(CommandError::text(
-                "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option \
-                 can be used to authenticate the client and select the RESP protocol version at the same time",
+                "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
+                 HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client \
+                 and select the RESP protocol version at the same time",
             ));
         }
         caller => caller?,
@@ -122,11 +127,11 @@ pub(super) fn readwrite(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult
     Ok(Reply::OK)
 }
 
-/// A text that can stand in a line of CLIENT LIST.
+/// Validates a string that will appear in the output of `CLIENT LIST`.
 fn parse_label(description: &str, text: &[u8]) -> Result<Box<str>, CommandError> {
     if text.len() > PATTERN_BYTES_MAX {
         return Err(
-            format!("ERR {description} cannot have more than {PATTERN_BYTES_MAX} bytes").into()
+            format!("ERR {description} cannot be longer than {PATTERN_BYTES_MAX} bytes").into()
         );
     }
     if !text.iter().all(u8::is_ascii_graphic) {
@@ -163,11 +168,13 @@ pub(super) fn client(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandR
             "lib-name" => client.library = parse_label("lib-name", value)?,
             "lib-ver" => client.library_version = parse_label("lib-ver", value)?,
             _ => {
-                return Err(format!("ERR Unrecognized option '{}'", display_bytes(attribute)).into());
+                return Err(
+                    format!("ERR Unrecognized option '{}'", display_bytes(attribute)).into()
+                );
             }
         },
         ("reply", [mode]) if keyword(mode) == "skip" => {
-            // Its own reply, and the next one.
+            // Skip the reply to this command and the reply to the next one.
             client.reply_mode = if client.reply_mode == ReplyMode::Off {
                 ReplyMode::Off
             } else {
@@ -178,14 +185,15 @@ pub(super) fn client(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandR
             client.reply_mode = if parse_on_off(mode)? { ReplyMode::On } else { ReplyMode::Off }
         }
         ("no-evict", [mode]) => client.no_evict = parse_on_off(mode)?,
-        // No entry is evicted, so none has a time of last use.
+        // Keys are never evicted, so there is no access time to update.
         ("no-touch", [mode]) => drop(parse_on_off(mode)?),
         _ => return other_subcommand("client", subcommand, arguments.len()),
     }
     Ok(Reply::OK)
 }
 
-/// The connections with the caller's token; for an administrator, all.
+/// Lists the connections that use the caller's token, or all connections if the caller is an
+/// administrator.
 fn list(context: &Context<'_>, filter: &[Bytes]) -> CommandResult {
     let subscribers = context.node.channels.subscriber_ids();
     let matches_filter: Box<dyn Fn(&Client) -> bool> =

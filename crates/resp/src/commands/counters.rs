@@ -1,4 +1,5 @@
-//! Counters: INCR and its family. A new one is a JSON number, as those that HTTP makes.
+//! `INCR` and related commands. A new counter is stored as a JSON number, like the counters created
+//! through the HTTP API.
 
 use bytes::Bytes;
 use kvstore_service::TransactionValue;
@@ -13,7 +14,7 @@ use crate::{
     reply::Reply,
 };
 
-/// What a command adds; `None` where it is no increment of a whole number.
+/// Returns the amount that a command adds, or `None` if the command is not an integer increment.
 pub(crate) fn increment_of(
     command: &str,
     arguments: &[Bytes],

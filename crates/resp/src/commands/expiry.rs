@@ -1,4 +1,5 @@
-//! Expiry: EXPIRE and its family, TTL, PERSIST, and the times that SET and GETEX take.
+//! `EXPIRE` and related commands, `TTL`, `PERSIST`, and the expiration options of `SET` and
+//! `GETEX`.
 
 use bytes::Bytes;
 use kvstore_types::{Key, Projection, Timestamp, Ttl};
@@ -9,7 +10,7 @@ use crate::{
     reply::Reply,
 };
 
-/// How a time is given.
+/// The unit of a time argument, and whether the time is absolute or relative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TimeUnit {
     millis: i64,
@@ -21,12 +22,12 @@ pub(super) const PX: TimeUnit = TimeUnit { millis: 1, is_absolute: false };
 pub(super) const EXAT: TimeUnit = TimeUnit { millis: 1_000, is_absolute: true };
 pub(super) const PXAT: TimeUnit = TimeUnit { millis: 1, is_absolute: true };
 
-/// A time that a command was given.
+/// An expiration time parsed from a command argument.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Expiration {
-    /// Milliseconds since the epoch.
+    /// Milliseconds since the Unix epoch.
     at_ms: i64,
-    /// `None` where it has passed.
+    /// `None` if the time is not in the future.
     pub(super) ttl: Option<Ttl>,
 }
 
@@ -36,14 +37,15 @@ impl Expiration {
             .checked_mul(unit.millis)
             .and_then(|millis| millis.checked_add(if unit.is_absolute { 0 } else { now_ms }));
         let at_ms = at_ms.ok_or_else(|| invalid_expire_time(command))?;
-        // A duration counts from the commit, by the clock of the node that orders writes.
+        // A relative TTL starts at the commit, according to the clock of the node that orders the
+        // writes.
         let duration = Ttl::from_millis(at_ms.abs_diff(now_ms)).ok().filter(|_| !unit.is_absolute);
         let ttl = duration
             .unwrap_or_else(|| Ttl::until(Timestamp::from_micros(at_ms.saturating_mul(1_000))));
         Ok(Self { at_ms, ttl: (at_ms > now_ms).then_some(ttl) })
     }
 
-    /// A time of SET or GETEX, which must be positive.
+    /// Parses a time argument of `SET` or `GETEX`, which must be positive.
     pub(super) fn positive(
         command: &str,
         unit: TimeUnit,
@@ -56,7 +58,7 @@ impl Expiration {
         }
     }
 
-    /// Has a key expire then.
+    /// Sets the key's expiration, or deletes the key if the time has passed.
     pub(super) fn apply(self, context: &mut Context<'_>, key: &Key) -> Result<(), CommandError> {
         Ok(if self.ttl.is_some() {
             context.view.set_ttl(key, self.ttl)
@@ -66,7 +68,8 @@ impl Expiration {
     }
 }
 
-/// The TTL that an `EXPIRE` or `PEXPIRE` without options sets. Returns `None` for any other command, and if the time is not in the future.
+/// Returns the TTL set by an `EXPIRE` or `PEXPIRE` without options. Returns `None` for any other
+/// command or if the time is not in the future.
 pub(crate) fn plain_ttl(command: &str, arguments: &[Bytes], now_ms: i64) -> Option<Ttl> {
     match (command, arguments) {
         ("expire", [_, time]) => Expiration::positive(command, EX, time, now_ms).ok()?.ttl,
@@ -132,7 +135,8 @@ pub(super) fn ttl(context: &mut Context<'_>, unit: TimeUnit, arguments: &[Bytes]
         return Ok(Reply::Integer(-2));
     };
     let Some(ttl) = content.ttl else { return Ok(Reply::Integer(-1)) };
-    // A node's clock may be ahead of its database's, and a negative number means "absent" or "never".
+    // Clamp to zero, because a node's clock may be ahead of its database's clock, and a negative
+    // reply means that the key is missing or never expires.
     let millis =
         (expires_ms(context, ttl) - if unit.is_absolute { 0 } else { context.now_ms() }).max(0);
     Ok(Reply::Integer((millis + unit.millis / 2) / unit.millis))

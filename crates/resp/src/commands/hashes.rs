@@ -1,4 +1,5 @@
-//! The hash commands. Each one either fails before it changes anything or succeeds, so they run without a savepoint.
+//! The hash commands. Each one either fails before it changes anything or succeeds, so they run
+//! without a savepoint.
 
 use std::borrow::Cow;
 
@@ -17,10 +18,12 @@ use crate::{
 /// The length of the longest sum that an increment can produce.
 const NUMBER_BYTES_MAX: usize = 330;
 
-/// Builds the replies of a command that reads a hash, and counts their memory.
+/// Builds the replies of a command that reads a hash, and charges their memory to the reply budget.
 struct HashReplyBuilder<'a, 'b> {
     context: &'a mut Context<'b>,
-    /// A large value holds a share of the memory budget for as long as a slice of it exists. A small one does not, so it is copied.
+    /// Whether replies may be slices of the stored value. A large value keeps its memory
+    /// reservation for as long as a slice of it exists. A small value has no reservation, so its
+    /// elements are copied.
     can_slice: bool,
 }
 
@@ -65,14 +68,14 @@ fn read(
     result
 }
 
-/// `added` are the names and values that the command may store.
+/// Modifies a hash. `added` contains the field names and values that the command may store.
 fn update(
     context: &mut Context<'_>,
     name: &[u8],
     added: &[Bytes],
     command: impl FnOnce(&mut Hash) -> CommandResult,
 ) -> CommandResult {
-    // A byte takes up to six in JSON, and each string needs quotes and a separator.
+    // A byte needs up to six bytes in JSON, and each string needs quotes and a separator.
     let growth_bytes =
         added.iter().map(|bytes| bytes.len() * 6 + 3).sum::<usize>() + NUMBER_BYTES_MAX;
     let (key, node) = (context.key(name)?, context.node);
@@ -189,7 +192,7 @@ pub(super) fn hincrbyfloat(context: &mut Context<'_>, arguments: &[Bytes]) -> Co
     })
 }
 
-/// All fields are on the first page, as those of Redis's small hashes are.
+/// Returns all fields in the first page, as Redis does for small hashes.
 pub(super) fn hscan(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, cursor], options) = split(arguments)?;
     scan::parse_cursor(cursor)?;

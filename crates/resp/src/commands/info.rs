@@ -14,17 +14,18 @@ use crate::{
     reply::Reply,
 };
 
-/// Frameworks refuse older versions, and send commands that are not here to newer ones.
+/// The Redis version reported to clients. Frameworks reject older versions, and they send
+/// unsupported commands to newer versions.
 pub(super) const REDIS_VERSION: &str = "7.2.4";
 /// The approximate size of an entry's header: its version, revision and timestamps.
 const ENTRY_HEADER_BYTES: u64 = 48;
 
-/// How `INFO` gets the figures of its Keyspace section.
+/// Determines how `INFO` obtains the numbers in its Keyspace section.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyCounts {
-    /// The client asked for the section by name, so all keys are counted.
+    /// The client requested the section explicitly, so all keys are counted.
     Exact,
-    /// The section is one of the default ones.
+    /// The section is included by default, so estimates are used.
     Estimated,
     Omitted,
 }
@@ -123,7 +124,8 @@ fn resident_bytes() -> u64 {
     kib.unwrap_or(0) << 10
 }
 
-/// Reports the uncompressed size of an entry. That size is known without sampling, so `SAMPLES` is only validated.
+/// Reports the uncompressed size of an entry. That size is known without sampling, so `SAMPLES` is
+/// only validated.
 pub(super) fn memory(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     let ("usage", [name, options @ ..]) = (&*keyword(subcommand), arguments) else {

@@ -1,4 +1,4 @@
-//! Keys of any type: DEL, EXISTS, TYPE, RENAME, COPY, MOVE.
+//! Commands for keys of any type: `DEL`, `EXISTS`, `TYPE`, `RENAME`, `COPY` and `MOVE`.
 
 use bytes::Bytes;
 use kvstore_service::Permission;
@@ -43,14 +43,15 @@ pub(super) fn type_of(context: &mut Context<'_>, arguments: &[Bytes]) -> Command
     ))
 }
 
-/// What becomes of a key that is in the way.
+/// Determines what happens if the destination key exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfExists {
     Replace,
     Keep,
 }
 
-/// Copies a value with its type and expiry. `None` where the source is absent, `false` where the destination is kept.
+/// Copies a value with its type and expiration. Returns `None` if the source does not exist, and
+/// `Some(false)` if the destination is left unchanged.
 fn copy_key(
     context: &mut Context<'_>,
     from: &Key,

@@ -1,4 +1,5 @@
-//! The table of commands: name, arity, kind, where its keys are, what it needs of them, and its handler.
+//! The command table. Each row has a command's name, arity, kind and key positions, the data it
+//! must read for each key, and its handler.
 
 mod client;
 mod counters;
@@ -42,7 +43,7 @@ macro_rules! commands {
     };
 }
 
-/// GET and SET come first: `CommandTable::find` has their places.
+/// `GET` and `SET` must come first, because `CommandTable::find` hard-codes their indexes.
 const SPECS: &[CommandSpec] = commands! {
     "get"           2 Get      First    Value   strings::get;
     "set"          -3 Write    First    Value   strings::set;

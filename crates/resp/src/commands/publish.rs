@@ -1,4 +1,4 @@
-//! PUBLISH, which writes a short-lived entry, and PUBSUB.
+//! `PUBLISH`, which writes a short-lived entry, and `PUBSUB`.
 
 use bytes::Bytes;
 
@@ -15,7 +15,8 @@ pub(super) fn publish(context: &mut Context<'_>, arguments: &[Bytes]) -> Command
     let ([name, message], _) = split(arguments)?;
     if !context.node.service.has_change_feed() {
         return Err(CommandError::text(
-            "ERR PUBLISH needs the embedded store or a cluster: PostgreSQL has no change feed here",
+            "ERR PUBLISH requires the embedded store or a cluster, because the PostgreSQL backend \
+             has no change feed",
         ));
     }
     let channel = channel(name)?;

@@ -1,4 +1,5 @@
-//! Listings: SCAN, KEYS, DBSIZE, RANDOMKEY, and flushing within a transaction. They reach the caller's prefixes alone.
+//! Commands that list keys: `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, and `FLUSHDB` and `FLUSHALL`
+//! inside a transaction. They only see keys under the prefixes that the caller may access.
 
 use bytes::Bytes;
 use kvstore_service::{Permission, TransactionValue};
@@ -16,10 +17,10 @@ use crate::{
     reply::Reply,
 };
 
-/// Cursors stay below this, so that JavaScript and Lua keep all their digits.
+/// Cursors stay below this value so that JavaScript and Lua do not lose precision.
 const CURSOR_LIMIT: u64 = 100_000_000_000_000;
 
-/// The options of SCAN and HSCAN.
+/// The options of `SCAN` and `HSCAN`.
 pub(super) struct ScanOptions<'a> {
     pub(super) pattern: Glob<'a>,
     count: usize,
@@ -54,7 +55,7 @@ pub(super) fn parse_cursor(argument: &[u8]) -> Result<u64, CommandError> {
         .ok_or(CommandError::text("ERR invalid cursor"))
 }
 
-/// Shows the keys of the next page. `false` where there was none left.
+/// Passes each key of the next page to `visit`. Returns `false` if there are no more pages.
 fn visit_page(
     context: &mut Context<'_>,
     listing: &mut Listing,
@@ -79,7 +80,8 @@ pub(super) fn scan(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRes
     let (number, options, database) =
         (parse_cursor(number)?, ScanOptions::parse(options)?, context.client.database);
     let unknown = CommandError::text(
-        "ERR invalid cursor; this node does not know it (any more), so begin again with 0",
+        "ERR invalid cursor; it has expired or belongs to another node, so restart the scan with \
+         cursor 0",
     );
     let after = (number != 0)
         .then(|| context.node.cursors.lock().get(&number).ok_or(unknown))
@@ -96,7 +98,8 @@ pub(super) fn scan(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRes
     let (mut names, mut remaining) =
         (Vec::new(), options.count.clamp(SCAN_KEYS_MIN, PAGE_ENTRIES_MAX));
     let deadline = context.deadline;
-    // A page ends with each of the caller's prefixes, and within each other database.
+    // Several pages may be needed, because a page ends at the end of each permitted prefix and when
+    // it runs into another database's keys.
     for _ in 0..SCAN_PAGES_MAX {
         let has_read =
             visit_page(context, &mut listing, (remaining, projection), |key, content| {
@@ -157,7 +160,7 @@ pub(super) fn count(context: &mut Context<'_>, database: Database) -> Result<Cou
     Ok(count)
 }
 
-/// Adds the keys of the next page to a list. Returns `false` if there was no page left.
+/// Appends the keys of the next page to `keys`. Returns `false` if there are no more pages.
 fn collect_page(
     context: &mut Context<'_>,
     listing: &mut Listing,
@@ -183,7 +186,7 @@ pub(super) fn randomkey(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult
         .map_or(Reply::Null, |key| Reply::bulk(database.name(key))))
 }
 
-/// The databases that FLUSHDB or FLUSHALL empties.
+/// Returns the databases that `FLUSHDB` or `FLUSHALL` empties.
 pub(crate) fn flushed_databases(
     command: &str,
     arguments: &[Bytes],

@@ -1,4 +1,4 @@
-//! EVAL and its family, and the node's cache of scripts.
+//! `EVAL` and related commands, and the node's script cache.
 
 use bytes::Bytes;
 use kvstore_service::Permission;
@@ -12,7 +12,7 @@ use crate::{
     reply::Reply,
 };
 
-/// A token that reaches no entries must not take the threads of scripts.
+/// Rejects a token without access to any key, so that it cannot occupy the script threads.
 fn check_permission(context: &Context<'_>) -> Result<(), CommandError> {
     let caller = context.view.caller();
     Ok(caller
@@ -20,7 +20,8 @@ fn check_permission(context: &Context<'_>) -> Result<(), CommandError> {
         .map(drop)?)
 }
 
-/// All clients of a node share its scripts, so a token that is limited to some keys must not remove them.
+/// Checks the permission for `SCRIPT FLUSH`. All clients of a node share the script cache, so a
+/// token that is limited to some keys must not clear it.
 fn check_flush_permission(context: &Context<'_>) -> Result<(), CommandError> {
     let caller = context.view.caller();
     if caller.has(Permission::Admin)
@@ -29,11 +30,12 @@ fn check_flush_permission(context: &Context<'_>) -> Result<(), CommandError> {
         return Ok(());
     }
     Err(CommandError::text(
-        "NOPERM SCRIPT FLUSH requires a token with the admin permission, or with the write permission for all keys",
+        "NOPERM SCRIPT FLUSH requires a token with the admin permission, or with the write \
+         permission for all keys",
     ))
 }
 
-/// Compiles a text, unless it is known. Gives it with its SHA-1.
+/// Compiles a script unless it is cached. Returns its SHA-1 digest and the compiled script.
 fn load(context: &Context<'_>, source: &[u8]) -> Result<(String, Script), CommandError> {
     let sha = lua::sha1_hex(source);
     if let Some(script) = context.node.scripts.lock().get(&sha) {

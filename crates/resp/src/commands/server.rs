@@ -1,4 +1,4 @@
-//! Commands about the server: PING, ECHO, TIME, COMMAND, CONFIG GET.
+//! Server commands: `PING`, `ECHO`, `TIME`, `COMMAND` and `CONFIG GET`.
 
 use bytes::Bytes;
 
@@ -91,7 +91,7 @@ pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> Command
         ("list", [filter, by, value]) if keyword(filter) == "filterby" => {
             match keyword(by).as_str() {
                 "pattern" => list_matching(Glob::new(&value.to_ascii_lowercase())?),
-                // There are no modules, and rights know no categories of commands.
+                // There are no modules, and permissions are not based on command categories.
                 "module" | "aclcat" => Reply::Array(Vec::new()),
                 _ => return Err(SYNTAX),
             }
@@ -114,7 +114,8 @@ pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> Command
     })
 }
 
-/// A command as COMMAND INFO shows it, without categories, tips, key specifications and subcommands.
+/// Returns the `COMMAND INFO` entry of a command. The categories, tips, key specifications and
+/// subcommands are empty.
 fn command_info(spec: &CommandSpec) -> Reply {
     let flags = [
         ("write", spec.writes() && spec.name != "publish"),

@@ -1,4 +1,5 @@
-//! Strings: GET, SET and their family. Reading a hash gives its JSON text; editing one is refused.
+//! `GET`, `SET` and related string commands. Reading a hash returns its JSON text, but editing a
+//! hash as a string is rejected.
 
 use bytes::Bytes;
 use kvstore_service::{Permission, TransactionValue};
@@ -16,7 +17,7 @@ use crate::{
     reply::Reply,
 };
 
-/// What the options of SET and GETEX say of the expiry.
+/// The expiration option of `SET` or `GETEX`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum ExpiryOption<'a> {
     #[default]
@@ -28,14 +29,15 @@ enum ExpiryOption<'a> {
 
 #[derive(Debug, Default)]
 struct SetOptions<'a> {
-    /// XX or NX: whether the key must be there.
+    /// `Some(true)` for `XX` (the key must exist) and `Some(false)` for `NX` (it must not).
     must_exist: Option<bool>,
     returns_value: bool,
     expiry: ExpiryOption<'a>,
 }
 
 impl<'a> SetOptions<'a> {
-    /// As in Redis, an option may be repeated, and two that contradict each other are an error.
+    /// Parses the options. As in Redis, an option may be repeated, but conflicting options are an
+    /// error.
     fn parse(command: &str, arguments: &'a [Bytes]) -> Result<Self, CommandError> {
         let (mut options, mut arguments) = (Self::default(), arguments.iter());
         while let Some(option) = arguments.next() {
@@ -74,7 +76,8 @@ impl<'a> SetOptions<'a> {
     }
 }
 
-/// Appends the puts of a command that is valid, depends on nothing stored and answers OK. `None` for every other one.
+/// Appends the puts of a command that is valid, does not depend on stored data and always replies
+/// `OK`. Returns `None` for any other command.
 pub(crate) fn plain_puts(
     command: &str,
     arguments: &[Bytes],
@@ -124,7 +127,7 @@ fn value(context: &mut Context<'_>, key: &Key) -> Result<Option<Bytes>, CommandE
     Ok(context.view.get(key, Projection::Full)?.map(|content| content.bytes))
 }
 
-/// Stores a value as the options say. Gives the reply of SET.
+/// Stores a value according to the options, and returns the reply of `SET`.
 fn store(
     context: &mut Context<'_>,
     command: &str,
@@ -304,7 +307,8 @@ pub(super) fn setrange(context: &mut Context<'_>, arguments: &[Bytes]) -> Comman
     }
 }
 
-/// Writes bytes into a value, which grows by zeros as far as needed. Gives the new length.
+/// Writes `bytes` into a value at `offset`, padding the value with zeros if needed. Returns the new
+/// length.
 fn overwrite(
     context: &mut Context<'_>,
     key: &Key,
@@ -324,7 +328,7 @@ fn overwrite(
     if let Some(part) = new.get_mut(offset..offset + bytes.len()) {
         part.copy_from_slice(bytes);
     }
-    // Edited bytes are no JSON document any more, and must not turn into a hash.
+    // The edited value may no longer be valid JSON, and it must not be treated as a hash.
     let media_type = previous.media_type.clone().filter(|_| !is_json(previous));
     context.view.put(key, TransactionValue { bytes: new.into(), media_type, ttl: previous.ttl })?;
     Ok(Reply::count(length))

@@ -1,4 +1,5 @@
-//! The table of subcommands. They are checked before a command is queued, as commands are.
+//! The subcommand table. Like commands, subcommands are validated before they are queued in a
+//! transaction.
 
 use crate::{
     command::{CommandResult, arity_allows, keyword},
@@ -6,7 +7,8 @@ use crate::{
     reply::Reply,
 };
 
-/// A command's subcommands, each with its arity as in Redis: both names count.
+/// Returns a command's subcommands and their arities. As in Redis, the arity includes both the
+/// command name and the subcommand name.
 fn subcommands(command: &str) -> &'static [(&'static str, i8)] {
     match command {
         "client" => &[
@@ -29,7 +31,7 @@ fn subcommands(command: &str) -> &'static [(&'static str, i8)] {
     }
 }
 
-/// Checks the second word of a command with so many words, where that is a subcommand.
+/// Validates the subcommand name and the number of arguments, if the command has subcommands.
 pub(crate) fn check_subcommand(
     command: &str,
     subcommand: &[u8],
@@ -47,14 +49,15 @@ pub(crate) fn check_subcommand(
     }
 }
 
-/// Whether the second word is a known subcommand that does not accept this many words.
+/// Returns whether `subcommand` is known but does not accept this number of arguments.
 pub(crate) fn has_wrong_arity(command: &str, subcommand: &[u8], argument_count: usize) -> bool {
     subcommands(command).iter().any(|(name, arity)| {
         subcommand.eq_ignore_ascii_case(name.as_bytes()) && !arity_allows(*arity, argument_count)
     })
 }
 
-/// HELP, or the error for what a command's handler does not take.
+/// Handles a subcommand that the command's handler did not match, by replying to `HELP` or
+/// returning an error.
 pub(super) fn other_subcommand(
     command: &str,
     subcommand: &[u8],

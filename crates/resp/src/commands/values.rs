@@ -1,4 +1,4 @@
-//! Redis's types of stored values: a JSON object is a hash, and all else a string.
+//! Maps stored values to Redis types. A JSON object is a hash, and everything else is a string.
 
 use kvstore_service::TransactionValue;
 use kvstore_types::{Key, Projection};
@@ -13,7 +13,7 @@ pub(super) fn type_name(content: &TransactionValue) -> &'static str {
     if is_hash(content) { "hash" } else { "string" }
 }
 
-/// A string that a command is to edit.
+/// Reads a string that a command is about to edit. Fails with `WRONGTYPE` if the value is a hash.
 pub(super) fn read_string(
     context: &mut Context<'_>,
     key: &Key,

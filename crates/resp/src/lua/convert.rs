@@ -1,4 +1,5 @@
-//! Conversions between Lua's values and the protocol's, by Redis's rules for RESP2 within scripts.
+//! Converts between Lua values and RESP values, following the rules that Redis uses for RESP2 in
+//! scripts.
 
 use bytes::Bytes;
 use kvstore_service::Budget;
@@ -13,7 +14,7 @@ use crate::{
     reply::Reply,
 };
 
-/// A command's reply as a script gets it.
+/// Converts a command's reply to a Lua value.
 pub(super) fn to_lua(lua: &Lua, quota: Quota, reply: Reply) -> mlua::Result<Value> {
     let tagged = |tag, text: &[u8]| {
         lua.create_table_from([(tag, quota.create_string(lua, text)?)]).map(Value::Table)
@@ -41,7 +42,7 @@ pub(super) fn to_lua(lua: &Lua, quota: Quota, reply: Reply) -> mlua::Result<Valu
     }
 }
 
-/// The shortest text that reads back as the same number.
+/// Returns the shortest string that parses back to the same number.
 pub(super) fn format_number(number: f64) -> String {
     match number.abs() {
         0.0 => "0".into(),
@@ -52,8 +53,9 @@ pub(super) fn format_number(number: f64) -> String {
     }
 }
 
-/// Copies values out of a script's heap. A script can refer to one string or table many times, so the copies have their own limit and
-/// count against the memory budget for as long as the exporter exists.
+/// Copies values out of a script's heap. A script can refer to one string or table many times, so
+/// the copies have a separate size limit and count against the memory budget for as long as the
+/// exporter exists.
 pub(super) struct Exporter<'a> {
     quota: Quota,
     budget: &'a Budget,
@@ -65,7 +67,7 @@ impl<'a> Exporter<'a> {
         Self { quota, budget, meter: MemoryMeter::default() }
     }
 
-    /// The arguments of `redis.call`.
+    /// Converts the arguments of `redis.call`.
     pub(super) fn arguments(
         &mut self,
         values: &Table,
@@ -96,7 +98,7 @@ impl<'a> Exporter<'a> {
         (1..=count).map(argument).collect()
     }
 
-    /// A script's result as its client gets it.
+    /// Converts a script's result to the reply for the client.
     pub(super) fn reply(&mut self, value: &Value, depth: usize) -> CommandResult {
         self.quota.check_time().map_err(|_| TIMED_OUT)?;
         self.charge(size_of::<Reply>())?;
@@ -116,7 +118,8 @@ impl<'a> Exporter<'a> {
         })
     }
 
-    /// Converts a table such as `{err = "..."}`. It is not inlined, so that the recursion needs less stack.
+    /// Converts a table such as `{err = "..."}`. It is not inlined, so that the recursion needs
+    /// less stack.
     #[inline(never)]
     fn tagged_scalar(&mut self, table: &Table) -> Result<Option<Reply>, CommandError> {
         if let Value::String(text) = field(table, "err")? {
@@ -204,7 +207,8 @@ enum Collection {
 }
 
 impl Collection {
-    /// The values that make up the reply. The iterator is boxed to keep it out of the recursion's stack frames.
+    /// Returns the values that make up the reply. The iterator is boxed to keep it out of the
+    /// recursive stack frames.
     #[inline(never)]
     fn values(self, table: &Table) -> Box<dyn Iterator<Item = Result<Value, CommandError>> + '_> {
         let pairs = || table.pairs::<Value, Value>().map(|pair| pair.map_err(lua_error));

@@ -1,4 +1,5 @@
-//! A Luau interpreter with the Redis library, which runs one script at a time within a quota. It knows commands only as a callback.
+//! A Luau interpreter with the Redis library. It runs one script at a time within a quota, and
+//! executes commands through a callback.
 
 use std::{cell::Cell, rc::Rc, sync::LazyLock, time::Instant};
 
@@ -22,7 +23,7 @@ use crate::{
     reply::Reply,
 };
 
-/// The bytecode of the chunks that prepare an interpreter.
+/// The bytecode of the chunks that initialize an interpreter.
 static LIBRARY: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {
     [include_str!("interruptible.luau"), include_str!("library.luau")]
         .map(|source| Compiler::new().compile(source).unwrap_or_default())
@@ -69,36 +70,16 @@ impl Interpreter {
         let quota = Rc::new(Cell::new(Quota { deadline: Instant::now(), heap_bytes: 0 }));
         let [for_encode, for_decode, for_interrupt] = [(); 3].map(|()| Rc::clone(&quota));
         let natives = (
-            lua.create_function(|lua, text: LuaString| {
-                Quota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes())))
-            })?,
+            lua.create_function(|lua, text: LuaString| Quota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes()))))?,
             lua.create_function(|_, text: LuaString| {
-                tracing::debug!(text = ?display_bytes(&text.as_bytes()), "a script logs");
+                tracing::debug!(text = ?display_bytes(&text.as_bytes()), "log message from a script");
                 Ok(())
             })?,
-            lua.create_function(
-                move |lua, (value, depth_max, allows_invalid_numbers): (Value, usize, bool)| {
-                    Quota::suspend(lua, || {
-                        JsonError::into_lua(
-                            lua,
-                            encode(
-                                lua,
-                                for_encode.get(),
-                                &value,
-                                depth_max,
-                                allows_invalid_numbers,
-                            ),
-                        )
-                    })
-                },
-            )?,
+            lua.create_function(move |lua, (value, depth_max, allows_invalid_numbers): (Value, usize, bool)| {
+                Quota::suspend(lua, || JsonError::into_lua(lua, encode(lua, for_encode.get(), &value, depth_max, allows_invalid_numbers)))
+            })?,
             lua.create_function(move |lua, (json, depth_max): (LuaString, usize)| {
-                Quota::suspend(lua, || {
-                    JsonError::into_lua(
-                        lua,
-                        decode(lua, for_decode.get(), &json.as_bytes(), depth_max),
-                    )
-                })
+                Quota::suspend(lua, || JsonError::into_lua(lua, decode(lua, for_decode.get(), &json.as_bytes(), depth_max)))
             })?,
             Value::NULL,
             TABLE_DEPTH_MAX,
@@ -126,12 +107,14 @@ impl Interpreter {
             (Some(error), _) => Err(Interruption::Failed(error)),
             (None, Ok(answer)) => answer.map_err(Interruption::Failed),
             (None, Err(_)) if quota.check_time().is_err() => Err(Interruption::Failed(TIMED_OUT)),
-            // The runner reports the errors of the script itself, so every other error comes from a failed allocation.
+            // The runner reports the errors of the script itself, so every other error comes from a
+            // failed allocation.
             (None, Err(_)) => Err(Interruption::OutOfMemory),
         }
     }
 
-    /// `fatal` receives a rejection or a limit that a command meets, because the script must not continue as if the key were missing.
+    /// Calls the script. If a command is rejected or hits a limit, the error is stored in `fatal`
+    /// and aborts the script, which must not continue as if the key were missing.
     fn call(
         &self,
         invocation: &Invocation<'_>,
@@ -192,7 +175,8 @@ mod tests {
 
     use super::*;
 
-    /// Runs a script in a new interpreter, with this much memory on top of what the interpreter needs. Each command returns its arguments.
+    /// Runs a script in a new interpreter with `spare_bytes` of memory beyond what the interpreter
+    /// itself needs. Every command returns its arguments.
     fn run(source: &str, keys: &[Bytes], spare_bytes: usize) -> Result<Reply, Interruption> {
         let (interpreter, bytecode) =
             (Interpreter::new().unwrap(), Compiler::new().compile(source).unwrap());
@@ -217,10 +201,13 @@ mod tests {
         for source in [
             "return #KEYS + #ARGV",
             "return #redis.call('echo', unpack(KEYS))",
-            "return {pcall(function() return #redis.pcall(unpack(KEYS)) + select('#', string.byte(table.concat(KEYS), 1, 4000)) end)}",
-            "local t = {} for i, key in ipairs(KEYS) do t[i] = {name = key} end return #cjson.decode(cjson.encode(t))",
+            "return {pcall(function() return #redis.pcall(unpack(KEYS)) + select('#', \
+             string.byte(table.concat(KEYS), 1, 4000)) end)}",
+            "local t = {} for i, key in ipairs(KEYS) do t[i] = {name = key} end return \
+             #cjson.decode(cjson.encode(t))",
             "return {pcall(cjson.decode, cjson.encode(KEYS) .. '!')}",
-            "local t = KEYS for i = 1, 300 do t = {t, {map = {[i] = redis.sha1hex(i)}}, redis.error_reply('E ' .. i)} end return t",
+            "local t = KEYS for i = 1, 300 do t = {t, {map = {[i] = redis.sha1hex(i)}}, \
+             redis.error_reply('E ' .. i)} end return t",
             "local t = redis.call(unpack(KEYS)) error(table.concat(t))",
         ] {
             let expected = format!("{:?}", run(source, &keys, 64 << 20));
@@ -228,7 +215,8 @@ mod tests {
                 expected.starts_with("Ok(") || source.contains("error("),
                 "{source}: {expected}"
             );
-            // Luau allocates small objects in pages of 16 KiB, so these steps make each allocation fail at least once.
+            // Luau allocates small objects in pages of 16 KiB, so these steps make each allocation
+            // fail at least once.
             let results = (0..).map(|step| run(source, &keys, step * 4_096));
             let (mut failures, mut successes) = (0, 0);
             for result in results {
@@ -242,12 +230,12 @@ mod tests {
                     break;
                 }
             }
-            assert!(failures > 8, "the sweep began above the memory that {source} needs");
+            assert!(failures > 8, "the sweep started above the memory that {source} needs");
         }
     }
 
-    /// Scripts run on threads with 2 MiB of stack. This test keeps 128 KiB of that in reserve. An optimized build needs far less
-    /// stack than a test build.
+    /// Scripts run on threads with 2 MiB of stack. This test keeps 128 KiB of that in reserve. An
+    /// optimized build needs far less stack than a test build.
     #[test]
     fn deepest_recursion_fits_on_the_stack() {
         let source = "local list, map = {1}, {a = 1} for i = 2, 1000 do list, map = {list}, {a = map} end

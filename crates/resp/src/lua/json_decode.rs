@@ -1,7 +1,7 @@
-//! `cjson.decode`, with the rules and error messages of the library in Redis.
+//! Implements `cjson.decode` with the same rules and error messages as Redis.
 //!
-//! `serde_json` does not fit here. Scripts decode documents that are nested a thousand levels deep and strings that are not UTF-8, and they
-//! may depend on the error messages.
+//! `serde_json` is not suitable here. Scripts decode documents that are nested a thousand levels
+//! deep and strings that are not UTF-8, and they may depend on the error messages.
 
 use mlua::{Lua, Table, Value};
 
@@ -14,7 +14,8 @@ pub(super) fn decode(
     depth_max: usize,
 ) -> Result<Value, JsonError> {
     let mut lexer = Lexer { lua, quota, json, start: 0, end: 0 };
-    // The open tables, each with the name of the field that is being read if it is an object.
+    // The stack of open tables. For an object, the entry also has the name of the field that is
+    // being read.
     let mut open: Vec<(Table, Option<Value>)> = Vec::new();
     let mut token = lexer.next()?;
     loop {
@@ -88,7 +89,8 @@ struct Lexer<'a> {
 }
 
 impl Lexer<'_> {
-    /// Reads up to the token that begins an element's value. In an object, it also returns the name before the value.
+    /// Reads up to the token that starts an element's value. Inside an object, also returns the
+    /// field name.
     fn element(
         &mut self,
         first: Token,
@@ -187,7 +189,8 @@ impl Lexer<'_> {
     }
 }
 
-/// Reads a number and returns its length. Like Redis, it also accepts a plus sign, leading zeros, `inf` and `nan`.
+/// Reads a number and returns its length. Like Redis, it also accepts a plus sign, leading zeros,
+/// `inf` and `nan`.
 fn number(json: &[u8]) -> (usize, Token) {
     let length = json
         .iter()

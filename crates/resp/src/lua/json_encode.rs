@@ -1,22 +1,23 @@
-//! `cjson.encode`, with the rules and error messages of the library in Redis.
+//! Implements `cjson.encode` with the same rules and error messages as Redis.
 
 use mlua::{Lua, LuaString, Table, Value};
 
 use super::{convert::format_number, quota::Quota};
 
-/// Strings are escaped in chunks of this size, with a check of the quota before each one.
+/// Strings are escaped in chunks of this size, and the quota is checked before each chunk.
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// Why a conversion to or from JSON stopped.
+/// The reason why a conversion to or from JSON failed.
 pub(super) enum JsonError {
-    /// The script gets this message as an error that it can catch.
+    /// An error that the script can catch, with its message.
     Invalid(String),
     /// The script ran out of time or memory.
     Fatal(Box<mlua::Error>),
 }
 
 impl JsonError {
-    /// Converts a result to the two values that `library.luau` expects: the value, or nil and a message.
+    /// Converts a result to the two values that `library.luau` expects: the value, or nil and a
+    /// message.
     pub(super) fn into_lua(
         lua: &Lua,
         result: Result<Value, Self>,
@@ -47,7 +48,8 @@ pub(super) fn encode(
     Ok(Value::String(quota.create_string(lua, &encoder.json)?))
 }
 
-/// The functions that recurse do little themselves, because a document can be nested a thousand levels deep on a thread's normal stack.
+/// The recursive methods keep their stack frames small, because a document nested a thousand levels
+/// deep must fit on a normal thread stack.
 struct Encoder<'a> {
     lua: &'a Lua,
     quota: Quota,
@@ -109,7 +111,8 @@ impl Encoder<'_> {
         Ok(Some(value))
     }
 
-    /// A table whose keys are all positive integers is an array. Returns 0 for any other table.
+    /// Returns the length of a table whose keys are all positive integers, and 0 for any other
+    /// table.
     #[inline(never)]
     fn array_length(&self, table: &Table, depth: usize) -> Result<i64, JsonError> {
         if depth > self.depth_max {
@@ -149,7 +152,7 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// Bytes that are not UTF-8 stay as they are, as in Redis.
+    /// Writes a JSON string. As in Redis, bytes that are not valid UTF-8 are left unchanged.
     fn string(&mut self, text: &[u8]) -> Result<(), JsonError> {
         self.json.push(b'"');
         for chunk in text.chunks(CHUNK_BYTES) {
@@ -171,7 +174,8 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    /// The text is built outside the heap, but it has to fit there in the end.
+    /// Checks the quota. The output is built outside the Lua heap, but it must fit in that heap
+    /// when it is returned.
     fn check_quota(&self) -> mlua::Result<()> {
         self.quota.check(self.lua, self.json.len())
     }

@@ -1,5 +1,6 @@
-//! Scripts, run by Luau: compiling, the interpreter of each thread, and the limits of time and memory. A script is the closure of a
-//! transaction, so whatever ends it undoes it. It knows commands through the table of its context alone.
+//! Runs Lua scripts with Luau. This module compiles scripts, keeps one interpreter per thread, and
+//! enforces the time and memory limits. A script runs inside a transaction, so any failure rolls it
+//! back. It calls commands only through the command table in its context.
 
 mod convert;
 mod interpreter;
@@ -25,7 +26,8 @@ use crate::{
     node::Script,
 };
 
-/// Luau's compiler recurses as deep as a text is nested, up to a limit of its own.
+/// The stack size for Luau's compiler, which recurses once per nesting level of the source, up to
+/// its own limit.
 const COMPILER_STACK_BYTES: usize = 64 << 20;
 
 /// Whether a script may write.
@@ -35,10 +37,11 @@ pub(crate) enum Access {
     Write,
 }
 
-/// Compiles a client's text. Bytecode is never taken from a client: Luau trusts it.
+/// Compiles a client's source code. Bytecode is never accepted from a client, because Luau does not
+/// validate it.
 pub(crate) fn compile(source: &[u8]) -> Result<Script, CommandError> {
     if source.len() > SCRIPT_BYTES_MAX {
-        return Err(format!("ERR a script has at most {SCRIPT_BYTES_MAX} bytes").into());
+        return Err(format!("ERR script must not exceed {SCRIPT_BYTES_MAX} bytes").into());
     }
     let (shebang, body) = source.split_at(if source.starts_with(b"#!") {
         memchr::memchr(b'\n', source).unwrap_or(source.len())
@@ -54,7 +57,7 @@ pub(crate) fn compile(source: &[u8]) -> Result<Script, CommandError> {
             .join()
             .ok()
     });
-    match compiled.ok_or(CommandError::Limit("no thread is left to compile the script"))? {
+    match compiled.ok_or(CommandError::Limit("cannot start a thread to compile the script"))? {
         Ok(bytecode) => Ok(Script { bytecode: bytecode.into(), is_read_only }),
         Err(message) => {
             Err(format!("ERR Error compiling script (new function): user_script:{message}").into())
@@ -66,7 +69,7 @@ fn error_text(error: mlua::Error) -> String {
     if let mlua::Error::SyntaxError { message, .. } = error { message } else { error.to_string() }
 }
 
-/// Reads a first line such as `#!lua flags=no-writes`.
+/// Parses a shebang line such as `#!lua flags=no-writes`.
 fn has_no_writes_flag(shebang: &[u8]) -> Result<bool, CommandError> {
     let mut words = shebang.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     if let Some(engine) = words.next().filter(|engine| *engine != b"#!lua") {
@@ -97,11 +100,13 @@ fn has_no_writes_flag(shebang: &[u8]) -> Result<bool, CommandError> {
 }
 
 thread_local! {
-    /// Making one takes longer than most scripts do.
+    /// The thread's cached interpreter. Creating an interpreter takes longer than running most
+    /// scripts.
     static INTERPRETER: RefCell<Option<Interpreter>> = const { RefCell::new(None) };
 }
 
-/// Runs a script, on a thread that may block. Most need little memory, so it is tried with a larger heap only after a smaller one.
+/// Runs a script. Call this on a thread that may block. Most scripts need little memory, so a
+/// script starts with a small heap and is retried with a larger one if it runs out.
 pub(crate) fn run(
     context: &mut Context<'_>,
     invocation: &Invocation<'_>,
@@ -121,7 +126,7 @@ pub(crate) fn run(
             (Quota { deadline: context.deadline.at, heap_bytes }, context.state.meter.bytes());
         let result = context.atomically(|context| {
             let call = &mut |arguments: &[Bytes]| {
-                // The reply to the previous command is on the script's heap by now.
+                // The reply to the previous command has already been copied to the script's heap.
                 context.state.meter.release_to(charged);
                 call_command(context, access, arguments)
             };
@@ -134,10 +139,11 @@ pub(crate) fn run(
         });
         context.state.meter.release_to(charged);
         if result.is_err() {
-            // The cache held no unwritten changes when the script began, so this undoes exactly the script's changes.
+            // The cache held no unwritten changes when the script began, so this undoes exactly the
+            // script's changes.
             context.state.hashes.discard();
         }
-        // A script's SELECT ends with it.
+        // A `SELECT` inside a script only lasts until the script ends.
         if context.client.database != database {
             context.settings().database = database;
         }
@@ -150,10 +156,10 @@ pub(crate) fn run(
             }
         }
     }
-    Err(CommandError::Limit("the script needs too much memory, and was undone"))
+    Err(CommandError::Limit("the script exceeded its memory limit and was rolled back"))
 }
 
-/// What `redis.call` and `redis.pcall` do.
+/// Implements `redis.call` and `redis.pcall`.
 fn call_command(context: &mut Context<'_>, access: Access, arguments: &[Bytes]) -> CommandResult {
     let (name, rest) = arguments.split_first().ok_or(CommandError::text(
         "ERR Please specify at least one argument for this redis lib call",

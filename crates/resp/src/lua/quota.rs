@@ -1,7 +1,8 @@
-//! The time and memory that a script may use, and how Rust code keeps to them.
+//! The time and memory limits of a script, and the checks with which Rust code enforces them.
 //!
-//! Luau reports a failed allocation with a C++ exception, which aborts the process if it reaches the wrong Rust frame. The allocator's hard
-//! limit therefore applies only while Lua code runs. Rust code runs without that limit and checks the quota before it allocates.
+//! Luau reports a failed allocation with a C++ exception, which aborts the process if it reaches
+//! the wrong Rust frame. The allocator's hard limit therefore applies only while Lua code runs.
+//! Rust code runs without that limit and checks the quota before it allocates.
 
 use std::time::Instant;
 
@@ -39,7 +40,7 @@ impl Quota {
         }
     }
 
-    /// Checks that there is time left, and room for this many more bytes on the heap.
+    /// Checks that the deadline has not passed and that the heap has space for `bytes` more bytes.
     pub(super) fn check(self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
         if lua.used_memory().saturating_add(bytes) > self.heap_bytes {
             return Err(mlua::Error::MemoryError("the script's heap is full".into()));

@@ -1,5 +1,7 @@
-//! A group of transactions under its key locks: one read of the declared keys, each transaction in turn on one view, one commit, and all
-//! of it again after a conflict. It does not know what a transaction computes.
+//! Runs a group of transactions while it holds their key locks.
+//!
+//! The group reads all declared keys once, runs each transaction in order on a shared view, and
+//! commits one batch. After a conflict, it repeats all of these steps.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -22,7 +24,7 @@ use crate::{
     Caller, Service, ServiceError, limits::TRANSACTION_READS_MAX, service::BatchWriteOutcome,
 };
 
-/// The locks and threads that the transactions of a node share. Cheap to clone.
+/// The key locks and thread pools that all transactions on a node share. Cloning it is cheap.
 #[derive(Clone)]
 pub struct TransactionManager {
     service: Service,
@@ -31,13 +33,15 @@ pub struct TransactionManager {
 }
 
 impl TransactionManager {
-    /// The transactions over this service's store. A node has one, or its transactions conflict with each other.
+    /// Creates the transaction manager for a service. A node must have only one, or its
+    /// transactions would conflict instead of waiting for each other.
     #[must_use]
     pub fn new(service: Service) -> Self {
         Self { service, locks: Arc::default(), threads: Arc::default() }
     }
 
-    /// Runs groups that hold their locks. Each group is a separate task, so a client that disconnects does not stop the other jobs.
+    /// Runs groups that hold their locks. Each group is a separate task, so a client that
+    /// disconnects does not stop the other jobs.
     pub(super) fn start(&self, groups: impl IntoIterator<Item = Vec<Job>>) {
         for jobs in groups {
             let group = TransactionGroup {
@@ -51,7 +55,8 @@ impl TransactionManager {
     }
 }
 
-/// The locks of a group. Dropping them, also in a panic, starts the groups that waited.
+/// A running group and the locks that it holds. Dropping it, even during a panic, releases the
+/// locks and starts the waiting groups.
 struct TransactionGroup {
     transactions: TransactionManager,
     keys: Vec<Key>,
@@ -83,7 +88,8 @@ impl TransactionGroup {
         finish(jobs, &result);
     }
 
-    /// Runs and commits until no conflict is left. Jobs that fail or return to the queue are removed from `jobs`.
+    /// Runs the jobs and commits them, retrying until there is no conflict. Jobs that fail or
+    /// return to the queue are removed from `jobs`.
     async fn commit(&mut self, jobs: &mut Vec<Job>) -> Result<(), ServiceError> {
         let (mut conflicts, mut snapshot) = (0, None);
         while let Some(caller) = jobs.first().map(|job| Arc::clone(&job.transaction.caller)) {
@@ -97,7 +103,8 @@ impl TransactionGroup {
             *jobs = ran;
             self.requeue(postponed);
             if is_shared && is_full {
-                // The limits are those of one transaction, so `run` commits each job separately.
+                // The limits apply per transaction, so this error makes `run` commit each job
+                // separately.
                 return Err(Reason::MemoryFull.into());
             }
             let is_read_only = batch
@@ -130,7 +137,7 @@ impl TransactionGroup {
                 .for_each(|job| job.work.finish(Ok(false)));
             conflicts += 1;
             if conflicts > 2 {
-                // Backoff with jitter: nodes that repeat in step conflict again.
+                // Back off with jitter, because nodes that retry in lockstep would conflict again.
                 tokio::time::sleep(Duration::from_millis(
                     (getrandom::u32().unwrap_or_default() % conflicts).into(),
                 ))
@@ -140,7 +147,8 @@ impl TransactionGroup {
         Ok(())
     }
 
-    /// Reads the declared keys. They need no common snapshot, since the commit validates them.
+    /// Reads the declared keys. They do not need a common snapshot because the commit validates
+    /// them.
     async fn read(
         &self,
         jobs: &mut [Job],
@@ -180,8 +188,9 @@ impl TransactionGroup {
         }
     }
 
-    /// Reads the keys of a read-only batch from one snapshot, which validates the batch without a write. If the validation fails, the jobs
-    /// run again on this snapshot and cannot conflict a second time. Returns `None` if the store cannot provide such a snapshot.
+    /// Reads the keys of a read-only batch from one snapshot, which validates the batch without a
+    /// write. If the validation fails, the jobs run again on this snapshot and cannot conflict a
+    /// second time. Returns `None` if the store cannot provide such a snapshot.
     async fn snapshot(
         &self,
         jobs: &mut [Job],
@@ -235,7 +244,7 @@ impl TransactionGroup {
         thread.run(move || Attempt::run(view, jobs)).await
     }
 
-    /// Returns the keys whose conditions failed.
+    /// Writes the batch and returns the keys whose conditions failed.
     async fn write(&self, batch: WriteBatch) -> Result<HashSet<Key>, ServiceError> {
         let batch = Arc::new(batch);
         let BatchWriteOutcome::ConditionFailed(failed) =
@@ -251,8 +260,9 @@ impl TransactionGroup {
         if keys.is_empty() { Err(ServiceError::unexpected_outcome()) } else { Ok(keys) }
     }
 
-    /// Locks the keys that jobs used without declaring them. A job that committed without those locks could make the job that holds them
-    /// conflict again and again. A job that cannot get a lock returns to the queue, and then the result is `false`.
+    /// Locks the keys that jobs used without declaring them. A job that committed without those
+    /// locks could make the lock holder conflict repeatedly. If a job cannot get a lock, it returns
+    /// to the queue and this function returns `false`.
     fn lock_undeclared_keys(&mut self, jobs: &mut Vec<Job>) -> bool {
         if !jobs.iter().any(|job| job.transaction.may_block) {
             return true;
@@ -287,7 +297,7 @@ impl TransactionGroup {
     }
 }
 
-/// The declared keys that must be read, each with the greatest need that a job has for it.
+/// Returns the declared keys that must be read, each with the highest requirement of any job.
 fn read_requirements(jobs: &[Job]) -> HashMap<Key, ReadRequirement> {
     let mut read_requirements = HashMap::new();
     for (key, need) in jobs

@@ -1,4 +1,5 @@
-//! A transaction on its way through the lock queue, and how the transactions of a group run one after another on a shared view.
+//! Defines a queued transaction, and runs the transactions of a group one after another on a shared
+//! view.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,38 +16,38 @@ use crate::{
     limits::{GROUP_TIME_MS_MAX, TRANSACTION_WAIT_MS_MAX},
 };
 
-/// How much of a key must be read before a transaction runs.
+/// How much of an entry must be read before a transaction runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReadRequirement {
-    /// It overwrites or deletes the key.
+    /// The transaction only overwrites or deletes the key.
     Nothing,
-    /// It asks for presence, type or expiry.
+    /// The transaction needs the key's existence, media type or expiry.
     Header,
-    /// It asks for the value.
+    /// The transaction needs the value.
     Value,
 }
 
-/// A transaction, as far as it is known before it runs.
+/// The properties of a transaction that are known before it runs.
 #[derive(Debug)]
 pub struct Transaction {
     /// The session's caller.
     pub caller: Arc<Caller>,
-    /// The keys that it locks, and that are read before it runs.
+    /// The keys to lock and read before the transaction runs.
     pub keys: Vec<(Key, ReadRequirement)>,
-    /// An estimate of its work, in small operations. See [`TransactionView::is_heavy`].
+    /// An estimate of the work, as a number of small operations. See [`TransactionView::is_heavy`].
     pub steps: usize,
-    /// It may take long, list keys, or use keys that it did not declare, so it runs on a thread. It
-    /// must fail once [`TransactionView::time_limit`] has passed.
+    /// Whether the transaction may be slow, list keys, or use undeclared keys. If so, it runs on a
+    /// blocking thread and must fail once [`TransactionView::time_limit`] has passed.
     pub may_block: bool,
-    /// How often it is retried after a conflict on one of the keys that it used.
+    /// The maximum number of retries after conflicts on keys that the transaction used.
     pub retries: u32,
 }
 
-/// A transaction's closure with the way back to its session.
+/// A transaction's closure and the channel for returning its result to the session.
 pub(super) trait TransactionWork: Send {
-    /// Runs the closure and keeps its result. `false`: its writes are to be undone.
+    /// Runs the closure and stores its result. Returns `false` if its writes must be rolled back.
     fn run(&mut self, view: &mut TransactionView) -> bool;
-    /// Responds to the session. The response includes the last result if that was committed.
+    /// Sends the outcome to the session, including the last result if it was committed.
     fn finish(self: Box<Self>, is_committed: Result<bool, ServiceError>);
 }
 
@@ -54,12 +55,12 @@ pub(super) struct Job {
     pub(super) id: u64,
     pub(super) transaction: Transaction,
     pub(super) work: Box<dyn TransactionWork>,
-    /// When the job stops waiting for locks, threads and retries.
+    /// The deadline for waiting for locks, threads and retries.
     pub(super) deadline: Instant,
-    /// The keys that its latest attempt used.
+    /// The keys that the latest attempt used.
     pub(super) usage: KeyUsage,
     pub(super) conflicts: u32,
-    /// It ran out of time in a group, so it runs in a group of one from now on.
+    /// Whether the job exceeded a group's time limit. If so, it runs in a group of one from now on.
     is_slow: bool,
 }
 
@@ -100,20 +101,23 @@ impl LockRequest for Job {
 pub(super) struct Attempt {
     /// The jobs whose results depend on the commit.
     pub(super) jobs: Vec<Job>,
-    /// The jobs that did not finish within the group's time. They have no effect on the batch.
+    /// The jobs that did not finish within the group's time limit. They have no effect on the
+    /// batch.
     pub(super) postponed: Vec<Job>,
-    /// `None` if there is nothing to commit or validate.
+    /// The batch to commit, or `None` if there is nothing to commit or validate.
     pub(super) batch: Option<WriteBatch>,
     /// Keys that changed while the jobs ran.
     pub(super) torn: Vec<Key>,
-    /// A job reached the limit on keys, bytes or memory.
+    /// Whether a job reached the limit on keys, bytes or memory.
     pub(super) is_full: bool,
 }
 
 impl Attempt {
-    /// Runs the jobs in order. A job that fails in the store or has waited too long gets its response immediately.
+    /// Runs the jobs in order. A job that fails in the store or has waited too long gets its
+    /// response immediately.
     pub(super) fn run(mut view: TransactionView, all: Vec<Job>) -> Self {
-        // The group holds the locks of all its jobs, so one slow job would delay keys that it does not use.
+        // The group holds the locks of all its jobs, so one slow job would delay keys that it does
+        // not use.
         let group_deadline =
             (all.len() > 1).then(|| Instant::now() + Duration::from_millis(GROUP_TIME_MS_MAX));
         let (mut jobs, mut postponed) = (Vec::with_capacity(all.len()), Vec::new());

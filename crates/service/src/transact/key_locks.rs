@@ -1,5 +1,6 @@
-//! Key locks with group commit: transactions of one node that share a key wait for each other instead of conflicting, and all that a
-//! release sets free run as one group. It knows a transaction by its keys alone.
+//! Key locks with group commit. Transactions on the same node that share a key wait for each other
+//! instead of conflicting. When locks are released, the transactions that become ready run as one
+//! group.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -13,36 +14,37 @@ use kvstore_types::Key;
 
 use crate::limits::GROUP_KEYS_MAX;
 
-/// What waits for keys.
+/// A job that can wait for key locks.
 pub(super) trait LockRequest {
-    /// A number from [`KeyLocks::next_id`]. The queue is sorted by it.
+    /// Returns the job's ID from [`KeyLocks::next_id`], which determines its position in the queue.
     fn id(&self) -> u64;
     fn keys(&self) -> impl Iterator<Item = &Key>;
     fn speed(&self) -> JobSpeed;
 }
 
-/// How long a job is expected to run. This decides which jobs it can share a group with.
+/// How long a job is expected to run, which determines the jobs that it can be grouped with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum JobSpeed {
-    /// It joins any other fast jobs.
+    /// The job can be grouped with any other fast jobs.
     Fast,
-    /// It may be slow, so it only joins jobs that have a key in common with it.
+    /// The job may be slow, so it is only grouped with jobs that share a key with it.
     Unknown,
-    /// It always runs in a group of one.
+    /// The job always runs in a group of one.
     Slow,
 }
 
-/// The keys that transactions hold or wait for. The queue is as long as admission control lets it get.
+/// The locks that transactions hold or wait for. The queue's length is bounded only by admission
+/// control.
 pub(super) struct KeyLocks<J> {
     table: Mutex<LockTable<J>>,
-    /// Spares plain writes the mutex while no transaction runs.
+    /// Lets plain writes skip the mutex while no transaction is running.
     is_in_use: AtomicBool,
     next_id: AtomicU64,
 }
 
 struct LockTable<J> {
     held: HashSet<Key>,
-    /// How often each key occurs in `waiting`.
+    /// The number of times that each key occurs in `waiting`.
     awaited: HashMap<Key, usize>,
     waiting: VecDeque<J>,
 }
@@ -64,7 +66,8 @@ impl<J: LockRequest> KeyLocks<J> {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Locks the keys of a job and gives it back, or queues it.
+    /// Locks a job's keys and returns the job. If a key is not free, queues the job and returns
+    /// `None`.
     pub(super) fn lock(&self, job: J) -> Option<J> {
         let mut table = self.table();
         self.is_in_use.store(true, Ordering::Relaxed);
@@ -94,7 +97,8 @@ impl<J: LockRequest> KeyLocks<J> {
         self.ready_groups(&mut table)
     }
 
-    /// Removes a job from the queue, and returns the groups that can start without it. Returns `None` if the job is not waiting.
+    /// Removes a job from the queue, and returns the groups that can start without it. Returns
+    /// `None` if the job is not waiting.
     pub(super) fn withdraw(&self, id: u64) -> Option<Vec<Vec<J>>> {
         let mut table = self.table();
         let position = table.waiting.binary_search_by_key(&id, LockRequest::id).ok()?;
@@ -102,7 +106,7 @@ impl<J: LockRequest> KeyLocks<J> {
         Some(self.ready_groups(&mut table))
     }
 
-    /// Unlocks keys, and gives the groups that hold their keys from now on.
+    /// Unlocks keys and returns the groups that have acquired their locks as a result.
     pub(super) fn unlock(&self, keys: &[Key]) -> Vec<Vec<J>> {
         let mut table = self.table();
         keys.iter().for_each(|key| drop(table.held.take(key)));
@@ -113,7 +117,8 @@ impl<J: LockRequest> KeyLocks<J> {
         Vec::new()
     }
 
-    /// Whether a transaction holds one of these keys. A hint: the commit's conditions decide.
+    /// Returns whether a transaction holds any of these keys. This is only a hint, because
+    /// correctness depends on the commit's conditions.
     pub(super) fn has_any<'a>(&self, mut keys: impl Iterator<Item = &'a Key>) -> bool {
         self.is_in_use.load(Ordering::Relaxed) && {
             let table = self.table();
@@ -151,7 +156,8 @@ impl<J: LockRequest> LockTable<J> {
         }
     }
 
-    /// The waiting jobs whose keys are free, in their order. None passes an earlier one that shares a key with it.
+    /// Dequeues and locks the next group of waiting jobs whose keys are free. A job never overtakes
+    /// an earlier job that shares a key with it.
     fn next_group(&mut self) -> Vec<J> {
         let (mut group, mut size, mut speed) = (Vec::new(), 0, JobSpeed::Fast);
         let (mut group_keys, mut blocked) = (HashSet::new(), HashSet::new());
@@ -202,7 +208,8 @@ mod tests {
         names.split(' ').map(|name| Key::new(name).unwrap()).collect()
     }
 
-    /// Locks in which `held` is locked and these jobs wait. The jobs are numbered from 0.
+    /// Creates locks in which `held` is locked and the given jobs are waiting. The jobs are
+    /// numbered from 0.
     fn locks(held: &str, waiting: &[(&str, JobSpeed)]) -> KeyLocks<Job> {
         let locks = KeyLocks::default();
         assert!(locks.try_lock(&keys(held)));
@@ -223,7 +230,7 @@ mod tests {
         assert_eq!(
             ids(&locks.unlock(&keys("a"))),
             [[0, 1]],
-            "the others are behind the one that waits for b"
+            "the other jobs should stay queued after the job that waits for b"
         );
         assert!(locks.unlock(&keys("b")).is_empty());
         assert_eq!(ids(&locks.unlock(&keys("a"))), [[2, 3, 4]]);

@@ -1,7 +1,9 @@
-//! Transactions by optimistic concurrency control: a closure runs on a `TransactionView` of the
-//! entries, and its writes are committed as one batch in which each key that it read carries its
-//! revision, or its absence, as a condition. That is serializable on every backend, and needs
-//! nothing of evaluation, log or Raft. It knows no protocol.
+//! Transactions with optimistic concurrency control.
+//!
+//! A closure runs on a `TransactionView` of the entries, and its writes are committed as one batch.
+//! For each key that the closure read, the batch has a condition that the key still has the same
+//! revision or still does not exist. This is serializable on every backend and needs no special
+//! support from batch evaluation, the log, or Raft.
 
 mod group;
 mod job;
@@ -36,15 +38,17 @@ use crate::{
     limits::TRANSACTION_WAIT_MS_MAX, messages,
 };
 
-/// How often an overdue transaction checks whether it has returned to the lock queue, where it can be withdrawn.
+/// How often an overdue transaction checks whether it has returned to the lock queue, where it can
+/// be withdrawn.
 const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Session<'_> {
-    /// Runs a closure as a transaction, again after each conflict, and answers once its writes are durable. Where the closure fails,
-    /// its writes are undone. `None`: the retries are used up, and nothing was applied.
+    /// Runs a closure as a transaction, retries it after each conflict, and returns when its writes
+    /// are durable. If the closure fails, its writes are rolled back. Returns `None` if the retries
+    /// are exhausted, in which case nothing was applied.
     ///
     /// # Errors
-    /// It has too many keys, waited too long, or the store failed.
+    /// Fails if the transaction has too many keys or times out, or if the store fails.
     pub async fn transact<T: Send + 'static, E: Send + 'static>(
         &self,
         transactions: &TransactionManager,
@@ -53,7 +57,7 @@ impl Session<'_> {
     ) -> Result<Option<Result<T, E>>, ViewError> {
         debug_assert!(
             std::ptr::eq(self.caller, &*transaction.caller),
-            "the transaction is the session's"
+            "the transaction must belong to the session's caller"
         );
         let keys = &transaction.keys;
         if keys.len() > BATCH_ITEMS_MAX
@@ -62,7 +66,7 @@ impl Session<'_> {
             return Err(ViewError::TooManyKeys);
         }
         let mut transaction = transaction;
-        // A caller must not lock, or have read, the keys of others.
+        // A caller must not be able to lock or prefetch keys that it cannot access.
         transaction.keys.retain(|(key, _)| {
             self.caller.may_read(key) || self.caller.check_key(Permission::Write, key).is_ok()
         });
@@ -90,10 +94,10 @@ impl Session<'_> {
         }
     }
 
-    /// Runs a read on a thread, where it can also list keys.
+    /// Runs a read on a blocking thread, where it can also list keys.
     ///
     /// # Errors
-    /// No thread became free in time.
+    /// Fails if no thread becomes available in time.
     pub async fn read_on_thread<T: Send + 'static>(
         &self,
         transactions: &TransactionManager,
@@ -111,11 +115,12 @@ impl Session<'_> {
         thread.run(move || read(view)).await
     }
 
-    /// Applies a patch in place of a transaction that keeps conflicting. The store computes a patch where it orders writes, so a patch
-    /// cannot conflict. Like a transaction, it publishes no message.
+    /// Applies a patch instead of a transaction that keeps conflicting. The store computes a patch
+    /// at the point where it orders writes, so a patch cannot conflict. Like a transaction, it
+    /// publishes no message.
     ///
     /// # Errors
-    /// A permission is missing, or the store failed.
+    /// Fails if a permission is missing or the store fails.
     pub async fn patch_key(&self, key: Key, patch: Patch) -> Result<BatchOutcome, ServiceError> {
         let mutation = Mutation::Put { value: Value::default(), ttl: messages::ttl() };
         let marker = messages::silence_marker_for(&key)
@@ -127,12 +132,15 @@ impl Session<'_> {
         self.write_checked(batch.map_err(|_| ServiceError::unexpected_outcome())?).await
     }
 
-    /// Commits puts that depend on nothing as one batch, in which the last value of each key counts. `false`, and nothing is done, where
-    /// they need a transaction: to wait for a lock, without which they could starve its holder, to be refused one by one, or to
-    /// store a key under `pubsub:` without publishing it.
+    /// Commits unconditional puts as one batch, in which the last value for each key wins.
+    ///
+    /// Returns `false` without writing anything if the puts need a transaction. That is the case if
+    /// a key is locked, because bypassing the lock could starve its holder. It is also the case if
+    /// a put must be rejected individually, or if a key under `pubsub:` must be stored without
+    /// publishing it.
     ///
     /// # Errors
-    /// The store failed.
+    /// Fails if the store fails.
     pub async fn put_all(
         &self,
         transactions: &TransactionManager,
@@ -153,17 +161,21 @@ impl Session<'_> {
         self.write(&Arc::new(batch)).await.map(|_| true)
     }
 
-    /// A view for reading alone, of one snapshot for each [`READ_KEYS_MAX`] keys. Keys that the caller may not read are left out.
+    /// Creates a read-only view. Each group of up to [`READ_KEYS_MAX`] keys is read from one
+    /// consistent snapshot. Keys that the caller may not read are omitted.
     ///
     /// # Errors
-    /// No memory is left for the values, or the store failed.
+    /// Fails if the memory budget is exhausted or the store fails.
     pub async fn snapshot(
         &self,
         caller: &Arc<Caller>,
         keys: Vec<(Key, ReadRequirement)>,
         consistency: Consistency,
     ) -> Result<TransactionView, ServiceError> {
-        debug_assert!(std::ptr::eq(self.caller, &**caller), "the view is the session's");
+        debug_assert!(
+            std::ptr::eq(self.caller, &**caller),
+            "the view must belong to the session's caller"
+        );
         if keys.len() < 2 {
             return self.view_key_by_key(caller, keys, consistency).await;
         }
@@ -178,10 +190,11 @@ impl Session<'_> {
         Ok(view)
     }
 
-    /// The same without a common snapshot, for values that are more than one holds.
+    /// Creates a read-only view by reading each key separately. Use it if the values are too large
+    /// for one consistent read.
     ///
     /// # Errors
-    /// No memory is left for the values, or the store failed.
+    /// Fails if the memory budget is exhausted or the store fails.
     pub async fn view_key_by_key(
         &self,
         caller: &Arc<Caller>,
@@ -202,7 +215,8 @@ impl Session<'_> {
         Ok(view)
     }
 
-    /// Each key once that the caller may read, and what is needed of them.
+    /// Returns the distinct keys that the caller may read, and the projection that satisfies all of
+    /// them.
     fn readable(&self, keys: Vec<(Key, ReadRequirement)>) -> (Vec<Key>, Projection) {
         let projection = if keys.iter().any(|(_, need)| *need == ReadRequirement::Value) {
             Projection::Full
@@ -227,7 +241,7 @@ impl<T: Send, E: Send, F: FnMut(&mut TransactionView) -> Result<T, E> + Send> Tr
     for ClosureWork<F, Result<T, E>>
 {
     fn run(&mut self, view: &mut TransactionView) -> bool {
-        // The result of an earlier try may hold memory.
+        // Drop the previous attempt's result first, because it may hold memory.
         self.result = None;
         self.result.insert((self.closure)(view)).is_ok()
     }

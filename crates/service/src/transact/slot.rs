@@ -1,16 +1,17 @@
-//! The state of one key within a transaction: what the store has, what the result depends on, and the pending write.
+//! The state of one key within a transaction: the stored entry, the part of it that the transaction
+//! depends on, and the pending write.
 
 use bytes::Bytes;
 use kvstore_types::{Condition, Entry, Item, Key, MediaType, Mutation, Ttl, Value};
 
-/// A value with its expiry, as a transaction sees it.
+/// A value and its expiry, as a transaction sees them.
 #[derive(Debug, Clone, Default)]
 pub struct TransactionValue {
-    /// The value.
     pub bytes: Bytes,
-    /// Its type. Bytes that are called JSON and are none are stored without one.
+    /// The media type. If it is JSON but the bytes are not valid JSON, the value is stored without
+    /// a media type.
     pub media_type: Option<MediaType>,
-    /// When it expires.
+    /// The expiry, if any.
     pub ttl: Option<Ttl>,
 }
 
@@ -24,7 +25,8 @@ impl TransactionValue {
     }
 }
 
-/// The part of the stored entry that a result depends on. It becomes a condition of the commit.
+/// The part of the stored entry that the transaction depends on. It becomes a condition of the
+/// commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ReadDependency {
     Nothing,
@@ -32,7 +34,7 @@ pub(super) enum ReadDependency {
     Revision,
 }
 
-/// A pending write: the new content, or `None` for a delete.
+/// A pending write, which is the new value or `None` for a delete.
 pub(super) type PendingWrite = Option<TransactionValue>;
 
 pub(super) struct KeySlot {
@@ -70,7 +72,8 @@ impl KeySlot {
                 let current_expiry = header
                     .filter(|_| self.dependency == ReadDependency::Revision)
                     .and_then(|header| header.expires_at);
-                // An update needs no deadline, which a leader of an earlier version does not read.
+                // An update keeps the expiry without sending it as an absolute time, which a leader
+                // of an earlier version could not decode.
                 if ttl.is_some() && ttl == current_expiry.map(Ttl::until) {
                     Mutation::Update { value }
                 } else {

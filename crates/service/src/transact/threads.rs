@@ -1,5 +1,5 @@
-//! Thread pools for work that must not run on an async worker. Each kind of work has a separate limit, so that slow scripts, for example,
-//! cannot delay listings or large reads.
+//! Thread pools for work that must not run on an async worker. Each kind of work has a separate
+//! limit, so that slow scripts, for example, cannot delay listings or large reads.
 
 use std::{num::NonZero, sync::Arc};
 
@@ -14,20 +14,20 @@ use crate::{
     limits::{HEAVY_READ_THREADS_MIN, TRANSACTION_THREADS},
 };
 
-/// The kind of a read that runs on a thread.
+/// Selects the thread pool for a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReadPool {
-    /// It computes briefly on large values that were already read.
+    /// A short computation on large values that have already been read.
     Heavy,
-    /// It can take a long time, for example because it lists keys.
+    /// A read that can take a long time, for example because it lists keys.
     Listing,
 }
 
 pub(super) struct ThreadPools {
-    /// Transactions that may block, such as scripts.
+    /// The pool for transactions that may block, such as scripts.
     pub(super) blocking: ThreadPool,
-    /// Other transactions on large values.
+    /// The pool for other transactions on large values.
     pub(super) heavy_writes: ThreadPool,
     pub(super) heavy_reads: ThreadPool,
     pub(super) listings: ThreadPool,
@@ -43,7 +43,8 @@ impl Default for ThreadPools {
         Self {
             blocking: pool(TRANSACTION_THREADS, Reason::WriteQueueTimeout),
             heavy_writes: pool(TRANSACTION_THREADS, Reason::WriteQueueTimeout),
-            // These reads only use the CPU. More threads would not finish sooner, and each one needs memory.
+            // These reads only use the CPU. More threads would not finish sooner, and each one
+            // needs memory.
             heavy_reads: pool(cores.max(HEAVY_READ_THREADS_MIN), Reason::ReadQueueFull),
             listings: pool(TRANSACTION_THREADS, Reason::ReadQueueFull),
         }
@@ -66,7 +67,8 @@ impl ThreadPool {
 pub(super) struct ThreadPermit(OwnedSemaphorePermit);
 
 impl ThreadPermit {
-    /// The thread counts against its pool until the work ends, even if this future is dropped earlier.
+    /// The thread counts against its pool until the work ends, even if this future is dropped
+    /// earlier.
     pub(super) async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,

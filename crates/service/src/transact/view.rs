@@ -1,6 +1,6 @@
-//! `TransactionView`: a transaction's read set and write set, in memory. It checks the caller's
-//! rights at each access, and turns into the batch that commits it. It knows no protocol, and not
-//! which other transactions there are.
+//! Defines `TransactionView`, which holds a transaction's read set and write set in memory. It
+//! checks the caller's permissions on every access, and it is finally converted into the batch that
+//! commits the transaction.
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
@@ -21,16 +21,16 @@ use crate::{
     read_range::read_page,
 };
 
-/// An access to a view was refused.
+/// The reason why an access to a view failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ViewError {
-    /// The commit would not fit into a batch.
-    #[error("a transaction takes at most {BATCH_ITEMS_MAX} keys")]
+    /// The commit would have more keys than a batch allows.
+    #[error("a transaction can use at most {BATCH_ITEMS_MAX} keys")]
     TooManyKeys,
-    /// The commit would be larger than any request can be.
-    #[error("a transaction writes at most {0} bytes (max_body_bytes)")]
+    /// The commit would exceed the maximum request size.
+    #[error("a transaction can write at most {0} bytes (max_body_bytes)")]
     TooManyBytes(usize),
-    /// A right is missing, a limit is reached, or the store failed.
+    /// A permission is missing, a limit was reached, or the store failed.
     #[error(transparent)]
     Service(#[from] ServiceError),
 }
@@ -39,7 +39,7 @@ pub enum ViewError {
 #[derive(Default)]
 pub(super) struct KeyUsage {
     pub(super) keys: Vec<Key>,
-    /// A job that only overwrites keys cannot conflict.
+    /// Whether the job read any key. A job that only overwrites keys cannot conflict.
     pub(super) has_read: bool,
 }
 
@@ -48,30 +48,33 @@ pub struct TransactionView {
     store: Arc<dyn Store>,
     budget: Budget,
     value_bytes_max: usize,
-    /// Bytes of the values of the pending writes, and their limit.
+    /// The total size of the values in pending writes.
     written_bytes: usize,
     written_bytes_max: usize,
-    /// An access was refused for the limit of keys or bytes.
+    /// Whether an access was rejected because of the limit on keys, bytes or memory.
     pub(super) is_full: bool,
     caller: Arc<Caller>,
     pub(super) now: Timestamp,
-    /// On a thread that may block: keys that were not declared are read at their first use.
+    /// Set if the view is on a blocking thread, in which case undeclared keys are read on first
+    /// use.
     pub(super) runtime: Option<Handle>,
-    /// A read failed, so the transaction under way must not commit.
+    /// The error of a failed read, after which the current transaction must not commit.
     pub(super) failure: Option<ServiceError>,
-    /// Entries that changed between the reads of their header and their value.
+    /// The keys that changed between reading their header and reading their value.
     pub(super) torn: Vec<Key>,
-    /// How many of the first slots were read from one snapshot.
+    /// The number of leading slots that were read from one snapshot.
     pub(super) snapshot_keys: usize,
-    /// The number of the running job, the keys that it has used, and the time that its group allows it.
+    /// The number of the running job. `usage` and `time_limit` belong to that job.
     job: usize,
     pub(super) usage: KeyUsage,
     time_limit: Option<Instant>,
     pub(super) reservations: Vec<Reservation>,
-    /// In the order of their first use, which is that of the batch and of the change feed.
+    /// The keys in order of first use, which is also their order in the batch and in the change
+    /// feed.
     slots: Vec<KeySlot>,
     slot_indexes: HashMap<Key, usize>,
-    /// The undo log: for each open savepoint, the changes that slots had before it.
+    /// The undo log. For each open savepoint, it contains the earlier pending write of every slot
+    /// that has changed since.
     savepoints: Vec<HashMap<usize, Option<PendingWrite>>>,
 }
 
@@ -103,25 +106,27 @@ impl TransactionView {
         }
     }
 
-    /// Store time. It does not move during a transaction.
+    /// Returns the store clock, which does not advance during a transaction.
     #[must_use]
     pub const fn now(&self) -> Timestamp {
         self.now
     }
 
-    /// The identity whose rights count.
+    /// Returns the caller whose permissions apply.
     #[must_use]
     pub fn caller(&self) -> &Caller {
         &self.caller
     }
 
-    /// When the transaction must fail because it delays the others in its group. It is then run again in a group of one.
+    /// Returns the time at which the transaction must fail because it is delaying the others in its
+    /// group. It then runs again in a group of one.
     #[must_use]
     pub const fn time_limit(&self) -> Option<Instant> {
         self.time_limit
     }
 
-    /// Whether this many operations on the values that were read could occupy an async worker for too long.
+    /// Returns whether `steps` operations on the values that were read could occupy an async worker
+    /// for too long.
     #[must_use]
     pub fn is_heavy(&self, steps: usize) -> bool {
         let bytes = self.bytes_read();
@@ -130,7 +135,7 @@ impl TransactionView {
                 > INLINE_WORK_BYTES_MAX
     }
 
-    /// Reads a key. With [`Projection::Header`] the bytes may be left out.
+    /// Reads a key. With [`Projection::Header`], the value's bytes may be omitted.
     ///
     /// # Errors
     /// See [`ViewError`].
@@ -143,7 +148,7 @@ impl TransactionView {
         self.content(key, projection, ReadDependency::Revision)
     }
 
-    /// The length of a key's value, without reading the value.
+    /// Returns the length of a key's value without reading the value.
     ///
     /// # Errors
     /// See [`ViewError`].
@@ -157,7 +162,8 @@ impl TransactionView {
         ))
     }
 
-    /// Whether a key is there, for a caller with this right: conditional writes show as much without the right to read.
+    /// Returns whether a key exists. The caller needs only `permission`, because a conditional
+    /// write reveals the same information without read permission.
     ///
     /// # Errors
     /// See [`ViewError`].
@@ -166,7 +172,7 @@ impl TransactionView {
         Ok(self.content(key, Projection::Header, ReadDependency::Presence)?.is_some())
     }
 
-    /// The time to live of a key that is to be written; `None` where the key is absent.
+    /// Returns the TTL of a key that is about to be written, or `None` if the key does not exist.
     ///
     /// # Errors
     /// See [`ViewError`].
@@ -177,7 +183,7 @@ impl TransactionView {
             .map(|content| content.ttl))
     }
 
-    /// Whether a key still has this revision, or is still absent.
+    /// Returns whether a key still has `revision`, or still does not exist if `revision` is `None`.
     ///
     /// # Errors
     /// See [`ViewError`].
@@ -218,7 +224,7 @@ impl TransactionView {
         self.change(&key.ok_or(ViewError::TooManyKeys)?, Some(content))
     }
 
-    /// Changes the expiry of a key, if it is there.
+    /// Changes the expiry of a key if it exists.
     ///
     /// # Errors
     /// See [`ViewError`].
@@ -239,10 +245,11 @@ impl TransactionView {
         self.change(key, None)
     }
 
-    /// Reserves memory for what a transaction builds.
+    /// Reserves memory for data that the transaction builds.
     ///
     /// # Errors
-    /// The budget is used up. The error is permanent if this transaction needs most of the budget, because a retry would fail too.
+    /// Fails if the memory budget is exhausted. The error is permanent if this transaction needs
+    /// most of the budget, because a retry would fail too.
     pub fn reserve(&mut self, bytes: usize) -> Result<Reservation, ServiceError> {
         self.budget.reserve(bytes as u64).ok_or_else(|| {
             self.is_full = true;
@@ -256,10 +263,11 @@ impl TransactionView {
         })
     }
 
-    /// Runs a step under a savepoint: where it fails, its writes are undone. What it read still counts for the commit.
+    /// Runs `step` under a savepoint, and rolls back its writes if it fails. Its reads are still
+    /// validated at commit.
     ///
     /// # Errors
-    /// Those of the step.
+    /// Returns the error of `step`.
     pub fn atomically<T, E>(
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<T, E>,
@@ -280,8 +288,11 @@ impl TransactionView {
         result
     }
 
-    /// Lists a page of keys in ascending order, with the pending writes applied; each has its content as far as the query asks for it.
-    /// Gives the key to go on after. A listing is no condition of the commit.
+    /// Calls `visit` for each key in one page of a range, taking pending writes into account. The
+    /// query's projection determines whether values are included. Returns the cursor for the next
+    /// page.
+    ///
+    /// Listed keys do not become conditions of the commit.
     ///
     /// # Errors
     /// See [`ViewError`].
@@ -316,7 +327,7 @@ impl TransactionView {
         Ok(next)
     }
 
-    /// Notes what the store has under a key.
+    /// Records the stored entry for a key.
     pub(super) fn insert(&mut self, key: &Key, entry: Option<Entry>) {
         self.now = entry.iter().fold(self.now, |now, entry| now.max(entry.header.updated_at));
         self.slot_indexes.insert(key.clone(), self.slots.len());
@@ -327,7 +338,7 @@ impl TransactionView {
         (self.job, self.caller, self.time_limit) = (self.job + 1, caller, time_limit);
     }
 
-    /// The keys of a batch whose conditions do not hold for the entries in this view.
+    /// Returns the keys of a batch whose conditions fail for the entries in this view.
     pub(super) fn failed_conditions(&self, batch: &WriteBatch) -> impl Iterator<Item = Key> {
         let fails = |item: &&Item| {
             let entry =
@@ -338,8 +349,9 @@ impl TransactionView {
         batch.items().iter().filter(fails).map(|item| item.key.clone())
     }
 
-    /// The batch that commits the writes, on the condition that what was read still holds. Returns `None` if there is nothing to commit or
-    /// validate, because reads of a single key or from a single snapshot are already linearizable.
+    /// Returns the batch that commits the writes on the condition that all reads are still valid.
+    /// Returns `None` if there is nothing to commit or validate, because reads of a single key or
+    /// from a single snapshot are already linearizable.
     pub(super) fn into_batch(self) -> Option<WriteBatch> {
         let is_snapshot = self.slots.len() == self.snapshot_keys;
         let items: Vec<Item> = self.slots.into_iter().filter_map(KeySlot::into_item).collect();
@@ -348,7 +360,7 @@ impl TransactionView {
         if needs_nothing { None } else { WriteBatch::last_of_each(items).ok() }
     }
 
-    /// Bytes of the values that were read.
+    /// Returns the total size of the values that were read.
     fn bytes_read(&self) -> usize {
         self.slots.iter().filter_map(|slot| slot.entry()?.value.as_ref()).map(Bytes::len).sum()
     }
@@ -441,7 +453,7 @@ impl TransactionView {
         let result = match &self.runtime {
             Some(runtime) => runtime.block_on(read),
             None => Err(StoreError::NotSupported(
-                "a key that was not declared, in a transaction that may not block",
+                "a transaction that may not block used an undeclared key",
             )),
         };
         result.map_err(|error| self.failure.insert(error.into()).clone())

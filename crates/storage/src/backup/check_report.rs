@@ -1,12 +1,13 @@
-//! What a check of stored data finds, and how it tells: the form that reports have, whatever engine wrote the data.
+//! The results and progress reports of an integrity check. These types are independent of the
+//! storage engine.
 
 use crate::position::Position;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// Where: a part of the store, or a file.
+    /// The part of the store, or the file, in which the problem was found.
     pub location: String,
-    /// Which record, as it is stored. It may hold any bytes.
+    /// The raw key of the affected record, which may contain arbitrary bytes.
     pub key: Option<Vec<u8>>,
     pub description: String,
 }
@@ -14,20 +15,22 @@ pub struct Finding {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CheckProgress {
     pub items: u64,
-    /// Bytes of their keys and values.
+    /// The total size of the keys and values checked so far.
     pub bytes: u64,
-    /// Records in all, about.
+    /// An estimate of the total number of records.
     pub items_expected: u64,
 }
 
-/// Who is told while a check runs. It can take long, so nothing waits for its end.
+/// Receives reports while a check runs. A check can take a long time, so results are reported as
+/// they are found.
 pub trait CheckObserver {
     fn finding(&mut self, finding: Finding);
-    /// Something that is worth knowing and no damage.
+    /// Reports useful information that does not indicate corruption.
     fn note(&mut self, note: String);
-    /// How far it is; called often.
+    /// Reports progress. This is called frequently.
     fn progress(&mut self, progress: CheckProgress);
-    /// Whether the check is cancelled. It ends soon then, and later findings mean nothing.
+    /// Returns whether the check is canceled. A canceled check stops soon, and any further findings
+    /// are meaningless.
     fn is_cancelled(&self) -> bool {
         false
     }
@@ -37,8 +40,8 @@ pub trait CheckObserver {
 pub struct CheckSummary {
     pub findings: u64,
     pub items: u64,
-    /// Bytes of their keys and values.
+    /// The total size of the checked keys and values.
     pub bytes: u64,
-    /// The position of the contents, where it could be read.
+    /// The position of the checked data, if it could be read.
     pub position: Option<Position>,
 }

@@ -1,7 +1,8 @@
-//! `Checkpoint`: a consistent copy of an engine's contents that lies still while it is read, as a list of named files. It costs
-//! hardly any space or time, since an engine links what it does not change; it is gone when it is dropped.
+//! Defines `Checkpoint`, a consistent and immutable snapshot of a storage engine in the form of a
+//! list of files. A checkpoint needs little space and time, because the engine hard-links its
+//! immutable files. It is deleted when it is dropped.
 //!
-//! It knows no concrete engine, and not what the files hold.
+//! This module is independent of the storage engine and of the contents of the files.
 
 use std::{
     fs::{self, File},
@@ -22,10 +23,11 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Makes one in `folder`. `write` is given a path that does not exist yet, and returns a position that its copy has reached.
+    /// Creates a checkpoint under `parent`. `write` receives a path that does not exist yet, writes
+    /// the checkpoint there, and returns a position up to which the checkpoint is complete.
     ///
     /// # Errors
-    /// Those of `write`, or [`StoreError::Checkpoint`].
+    /// Returns any error from `write`, or [`StoreError::Checkpoint`].
     pub fn create(
         parent: &Path,
         identity: String,
@@ -40,25 +42,26 @@ impl Checkpoint {
         Ok(Self { dir, identity, position, files })
     }
 
-    /// The identity of the store that it was taken from.
+    /// Returns the identity of the source store.
     #[must_use]
     pub fn identity(&self) -> &str {
         &self.identity
     }
 
-    /// Every write up to this position is in the copy; it may hold some that came while it was made.
+    /// Returns the position up to which the checkpoint contains every write. It may also contain
+    /// later writes that were committed while it was being created.
     #[must_use]
     pub const fn position(&self) -> Position {
         self.position
     }
 
-    /// The files, in the order of their names.
+    /// Returns the files, sorted by name.
     #[must_use]
     pub fn files(&self) -> &[BackupFile] {
         &self.files
     }
 
-    /// The directory that the files lie in.
+    /// Returns the directory that contains the files.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.dir.0
@@ -74,17 +77,17 @@ fn list_files(dir: &Path) -> io::Result<Vec<BackupFile>> {
     let mut files = Vec::new();
     for file in fs::read_dir(dir)? {
         let file = file?;
-        let name = file
-            .file_name()
-            .into_string()
-            .map_err(|name| io::Error::other(format!("a file is named {name:?}")))?;
+        let name = file.file_name().into_string().map_err(|name| {
+            io::Error::other(format!("the file name {name:?} is not valid UTF-8"))
+        })?;
         files.push(BackupFile { name, bytes: file.metadata()?.len() });
     }
     files.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(files)
 }
 
-/// A directory that goes with its handle, and with it what an engine that failed left beside it.
+/// Deletes a directory on drop, together with the `.tmp` sibling that the storage engine may leave
+/// after a failure.
 #[derive(Debug)]
 struct RemoveDirOnDrop(PathBuf);
 
@@ -95,7 +98,8 @@ impl Drop for RemoveDirOnDrop {
                 Ok(()) => {}
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => {
-                    tracing::warn!(path = %dir.display(), %error, "a copy could not be removed; the next start will")
+                    tracing::warn!(path = %dir.display(), %error, "failed to remove a checkpoint; \
+                        it will be removed at the next startup")
                 }
             }
         }

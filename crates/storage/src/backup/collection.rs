@@ -1,13 +1,13 @@
-//! `BackupCollection`: dated backups of one store, beside each other in a directory: which are
-//! whole, what a stop left behind, and which are old enough to go. It does not know when one is
-//! due.
+//! Defines `BackupCollection`, a directory of timestamped backups of one store. It lists complete
+//! backups, cleans up interrupted ones, and removes old ones. It does not schedule backups.
 //!
 //! ```text
-//! kvstore-20261222T044546Z-0a35aadf           a backup: when it was begun (UTC), and the first digits of the store's identity
-//! kvstore-20261222T044546Z-0a35aadf.partial   one that is being written or removed, or was when the server ended
+//! kvstore-20261222T044546Z-0a35aadf           a complete backup
+//! kvstore-20261222T044546Z-0a35aadf.partial   a backup being written or removed, or a leftover
 //! ```
 //!
-//! Nothing with another name is ever removed, so a backup that is renamed stays.
+//! A name consists of the start time in UTC and the first digits of the store's identity. Entries
+//! with other names are never removed, so renaming a backup preserves it.
 
 use std::{
     cmp::Reverse,
@@ -32,7 +32,7 @@ use super::{
 
 const PARTIAL: &str = "partial";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
-/// Digits of the store's identity in a name.
+/// The number of digits of the store's identity in a backup name.
 const STORE_DIGITS: usize = 8;
 
 #[derive(Debug, Clone)]
@@ -41,13 +41,13 @@ pub struct BackupCollection {
     identity: String,
 }
 
-/// A whole backup.
+/// A complete backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DatedBackup {
     pub path: PathBuf,
-    /// When it was begun, to the second.
+    /// When the backup was started, with a precision of one second.
     pub started_at: Timestamp,
-    /// Every write up to this revision is in it.
+    /// The backup contains every write up to this revision.
     pub revision: Revision,
 }
 
@@ -57,7 +57,8 @@ impl BackupCollection {
         Self { dir: dir.to_owned(), identity: identity.to_owned() }
     }
 
-    /// The backups that have all their files, the newest first: by what is in them, since a clock can be set back.
+    /// Returns the complete backups, newest first. They are ordered by revision instead of by time,
+    /// because the clock can be set back.
     pub fn complete_backups(&self) -> Result<Vec<DatedBackup>, BackupError> {
         let found = self.list("")?.into_iter().filter_map(|(path, started_at)| {
             let backup = BackupDir::open(&path)
@@ -70,18 +71,19 @@ impl BackupCollection {
         Ok(complete_backups)
     }
 
-    /// Removes what is left of backups that were cut short, as by a kill.
+    /// Removes the leftovers of backups that were interrupted, for example by a crash.
     pub fn remove_leftovers(&self) {
-        // An unreadable directory is an error of the next backup.
+        // If the directory is unreadable, the next backup reports the error.
         for (leftover, _) in self.list(PARTIAL).unwrap_or_default() {
             remove(&leftover);
         }
     }
 
-    /// Begins a backup in a directory that has no name yet.
+    /// Starts a new backup in a directory with a temporary name.
     ///
     /// # Errors
-    /// The directory is missing, can't be written, or is no place for backups.
+    /// Fails if the backup directory is missing, is not writable, or is inside a data directory or
+    /// another backup.
     pub fn begin(&self, now: Timestamp) -> Result<NewBackup, BackupError> {
         self.check_location()?;
         self.remove_leftovers();
@@ -92,7 +94,7 @@ impl BackupCollection {
             target = self.dir.join(self.name(started_at));
         }
         let partial = target.with_extension(PARTIAL);
-        // It holds everything that the store does: nobody else may read it.
+        // The backup contains all of the store's data, so only the owner may read it.
         DirBuilder::new()
             .mode(0o700)
             .create(&partial)
@@ -100,7 +102,8 @@ impl BackupCollection {
         Ok(NewBackup { partial, target })
     }
 
-    /// Removes the oldest backups, so that this many are left with the newest, which stays whatever a clock says. Says how many are gone.
+    /// Removes the oldest backups so that `keep` remain, and returns the number removed. `newest`
+    /// is always kept, regardless of its timestamp.
     pub fn remove_old(&self, keep: usize, newest: &Path) -> Result<usize, BackupError> {
         let complete_backups = self.complete_backups()?;
         let others =
@@ -114,7 +117,7 @@ impl BackupCollection {
         else {
             return Ok(0);
         };
-        // One that has lost files since goes with those of its time.
+        // Incomplete backups are removed together with the complete backups of the same age.
         let old = self
             .list("")?
             .into_iter()
@@ -130,25 +133,31 @@ impl BackupCollection {
         match fs::metadata(&self.dir) {
             Ok(found) if found.is_dir() => {}
             Ok(_) => return Err(self.unusable("it is not a directory")),
-            // It is not made here: where a disk is not mounted, backups would fill the one below.
+            // Do not create the directory. If its disk is not mounted, backups would fill the disk
+            // that contains the mount point.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(self.unusable("it is not there; mount its disk, or make the directory"));
+                return Err(
+                    self.unusable("it does not exist; mount its disk or create the directory")
+                );
             }
             Err(error) => return Err(self.unusable(&error.to_string())),
         }
         match find_enclosing_dir(&self.dir.join(MANIFEST)) {
             None => Ok(()),
             Some(EnclosingDir::DataDir(enclosing_dir)) => Err(self.unusable(&format!(
-                "it lies in the data directory {}; choose a directory elsewhere, best on another disk",
+                "it is inside the data directory {}; choose a different directory, preferably on \
+                 another disk",
                 enclosing_dir.display()
             ))),
-            Some(EnclosingDir::Backup(enclosing_dir)) => {
-                Err(self.unusable(&format!("it lies in the backup {}; choose a directory elsewhere", enclosing_dir.display())))
-            }
+            Some(EnclosingDir::Backup(enclosing_dir)) => Err(self.unusable(&format!(
+                "it is inside the backup {}; choose a different directory",
+                enclosing_dir.display()
+            ))),
         }
     }
 
-    /// The directories with a name of this store's, and the time in it.
+    /// Lists this store's backup directories that have the given extension, each with the time from
+    /// its name.
     fn list(&self, extension: &str) -> Result<Vec<(PathBuf, Timestamp)>, BackupError> {
         let failed = |error: io::Error| self.unusable(&format!("it can't be read: {error}"));
         let mut found = Vec::new();
@@ -186,18 +195,20 @@ impl BackupCollection {
     }
 }
 
-/// Removes a backup. Its name goes first: what is left of it can't be taken for a whole one.
+/// Removes a backup. It is renamed first, so that a partially removed backup cannot be mistaken for
+/// a complete one.
 fn remove(path: &Path) -> bool {
     let partial = path.with_extension(PARTIAL);
     let removed = if partial == path { Ok(()) } else { fs::rename(path, &partial) }
         .and_then(|()| fs::remove_dir_all(&partial));
     if let Err(error) = &removed {
-        tracing::warn!(path = %path.display(), %error, "an old backup could not be removed, or one that was cut short");
+        tracing::warn!(path = %path.display(), %error, "failed to remove an old or incomplete \
+            backup");
     }
     removed.is_ok()
 }
 
-/// A backup that is being written. It goes with its handle, unless it is finished.
+/// A backup that is being written. It is deleted on drop unless it has been finished.
 #[derive(Debug)]
 pub struct NewBackup {
     partial: PathBuf,
@@ -205,15 +216,16 @@ pub struct NewBackup {
 }
 
 impl NewBackup {
-    /// Where it lies until it is finished.
+    /// Returns the temporary path that the backup has until it is finished.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.partial
     }
 
-    /// Writes all that belongs to it. `open` gives the contents of a file. `step` is told the bytes
-    /// of each piece, and ends the copy by an error. `min_free_bytes` stay free on the disk, which
-    /// may be that of the store.
+    /// Writes the manifest, the data files and the checksum file. `open` returns the contents of a
+    /// data file. `on_chunk` is called with the size of each chunk and can abort the backup by
+    /// returning an error. At least `min_free_bytes` are left free, because the store may use the
+    /// same disk.
     pub fn write<R: Read>(
         &self,
         manifest: &Manifest,
@@ -226,7 +238,7 @@ impl NewBackup {
             .map_err(|source| BackupError::Write { path: self.partial.clone(), source })?;
         write_entries(&self.partial, manifest, open, &mut |written| {
             remaining = remaining.saturating_sub(written);
-            // Others write to the disk meanwhile.
+            // Check again after each chunk, because other processes also write to the disk.
             self.check_free_space(remaining, min_free_bytes)?;
             on_chunk(written)
         })
@@ -241,12 +253,13 @@ impl NewBackup {
         let mib = |bytes: u64| bytes.div_ceil(1 << 20);
         let (free, remaining, min_free) = (mib(free), mib(remaining), mib(min_free_bytes));
         let reason = format!(
-            "its disk has {free} MiB free, and the backup needs {remaining} MiB more; {min_free} MiB stay free"
+            "its disk has {free} MiB free, but the backup needs another {remaining} MiB and \
+             {min_free} MiB must stay free"
         );
         Err(io::Error::new(io::ErrorKind::StorageFull, reason))
     }
 
-    /// Gives it its name, and the path of that.
+    /// Renames the backup to its final name and returns its path.
     pub fn finish(self) -> Result<PathBuf, BackupError> {
         publish_backup(&self.partial, &self.target)
             .map_err(|source| BackupError::Write { path: self.target.clone(), source })?;

@@ -1,5 +1,5 @@
-//! `BackupDir`: a backup as it lies in a directory. It knows the form of a backup and its checksums; what the files hold is for
-//! whoever opens them.
+//! Defines `BackupDir`, a backup stored in a directory. It handles the backup layout and checksums,
+//! but does not interpret the data files.
 
 use std::{
     fs::{self, File},
@@ -19,27 +19,27 @@ use crate::{
     permissions::{self, AccessPurpose},
 };
 
-/// A backup can't be used, or not be restored.
+/// An error from reading, writing or restoring a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// It is not a backup, or none that this version reads.
+    /// The path is not a backup, or has a format that this version cannot read.
     #[error("{path} can't be used as a backup: {reason}")]
     Format { path: PathBuf, reason: BackupFormatError },
-    /// Files are missing or not as they were written.
-    #[error("the backup is damaged: {0}; use another one")]
+    /// Files are missing or have changed since they were written.
+    #[error("the backup is corrupt: {0}; use a different backup")]
     Corrupt(String),
-    #[error("{path} can't be read: {source}")]
+    #[error("cannot read {path}: {source}")]
     Read { path: PathBuf, source: io::Error },
-    #[error("{path} can't be written: {source}; what was written so far has been removed")]
+    #[error("cannot write {path}: {source}; the partial output has been removed")]
     Write { path: PathBuf, source: io::Error },
-    #[error("{path} can't keep backups: {reason}")]
+    #[error("cannot store backups in {path}: {reason}")]
     UnusableDirectory { path: PathBuf, reason: String },
     /// The database or the data directory can't be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
 }
 
-/// Files up to this size are read to their end before anything is begun.
+/// The checksums of files up to this size are verified when a backup is opened.
 const SMALL_FILE_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
@@ -50,26 +50,30 @@ pub struct BackupDir {
 }
 
 impl BackupDir {
-    /// Whether the directory looks like a backup, whole or not.
+    /// Returns whether the directory looks like a backup, even an incomplete one.
     #[must_use]
     pub fn is_backup(root: &Path) -> bool {
         root.join(MANIFEST).exists()
     }
 
-    /// Reads the lists of a backup, and checks that all files are there with their lengths.
+    /// Reads the manifest and the checksum file, and checks that every data file exists and has the
+    /// expected size.
     ///
     /// # Errors
-    /// It is not a backup, of a newer format, not whole, or can't be read.
+    /// Fails if the directory is not a backup, has a newer format, is incomplete, or cannot be
+    /// read.
     pub fn open(root: &Path) -> Result<Self, BackupError> {
         let backup = Self::open_metadata(root)?;
         backup.check_files()?;
         Ok(backup)
     }
 
-    /// Reads the lists of a backup and nothing else: for who looks at all that is wrong with its files.
+    /// Reads only the manifest and the checksum file. This serves callers that want to report every
+    /// problem with the data files.
     ///
     /// # Errors
-    /// It is not a backup, of a newer format, not whole, or can't be read.
+    /// Fails if the directory is not a backup, has a newer format, is incomplete, or cannot be
+    /// read.
     pub fn open_metadata(root: &Path) -> Result<Self, BackupError> {
         permissions::check(root, [MANIFEST, SUMS, FOLDER], AccessPurpose::Read)?;
         let format = |reason| match reason {
@@ -77,12 +81,12 @@ impl BackupDir {
             reason => BackupError::Format { path: root.to_owned(), reason },
         };
         let text = read_metadata_file(&root.join(MANIFEST))?.ok_or_else(|| {
-            format(BackupFormatError::NotABackup(format!("there is no {MANIFEST} in it")))
+            format(BackupFormatError::NotABackup(format!("it does not contain {MANIFEST}")))
         })?;
         let manifest = Manifest::parse(&text).map_err(format)?;
         let checksums = read_metadata_file(&root.join(SUMS))?.ok_or_else(|| {
             BackupError::Corrupt(format!(
-                "{SUMS} is missing, so the backup was cut short or taken apart"
+                "{SUMS} is missing, so the backup was interrupted or files were removed from it"
             ))
         })?;
         let checksums = Sums::parse(&checksums).map_err(format)?;
@@ -90,16 +94,16 @@ impl BackupDir {
         let mut hasher = Summing::default();
         hasher.update(&text);
         backup.verify_checksum(MANIFEST, hasher.finish()).map_err(|error| match error {
-            BackupError::Corrupt(reason) => {
-                BackupError::Corrupt(format!("{reason}: it was changed, or is another backup's"))
-            }
+            BackupError::Corrupt(reason) => BackupError::Corrupt(format!(
+                "{reason}, so it was modified or belongs to a different backup"
+            )),
             error => error,
         })?;
         Ok(backup)
     }
 
-    /// Looks at the files without reading the large ones. Where several are not those of the list, nothing is damaged, perhaps: they are
-    /// another backup's.
+    /// Checks the size of every file and the checksums of the small ones. If several files do not
+    /// match, they may belong to a different backup instead of being corrupt.
     fn check_files(&self) -> Result<(), BackupError> {
         let check = |file: &BackupFile| match self.check_length(file) {
             Ok(()) if file.bytes <= SMALL_FILE_BYTES => {
@@ -113,8 +117,9 @@ impl BackupDir {
         let Some(first) = errors.into_iter().next() else { return Ok(()) };
         match first {
             BackupError::Corrupt(reason) if count > 1 => Err(BackupError::Corrupt(format!(
-                "{reason}. {count} of its {} files are not those that {MANIFEST} lists: {FOLDER}/ is perhaps of another backup, or of another \
-                 store; this one is of the store {}",
+                "{reason}. {count} of its {} files do not match {MANIFEST}, so {FOLDER}/ may \
+                 belong to a different backup or a different store; the manifest belongs to store \
+                 {}",
                 self.manifest.files.len(),
                 self.manifest.identity
             ))),
@@ -132,8 +137,8 @@ impl BackupDir {
         self.root.join(FOLDER)
     }
 
-    /// Reads every file and compares its checksum. `progress` is told the bytes of each piece. Gives what is wrong with each file that
-    /// is not as it was written, or can't be read.
+    /// Verifies the checksum of every file, and returns an error for each file that is corrupt or
+    /// unreadable. `progress` is called with the size of each chunk.
     pub fn verify(&self, progress: &mut dyn FnMut(u64)) -> Vec<BackupError> {
         self.manifest
             .files
@@ -142,10 +147,10 @@ impl BackupDir {
             .collect()
     }
 
-    /// Copies every file into a directory, compares its checksum on the way, and waits until it is on disk.
+    /// Copies every data file into `target`, verifying its checksum and syncing it to disk.
     ///
     /// # Errors
-    /// A file is not as it was written, or can't be read or copied.
+    /// Fails if a file is corrupt or cannot be read or written.
     pub fn copy_to(&self, target: &Path, progress: &mut dyn FnMut(u64)) -> Result<(), BackupError> {
         for file in &self.manifest.files {
             let path = target.join(&file.name);
@@ -162,7 +167,7 @@ impl BackupDir {
         match fs::metadata(&path) {
             Ok(found) if found.len() == file.bytes => Ok(()),
             Ok(found) => Err(BackupError::Corrupt(format!(
-                "{} has {} bytes, not {}",
+                "{} has {} bytes instead of {}",
                 path.display(),
                 found.len(),
                 file.bytes
@@ -204,10 +209,10 @@ impl BackupDir {
         match self.checksums.get(path) {
             Some(expected) if expected == found => Ok(()),
             Some(_) => Err(BackupError::Corrupt(format!(
-                "{} does not have the checksum that it was written with",
+                "{} does not match its checksum",
                 self.root.join(path).display()
             ))),
-            None => Err(BackupError::Corrupt(format!("{SUMS} has no checksum of {path}"))),
+            None => Err(BackupError::Corrupt(format!("{SUMS} has no checksum for {path}"))),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Whether a path lies in a data directory or a backup. A data directory is its server's alone, and a backup is what its list says:
-//! nothing else belongs there.
+//! Detects whether a path is inside a data directory or a backup. Nothing else may be stored there,
+//! because a data directory belongs to its server and a backup must match its manifest.
 
 use std::{
     fs::{self, File},
@@ -15,11 +15,12 @@ pub enum EnclosingDir {
     Backup(PathBuf),
 }
 
-/// The data directory or backup that a path lies in, whether there is anything at the path or not. That it is one itself does not count.
+/// Returns the data directory or backup that contains `path`. The path does not need to exist, and
+/// only its ancestors are considered.
 #[must_use]
 pub fn find_enclosing_dir(path: &Path) -> Option<EnclosingDir> {
     let path = std::path::absolute(path).ok()?;
-    // Links are followed: what counts is where the files come to lie.
+    // Follow symbolic links, because the real location of the files is what matters.
     let real_parent = match fs::canonicalize(&path) {
         Ok(real) => real.parent()?.to_owned(),
         Err(_) => path.ancestors().skip(1).find_map(|ancestor| fs::canonicalize(ancestor).ok())?,
@@ -53,7 +54,7 @@ mod tests {
         fs::create_dir_all(data.join("db-000001")).expect("a directory");
         fs::create_dir(&backup).expect("a directory");
         fs::write(data.join("IDENTITY"), "kvstore format 2\nid 00\n").expect("a file");
-        // RocksDB has a file of this name too.
+        // RocksDB also has a file with this name.
         fs::write(data.join("db-000001/IDENTITY"), "5b2b1c0e").expect("a file");
         fs::write(backup.join(kvstore_types::backup::MANIFEST), "{}").expect("a file");
         std::os::unix::fs::symlink(&data, root.join("link")).expect("a link");

@@ -1,4 +1,5 @@
-//! Copies of a store: checkpoints of a running one, backups in a directory, and what a check of either reports.
+//! Checkpoints of a running store, backups stored in a directory, and the results of checking
+//! either one.
 
 pub(crate) mod check_report;
 pub(crate) mod checkpoint;

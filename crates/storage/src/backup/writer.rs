@@ -1,4 +1,5 @@
-//! Writing a backup into a directory: the same entries in the same order as in an archive, each on disk before the next.
+//! Writes a backup to a directory. The entries are written in the same order as in a tar backup,
+//! and each one is synced before the next.
 
 use std::{
     fs::{self, File},
@@ -14,11 +15,13 @@ use rustix::fs::{Advice, fadvise};
 
 use super::directory::BackupError;
 
-/// A file is synced after so many bytes. On the disk of the store, a sync of its log may wait for all that others have not synced yet.
+/// A file is synced each time this many bytes have been written. If the backup shares a disk with
+/// the store, a sync of the store's log may have to wait for all unsynced backup data.
 const SYNC_BYTES: usize = 4 << 20;
 
-/// Writes the entries of a backup into an empty directory. `open` gives the contents of a file. `step` is told the bytes of each piece, and
-/// ends the copy by an error.
+/// Writes the entries of a backup into an empty directory. `open` returns the contents of a data
+/// file. `on_chunk` is called with the size of each chunk and can abort the backup by returning an
+/// error.
 pub(super) fn write_entries<R: Read>(
     dir: &Path,
     manifest: &Manifest,
@@ -87,12 +90,13 @@ fn copy(
         on_chunk(length as u64)?;
     }
     to.sync_all()?;
-    // What is read back then comes from the disk, and the page cache keeps what requests need.
+    // Evict the file from the page cache, so that verification reads from the disk and the cache
+    // keeps the data that requests need.
     let _ = fadvise(&to, 0, None, Advice::DontNeed);
     Ok(written)
 }
 
-/// Gives a backup its name, once the names in it are on disk.
+/// Syncs the directories of a finished backup and then renames it to its final name.
 pub fn publish_backup(partial: &Path, dir: &Path) -> io::Result<()> {
     let parent =
         dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));

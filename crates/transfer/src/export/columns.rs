@@ -1,4 +1,5 @@
-//! `Columns`: the names of the members that the documents of a range have, in the order in which they first occur.
+//! Collects the field names of the exported documents, in order of first occurrence, for use as CSV
+//! columns.
 
 use foldhash::HashMap;
 use kvstore_client::RawPage;
@@ -21,7 +22,7 @@ impl Columns {
         Self { names, positions }
     }
 
-    /// Adds the members of a page's documents.
+    /// Adds the field names of the documents in a page.
     pub(super) fn add_page(mut self, page: &RawPage) -> anyhow::Result<Self> {
         let mut line = Vec::new();
         for value in page.values()?.iter() {
@@ -52,7 +53,8 @@ impl Columns {
     }
 }
 
-/// An import trims names, and finds the header among lines.
+/// Returns whether a field name survives a round trip through the CSV header. An import trims names
+/// and expects the header on a single line.
 fn fits_header(name: &str) -> bool {
     !name.is_empty()
         && name.len() <= EXPORT_COLUMN_NAME_BYTES_MAX

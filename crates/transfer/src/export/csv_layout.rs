@@ -1,6 +1,8 @@
-//! Entries as rows of CSV: the value in one cell, or each member of a document in a column of its own.
+//! Writes entries as CSV rows, either with the value in one cell or with a column for each document
+//! field.
 //!
-//! The last column says what an import needs to undo guards and a spreadsheet's respelling of numbers (`transfer/table/`).
+//! The last column, `guard`, contains the hints that an import needs to undo CSV escapes and a
+//! spreadsheet's reformatting of numbers (see `transfer/table/`).
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use csv::{QuoteStyle, Terminator, WriterBuilder};
@@ -20,14 +22,14 @@ use crate::{
     },
 };
 
-/// The columns after the key and the members.
+/// The columns that follow the key and the document fields.
 const LAST_COLUMNS: [&str; 5] = ["value", "encoding", "content_type", "expires_at", "guard"];
 
-/// How rows are written.
+/// The CSV dialect and column layout of an export.
 pub(super) struct CsvLayout {
     pub(super) delimiter: u8,
     pub(super) decimal: DecimalSeparator,
-    /// Whether it begins with a byte order mark.
+    /// Whether the file starts with a byte order mark.
     pub(super) has_bom: bool,
     pub(super) columns: Option<Columns>,
 }
@@ -53,7 +55,7 @@ impl CsvLayout {
         self.write(&cells, out);
     }
 
-    /// Turns a line of JSON, as an export writes it, into a row.
+    /// Converts an exported NDJSON line to a CSV row.
     pub(super) fn write_row(&self, line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
         let ExportLine { key, content, content_type, expires_at } = ExportLine::parse(line)?;
         let mut guard = GuardColumn { hints: Vec::new(), lists_escapes: self.columns.is_none() };
@@ -88,7 +90,8 @@ impl CsvLayout {
         self.columns.as_ref().map_or(&[], Columns::names)
     }
 
-    /// The cells of a document's members, and its notes; `None` where they would not give the document again.
+    /// Returns one cell per document field, plus any hints for the `guard` column. Returns `None`
+    /// if the document could not be reconstructed from the cells.
     fn field_cells(&self, content: &LineContent) -> Option<(Vec<String>, Option<String>)> {
         let (Some(columns), LineContent::Document(document)) = (&self.columns, content) else {
             return None;
@@ -119,16 +122,17 @@ impl CsvLayout {
             .quote_style(QuoteStyle::Necessary)
             .terminator(Terminator::CRLF);
         let mut writer = builder.from_writer(out);
-        // Writing to a Vec can't fail.
+        // Writing to a `Vec` cannot fail.
         let _ = writer.write_record(cells);
         let _ = writer.flush();
     }
 }
 
-/// The words of a row's last cell.
+/// Builds the `guard` cell of a row from space-separated hints.
 struct GuardColumn {
     hints: Vec<String>,
-    /// With a column for each member, every apostrophe in a guard's place is one, and none is named.
+    /// Whether escaped cells are listed by name. This is unnecessary with `--columns`, where every
+    /// apostrophe in an escape position is an escape.
     lists_escapes: bool,
 }
 
@@ -181,7 +185,7 @@ impl GuardColumn {
     }
 }
 
-/// Spreadsheets drop CR and NUL.
+/// Encodes content that contains CR or NUL as base64, because spreadsheets drop those characters.
 fn spreadsheet_safe(content: LineContent) -> LineContent {
     match content {
         LineContent::Document(text) | LineContent::Text(text) if text.contains(['\r', '\0']) => {

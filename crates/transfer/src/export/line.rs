@@ -1,4 +1,4 @@
-//! `ExportLine`: an entry as an export writes it, taken apart for the forms that are made of it.
+//! Parses an exported NDJSON line so that it can be converted to another output format.
 
 use anyhow::Context;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -16,7 +16,7 @@ pub(super) struct ExportLine {
 }
 
 pub(super) enum LineContent {
-    /// With its line breaks.
+    /// A JSON document, with its original line breaks.
     Document(String),
     Text(String),
     Base64(String),
@@ -54,7 +54,8 @@ impl ExportLine {
     }
 }
 
-/// Appends a line. A document that is base64 in it, for its line breaks, is written without them.
+/// Appends an NDJSON line to `out`. A document that was base64-encoded because it contains line
+/// breaks is written as single-line JSON instead.
 pub(super) fn write_compact(line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
     if memchr::memmem::find(line, b"\"encoding\":").is_some()
         && let ExportLine {
@@ -76,4 +77,4 @@ pub(super) fn write_compact(line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()
     Ok(())
 }
 
-const INVALID_ENTRY: &str = "the server's page holds something that is no entry";
+const INVALID_ENTRY: &str = "the server returned a page with an invalid entry";

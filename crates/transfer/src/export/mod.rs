@@ -1,8 +1,8 @@
-//! `kvstore export`: a range of keys as lines of JSON, page by page, with memory for two pages.
+//! `kvstore export`: writes a range of keys as NDJSON or CSV, keeping at most two pages in memory.
 //!
-//! While one page is written (`sink.rs`, on a thread of its own) the next one is on its way. A file
-//! comes into a part beside it (`partial_file.rs`) with a note of how far it is (`state.rs`), so
-//! that an export that broke off can go on.
+//! The next page is fetched while a separate thread writes the current one (`sink.rs`). An export
+//! to a file first goes to a partial file (`partial_file.rs`), and its progress is saved in a state
+//! file (`state.rs`), so that an interrupted export can be resumed.
 
 mod columns;
 mod csv_layout;
@@ -40,7 +40,8 @@ use crate::{
     table::Dialect, wording,
 };
 
-/// The options of an export. Call [`Export::validate`], [`Export::place`] and [`Export::run`] in that order.
+/// The options of an export. Call [`Export::validate`], [`Export::place`] and [`Export::run`] in
+/// that order.
 #[derive(Debug)]
 pub struct Export {
     /// The output file. `None` or `-` selects standard output.
@@ -86,20 +87,21 @@ impl Export {
         let has_csv_option = self.columns || self.bom || self.dialect != Dialect::default();
         ensure!(
             self.format == Format::Csv || !has_csv_option,
-            "--columns, --delimiter, --decimal and --bom need --format csv"
+            "--columns, --delimiter, --decimal and --bom require --format csv"
         );
         ensure!(
             self.format != Format::Csv || !self.compact,
-            "--compact is for lines of JSON; a table shows documents as they are"
+            "--compact only applies to NDJSON; CSV output contains documents unchanged"
         );
         Ok(())
     }
 
-    /// Writes the range to `place`. The caller must then complete or abandon the output through the returned [`Exported`].
+    /// Writes the range to `place`. The caller must then complete or abandon the output through the
+    /// returned [`Exported`].
     ///
     /// # Errors
-    /// Fails if the saved state is invalid. Later failures are returned in the inner result, and a failed request is a plain
-    /// [`kvstore_client::ClientError`].
+    /// Fails if the saved state is invalid. Later failures are returned in the inner result, and a
+    /// failed request is a plain [`kvstore_client::ClientError`].
     pub async fn run(
         &self,
         open_destination: ExportDestination,
@@ -153,7 +155,7 @@ impl Export {
                 ExportSink::write,
             )
             .await?;
-        spawn_blocking(move || sink.finish()).await.context("the thread that writes ended")??;
+        spawn_blocking(move || sink.finish()).await.context("the writer thread failed")??;
         Ok(end)
     }
 
@@ -172,7 +174,7 @@ impl Export {
         }
     }
 
-    /// The options that an export which goes on must have too.
+    /// Returns the formatting options, which must be the same when an export is resumed.
     fn layout(&self) -> String {
         let flags =
             [(self.columns, " --columns"), (self.bom, " --bom"), (self.compact, " --compact")];
@@ -200,7 +202,8 @@ impl Export {
     /// Where to write, and how far that is already.
     ///
     /// # Errors
-    /// Fails if the file cannot be created, or if there is an earlier export that the options do not allow to replace or resume.
+    /// Fails if the file cannot be created, or if there is an earlier export that the options do
+    /// not allow to replace or resume.
     pub fn open_destination(&self, server: &str) -> anyhow::Result<ExportDestination> {
         let direct = |target| {
             Ok(ExportDestination {
@@ -213,20 +216,20 @@ impl Export {
             _ if self.dry_run => return direct(ExportTarget::Discard),
             Some(file) if !self.to_stdout() => file,
             _ => {
-                ensure!(!self.resume, "--resume goes on with a file; name it");
+                ensure!(!self.resume, "--resume requires an output file");
                 return direct(ExportTarget::Stdout(io::stdout()));
             }
         };
         if is_device(file) {
-            // It takes what it is given, and is there before.
+            // A device or pipe already exists and is written directly, without a partial file.
             ensure!(
                 !self.resume,
-                "{} is no file that could be gone on with; leave out --resume",
+                "cannot resume because {} is not a regular file; omit --resume",
                 file.display()
             );
             let opened = OpenOptions::new().write(true).open(file);
             return direct(ExportTarget::File(
-                opened.with_context(|| format!("can't write {}", file.display()))?,
+                opened.with_context(|| format!("cannot write {}", file.display()))?,
             ));
         }
         let mode = match (self.resume, self.force) {
@@ -254,7 +257,7 @@ impl Export {
     }
 }
 
-/// Where an export goes.
+/// The output of an export and its progress so far.
 pub struct ExportDestination {
     target: ExportTarget,
     partial_file: Option<PartialFile>,
@@ -291,7 +294,8 @@ impl Exported {
         self.partial_file.as_deref().map_or(Ok(()), PartialFile::publish)
     }
 
-    /// Saves the state of an incomplete export, and returns a message that explains how to continue.
+    /// Saves the state of an incomplete export, and returns a message that explains how to
+    /// continue.
     pub fn break_off(&self) -> String {
         handle_interruption(&self.checkpoint, self.partial_file.as_deref())
     }
@@ -301,22 +305,24 @@ fn is_device(file: &Path) -> bool {
     fs::metadata(file).is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir())
 }
 
-/// How far an export came that broke off, and what can be done. What is of no use is removed.
+/// Saves the progress of an interrupted export and returns a message that explains how to continue.
+/// Removes the partial file if it contains no entries.
 fn handle_interruption(
     checkpoint: &ExportCheckpoint,
     partial_file: Option<&PartialFile>,
 ) -> String {
     let entries = wording::entries(checkpoint.entries);
     let Some(partial_file) = partial_file else {
-        return format!("the export stopped after {entries}; start it again");
+        return format!("the export stopped after {entries}; run it again");
     };
     let checkpoint = partial_file.suspend(checkpoint);
     if checkpoint.entries == 0 {
         partial_file.remove();
-        return "the export stopped before its first entry was written; start it again".into();
+        return "the export stopped before writing any entries; run it again".into();
     }
     format!(
-        "the export stopped after {}, which are in {}; go on with the same command and --resume (in place of --force, if that is there)",
+        "the export stopped after writing {} to {}; to continue, run the same command with \
+         --resume (and without --force)",
         wording::entries(checkpoint.entries),
         partial_file.path().display()
     )

@@ -1,5 +1,5 @@
-//! `PageFetcher`: passes over the pages of a range, with progress and a note of how far the file
-//! is. It does not know what is made of a page.
+//! Fetches the pages of a key range and passes them to a writer, while reporting progress and
+//! saving checkpoints. This module is independent of the output format.
 
 use std::{
     sync::Arc,
@@ -19,10 +19,11 @@ use crate::{
     retry::OutageTracker,
 };
 
-/// Entries of the first page, from which the size of the others is told.
+/// The number of entries in the first page. Its size in bytes determines how many entries the next
+/// page requests.
 const FIRST_PAGE_ENTRIES: usize = 500;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-/// Between two notes of how far the part is.
+/// The minimum interval between two checkpoints.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct PageFetcher<'a> {
@@ -33,11 +34,11 @@ pub(super) struct PageFetcher<'a> {
     tracker: ProgressTracker,
 }
 
-/// How a pass over the range ended.
+/// The outcome of one pass over the range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PassEnd {
     Complete,
-    /// By a signal; what was written then is whole.
+    /// A signal stopped the pass. Every page that was started has been written completely.
     Interrupted,
 }
 
@@ -67,19 +68,21 @@ impl<'a> PageFetcher<'a> {
         }
     }
 
-    /// Gives how far it came.
+    /// Finishes the progress display and returns the final checkpoint.
     pub(super) async fn end(mut self) -> ExportCheckpoint {
         self.tracker.end().await
     }
 
-    /// Gives every page to `write`, on a thread that may block. Nothing is being written any more when it ends.
+    /// Calls `write` for every page, on a blocking thread. No write is in progress when this
+    /// function returns.
     pub(super) async fn pass<S: Send + 'static>(
         &mut self,
         sink: S,
         write: fn(S, &RawPage) -> anyhow::Result<S>,
     ) -> anyhow::Result<(S, PassEnd)> {
         let mut pages = self.client.pages(&self.query);
-        let mut signals = self.frontend.register_signals().context("signals can't be caught")?;
+        let mut signals =
+            self.frontend.register_signals().context("failed to register signal handlers")?;
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         let mut writing = spawn_blocking(move || Ok(sink));
         let mut limit = FIRST_PAGE_ENTRIES;
@@ -99,7 +102,7 @@ impl<'a> PageFetcher<'a> {
                     }
                 }
             };
-            let sink: S = writing.await.context("the thread that writes ended")??;
+            let sink: S = writing.await.context("the writer thread failed")??;
             let Some(page) = page? else { return Ok((sink, end)) };
             limit = (limit.saturating_mul(EXPORT_PAGE_BYTES) / page.bytes().max(1))
                 .clamp(1, PAGE_ENTRIES_MAX);
@@ -109,12 +112,12 @@ impl<'a> PageFetcher<'a> {
     }
 }
 
-/// Shows how far an export is, and keeps a note of it.
+/// Displays the progress of an export and saves checkpoints periodically.
 struct ProgressTracker {
     progress: Box<dyn ProgressReporter>,
     checkpoint: Arc<Mutex<ExportCheckpoint>>,
     partial_file: Option<Arc<PartialFile>>,
-    /// A note on its way to the disk, which is not waited for.
+    /// The background task that is saving a checkpoint, if any.
     save_task: Option<JoinHandle<anyhow::Result<()>>>,
     saved_at: Instant,
 }
@@ -137,15 +140,16 @@ impl ProgressTracker {
         Ok(())
     }
 
-    /// Waits until no note is on its way.
+    /// Waits for the pending checkpoint to be saved.
     async fn wait_for_save(&mut self) -> anyhow::Result<()> {
         let Some(save_task) = self.save_task.take() else { return Ok(()) };
-        save_task.await.context("the thread that keeps the state ended")?
+        save_task.await.context("the thread that saves the export state failed")?
     }
 
-    /// Gives how far it came.
+    /// Finishes the progress display and returns the final checkpoint.
     async fn end(&mut self) -> ExportCheckpoint {
-        // A note that failed is made again.
+        // Ignore a failed checkpoint, because the caller saves another one if the export is
+        // incomplete.
         let _ = self.wait_for_save().await;
         let checkpoint: ExportCheckpoint = self.checkpoint.lock().clone();
         self.progress.end(checkpoint.amount());
@@ -153,7 +157,7 @@ impl ProgressTracker {
     }
 }
 
-/// The next page, waited for while the server is away.
+/// Fetches the next page, retrying while the server is unavailable.
 async fn next_page(pages: &mut Pages, outage: &OutageTracker) -> anyhow::Result<Option<RawPage>> {
     let mut backoff = Backoff::default();
     loop {

@@ -1,6 +1,6 @@
-//! `PartialFile`: the file of an export that is not whole yet. It lies beside the one asked for,
-//! under that name with `.part`, and gets the name once all of it is on disk; the state of it lies
-//! there too.
+//! The output file of an export in progress. It is stored next to the target file with the suffix
+//! `.part`, and is renamed to the target once it is complete and synced. The state file is stored
+//! in the same directory.
 
 use std::{
     fs::{self, File, OpenOptions, Permissions},
@@ -16,47 +16,48 @@ use rustix::fs::OFlags;
 use super::state::{ExportCheckpoint, ExportPlan, ExportState};
 use crate::resume_file::{ResumeFile, with_suffix};
 
-/// What to do with what is there.
+/// How to handle existing files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StartMode {
-    /// Leave it: it is somebody's.
+    /// Fail if the target or a partial file exists.
     New,
-    /// Put the export in its place.
+    /// Replace the target file.
     Replace,
-    /// Go on with the part.
+    /// Continue writing the existing partial file.
     Resume,
 }
 
-/// A part, which is this process's alone as long as it lives.
+/// A partial export file, which this process keeps locked until the value is dropped.
 pub(super) struct PartialFile {
-    /// What it becomes.
+    /// The target path.
     file: PathBuf,
     path: PathBuf,
     state_file: ResumeFile,
-    /// As it was kept last.
+    /// The most recently saved state.
     state: Mutex<ExportState>,
     handle: File,
 }
 
 impl PartialFile {
-    /// Makes a part, or goes on with the one that is there. Gives the file to write to, and how far it is.
+    /// Creates a partial file or reopens an existing one. Also returns a handle for writing and the
+    /// checkpoint to continue from.
     pub(super) fn start(
         file: &Path,
         start: StartMode,
         plan: ExportPlan,
     ) -> anyhow::Result<(Self, File, ExportCheckpoint)> {
-        // A link stays: what it leads to is what gets replaced.
+        // Resolve symbolic links, so that the link's target is replaced instead of the link.
         let file = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
         let (path, state_file) =
             (with_suffix(&file, ".part"), ResumeFile::next_to(&file, ".export-state"));
-        ensure!(!file.is_dir(), "{} is a directory; name a file in it", file.display());
+        ensure!(!file.is_dir(), "{} is a directory; specify a file", file.display());
         let target_exists = fs::symlink_metadata(&file).is_ok();
-        // Other programs name files so too.
+        // Other programs use the `.part` suffix too.
         let is_unrelated_file = fs::symlink_metadata(&path).is_ok_and(|found| found.len() > 0)
             && !state_file.path().exists();
         ensure!(
             !is_unrelated_file || start == StartMode::Resume,
-            "{} is no part of an export; move it away, or name another file than {}",
+            "{} was not created by an export; move it, or export to a file other than {}",
             path.display(),
             file.display()
         );
@@ -64,13 +65,14 @@ impl PartialFile {
             StartMode::New => {
                 ensure!(
                     !path.exists(),
-                    "an export to {} broke off, and {} holds what came; go on with it with --resume, begin again with --force, or name another",
+                    "an earlier export to {} was interrupted, and its output is in {}; continue \
+                     it with --resume, start over with --force, or choose another file",
                     file.display(),
                     path.display()
                 );
                 ensure!(
                     !target_exists,
-                    "{} is there already; replace it with --force, or name another",
+                    "{} already exists; replace it with --force, or choose another file",
                     file.display()
                 );
                 ExportState::new(plan, false)
@@ -79,11 +81,12 @@ impl PartialFile {
             StartMode::Resume => Self::load_state(&file, &path, &state_file, plan, target_exists)?,
         };
         let handle = open(&path)?;
-        let write_error = || format!("can't write {}", path.display());
+        let write_error = || format!("cannot write {}", path.display());
         if state.replaces
             && let Ok(old) = fs::metadata(&file)
         {
-            // Whoever may not read the old file may not read the new one either. Going on with it takes the right to write.
+            // Copy the old file's permissions so that the new file is no more readable. Add write
+            // permission for the owner, which resuming requires.
             handle
                 .set_permissions(Permissions::from_mode(old.permissions().mode() | 0o200))
                 .with_context(write_error)?;
@@ -92,7 +95,8 @@ impl PartialFile {
             (state.reached.clone(), handle.metadata().with_context(write_error)?.len());
         ensure!(
             length >= checkpoint.file_bytes,
-            "{} has {length} bytes, fewer than {} that were written; begin again with --force in place of --resume",
+            "{} has only {length} bytes, but {} were written earlier; start over with --force \
+             instead of --resume",
             path.display(),
             checkpoint.file_bytes
         );
@@ -111,7 +115,7 @@ impl PartialFile {
         Ok((partial_file, writer, checkpoint))
     }
 
-    /// The state that an export left which broke off; a new one where there was none.
+    /// Loads the state of an interrupted export, or returns a new state if there is none.
     fn load_state(
         file: &Path,
         path: &Path,
@@ -123,13 +127,15 @@ impl PartialFile {
         let Some(state) = state else {
             ensure!(
                 !path.exists(),
-                "there is no {} that says what {} is of; move it away, and begin again without --resume",
+                "the state file {} is missing, so {} cannot be resumed; move that file and start \
+                 over without --resume",
                 state_file.path().display(),
                 path.display()
             );
             ensure!(
                 !target_exists,
-                "no export to {} broke off, and it is there; replace it with --force in place of --resume, or name another",
+                "{} already exists, and there is no interrupted export to resume; replace it with \
+                 --force instead of --resume, or choose another file",
                 file.display()
             );
             return Ok(ExportState::new(plan, false));
@@ -137,27 +143,27 @@ impl PartialFile {
         state.check(&plan)?;
         if target_exists && !state.replaces {
             bail!(
-                "{} came after the export to it had broken off; move it away, or begin again with --force in place of --resume",
+                "{} was created after the export was interrupted; move it, or start over with \
+                 --force instead of --resume",
                 file.display()
             );
         }
         Ok(state)
     }
 
-    /// Where it lies.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Brings what was reached to the disk, and then the note of it.
+    /// Syncs the partial file and then saves the checkpoint.
     pub(super) fn save_checkpoint(&self, checkpoint: &ExportCheckpoint) -> anyhow::Result<()> {
-        self.handle.sync_data().with_context(|| format!("can't write {}", self.path.display()))?;
+        self.handle.sync_data().with_context(|| format!("cannot write {}", self.path.display()))?;
         let mut state = self.state.lock();
         let mut new = state.clone();
         new.reached = checkpoint.clone();
         self.state_file.replace(&new).with_context(|| {
             format!(
-                "can't write {}; make room, or export to another place",
+                "cannot write {}; free up disk space, or export to another location",
                 self.state_file.path().display()
             )
         })?;
@@ -165,26 +171,28 @@ impl PartialFile {
         Ok(())
     }
 
-    /// Cuts off what is not whole, so that it can be gone on with. Gives how far it is.
+    /// Truncates any incomplete data so that the export can be resumed. Returns the last checkpoint
+    /// that was saved successfully.
     pub(super) fn suspend(&self, checkpoint: &ExportCheckpoint) -> ExportCheckpoint {
-        // On a full disk this makes the room that the note takes. Where nothing goes any more, what was noted last still holds.
+        // On a full disk, truncating frees the space that the state file needs. If saving still
+        // fails, the previous checkpoint remains valid.
         let _ = self.handle.set_len(checkpoint.file_bytes);
         let _ = self.save_checkpoint(checkpoint);
         self.state.lock().reached.clone()
     }
 
-    /// Nothing is in it that would be worth going on with.
+    /// Deletes the partial file and its state file.
     pub(super) fn remove(&self) {
         let _ = fs::remove_file(&self.path);
         self.state_file.remove();
     }
 
-    /// Gives it its name. It is on disk already.
+    /// Renames the partial file to the target path. Its content must already be synced.
     pub(super) fn publish(&self) -> anyhow::Result<()> {
         let replaces = self.state.lock().replaces;
         if !replaces && fs::symlink_metadata(&self.file).is_ok() {
             bail!(
-                "{} came while it was exported; the whole export is in {}",
+                "{} was created during the export; the complete export is in {}",
                 self.file.display(),
                 self.path.display()
             );
@@ -192,7 +200,7 @@ impl PartialFile {
         if let Ok(old) = fs::metadata(&self.file) {
             self.handle
                 .set_permissions(old.permissions())
-                .with_context(|| format!("can't write {}", self.path.display()))?;
+                .with_context(|| format!("cannot write {}", self.path.display()))?;
         }
         let parent = self
             .file
@@ -201,21 +209,21 @@ impl PartialFile {
             .unwrap_or(Path::new("."));
         fs::rename(&self.path, &self.file).map_err(|error| {
             anyhow!(
-                "the export is whole, and can't get its name ({error}); it is in {}",
+                "the export is complete but cannot be renamed ({error}); it is in {}",
                 self.path.display()
             )
         })?;
         self.state_file.remove();
-        File::open(parent)
-            .and_then(|parent| parent.sync_all())
-            .with_context(|| format!("can't bring the name {} to the disk", self.file.display()))
+        File::open(parent).and_then(|parent| parent.sync_all()).with_context(|| {
+            format!("cannot sync the directory that contains {}", self.file.display())
+        })
     }
 }
 
-/// Opens a part, and sees to it that nobody else writes to it.
+/// Opens a partial file and locks it against concurrent exports.
 fn open(path: &Path) -> anyhow::Result<File> {
-    let write_error = || format!("can't write {}", path.display());
-    // A link would lead to what is not an export's.
+    let write_error = || format!("cannot write {}", path.display());
+    // Do not follow a symbolic link, because it could point to an unrelated file.
     let flags = OFlags::NOFOLLOW.bits().cast_signed();
     let handle = OpenOptions::new()
         .write(true)
@@ -225,20 +233,21 @@ fn open(path: &Path) -> anyhow::Result<File> {
         .open(path)
         .with_context(write_error)?;
     match handle.try_lock() {
-        Err(fs::TryLockError::WouldBlock) => {
-            bail!("another export writes to {}; wait for it, or name another file", path.display())
-        }
-        // Some file systems have no locks. They are no reason not to export.
+        Err(fs::TryLockError::WouldBlock) => bail!(
+            "another export is writing to {}; wait for it to finish, or choose another file",
+            path.display()
+        ),
+        // Continue without a lock on file systems that do not support locking.
         Ok(()) | Err(fs::TryLockError::Error(_)) => {}
     }
-    // An export that ended between the two has given the file its name.
+    // Another export may have finished and renamed the file between the open and the lock.
     let (opened, found) = (
         handle.metadata().with_context(write_error)?,
         fs::symlink_metadata(path).with_context(write_error)?,
     );
     ensure!(
         (opened.dev(), opened.ino()) == (found.dev(), found.ino()),
-        "another export has just ended; begin again"
+        "another export to this file has just finished; run the command again"
     );
     Ok(handle)
 }

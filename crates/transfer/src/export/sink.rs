@@ -1,7 +1,8 @@
-//! Writing an export: entries to lines of JSON, on a thread that may wait for the disk.
+//! Formats and writes the exported entries on a blocking thread.
 //!
-//! It writes in pieces that are whole: each ends with a line, and with a gzip member or a zstd frame where the file is compressed. What
-//! counts as written is whole pieces, so that a file can be cut behind the last one and gone on with.
+//! The output is written in self-contained chunks. Each chunk ends at a line boundary and, if the
+//! file is compressed, is a complete gzip member or zstd frame. The checkpoint only covers complete
+//! chunks, so the file can be truncated to the checkpoint and resumed.
 
 use std::{
     fs::File,
@@ -17,19 +18,19 @@ use parking_lot::Mutex;
 use super::{csv_layout::CsvLayout, line::write_compact, state::ExportCheckpoint};
 use crate::{compression::Compression, escape::escape_json};
 
-/// What a line holds of an entry.
+/// The output format of an entry.
 pub(super) enum ExportFormat {
-    /// What another store needs to have the same value under the same key.
+    /// NDJSON with the fields needed to store the same value under the same key in another store.
     Values,
-    /// The same, with documents that have line breaks on one line, and not as base64.
+    /// Like `Values`, but multi-line documents are written on one line instead of as base64.
     CompactValues,
-    /// All of it.
+    /// NDJSON with all metadata.
     Entries,
-    /// The same as the first, as rows of CSV.
+    /// CSV with the same fields as `Values`.
     Rows(CsvLayout),
 }
 
-/// Where the lines go.
+/// The destination of the output.
 pub(super) enum ExportTarget {
     File(File),
     Stdout(io::Stdout),
@@ -46,26 +47,27 @@ impl ExportTarget {
     }
 }
 
-/// Lines are written when there are so many bytes of them.
+/// Buffered lines are written once they reach this size.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Where they are compressed, more of them make smaller files.
+/// The chunk size for compressed output, which is larger to improve the compression ratio.
 const COMPRESSED_CHUNK_BYTES: usize = 1 << 20;
 
-/// Writes pages.
+/// Writes pages of entries to the output.
 pub(super) struct ExportSink {
     target: ExportTarget,
     compression: Compression,
     format: Arc<ExportFormat>,
     checkpoint: Arc<Mutex<ExportCheckpoint>>,
-    /// The lines go to a terminal, which nothing stored may steer.
+    /// Whether the output is a terminal, in which case control characters in stored data must be
+    /// escaped.
     is_terminal: bool,
-    /// Lines that are not written yet, and how many they are.
+    /// The buffered lines. `count` is the number of entries in the buffer.
     lines: Vec<u8>,
     count: u64,
 }
 
 impl ExportSink {
-    /// Appends at `reached`, and advances it after each piece.
+    /// Creates a sink that continues from `checkpoint` and advances it after each chunk.
     pub(super) fn new(
         target: ExportTarget,
         compression: Compression,
@@ -90,7 +92,6 @@ impl ExportSink {
         }
     }
 
-    /// Writes a page's entries.
     pub(super) fn write(mut self, page: &RawPage) -> anyhow::Result<Self> {
         match &*Arc::clone(&self.format) {
             ExportFormat::Entries => {
@@ -123,7 +124,7 @@ impl ExportSink {
         Ok(self)
     }
 
-    /// Writes what `convert` makes of each entry's line.
+    /// Converts the NDJSON line of each entry with `convert` and writes the result.
     fn write_converted(
         &mut self,
         page: &RawPage,
@@ -166,7 +167,8 @@ impl ExportSink {
         last.map_or(Ok(()), |item| self.write_chunk(Some(&key(&item)?)))
     }
 
-    /// Writes the lines that there are. The last one has this key, unless it is a header.
+    /// Writes the buffered lines as one chunk. `last_key` is the key of the last line, or `None` if
+    /// the buffer only contains a header.
     fn write_chunk(&mut self, last_key: Option<&Key>) -> anyhow::Result<()> {
         let written = match self.compression {
             Compression::None if self.is_terminal => {
@@ -189,13 +191,13 @@ impl ExportSink {
         Ok(())
     }
 
-    /// Brings everything to the disk.
+    /// Writes any buffered lines and syncs the output.
     pub(super) fn finish(mut self) -> anyhow::Result<()> {
         if !self.lines.is_empty() {
             self.write_chunk(None)?;
         }
         if self.checkpoint.lock().file_bytes == 0 && self.compression != Compression::None {
-            // An empty file would be no compressed file.
+            // Write an empty frame, because an empty file is not valid gzip or zstd.
             let empty = self.compression.compress(b"").and_then(|compressed| {
                 self.target.write_all(&compressed).map(|()| compressed.len())
             });
@@ -203,7 +205,7 @@ impl ExportSink {
         }
         match self.target {
             ExportTarget::File(file) => match file.sync_all() {
-                // A device or a pipe has nothing to bring anywhere.
+                // Devices and pipes cannot be synced and report `InvalidInput`.
                 Err(error) if error.kind() != io::ErrorKind::InvalidInput => {
                     Err(error).context(WRITE_FAILED)
                 }
@@ -215,4 +217,5 @@ impl ExportSink {
     }
 }
 
-const WRITE_FAILED: &str = "the entries can't be written; make room, or export to another place";
+const WRITE_FAILED: &str =
+    "cannot write the entries; free up disk space, or export to another location";

@@ -1,4 +1,5 @@
-//! The state of an export: what it is of, and how far its file is, so that an export that broke off can go on.
+//! The saved state of an export, which records its parameters and progress so that an interrupted
+//! export can be resumed.
 
 use anyhow::{Context, ensure};
 use kvstore_types::Key;
@@ -8,17 +9,18 @@ use crate::{amount::ProgressAmount, resume_file::ResumeFile};
 
 const FORMAT: u32 = 1;
 
-/// All that an export needs in order to go on.
+/// Everything that is needed to resume an export.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ExportState {
     format: u32,
     pub(super) plan: ExportPlan,
-    /// Whether a file that is there gives way in the end.
+    /// Whether the finished export may replace an existing file.
     pub(super) replaces: bool,
     pub(super) reached: ExportCheckpoint,
 }
 
-/// What is exported, from where, and in which form. Two exports with one plan have the same lines, as long as nothing is written.
+/// The server, key range and format of an export. Two exports with the same plan produce the same
+/// output if the data does not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ExportPlan {
     pub(super) server: String,
@@ -30,22 +32,22 @@ pub(super) struct ExportPlan {
     pub(super) compression: String,
     #[serde(default)]
     pub(super) is_table: bool,
-    /// The options that change how lines or rows are written, as they are typed.
+    /// The formatting options, in command-line syntax.
     #[serde(default)]
     pub(super) layout: String,
 }
 
-/// How far the file is: so much of it is whole.
+/// The progress of an export, covering only completely written chunks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ExportCheckpoint {
     pub(super) entries: u64,
-    /// Bytes of lines, before they are compressed.
+    /// The number of bytes written, before compression.
     pub(super) bytes: u64,
-    /// Bytes of the file.
+    /// The length of the file.
     pub(super) file_bytes: u64,
     /// The key of the last line.
     pub(super) last_key: Option<String>,
-    /// The members in the header, of a table with a column for each.
+    /// The document fields in the CSV header, if `--columns` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) columns: Option<Vec<String>>,
 }
@@ -55,13 +57,12 @@ impl ExportCheckpoint {
         ProgressAmount { entries: self.entries, bytes: self.bytes }
     }
 
-    /// The key after which to go on.
+    /// Returns the key after which the export resumes.
     pub(super) fn after(&self) -> anyhow::Result<Option<Key>> {
         self.last_key
             .as_deref()
             .map(|key| {
-                Key::new(key)
-                    .context("the state of the export is damaged: begin again with --force")
+                Key::new(key).context("the export state is corrupt; start over with --force")
             })
             .transpose()
     }
@@ -72,24 +73,31 @@ impl ExportState {
         Self { format: FORMAT, plan, replaces, reached: ExportCheckpoint::default() }
     }
 
-    /// The state of an export that broke off, if there is one.
+    /// Loads the state of an interrupted export, if there is one.
     pub(super) fn load(file: &ResumeFile) -> anyhow::Result<Option<Self>> {
         let Some(text) = file.read()? else { return Ok(None) };
         let path = file.path().display();
-        let state: Self = serde_json::from_slice(&text)
-            .with_context(|| format!("{path} is not the state of an export; begin again with --force in place of --resume"))?;
+        let state: Self = serde_json::from_slice(&text).with_context(|| {
+            format!(
+                "{path} is not a valid export state file; start over with --force instead of \
+                 --resume"
+            )
+        })?;
         ensure!(
             state.format == FORMAT,
-            "{path} was written by another version of kvstore; go on with that one, or begin again with --force"
+            "{path} was written by another version of kvstore; resume with that version, or start \
+             over with --force"
         );
         Ok(Some(state))
     }
 
-    /// Whether this export may go on: lines of another one must not follow.
+    /// Checks that the plan is unchanged, so that the file does not mix the output of different
+    /// exports.
     pub(super) fn check(&self, plan: &ExportPlan) -> anyhow::Result<()> {
         ensure!(
             self.plan == *plan,
-            "the export that broke off was of {}, and this one is of {}; go on with what it was, or begin again with --force in place of --resume",
+            "the interrupted export used {}, but this one uses {}; resume with the original \
+             options, or start over with --force instead of --resume",
             self.plan,
             plan
         );

@@ -1,30 +1,32 @@
-//! A JSON array as a source of items: where each of them ends is found byte by byte, so that the array is never held.
+//! Splits a JSON array into items by scanning it byte by byte, so that the entire array is never
+//! held in memory.
 
 use crate::text_encoding::strip_bom;
 
-/// How many bytes belong to an item, and what follows them.
+/// The result of scanning a chunk, with the number of bytes consumed.
 #[derive(Clone, Copy)]
 pub(super) enum ScanResult {
-    /// The item goes on.
+    /// The current item continues in the next chunk.
     Incomplete(usize),
-    /// The item ends there.
+    /// The current item ends at this offset.
     Item(usize),
-    /// The array ends there, without another item.
+    /// The array ends at this offset, without a further item.
     End(usize),
 }
 
-/// Finds the ends of items, whatever is in them. What is wrong within an item, its parser says.
+/// Finds item boundaries without validating the items. Syntax errors are reported later, when each
+/// item is parsed.
 #[derive(Debug, Default)]
 pub(super) struct ArrayScanner {
     depth: usize,
     in_string: bool,
     is_escaped: bool,
-    /// In a number, or another word without an end of its own.
+    /// Whether the scanner is inside a number or another literal that has no closing delimiter.
     in_literal: bool,
 }
 
 impl ArrayScanner {
-    /// Looks at the next bytes.
+    /// Scans the next chunk of the array.
     pub(super) fn scan(&mut self, chunk: &[u8]) -> ScanResult {
         for (at, byte) in chunk.iter().enumerate() {
             if self.in_string {
@@ -68,7 +70,8 @@ impl ArrayScanner {
     }
 }
 
-/// How many bytes stand before the first item, where the input is an array, or an object whose member `items` is one.
+/// Returns the offset of the first item if the input starts with an array, or with an object whose
+/// first field is the array `items`.
 pub(super) fn opening_len(beginning: &[u8]) -> Option<usize> {
     let mut rest = strip_bom(beginning).trim_ascii_start();
     if let Some(object) = rest.strip_prefix(b"{") {
@@ -78,18 +81,20 @@ pub(super) fn opening_len(beginning: &[u8]) -> Option<usize> {
     rest.strip_prefix(b"[").map(|items| beginning.len() - items.len())
 }
 
-/// Whether what follows an item is more of an array: no line begins like this.
+/// Returns whether the bytes after an item continue an array. No NDJSON line starts with a comma or
+/// a closing bracket.
 pub(super) fn continues_array(rest: &[u8]) -> bool {
     matches!(rest.trim_ascii_start(), [b',' | b']', ..])
 }
 
-/// An item without what separates it from the one before.
+/// Strips the leading comma and whitespace from an item.
 pub(super) fn without_separator(item: &[u8]) -> &[u8] {
     let text = item.trim_ascii_start();
     text.strip_prefix(b",").unwrap_or(text).trim_ascii_start()
 }
 
-/// How many bytes after the end of an array say nothing: white space, and the end of the object around it.
+/// Returns the number of bytes to ignore after the array: whitespace and the closing brace of an
+/// enclosing object.
 pub(super) fn closing_len(rest: &[u8]) -> usize {
     rest.iter().take_while(|byte| byte.is_ascii_whitespace() || **byte == b'}').count()
 }
@@ -98,7 +103,7 @@ pub(super) fn closing_len(rest: &[u8]) -> usize {
 mod tests {
     use super::*;
 
-    /// The items of an array that comes in pieces of so many bytes.
+    /// Splits an array that arrives in chunks of the given size.
     fn items(array: &str, chunk_size: usize) -> (Vec<String>, usize) {
         let bytes = array.as_bytes();
         let mut at = opening_len(bytes).expect("an array");
@@ -130,12 +135,16 @@ mod tests {
             assert_eq!(
                 found,
                 [tricky, tricky, "1", r#""],\"""#, "null"],
-                "in pieces of {chunk_size}"
+                "chunk size {chunk_size}"
             );
             assert_eq!(closing_len(&array.as_bytes()[end..]), " } ".len());
         }
         assert_eq!(items("[]", 1), (Vec::new(), 2));
-        assert_eq!(items("[1", 9), (Vec::new(), 2), "what may go on is no item yet");
+        assert_eq!(
+            items("[1", 9),
+            (Vec::new(), 2),
+            "an unterminated number is not a complete item"
+        );
         for other in ["", "{\"key\": []}", "{\"items\": 1}", "x[", "{\"items"] {
             assert_eq!(opening_len(other.as_bytes()), None, "{other}");
         }

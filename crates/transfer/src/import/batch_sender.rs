@@ -1,5 +1,5 @@
-//! Concurrent sending of an import: takes batches from the source's thread and sends them, some at a time. Batches that share a key are
-//! sent one after the other, so that of two lines with the same key the later one wins.
+//! Receives batches from the reader thread and sends several of them concurrently. Batches that
+//! share a key are sent sequentially, so that the later of two lines with the same key wins.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -21,18 +21,18 @@ use crate::{
     retry::OutageTracker,
 };
 
-/// How often progress is shown and the state saved.
+/// The interval at which progress is displayed and the state is saved.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How an import ended that did not fail.
+/// The outcome of an import that did not fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImportOutcome {
     Done(ImportTotals),
-    /// By a signal.
+    /// A signal stopped the import.
     Interrupted(ImportTotals),
 }
 
-/// Sends batches.
+/// Sends the batches of an import and tracks which of them are stored.
 pub(super) struct BatchSender {
     sender: Arc<RetryingSender>,
     state: ImportState,
@@ -40,9 +40,10 @@ pub(super) struct BatchSender {
     progress: Box<dyn ProgressReporter>,
     in_flight: JoinSet<(u64, Box<ImportBatch>, Result<SendResult, SendError>)>,
     in_flight_max: usize,
-    /// Keys of the batches under way.
+    /// The key hashes of the batches in flight.
     keys: HashSet<u64>,
-    /// Batches that are stored while one before them is not, by their numbers, each with the count of what the server refused of it.
+    /// Batches that completed before an earlier batch, by sequence number. Each has the number of
+    /// its items that the server rejected.
     completed_early: BTreeMap<u64, (Box<ImportBatch>, u64)>,
     next: u64,
     stored_up_to: u64,
@@ -61,7 +62,8 @@ impl BatchSender {
         progress: Box<dyn ProgressReporter>,
     ) -> Self {
         let restores = state.restores();
-        // A restored batch expects what the one before it was answered with.
+        // A restore sends one batch at a time, because each request must include the revision from
+        // the previous response.
         let in_flight_max = if restores { 1 } else { IMPORT_BATCHES_IN_FLIGHT_MAX };
         let sender = RetryingSender::new(
             client,
@@ -87,14 +89,15 @@ impl BatchSender {
         }
     }
 
-    /// Runs until the source is at its end and all is stored, or something fails.
+    /// Runs until the entire source is stored, a signal arrives, or an error occurs.
     pub(super) async fn run(
         &mut self,
         mut source: Receiver<ReaderMessage>,
         frontend: &dyn Frontend,
     ) -> anyhow::Result<ImportOutcome> {
         self.save()?;
-        let mut signals = frontend.register_signals().context("signals can't be caught")?;
+        let mut signals =
+            frontend.register_signals().context("failed to register signal handlers")?;
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         let mut waiting: Option<Box<ImportBatch>> = None;
         let mut end: Option<anyhow::Result<ImportTotals>> = None;
@@ -114,7 +117,7 @@ impl BatchSender {
                 _ = signals.next() => {
                     interrupted_again = interrupted;
                     interrupted = true;
-                    // Those who wait for a server that is gone need not wait on.
+                    // Cancel the requests that are waiting to retry an unavailable server.
                     self.sender.stop.cancel();
                 }
                 Some(done) = self.in_flight.join_next() => self.on_batch_finished(done?, frontend)?,
@@ -123,7 +126,8 @@ impl BatchSender {
                     Some(ReaderMessage::Invalid { location, reason }) => self.report_invalid(&location, &reason),
                     Some(ReaderMessage::Note(text)) => self.progress.teller().say(&text),
                     Some(ReaderMessage::End(result)) => end = Some(result),
-                    None => end = Some(Err(anyhow!("the thread that reads the input ended"))),
+                    None => end = Some(Err(anyhow!("the thread that reads the input exited \
+                        unexpectedly"))),
                 },
                 _ = ticks.tick() => {
                     self.show_progress();
@@ -144,7 +148,7 @@ impl BatchSender {
         self.save()?;
         if self.invalid_count > IMPORT_ERRORS_SHOWN_MAX {
             let more = self.invalid_count - IMPORT_ERRORS_SHOWN_MAX;
-            self.progress.teller().say(&format!("{more} more could not be stored"));
+            self.progress.teller().say(&format!("{more} more entries could not be stored"));
         }
         if let Some(failure) = self.failure.take() {
             return Err(failure);
@@ -156,12 +160,12 @@ impl BatchSender {
         }
     }
 
-    /// Whether no batch was sent: there is nothing to go on with.
+    /// Returns whether no batch has been sent, in which case there is nothing to resume.
     pub(super) const fn has_sent_nothing(&self) -> bool {
         self.next == 0 && self.state.offset() == 0
     }
 
-    /// What is certainly stored, and all before it.
+    /// Returns the totals for the prefix of the input that is known to be stored.
     pub(super) fn totals(&self) -> ImportTotals {
         self.state.totals()
     }
@@ -175,7 +179,7 @@ impl BatchSender {
         self.progress.at(amount);
     }
 
-    /// Saves the state, if there is a file for it.
+    /// Saves the state, if there is a state file.
     fn save(&self) -> anyhow::Result<()> {
         self.file.as_ref().map_or(Ok(()), |file| self.state.save(file))
     }
@@ -235,7 +239,8 @@ impl BatchSender {
                     self.state.mark_stored(batch.range, batch.totals, rejected);
                 }
             }
-            // The first that failed is the cause; what failed after it may have been ended by it.
+            // Keep only the first failure, because later ones may be a result of the cancellation
+            // that it triggered.
             Err(SendError::Stopped) => {}
             Err(failed) if self.failure.is_none() => {
                 self.failure = Some(failed.explain(&batch, frontend));

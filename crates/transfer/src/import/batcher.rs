@@ -1,6 +1,8 @@
-//! `Batcher`: makes batches of what a source gives, on the source's own thread, and hands them over in order.
+//! Groups the entries of a source into batches and sends them in order. It runs on the thread that
+//! reads the source.
 //!
-//! Where a batch ends depends on nothing but the input: when an import is repeated from the end of a batch, the same batches follow.
+//! Batch boundaries depend only on the input, so an import that resumes from the end of a batch
+//! produces the same subsequent batches.
 
 use foldhash::{HashMap, HashMapExt, HashSet};
 use kvstore_client::EncodedItems;
@@ -14,82 +16,84 @@ use super::{
 };
 use crate::limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX, IMPORT_KEYS_COMPARED_MAX};
 
-/// Items that are sent together.
+/// A group of items that is sent in one request.
 #[derive(Debug)]
 pub(super) struct ImportBatch {
     pub(super) items: EncodedItems,
-    /// What the input consists of: lines, or items of another format.
+    /// The unit of the input for messages: "line", "item" or "row".
     pub(super) unit: &'static str,
-    /// The line of each item.
+    /// The line number of each item.
     pub(super) lines: Vec<u64>,
-    /// Hashes of the keys: batches that share one are not under way together.
+    /// The hashes of the keys. Batches that share a key are never in flight at the same time.
     pub(super) keys: Vec<u64>,
-    /// The part of the input that it was made from.
+    /// The range of the input that this batch covers.
     pub(super) range: InputRange,
-    /// At the end of that part.
+    /// The running totals at the end of that range.
     pub(super) totals: ImportTotals,
-    /// Bytes of the input file that had been read by then.
+    /// The number of bytes that had been read from the input file when the batch was completed.
     pub(super) read: u64,
 }
 
-/// From a source's thread.
+/// A message from the reader thread.
 #[derive(Debug)]
 pub(super) enum ReaderMessage {
     ImportBatch(Box<ImportBatch>),
-    /// A line that can't be stored.
+    /// A line that cannot be stored.
     Invalid {
         location: String,
         reason: String,
     },
-    /// Something that the user should know.
+    /// A notice for the user.
     Note(String),
-    /// The source is at its end, or can't go on.
+    /// The source was read completely, or reading failed.
     End(anyhow::Result<ImportTotals>),
 }
 
-/// What to do with a line that is wrong.
+/// How to handle an invalid line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnInvalid {
     Stop,
     Skip,
 }
 
-/// Whoever takes the batches has gone: the source should end.
+/// The receiver of the batches was dropped, so the source should stop reading.
 #[derive(Debug, thiserror::Error)]
-#[error("the import was ended")]
+#[error("the import was stopped")]
 pub(super) struct ImportStopped;
 
-/// Makes batches.
+/// Builds batches from the lines of a source.
 pub(super) struct Batcher {
     sender: Sender<ReaderMessage>,
     unit: &'static str,
-    /// Rows before the first one that is taken: titles and the header.
+    /// The number of title and header rows before the first data row.
     rows_before: u64,
-    /// Hashes of the keys so far, where a key that comes again is reported.
+    /// The hashes of the keys seen so far, if duplicate keys are to be reported.
     earlier_keys: Option<HashSet<u64>>,
     on_invalid: OnInvalid,
-    /// Of two items with one key in a batch: the later one wins, or is a fault.
+    /// Whether the later item wins if a key occurs twice in a batch. Otherwise, the later item is
+    /// invalid.
     duplicates_win: bool,
-    /// Text that is JSON is stored as JSON.
+    /// Whether string values that contain valid JSON are stored as JSON documents.
     detects_documents: bool,
     pending: PendingBatch,
-    /// Where the batch that is being made begins, and where the last line ended.
+    /// The input offset at which the pending batch starts. `offset` is the end of the last line.
     batch_start: u64,
     offset: u64,
     totals: ImportTotals,
     losses: DataLosses,
-    /// How much of the input file was read.
+    /// Returns the number of bytes read from the input file.
     read: Box<dyn Fn() -> u64 + Send>,
 }
 
 struct PendingBatch {
     items: EncodedItems,
     lines: Vec<u64>,
-    /// The position of each key's item; none where the key's last line had expired. Such lines fill a batch as if they were still
-    /// alive: when an import goes on later, its batches begin where they did.
+    /// The index of each key's item, or `None` if the key's last line has expired. Expired lines
+    /// count toward the batch size like live ones, so that a later resumed import has the same
+    /// batch boundaries.
     keys: HashMap<Key, Option<usize>>,
     superseded: Vec<usize>,
-    /// Bytes of the lines that these keys come from.
+    /// The total input size of the lines with these keys.
     bytes: usize,
     hasher: blake3::Hasher,
 }
@@ -107,31 +111,33 @@ impl PendingBatch {
         }
     }
 
-    /// Whether a line of so many bytes belongs into the next batch.
+    /// Returns whether a line with this key and size must go into the next batch.
     fn is_full(&self, key: &Key, bytes: usize) -> bool {
         let is_new_key = !self.keys.contains_key(key);
         (is_new_key && self.keys.len() >= IMPORT_BATCH_ITEMS_MAX)
             || (!self.keys.is_empty() && self.bytes + bytes > IMPORT_BATCH_BYTES_MAX)
     }
 
-    /// Takes note of a key's last line: what came before it in the batch has no effect.
+    /// Records the latest line for a key and marks the key's earlier item in this batch as
+    /// superseded.
     fn record_key(&mut self, key: Key, at: Option<usize>) {
         self.superseded.extend(self.keys.insert(key, at).flatten());
     }
 }
 
-/// A line as a source gives it.
+/// One line or item from a source.
 pub(super) struct SourceRecord<'a> {
-    /// Its bytes in the input, line break included.
+    /// The original bytes, including the line break.
     pub(super) raw: &'a [u8],
-    /// What it comes to.
+    /// The result of parsing the line.
     pub(super) parsed: ParsedLine<'a>,
-    /// What an item had that is not kept.
+    /// Describes any data of the item that the import cannot preserve.
     pub(super) data_loss: Option<&'static str>,
 }
 
 impl<'a> SourceRecord<'a> {
-    /// An entry of a source that is not read as text: how many bytes it had there does not matter.
+    /// Creates a record for a source that is not line-based, where the original bytes do not
+    /// matter.
     pub(super) fn entry(parsed: ParsedLine<'a>, data_loss: Option<&'static str>) -> Self {
         let raw: &[u8] = match &parsed {
             ParsedLine::Item { json, .. } => json,
@@ -150,9 +156,10 @@ pub(super) enum ParsedLine<'a> {
         key: Key,
     },
     Blank,
-    /// It can't be stored, and can be mended: the import stops there, unless such are passed over.
+    /// The line is invalid but can be fixed. The import stops here unless `--skip-invalid` is set.
     Invalid(String),
-    /// It is of a kind that this store does not have: it is passed over in any case, and decides how the import ends.
+    /// The entry has a type that kvstore does not support. It is always skipped, but it affects the
+    /// exit code.
     Unsupported(String),
 }
 
@@ -180,27 +187,28 @@ impl Batcher {
         }
     }
 
-    /// Goes on from a place that was reached before.
+    /// Resumes from a previously saved offset.
     pub(super) fn resume(&mut self, offset: u64, totals: ImportTotals) {
         (self.batch_start, self.offset, self.totals) = (offset, offset, totals);
     }
 
-    /// Text that is JSON is to be stored as JSON.
+    /// Stores string values that contain valid JSON as JSON documents.
     pub(super) const fn detect_documents(&mut self) {
         self.detects_documents = true;
     }
 
-    /// The input consists of items, not of lines.
+    /// Makes messages refer to items instead of lines.
     pub(super) const fn count_as_items(&mut self) {
         self.unit = "item";
     }
 
-    /// The input consists of rows, which are numbered as a spreadsheet shows them.
+    /// Makes messages refer to rows, numbered as in a spreadsheet.
     pub(super) const fn count_as_rows(&mut self, rows_before: u64) {
         (self.unit, self.rows_before) = ("row", rows_before);
     }
 
-    /// A key that comes again is reported: the column of the key may be the wrong one.
+    /// Enables reporting of duplicate keys, which can indicate that the wrong key column was
+    /// chosen.
     pub(super) fn report_repeated_keys(&mut self) {
         self.earlier_keys = Some(HashSet::default());
     }
@@ -209,25 +217,25 @@ impl Batcher {
         self.unit
     }
 
-    /// Whether it goes on within the input.
+    /// Returns whether reading starts in the middle of the input.
     pub(super) const fn is_resumed(&self) -> bool {
         self.offset > 0
     }
 
-    /// So many entries are missing in the input itself.
+    /// Reports that the given number of entries is missing from the input itself.
     pub(super) fn report_missing(&mut self, entries: u64, reason: String) -> anyhow::Result<()> {
         self.totals.skipped += entries;
-        // So that a batch tells of it.
+        // Advance the offset, so that a batch with the updated totals is emitted.
         self.advance(b"?");
         self.send(ReaderMessage::Invalid { location: "the input".into(), reason })
     }
 
-    /// An entry that is taken next is reported for this reason too.
+    /// Records an additional warning for the next entry.
     pub(super) fn report(&mut self, kind: &'static str, key: &Key) {
         self.losses.add(kind, key);
     }
 
-    /// Tells the user something.
+    /// Sends a notice to the user.
     pub(super) fn note(&self, text: String) -> anyhow::Result<()> {
         self.send(ReaderMessage::Note(text))
     }
@@ -236,18 +244,19 @@ impl Batcher {
         self.on_invalid == OnInvalid::Stop
     }
 
-    /// Takes note of bytes of a line that is too long to be held.
+    /// Hashes bytes and advances the offset without storing them, for example for a line that is
+    /// too long to buffer.
     pub(super) fn advance(&mut self, raw: &[u8]) {
         self.pending.hasher.update(raw);
         self.offset += raw.len() as u64;
     }
 
-    /// The number of the next line.
+    /// Returns the number of the next line.
     pub(super) const fn next_line(&self) -> u64 {
         self.rows_before + self.totals.lines + 1
     }
 
-    /// Takes the next line.
+    /// Adds the next line to the pending batch.
     pub(super) fn push(&mut self, record: SourceRecord<'_>) -> anyhow::Result<()> {
         let mut parsed = record.parsed;
         if let ParsedLine::Item { key, .. } = &parsed
@@ -255,7 +264,7 @@ impl Batcher {
             && self.pending.keys.contains_key(key)
         {
             parsed = ParsedLine::Invalid(format!(
-                "the key {key:?} occurs twice; an entry can be restored once"
+                "the key {key:?} occurs twice, but each entry can only be restored once"
             ));
         }
         if let ParsedLine::Item { key, .. } | ParsedLine::Expired { key } = &parsed {
@@ -267,10 +276,10 @@ impl Batcher {
         let line = self.next_line();
         match parsed {
             ParsedLine::Invalid(reason) if self.stops_on_invalid() => {
-                // All before the bad line is stored, so that the rest can be imported from there.
+                // Store everything before the invalid line, so that the import can resume from it.
                 self.flush()?;
                 anyhow::bail!(
-                    "{} {line}: {reason}; mend it, or pass over what can't be stored with --skip-invalid",
+                    "{} {line}: {reason}; fix it, or skip invalid entries with --skip-invalid",
                     self.unit
                 );
             }
@@ -313,7 +322,7 @@ impl Batcher {
         Ok(())
     }
 
-    /// Hands over what there is.
+    /// Sends the pending batch, if there is one.
     pub(super) fn flush(&mut self) -> anyhow::Result<()> {
         if self.offset == self.batch_start {
             return Ok(());
@@ -348,10 +357,10 @@ impl Batcher {
         })))
     }
 
-    /// Says how the source ended.
+    /// Flushes the last batch and reports the result of reading the source.
     pub(super) fn end(mut self, result: anyhow::Result<()>) {
         let result = result.and_then(|()| self.flush()).map(|()| self.totals);
-        // Nobody is left to be told once the import was ended.
+        // Ignore send errors, because the receiver is gone if the import was stopped.
         let _ = self.losses.warnings().try_for_each(|sentence| self.note(sentence));
         let _ = self.send(ReaderMessage::End(result));
     }

@@ -1,5 +1,6 @@
-//! Format detection. An object is read to its end before it is judged, so that no form is guessed from one member, and nothing is stored
-//! of an object that is cut off or is the first of many rows.
+//! Detects the format of an input. The first object is read completely before a decision is made.
+//! This avoids guessing the format from a single field, and importing an object as a map if it is
+//! truncated or is the first of many rows.
 
 use std::{
     io::{BufRead, Read},
@@ -28,7 +29,7 @@ pub enum Format {
     Csv,
 }
 
-/// A format, with all that its reader needs.
+/// A detected format, with the parameters that its reader needs.
 pub(super) enum DetectedFormat {
     Lines,
     IndentedItems,
@@ -39,29 +40,33 @@ pub(super) enum DetectedFormat {
     Csv(CsvHeader),
 }
 
-/// Files that are no text, by their first bytes.
+/// The magic bytes of unsupported binary files, each with a description and a hint.
 const SIGNATURES: [(&[u8], &str); 5] = [
     (
         b"PK\x03\x04",
-        "a workbook, or another ZIP archive: save the sheet as \"CSV UTF-8\", or unpack it",
+        "an Excel workbook or another ZIP archive; save the sheet as \"CSV UTF-8\", or unpack the \
+         archive",
     ),
-    (b"\xd0\xcf\x11\xe0", "a workbook: save the sheet as \"CSV UTF-8\""),
+    (b"\xd0\xcf\x11\xe0", "an Excel workbook; save the sheet as \"CSV UTF-8\""),
     (
         b"REDIS00",
-        "a dump of Redis: start a Redis with it, and import from there with --from-redis URL",
+        "a Redis dump; load it into a Redis server and import from that server with --from-redis \
+         URL",
     ),
     (
         b"VALKEY0",
-        "a dump of Valkey: start a Valkey with it, and import from there with --from-redis URL",
+        "a Valkey dump; load it into a Valkey server and import from that server with \
+         --from-redis URL",
     ),
     (
         b"SQLite format 3\0",
-        "a database of SQLite: write a table with `sqlite3 -csv -header`, and import that with --key",
+        "an SQLite database; export a table with `sqlite3 -csv -header` and import the result \
+         with --key",
     ),
 ];
-const KEY_FIELD_HINT: &str = "name the member with the key, as in --key id";
+const KEY_FIELD_HINT: &str = "specify the key field, for example --key id";
 
-/// The form of an input, which can be read from its beginning afterwards.
+/// Detects the format of the input without consuming it.
 pub(super) fn detect_format(
     input: &mut Input,
     file: &Path,
@@ -94,13 +99,16 @@ pub(super) fn detect_format(
     );
     ensure!(
         is_csv || !args.has_csv_options(),
-        "the input is JSON; --numbers, --delimiter and --decimal are for tables"
+        "--numbers, --delimiter and --decimal only apply to CSV, but the input is JSON"
     );
     ensure!(
         has_rows || args.key.is_none(),
-        "--key makes documents of rows, which this --format does not have"
+        "--key only applies to rows, and this --format has no rows"
     );
-    ensure!(has_rows || args.prefix.is_none(), "--prefix is for tables, and for rows with --key");
+    ensure!(
+        has_rows || args.prefix.is_none(),
+        "--prefix only applies to CSV, or to JSON rows with --key"
+    );
     Ok(detected)
 }
 
@@ -117,7 +125,7 @@ fn validate_map(reader: &mut dyn BufRead) -> anyhow::Result<DetectedFormat> {
     ObjectOutline::default()
         .read(&mut json, None)
         .and_then(|()| json.end())
-        .context("the input is not one JSON object of keys and values")?;
+        .context("the input is not a single JSON object of keys and values")?;
     Ok(DetectedFormat::Map)
 }
 
@@ -130,19 +138,19 @@ fn detect_from_object(
     let key_field = args.key.as_deref().and_then(|key| path(key).into_iter().next());
     match outline.read(&mut json, key_field.as_deref()) {
         Ok(()) => {}
-        // The reader of lines names the fault, and can pass over it.
+        // Let the line reader handle the error, because it reports the line and can skip it.
         Err(JsonError::Syntax { .. })
             if key_field.is_none() && (outline.is_item() || outline.resembles_item()) =>
         {
             return Ok(DetectedFormat::Lines);
         }
-        Err(error @ JsonError::Syntax { .. }) => bail!("the input is not JSON: {error}"),
+        Err(error @ JsonError::Syntax { .. }) => bail!("the input is not valid JSON: {error}"),
         Err(error) => return Err(error.into()),
     }
     if let Some(rows) = rows(args, outline.rows().filter(|_| !outline.has_key_field)) {
         return Ok(rows);
     }
-    // Before anything more is waited for: a pipe may give its next line much later.
+    // Decide now if possible, because reading further from a pipe could block for a long time.
     let items =
         if outline.spans_lines { DetectedFormat::IndentedItems } else { DetectedFormat::Lines };
     if outline.is_item() {
@@ -158,19 +166,20 @@ fn detect_from_object(
     let other = match outline.page_rows() {
         _ if !is_only_object && outline.is_incomplete_item() => return Ok(items),
         _ if !is_only_object => bail!(
-            "the input has several objects, and the first has no \"key\" and \"value\": if they are rows, {KEY_FIELD_HINT}; if they are items, \
-             give --format ndjson"
+            "the input has several objects, and the first one lacks \"key\" or \"value\"; if they \
+             are rows, {KEY_FIELD_HINT}; if they are items, use --format ndjson"
         ),
         _ if outline.is_etcd() => return Ok(DetectedFormat::Etcd),
         Some(name) => format!("a page with rows in {name:?}"),
         None if outline.resembles_item() => {
-            "an item that lacks its \"key\" or \"value\", or a row".to_owned()
+            "a row or an item that lacks \"key\" or \"value\"".to_owned()
         }
         None if has_ndjson_extension && !outline.spans_lines => "a single row".to_owned(),
         None => return Ok(DetectedFormat::Map),
     };
     Err(anyhow!(
-        "the input may be an object of keys and values, or {other}: give --format map for the first, or {KEY_FIELD_HINT}"
+        "the input could be an object of keys and values, or {other}; use --format map for the \
+         former, or {KEY_FIELD_HINT}"
     ))
 }
 
@@ -201,7 +210,8 @@ fn detect_from_text(
     }
     ensure!(
         !is_csv,
-        "the input has no header with two columns at least; name another sign between cells with --delimiter"
+        "the input has no header with at least two columns; specify a different separator with \
+         --delimiter"
     );
     Ok(DetectedFormat::Lines)
 }

@@ -1,4 +1,4 @@
-//! `--json`: text that is a JSON document becomes one.
+//! Implements `--json`, which stores string values that contain valid JSON as JSON documents.
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -13,7 +13,8 @@ struct Item<'a> {
     ttl: Option<&'a RawValue>,
 }
 
-/// An item whose value is the JSON that its text was; `None` where that stays a text.
+/// Returns the item with its string value replaced by the JSON that it contains, or `None` if the
+/// value should remain a string.
 pub(super) fn convert_to_document(item: &[u8]) -> Option<Vec<u8>> {
     let Item { key, value, encoding, content_type, ttl } = serde_json::from_slice(item).ok()?;
     let document: &RawValue = serde_json::from_str(&value).ok()?;

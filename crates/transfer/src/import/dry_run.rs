@@ -1,4 +1,5 @@
-//! `import --dry-run`: every line is read and checked, and nothing is sent. What limits a server has is not known here.
+//! `import --dry-run`: reads and validates every line without sending anything. The server's actual
+//! limits are unknown, so the defaults are assumed.
 
 use kvstore_types::limits::VALUE_BYTES_MAX_DEFAULT;
 use tokio::sync::mpsc::Receiver;
@@ -25,13 +26,14 @@ pub(super) async fn run(
             ReaderMessage::ImportBatch(batch) => {
                 processed = ProgressAmount { entries: batch.totals.entries, bytes: batch.read };
                 progress.at(processed);
-                // A large item is alone in its batch.
+                // A batch only gets this large if it consists of a single large item.
                 if batch.items.bytes() > VALUE_BYTES_MAX_DEFAULT {
                     let (line, bytes) =
                         (batch.lines.last().copied().unwrap_or_default(), batch.items.bytes());
                     progress.teller().say(&format!(
-                        "{} {line}: it has {bytes} bytes, and a server refuses values of more than {VALUE_BYTES_MAX_DEFAULT} unless its \
-                         --max-value-bytes allows them",
+                        "{} {line}: the item has {bytes} bytes, and the server rejects values \
+                         larger than {VALUE_BYTES_MAX_DEFAULT} bytes unless --max-value-bytes is \
+                         raised",
                         batch.unit
                     ));
                 }
@@ -52,7 +54,7 @@ pub(super) async fn run(
     if skipped > IMPORT_ERRORS_SHOWN_MAX {
         progress
             .teller()
-            .say(&format!("{} more lines are wrong", skipped - IMPORT_ERRORS_SHOWN_MAX));
+            .say(&format!("{} more lines are invalid", skipped - IMPORT_ERRORS_SHOWN_MAX));
     }
     Ok(totals)
 }

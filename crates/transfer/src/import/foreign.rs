@@ -1,4 +1,5 @@
-//! What other stores export: `etcdctl get --prefix "" -w json` and `consul kv export`. Their JSON is read as a stream, entry by entry.
+//! Reads the exports of other stores: `etcdctl get --prefix "" -w json` and `consul kv export`. The
+//! JSON is streamed one entry at a time.
 
 use anyhow::{Context, bail, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -12,9 +13,10 @@ use super::{
 };
 use crate::{limits::IMPORT_BATCH_ITEMS_MAX, wording};
 
-const NOT_ETCD: &str = "the input is not the JSON of `etcdctl get --prefix \"\" -w json`";
-const NOT_CONSUL: &str = "the input is not the JSON of `consul kv export`";
-const LEASE: &str = "had a lease, which is not kept, since etcdctl does not tell when it ends";
+const NOT_ETCD: &str = "the input is not the JSON output of `etcdctl get --prefix \"\" -w json`";
+const NOT_CONSUL: &str = "the input is not the JSON output of `consul kv export`";
+const LEASE: &str =
+    "had a lease, which was dropped because etcdctl does not export its expiry time";
 
 #[derive(Deserialize)]
 #[serde(expecting = "an entry with a key and a value")]
@@ -25,9 +27,9 @@ struct EtcdEntry {
     lease: i64,
 }
 
-/// Gives every entry of an etcd's export to the batcher.
+/// Passes every entry of an etcd export to the batcher.
 pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> anyhow::Result<()> {
-    // `count` is what the range has, whatever the answer was limited to.
+    // `count` is the total number of keys in the range, even if the response was limited.
     let (mut is_etcd_response, mut count, mut entries, mut has_values) = (false, 0, 0, false);
     json.open(b'{').context(NOT_ETCD)?;
     while let Some(name) = json.next_field().context(NOT_ETCD)? {
@@ -50,7 +52,7 @@ pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
                 (lease != 0).then_some(LEASE),
                 batcher,
             )?;
-            // The first batch is full, and not sent yet.
+            // Check now, because the first batch is full and is about to be sent.
             if entries == IMPORT_BATCH_ITEMS_MAX as u64 && !has_values && batcher.stops_on_invalid()
             {
                 handle_missing_values(batcher, entries)?;
@@ -58,11 +60,17 @@ pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
         }
     }
     json.end().context(NOT_ETCD)?;
-    // An empty store gives an answer without entries.
+    // An empty store returns a response with a header but no entries.
     ensure!(is_etcd_response, "{NOT_ETCD}: it has neither \"header\" nor \"kvs\"");
     if count > entries {
         let has = wording::entries(entries);
-        batcher.report_missing(count - entries, format!("it has {has}, and says that there are {count}: export without --limit and --count-only"))?;
+        batcher.report_missing(
+            count - entries,
+            format!(
+                "it contains {has} but reports a count of {count}; export again without --limit \
+                 and --count-only"
+            ),
+        )?;
     }
     if entries > 0 && !has_values {
         handle_missing_values(batcher, entries)?;
@@ -70,7 +78,7 @@ pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
     Ok(())
 }
 
-/// Gives every entry of a Consul's export to the batcher.
+/// Passes every entry of a Consul export to the batcher.
 pub(super) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> anyhow::Result<()> {
     json.open(b'[').context(NOT_CONSUL)?;
     while let Some(element) = json.next_element().context(NOT_CONSUL)? {
@@ -81,15 +89,20 @@ pub(super) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> a
     json.end().context(NOT_CONSUL)
 }
 
-/// An etcd leaves out values that are empty, and `--keys-only` all of them. Stored as empty ones, they would replace what is there.
+/// Handles an export in which no entry has a value. etcd omits empty values, but `--keys-only`
+/// omits all values, and importing those as empty would overwrite existing data.
 fn handle_missing_values(batcher: &Batcher, entries: u64) -> anyhow::Result<()> {
     let entries = wording::entries(entries);
     if batcher.stops_on_invalid() {
         bail!(
-            "the input has {entries} and no value: export without --keys-only, or store them as empty values with --skip-invalid"
+            "the input has {entries} but no values; export again without --keys-only, or use \
+             --skip-invalid to store empty values"
         );
     }
-    batcher.note(format!("the input has {entries} and no value, as with --keys-only: --skip-invalid stores them as empty values"))
+    batcher.note(format!(
+        "the input has {entries} but no values, as if exported with --keys-only; storing empty \
+         values because --skip-invalid is set"
+    ))
 }
 
 fn parse<'a, E: Deserialize<'a>>(
@@ -98,7 +111,7 @@ fn parse<'a, E: Deserialize<'a>>(
     batcher: &mut Batcher,
 ) -> anyhow::Result<E> {
     serde_json::from_str(element).or_else(|error| {
-        // What came before is whole, and is stored.
+        // The entries before this one are valid, so store them.
         batcher.flush()?;
         bail!("item {}: {context}: {error}", batcher.next_line())
     })
@@ -120,5 +133,5 @@ fn push_entry(
 }
 
 fn decode_base64(name: &str, text: &str) -> Result<Vec<u8>, String> {
-    STANDARD.decode(text).map_err(|error| format!("the {name} is not base64: {error}"))
+    STANDARD.decode(text).map_err(|error| format!("the {name} is not valid base64: {error}"))
 }

@@ -1,4 +1,5 @@
-//! The text of an import: a file or stdin, as it is or compressed. It can be read on from a place that was reached before.
+//! Opens the input of an import, which is a file or stdin and may be compressed. Supports skipping
+//! to a saved offset.
 
 use std::{
     fs::File,
@@ -21,17 +22,18 @@ use crate::{
 };
 
 const BUFFER_BYTES: usize = 256 << 10;
-/// What is kept in memory of a pipe that is looked ahead in; more goes to a temporary file.
+/// The number of bytes buffered in memory while looking ahead in a pipe. Any more is spooled to a
+/// temporary file.
 const SPOOL_MEMORY_BYTES: usize = 4 << 20;
 
-/// What is read, as UTF-8.
+/// The input, decompressed and decoded to UTF-8.
 pub(super) struct Input {
     reader: Reader,
-    /// Of a regular file, which can be opened once more.
+    /// The path, if the input is a regular file and can therefore be opened again.
     path: Option<PathBuf>,
-    /// Bytes of the file as it lies there, if that is known.
+    /// The size of the file on disk, if known.
     pub(super) bytes: Option<u64>,
-    /// How many of those were read.
+    /// The number of bytes read from the file so far.
     pub(super) read: Arc<AtomicU64>,
 }
 
@@ -50,7 +52,7 @@ impl Input {
                 CountingReader { inner: io::stdin(), read: Arc::clone(&read) },
             );
             let compression =
-                Compression::from_magic_bytes(stdin.fill_buf().context("can't read stdin")?);
+                Compression::from_magic_bytes(stdin.fill_buf().context("cannot read stdin")?);
             let reader =
                 Reader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(stdin))?)));
             return Ok(Self { reader, path: None, bytes: None, read });
@@ -58,13 +60,13 @@ impl Input {
         let named = || read_error_message(path);
         let file = File::open(path).with_context(named)?;
         let metadata = file.metadata().with_context(named)?;
-        ensure!(!metadata.is_dir(), "{} is a directory; name a file", path.display());
+        ensure!(!metadata.is_dir(), "{} is a directory; specify a file", path.display());
         let bytes = metadata.is_file().then_some(metadata.len());
         let mut file = BufReader::with_capacity(
             BUFFER_BYTES,
             CountingReader { inner: file, read: Arc::clone(&read) },
         );
-        // A file that is compressed under another name is found by its first bytes.
+        // If the file extension does not indicate compression, detect it from the magic bytes.
         let compression = match Compression::from_path(path) {
             Compression::None => {
                 Compression::from_magic_bytes(file.fill_buf().with_context(named)?)
@@ -85,7 +87,8 @@ impl Input {
         Ok(Self { reader, path: bytes.map(|_| path.to_owned()), bytes, read })
     }
 
-    /// Reads as far as `look` wants, before anything else was read. Afterwards the input is at its beginning again.
+    /// Lets `inspect` read from the start of the input and then rewinds. Must be called before
+    /// anything else is read.
     pub(super) fn look_ahead<T>(
         &mut self,
         inspect: impl FnOnce(&mut dyn BufRead) -> anyhow::Result<T>,
@@ -114,7 +117,7 @@ impl Input {
         }
     }
 
-    /// Passes over bytes. Where the input ends before, the next read says so.
+    /// Skips bytes. If the input ends first, the next read returns end of file.
     pub(super) fn skip(&mut self, bytes: u64) -> io::Result<()> {
         match &mut self.reader {
             Reader::File(file) => file.seek_relative(i64::try_from(bytes).unwrap_or(i64::MAX)),
@@ -122,7 +125,7 @@ impl Input {
         }
     }
 
-    /// The hash of the next bytes, and whether there were as many.
+    /// Hashes the next `bytes` bytes. Also returns whether that many bytes were available.
     pub(super) fn hash(&mut self, bytes: u64) -> io::Result<(blake3::Hash, bool)> {
         let mut hasher = blake3::Hasher::new();
         let read = io::copy(&mut self.reader().take(bytes), &mut hasher)?;
@@ -130,7 +133,7 @@ impl Input {
     }
 }
 
-/// Keeps a copy of what is read.
+/// A reader that copies everything it reads to a spool file.
 struct Tee<'a> {
     inner: &'a mut dyn BufRead,
     spool: &'a mut SpooledTempFile,
@@ -143,20 +146,22 @@ impl Read for Tee<'_> {
         self.bytes += read as u64;
         if self.bytes > IMPORT_SPOOL_BYTES_MAX {
             return Err(io::Error::other(format!(
-                "its first object is longer than {IMPORT_SPOOL_BYTES_MAX} bytes; import it from a file"
+                "the first object is longer than {IMPORT_SPOOL_BYTES_MAX} bytes; import it from a \
+                 file instead"
             )));
         }
         let written = self.spool.write_all(out.get(..read).unwrap_or_default());
         written.map_err(|error| {
             io::Error::other(format!(
-                "a temporary file can't hold it ({error}); import it from a file, or set TMPDIR"
+                "cannot buffer the input in a temporary file ({error}); import it from a file \
+                 instead, or set TMPDIR"
             ))
         })?;
         Ok(read)
     }
 }
 
-/// Counts the bytes that are read.
+/// A reader that counts the bytes it reads.
 struct CountingReader<R> {
     inner: R,
     read: Arc<AtomicU64>,

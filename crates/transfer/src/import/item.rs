@@ -1,4 +1,4 @@
-//! An entry of another store as an item of ours.
+//! Converts a raw key and value from another store to a batch item.
 
 use bytes::Bytes;
 use kvstore_client::BatchItem;
@@ -6,7 +6,7 @@ use kvstore_types::{Key, Ttl};
 
 use super::{batcher::ParsedLine, key_display::display_key};
 
-/// Makes an item, whose JSON is written to `json`.
+/// Validates the key and writes the JSON of the batch item to `json`.
 pub(super) fn encode_item<'a>(
     key: &[u8],
     value: &[u8],
@@ -21,6 +21,6 @@ pub(super) fn encode_item<'a>(
             item.write_to(json);
             ParsedLine::Item { key: item.key, json }
         }
-        Err(error) => ParsedLine::Invalid(format!("the key {}: {error}", display_key(key))),
+        Err(error) => ParsedLine::Invalid(format!("invalid key {}: {error}", display_key(key))),
     }
 }

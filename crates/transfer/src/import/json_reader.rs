@@ -1,4 +1,5 @@
-//! `JsonReader`: a pull parser for the outer levels of JSON. It holds one value at a time, of bounded length (`array.rs` finds its end).
+//! A pull parser for the outer levels of a JSON document. It buffers one value at a time, up to a
+//! size limit, and uses `array.rs` to find the end of each value.
 
 use std::io::{self, BufRead};
 
@@ -9,7 +10,7 @@ use crate::{limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum JsonError {
-    #[error("the input can't be read: {0}")]
+    #[error("cannot read the input: {0}")]
     Read(io::Error),
     #[error("line {line}: {reason}")]
     Syntax { line: u64, reason: String },
@@ -19,7 +20,8 @@ pub(super) struct JsonReader<'r> {
     reader: &'r mut dyn BufRead,
     value: Vec<u8>,
     line: u64,
-    /// An object or array was just opened: no comma comes before its first part.
+    /// Whether an object or array was just opened, so that no comma is expected before the next
+    /// element.
     is_first: bool,
 }
 
@@ -31,12 +33,13 @@ impl<'r> JsonReader<'r> {
         Ok(Self { reader, value: Vec::new(), line: 1, is_first: false })
     }
 
-    /// The line that was reached.
+    /// Returns the current line number.
     pub(super) const fn line(&self) -> u64 {
         self.line
     }
 
-    /// The next byte that is no white space; `None` at the end.
+    /// Skips whitespace and returns the next byte without consuming it, or `None` at the end of the
+    /// input.
     pub(super) fn peek(&mut self) -> Result<Option<u8>, JsonError> {
         loop {
             match self.reader.fill_buf().map_err(JsonError::Read)?.first().copied() {
@@ -49,32 +52,33 @@ impl<'r> JsonReader<'r> {
         }
     }
 
-    /// Goes into an object or an array.
+    /// Consumes the opening bracket of an object or array.
     pub(super) fn open(&mut self, bracket: u8) -> Result<(), JsonError> {
         self.is_first = true;
         self.expect(bracket)
     }
 
-    /// The name of an object's next member, whose value is to be read then; `None` at its end.
+    /// Returns the name of the next field, or `None` at the end of the object. The caller must then
+    /// read the field's value.
     pub(super) fn next_field(&mut self) -> Result<Option<String>, JsonError> {
         if !self.has_next(b'}')? {
             return Ok(None);
         }
         let name = serde_json::from_str(self.value()?)
-            .map_err(|_| self.syntax_error("the name of a member is expected"))?;
+            .map_err(|_| self.syntax_error("expected a field name"))?;
         self.expect(b':')?;
         Ok(Some(name))
     }
 
-    /// The next element of an array; `None` at its end.
+    /// Returns the next element, or `None` at the end of the array.
     pub(super) fn next_element(&mut self) -> Result<Option<&str>, JsonError> {
         if self.has_next(b']')? { self.value().map(Some) } else { Ok(None) }
     }
 
-    /// The next value, which is valid JSON.
+    /// Reads and validates the next JSON value.
     pub(super) fn value(&mut self) -> Result<&str, JsonError> {
         if matches!(self.peek()?, Some(b',' | b']' | b'}')) {
-            return Err(self.syntax_error("a value is expected"));
+            return Err(self.syntax_error("expected a value"));
         }
         self.value.clear();
         let mut scanner = ArrayScanner::default();
@@ -87,7 +91,9 @@ impl<'r> JsonReader<'r> {
             let (ScanResult::Incomplete(bytes) | ScanResult::Item(bytes) | ScanResult::End(bytes)) =
                 found;
             if self.value.len() + bytes > IMPORT_LINE_BYTES_MAX {
-                return Err(self.syntax_error(&format!("a value is longer than {IMPORT_LINE_BYTES_MAX} bytes, more than an import takes")));
+                return Err(self.syntax_error(&format!(
+                    "a value exceeds the import limit of {IMPORT_LINE_BYTES_MAX} bytes"
+                )));
             }
             self.value.extend_from_slice(chunk.get(..bytes).unwrap_or_default());
             self.reader.consume(bytes);
@@ -98,7 +104,7 @@ impl<'r> JsonReader<'r> {
         let first_line = self.line;
         self.line += memchr::memchr_iter(b'\n', &self.value).count() as u64;
         let text = str::from_utf8(&self.value)
-            .map_err(|_| self.syntax_error("it is not UTF-8; save the file as UTF-8"))?;
+            .map_err(|_| self.syntax_error("invalid UTF-8; save the file as UTF-8"))?;
         serde_json::from_str::<&RawValue>(text).map(RawValue::get).map_err(|error| {
             JsonError::Syntax {
                 line: first_line + error.line().saturating_sub(1) as u64,
@@ -107,10 +113,10 @@ impl<'r> JsonReader<'r> {
         })
     }
 
-    /// Refuses anything that follows.
+    /// Checks that only whitespace remains.
     pub(super) fn end(&mut self) -> Result<(), JsonError> {
         if self.peek()?.is_some() {
-            Err(self.syntax_error("more follows after its end"))
+            Err(self.syntax_error("unexpected data after the end of the JSON document"))
         } else {
             Ok(())
         }
@@ -134,7 +140,7 @@ impl<'r> JsonReader<'r> {
                 self.reader.consume(1);
                 Ok(())
             }
-            Some(_) => Err(self.syntax_error(&format!("`{}` is expected", char::from(expected)))),
+            Some(_) => Err(self.syntax_error(&format!("expected `{}`", char::from(expected)))),
             None => Err(self.syntax_error(TRUNCATED)),
         }
     }
@@ -144,4 +150,4 @@ impl<'r> JsonReader<'r> {
     }
 }
 
-const TRUNCATED: &str = "unexpected EOF: the input may be cut off";
+const TRUNCATED: &str = "unexpected EOF: the input may be truncated";

@@ -1,11 +1,11 @@
-//! A key as messages of an import name it.
+//! Formats keys for the messages of an import.
 
 use crate::{escape::escape, wording};
 
-/// Characters of a key that a message shows.
+/// The maximum number of characters of a key that a message shows.
 const KEY_DISPLAY_CHARS_MAX: usize = 60;
 
-/// The beginning of a key, in quotes and without what could steer a terminal.
+/// Returns the key quoted, shortened and with control characters escaped.
 pub(super) fn display_key(key: &[u8]) -> String {
     format!("\"{}\"", wording::shorten(&escape(key), KEY_DISPLAY_CHARS_MAX))
 }

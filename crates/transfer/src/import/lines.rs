@@ -1,4 +1,4 @@
-//! Lines of JSON, or an array of such items, as a source.
+//! Reads items from NDJSON or from a JSON array.
 
 use anyhow::Context;
 use kvstore_client::{ImportLine, Lines};
@@ -12,9 +12,10 @@ use super::{
 };
 use crate::{json::RawFields, limits::IMPORT_LINE_BYTES_MAX};
 
-/// Gives every line or item to the batcher.
+/// Passes every line or item to the batcher.
 ///
-/// `lines` says for each what it is to become: an expiry is counted from the moment at which its line is read.
+/// `lines` returns the parsing mode. It is called for each line, because a TTL is computed relative
+/// to the time at which its line is read.
 pub(super) fn read(
     input: &mut Input,
     lines: impl Fn() -> Lines,
@@ -26,7 +27,7 @@ pub(super) fn read(
         json.clear();
         json.shrink_to(JSON_BUFFER_RETAINED_BYTES);
         let split = splitter.next(batcher).with_context(|| {
-            format!("{} {}: the input can't be read", batcher.unit(), batcher.next_line())
+            format!("{} {}: cannot read the input", batcher.unit(), batcher.next_line())
         });
         let (parsed, data_loss) = match split {
             Ok(SplitResult::End) => return Ok(()),
@@ -34,7 +35,8 @@ pub(super) fn read(
             Ok(SplitResult::LastLine) => match parse_line(splitter.text(), lines(), &mut json) {
                 (ParsedLine::Invalid(reason), _) => (
                     ParsedLine::Invalid(format!(
-                        "{reason}; it is the last line and has no line break: the input may be cut off"
+                        "{reason}; this is the last line and it has no line break, so the input \
+                         may be truncated"
                     )),
                     None,
                 ),
@@ -42,11 +44,11 @@ pub(super) fn read(
             },
             Ok(SplitResult::TooLong) => (ParsedLine::Invalid(too_long()), None),
             Ok(SplitResult::Truncated) => (
-                ParsedLine::Invalid("the input ends within the array: it may be cut off".into()),
+                ParsedLine::Invalid("the input ends inside the array and may be truncated".into()),
                 None,
             ),
             Err(error) => {
-                // What came before is whole, and is stored.
+                // The entries before the error are valid, so store them.
                 batcher.flush()?;
                 return Err(error);
             }
@@ -55,10 +57,11 @@ pub(super) fn read(
     }
 }
 
-/// A buffer that grew beyond this for one long item is let go after it.
+/// If a long item grows the buffer beyond this size, the buffer is shrunk afterwards.
 const JSON_BUFFER_RETAINED_BYTES: usize = 1 << 20;
 
-/// What a text comes to that is an item of ours, or of a program that is known.
+/// Parses a line as a kvstore item, or else as an item of another supported program. Also returns a
+/// description of any data that is lost.
 pub(super) fn parse_line<'a>(
     line: &[u8],
     lines: Lines,
@@ -96,7 +99,8 @@ pub(super) fn parse_line<'a>(
             },
             Err(TranslateError::UnknownFormat) if is_row(text) => (
                 ParsedLine::Invalid(format!(
-                    "{error}; to make a document of each row, name the member with the key, as in --key id"
+                    "{error}; to store each row as a document, specify the key field, for example \
+                     --key id"
                 )),
                 None,
             ),
@@ -107,7 +111,7 @@ pub(super) fn parse_line<'a>(
     }
 }
 
-/// An object with neither a key nor a value.
+/// Returns whether the line is an object that has neither a `key` nor a `value` field.
 fn is_row(text: &[u8]) -> bool {
     str::from_utf8(text)
         .ok()
@@ -117,7 +121,8 @@ fn is_row(text: &[u8]) -> bool {
 
 fn too_long() -> String {
     format!(
-        "it is longer than {IMPORT_LINE_BYTES_MAX} bytes, more than an import takes; store such a value with `kvstore put KEY --file FILE`, \
-         on a server whose --max-value-bytes and --max-body-bytes allow it"
+        "the entry exceeds the import limit of {IMPORT_LINE_BYTES_MAX} bytes; store it with \
+         `kvstore put KEY --file FILE`, and make sure that the server's --max-value-bytes and \
+         --max-body-bytes allow it"
     )
 }

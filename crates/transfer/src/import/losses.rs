@@ -1,5 +1,5 @@
-//! `DataLosses`: what entries had that is not kept. Each kind is counted, and told once, with the
-//! first keys.
+//! Tracks data that an import could not preserve. Each kind of loss is counted and reported once,
+//! with the first few affected keys.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,18 @@ use kvstore_types::Key;
 use super::key_display::display_key;
 use crate::{limits::IMPORT_LOSSES_SHOWN_MAX, wording};
 
-/// Why a time to live is not the one that was given.
+/// The warning for a TTL that was reduced to the maximum.
 pub(super) const TTL_CLAMPED: &str =
-    "had a time to live of more than ten years, and got ten years, the longest";
-/// A newer server has exported the entry.
-pub(super) const UNKNOWN_FIELDS: &str =
-    "had members that this version does not know, which are not kept";
+    "had a TTL above the maximum of ten years, so the TTL was reduced";
+/// The warning for an entry that was exported by a newer server.
+pub(super) const UNKNOWN_FIELDS: &str = "had fields unknown to this version, which were dropped";
 
-/// Kinds of losses, each with the count of its entries and the first keys.
+/// The number of affected entries and the first few keys, for each kind of loss.
 #[derive(Debug, Default)]
 pub(super) struct DataLosses(BTreeMap<&'static str, (u64, Vec<String>)>);
 
 impl DataLosses {
-    /// An entry is stored without something that it had.
+    /// Records a loss for an entry.
     pub(super) fn add(&mut self, kind: &'static str, key: &Key) {
         let (count, keys) = self.0.entry(kind).or_default();
         *count += 1;
@@ -29,7 +28,7 @@ impl DataLosses {
         }
     }
 
-    /// A sentence for each kind.
+    /// Returns one warning for each kind of loss.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         self.0.iter().map(|(kind, (count, keys))| {
             let more = count - keys.len() as u64;

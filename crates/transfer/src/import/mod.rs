@@ -1,8 +1,9 @@
-//! `kvstore import`: entries from a file or stdin, in batches, with memory for a few of them.
+//! `kvstore import`: imports entries from a file or stdin in batches, keeping only a few batches in
+//! memory.
 //!
-//! A thread reads the input and makes batches (`batcher.rs`) while others are being sent
-//! (`batch_sender.rs`); what is certainly stored is kept in a small file (`state.rs`), so that an
-//! import that broke off can go on.
+//! One thread reads the input and builds batches (`batcher.rs`) while earlier batches are being
+//! sent (`batch_sender.rs`). A small state file (`state.rs`) records which part of the input is
+//! known to be stored, so that an interrupted import can be resumed.
 
 mod array;
 mod batch_sender;
@@ -61,7 +62,8 @@ use crate::{
     retry::OutageTracker,
 };
 
-/// The options of an import. Call [`Import::open`] first, then [`Import::run`] or [`Import::dry_run`].
+/// The options of an import. Call [`Import::open`] first, then [`Import::run`] or
+/// [`Import::dry_run`].
 #[derive(Debug)]
 pub struct Import {
     /// The input file, or `-` for standard input.
@@ -108,7 +110,8 @@ impl Import {
         let source = self.source()?;
         ensure!(
             source.is_resumable() || !(self.resume || self.state.is_some() || self.with_metadata),
-            "only lines and arrays of items have metadata, and can be imported from the middle: leave out --resume, --state and --with-metadata; importing again is safe"
+            "--resume, --state and --with-metadata are only supported for NDJSON and arrays of \
+             items; omit them. It is safe to run the import again"
         );
         Ok(OpenedSource(source))
     }
@@ -152,18 +155,23 @@ impl Import {
             ProgressAmount { entries: state.totals().entries, bytes: read.load(Ordering::Relaxed) };
         let progress = frontend.start_progress(total, before);
         if resumed {
-            progress.teller().say(&format!("going on after line {}", state.input_totals().lines));
+            progress.teller().say(&format!("resuming after line {}", state.input_totals().lines));
         } else if self.resume {
-            progress.teller().say("no import of this input broke off: beginning at its start");
+            progress
+                .teller()
+                .say("found no interrupted import of this input; starting from the beginning");
         } else if file.as_ref().is_some_and(|file| matches!(ImportState::load(file), Ok(Some(_)))) {
-            progress.teller().say("an import of this input broke off earlier; this one begins at its start (--resume would have gone on)");
+            progress.teller().say(
+                "an earlier import of this input was interrupted; starting from the beginning \
+                 because --resume was not given",
+            );
         }
         if let Some(default_state_file) = file.as_ref().filter(|_| self.state.is_none())
             && let Err(error) = state.save(default_state_file)
         {
-            progress
-                .teller()
-                .say(&format!("{error:#}; until then an import that breaks off begins again"));
+            progress.teller().say(&format!(
+                "{error:#}; without a state file, an interrupted import must start over"
+            ));
             file = None;
         }
         let mut batcher = self.batcher(sender, on_invalid, &read);
@@ -196,7 +204,8 @@ impl Import {
         batcher
     }
 
-    /// Where the state is kept. Beside a file, but not beside a pipe: what it gave is gone.
+    /// Returns the state file. By default it is stored next to a regular input file. A pipe has no
+    /// default, because its data cannot be read again.
     fn state_file(&self, is_resumable_file: bool) -> Option<ResumeFile> {
         match (&self.state, &self.file) {
             (Some(path), _) => Some(ResumeFile::at(path.clone())),
@@ -208,29 +217,29 @@ impl Import {
     fn source(&self) -> anyhow::Result<ImportSource> {
         match (&self.from_redis, &self.file) {
             (Some(url), _) => {
-                // Its connection blocks, which is not done on a thread that runs async code.
+                // Connect on a separate thread, because the connection uses blocking I/O.
                 let (url, ca_file) = (url.clone(), self.ca_file.clone());
                 let connecting = std::thread::spawn(move || {
                     redis::RedisSource::connect(&url, ca_file.as_deref())
                 });
                 let redis = connecting
                     .join()
-                    .map_err(|_| anyhow!("the thread that connects panicked"))??;
+                    .map_err(|_| anyhow!("the thread that connects to Redis panicked"))??;
                 Ok(ImportSource::Redis(Box::new(redis)))
             }
             (None, Some(file)) => {
                 let mut input = Input::open(file)?;
                 let format =
                     detect_format(&mut input, file, self.format, &self.rows).map_err(|error| {
-                        anyhow!("{error:#}; nothing is stored; importing again is safe")
+                        anyhow!("{error:#}; nothing was stored; it is safe to run the import again")
                     })?;
                 Ok(ImportSource::Input(Box::new(input), format))
             }
-            (None, None) => Err(anyhow!("name a file, `-` for stdin, or --from-redis URL")),
+            (None, None) => Err(anyhow!("specify a file, `-` for stdin, or --from-redis URL")),
         }
     }
 
-    /// The state to begin with, and whether it is one that an earlier import left.
+    /// Returns the initial state and whether it was loaded from an interrupted import.
     fn initial_state(
         &self,
         server: &str,
@@ -240,8 +249,10 @@ impl Import {
         if !self.resume {
             return Ok((fresh, false));
         }
-        let file =
-            file.context("an import from stdin keeps no state by itself; give --state FILE from the start, then --resume goes on")?;
+        let file = file.context(
+            "an import from stdin has no default state file; to use --resume, pass --state FILE \
+             on the first run too",
+        )?;
         match ImportState::load(file)? {
             None => Ok((fresh, false)),
             Some(state) => {
@@ -257,19 +268,19 @@ fn bytes_read_getter(read: &Arc<AtomicU64>) -> Box<dyn Fn() -> u64 + Send> {
     Box::new(move || read.load(Ordering::Relaxed))
 }
 
-/// Where entries come from.
+/// The source of the imported entries.
 enum ImportSource {
     Input(Box<Input>, DetectedFormat),
     Redis(Box<redis::RedisSource>),
 }
 
 impl ImportSource {
-    /// Whether an import of it can go on where it broke off.
+    /// Returns whether an interrupted import from this source can be resumed.
     const fn is_resumable(&self) -> bool {
         matches!(self, Self::Input(_, DetectedFormat::Lines))
     }
 
-    /// How much there is, where that is known.
+    /// Returns the size of the source, if it is known.
     fn total(&self) -> ProgressTotal {
         match self {
             Self::Input(input, _) => {
@@ -288,7 +299,8 @@ impl ImportSource {
         }
     }
 
-    /// Reads on a thread of its own. It is not waited for: it may hang on a pipe that gives nothing.
+    /// Starts reading on a dedicated thread. The thread is never joined, because it may block
+    /// indefinitely on a pipe.
     fn start(
         mut self,
         with_metadata: bool,
@@ -312,7 +324,7 @@ impl ImportSource {
         std::thread::Builder::new()
             .name("reader".into())
             .spawn(read)
-            .context("a thread can't be started")?;
+            .context("failed to start the reader thread")?;
         Ok(())
     }
 }
@@ -344,7 +356,7 @@ fn read_input(
         }
     };
     if result.as_ref().is_err_and(anyhow::Error::is::<JsonError>) {
-        // What came before is whole, and is stored.
+        // The entries before the syntax error are valid, so store them.
         batcher.flush()?;
     }
     result

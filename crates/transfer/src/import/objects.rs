@@ -1,4 +1,5 @@
-//! JSON beside lines of items as a source: one object of keys and values, indented items, and the rows of another database.
+//! Reads JSON formats other than NDJSON items: a single object of keys and values, pretty-printed
+//! items, and rows exported from another database.
 
 use kvstore_client::Lines;
 
@@ -12,7 +13,7 @@ use crate::{
     table::number::is_number,
 };
 
-/// Gives every member of `{"hero": "batman"}` to the batcher.
+/// Passes every field of an object such as `{"hero": "batman"}` to the batcher as an entry.
 pub(super) fn read_map(
     json: &mut JsonReader<'_>,
     lines: impl Fn() -> Lines,
@@ -25,7 +26,7 @@ pub(super) fn read_map(
     Ok(json.end()?)
 }
 
-/// Gives items that follow each other over several lines each, as `jq` writes them, to the batcher.
+/// Passes a sequence of pretty-printed items, such as the output of `jq`, to the batcher.
 pub(super) fn read_indented(
     json: &mut JsonReader<'_>,
     lines: impl Fn() -> Lines,
@@ -37,16 +38,17 @@ pub(super) fn read_indented(
     Ok(())
 }
 
-/// Where rows are, and what their keys are made of.
+/// Describes where the rows are in the input and how to build their keys.
 pub(super) struct RowSource {
-    /// A member, or a JSON pointer.
+    /// The field that contains the key, as a name or a JSON pointer.
     pub(super) key: String,
     pub(super) prefix: String,
-    /// The member that holds the rows, where the input is pages of an API.
+    /// The field that contains the rows, if the input consists of API response pages.
     pub(super) rows_field: Option<String>,
 }
 
-/// Gives every row to the batcher, whole. Rows follow each other, or are in arrays or pages that do.
+/// Passes every row to the batcher as one document. The input is a sequence of rows, arrays of
+/// rows, or pages.
 pub(super) fn read_rows(
     json: &mut JsonReader<'_>,
     source: &RowSource,
@@ -81,7 +83,7 @@ pub(super) fn read_rows(
     Ok(())
 }
 
-/// The names that lead to the key of a row.
+/// Splits a field name or JSON pointer into the path of a row's key.
 pub(super) fn path(key: &str) -> Vec<String> {
     match key.strip_prefix('/') {
         Some(pointer) => {
@@ -95,17 +97,18 @@ impl RowSource {
     fn item(&self, row: &str) -> Result<String, String> {
         let name = &self.key;
         let key = path(name).iter().try_fold(row, |json, name| RawFields::parse(json)?.get(name));
-        let key = key.ok_or_else(|| format!("the row has no member {name:?}"))?;
+        let key = key.ok_or_else(|| format!("the row has no field {name:?}"))?;
         let key = if is_number(key) {
             Some(key.to_owned())
         } else {
             serde_json::from_str::<String>(key).ok()
         };
         match key {
-            Some(key) if key.is_empty() => Err(format!("the member {name:?} is empty")),
+            Some(key) if key.is_empty() => Err(format!("the field {name:?} is empty")),
             Some(key) => Ok(item(&format!("{}{key}", self.prefix), &json::on_one_line(row))),
             None => Err(format!(
-                "the member {name:?} is neither a string nor a number; name one within it, as in --key '/_id/$oid'"
+                "the field {name:?} is not a string or a number; specify a nested field, for \
+                 example --key '/_id/$oid'"
             )),
         }
     }

@@ -1,4 +1,5 @@
-//! Items that other programs write, each known by its members: Cloudflare's `kv bulk put`, redis-dump, Consul, and Deno's kv-utils.
+//! Translates the items of other programs, which are recognized by their fields: Cloudflare's
+//! `kv bulk put`, redis-dump, Consul, and Deno's kv-utils.
 
 use std::collections::BTreeMap;
 
@@ -10,20 +11,20 @@ use kvstore_types::limits::JSON_DEPTH_MAX;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Map, Value, json, value::RawValue};
 
-/// What an item comes to.
+/// The result of translating an item.
 pub(super) struct Translated {
-    /// The same as an item of ours.
+    /// The equivalent kvstore item, as JSON.
     pub(super) item: String,
-    /// What it had that is not kept.
+    /// Describes any data that the translation dropped.
     pub(super) data_loss: Option<&'static str>,
 }
 
-/// Why there is none.
+/// The reason why an item could not be translated.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum TranslateError {
-    /// It is no such item.
+    /// The item is not in a supported format.
     UnknownFormat,
-    /// It is of a kind that this store does not have.
+    /// The item has a data type that kvstore does not support.
     Unsupported(String),
     Invalid(String),
 }
@@ -36,7 +37,7 @@ enum ForeignItem<'a> {
 }
 
 impl<'a> ForeignItem<'a> {
-    /// The first form that fits. No two have the same members.
+    /// Returns the first format that matches. The formats have distinct sets of fields.
     fn parse(text: &'a str) -> Option<Self> {
         let deno = || serde_json::from_str(text).map(Self::Deno).ok();
         let redis_dump = || serde_json::from_str(text).map(Self::RedisDump).ok();
@@ -52,7 +53,7 @@ impl<'a> ForeignItem<'a> {
 struct Cloudflare<'a> {
     key: String,
     value: String,
-    /// Seconds since 1970.
+    /// A Unix timestamp in seconds.
     expiration: Option<i64>,
     expiration_ttl: Option<u64>,
     #[serde(default)]
@@ -66,7 +67,7 @@ struct Cloudflare<'a> {
 #[serde(expecting = "an entry with a key and a value")]
 pub(super) struct Consul {
     pub(super) key: String,
-    /// In base64.
+    /// The base64-encoded value.
     pub(super) value: Option<String>,
     flags: Option<u64>,
     namespace: Option<String>,
@@ -76,14 +77,14 @@ pub(super) struct Consul {
 }
 
 impl Consul {
-    /// What it has that is not kept.
+    /// Describes any data of this entry that an import cannot preserve.
     pub(super) fn data_loss(&self) -> Option<&'static str> {
         let is_non_default_scope = [&self.namespace, &self.partition]
             .into_iter()
             .flatten()
             .any(|name| !matches!(name.as_str(), "" | "default"));
         is_non_default_scope.then_some(KEY_COLLISION).or_else(|| {
-            self.flags.is_some_and(|flags| flags != 0).then_some("had flags, which are not kept")
+            self.flags.is_some_and(|flags| flags != 0).then_some("had flags, which were dropped")
         })
     }
 }
@@ -93,7 +94,7 @@ impl Consul {
 struct RedisDump<'a> {
     db: u64,
     key: String,
-    /// -1 is never.
+    /// The TTL in seconds, or -1 if the key does not expire.
     ttl: i64,
     r#type: String,
     #[serde(borrow)]
@@ -117,16 +118,16 @@ struct Deno<'a> {
 #[serde(deny_unknown_fields)]
 struct DenoValue<'a> {
     r#type: String,
-    /// `undefined` has none.
+    /// `None` for the type `undefined`.
     #[serde(borrow)]
     value: Option<&'a RawValue>,
 }
 
-/// Told where two keys of the other store may have become one.
-const KEY_COLLISION: &str =
-    "had a key that this store does not tell from others: of such entries the last one counts";
+/// The warning for distinct keys of the other store that may map to the same kvstore key.
+const KEY_COLLISION: &str = "had a key that may collide with another key after conversion, in \
+    which case the last entry wins";
 
-/// An item of another program as one of ours.
+/// Translates another program's item to a kvstore item.
 pub(super) fn translate(text: &str) -> Result<Translated, TranslateError> {
     match ForeignItem::parse(text).ok_or(TranslateError::UnknownFormat)? {
         ForeignItem::Cloudflare(Cloudflare {
@@ -153,7 +154,7 @@ pub(super) fn translate(text: &str) -> Result<Translated, TranslateError> {
             }
             let data_loss = metadata
                 .is_some_and(|metadata| metadata.get() != "null")
-                .then_some("had metadata, which is not kept");
+                .then_some("had metadata, which was dropped");
             Ok(Translated { item: Value::Object(item).to_string(), data_loss })
         }
         ForeignItem::Consul(entry) => {
@@ -163,11 +164,11 @@ pub(super) fn translate(text: &str) -> Result<Translated, TranslateError> {
         ForeignItem::RedisDump(RedisDump { db, key, ttl, r#type, value, .. }) => {
             if r#type != "string" {
                 return Err(TranslateError::Unsupported(format!(
-                    "the key {key:?} is a {type} of Redis, and only strings are imported"
+                    "the key {key:?} has the Redis type {type}, but only strings can be imported"
                 )));
             }
             let text: String = serde_json::from_str(value.get())
-                .map_err(|error| TranslateError::Invalid(format!("the value: {error}")))?;
+                .map_err(|error| TranslateError::Invalid(format!("invalid value: {error}")))?;
             let mut item = json!({ "key": key, "value": text });
             if let (Ok(seconds @ 1..), Some(item)) = (u64::try_from(ttl), item.as_object_mut()) {
                 item.insert("ttl".into(), seconds.into());
@@ -193,19 +194,19 @@ impl DenoValue<'_> {
         self.value.map_or("null", RawValue::get)
     }
 
-    /// A part of a key as text.
+    /// Converts one part of a Deno key to a string.
     fn text(&self) -> Result<String, TranslateError> {
         match self.r#type.as_str() {
             "string" | "bigint" => serde_json::from_str(self.raw())
-                .map_err(|error| TranslateError::Invalid(format!("the key: {error}"))),
+                .map_err(|error| TranslateError::Invalid(format!("invalid key: {error}"))),
             "number" | "boolean" => Ok(self.raw().to_owned()),
             other => Err(TranslateError::Unsupported(format!(
-                "the key has a part of the type {other}, which is no text"
+                "the key has a part of type {other}, which cannot be converted to a string"
             ))),
         }
     }
 
-    /// A value as JSON, and the member that says how it is encoded.
+    /// Returns the value as JSON, and the `encoding` field to append to the item, if any.
     fn value(&self) -> Result<(String, &'static str), TranslateError> {
         let raw = self.raw();
         match self.r#type.as_str() {
@@ -214,25 +215,26 @@ impl DenoValue<'_> {
             }
             "Uint8Array" | "ArrayBuffer" => {
                 let text: String = serde_json::from_str(raw)
-                    .map_err(|error| TranslateError::Invalid(format!("the value: {error}")))?;
+                    .map_err(|error| TranslateError::Invalid(format!("invalid value: {error}")))?;
                 let bytes = [&URL_SAFE_NO_PAD, &URL_SAFE, &STANDARD]
                     .iter()
                     .find_map(|engine| engine.decode(&text).ok());
-                let bytes = bytes
-                    .ok_or_else(|| TranslateError::Invalid("the value is not base64".into()))?;
+                let bytes = bytes.ok_or_else(|| {
+                    TranslateError::Invalid("the value is not valid base64".into())
+                })?;
                 Ok((Value::String(STANDARD.encode(bytes)).to_string(), ",\"encoding\":\"base64\""))
             }
             other => Err(unsupported_type(other)),
         }
     }
 
-    /// A value as JSON, where it is JSON all through.
+    /// Converts the value to a JSON document. Fails if any nested value has no JSON equivalent.
     fn document(&self, depth: usize) -> Result<String, TranslateError> {
         let invalid =
-            |error: serde_json::Error| TranslateError::Invalid(format!("the value: {error}"));
+            |error: serde_json::Error| TranslateError::Invalid(format!("invalid value: {error}"));
         match self.r#type.as_str() {
             _ if depth > JSON_DEPTH_MAX => Err(TranslateError::Invalid(format!(
-                "the value has more than {JSON_DEPTH_MAX} levels"
+                "the value is nested more than {JSON_DEPTH_MAX} levels deep"
             ))),
             "string" | "bigint" | "KvU64" | "number" | "boolean" | "null" => {
                 Ok(self.raw().to_owned())
@@ -262,7 +264,7 @@ impl DenoValue<'_> {
 
 fn unsupported_type(kind: &str) -> TranslateError {
     TranslateError::Unsupported(format!(
-        "the value has the type {kind} of Deno, which this store does not have"
+        "the value has the Deno type {kind}, which kvstore does not support"
     ))
 }
 

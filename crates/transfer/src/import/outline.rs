@@ -1,10 +1,10 @@
-//! `ObjectOutline`: what the first object of an input is made of, in as little as tells one form
-//! from another. It stores and decides nothing.
+//! Summarizes the structure of the first JSON object in an input, with just enough detail for
+//! format detection.
 
 use super::json_reader::{JsonError, JsonReader};
 use crate::json::RawFields;
 
-/// The members of an item of ours, or of another program's.
+/// The field names that occur in kvstore items and in the items of other supported programs.
 const ITEM_FIELDS: [&str; 20] = [
     "key",
     "value",
@@ -28,7 +28,7 @@ const ITEM_FIELDS: [&str; 20] = [
     "namespace",
 ];
 const ETCD_FIELDS: [&str; 4] = ["header", "kvs", "count", "more"];
-/// What APIs put beside the rows of a page, in small letters and without underscores.
+/// Common pagination fields of API responses, in lowercase and without underscores.
 const PAGINATION_FIELDS: [&str; 12] = [
     "page",
     "perpage",
@@ -47,7 +47,8 @@ const PAGINATION_FIELDS: [&str; 12] = [
 #[derive(Debug, Default)]
 pub(super) struct ObjectOutline {
     field_count: u64,
-    /// Members that no item has, and that no answer of etcd has.
+    /// The number of fields that do not occur in items. `non_etcd_fields` counts those that do not
+    /// occur in an etcd response.
     non_item_fields: u64,
     non_etcd_fields: u64,
     has_key: bool,
@@ -56,16 +57,16 @@ pub(super) struct ObjectOutline {
     has_items: bool,
     has_etcd_part: bool,
     has_paging: bool,
-    /// How many members are arrays of objects, and the name of the last.
+    /// The number of fields that are arrays of objects. `row_array` is the name of the last one.
     row_arrays: u64,
     row_array: Option<String>,
-    /// Whether it has the member that was asked for.
+    /// Whether the object has the key field that was passed to `read`.
     pub(super) has_key_field: bool,
     pub(super) spans_lines: bool,
 }
 
 impl ObjectOutline {
-    /// Reads an object to its end. After an error the outline is that of what came before.
+    /// Reads an object to its end. After an error, the outline describes the fields read so far.
     pub(super) fn read(
         &mut self,
         json: &mut JsonReader<'_>,
@@ -90,22 +91,23 @@ impl ObjectOutline {
         Ok(())
     }
 
-    /// An item, though perhaps a wrong one.
+    /// Returns whether the object has both `key` and `value`. It may still be an invalid item.
     pub(super) const fn is_item(&self) -> bool {
         self.has_key && self.has_value
     }
 
-    /// An item that lacks its key or its value, or an object of keys and values with such a key.
+    /// Returns whether the object could be an item that lacks `key` or `value`. It could also be a
+    /// map that contains a key with one of those names.
     pub(super) const fn resembles_item(&self) -> bool {
         self.begins_as_item || ((self.has_key || self.has_value) && self.non_item_fields <= 1)
     }
 
-    /// An item that lacks its key or its value, and has no other member than items have.
+    /// Returns whether the object resembles an item and has only item fields.
     pub(super) const fn is_incomplete_item(&self) -> bool {
         self.resembles_item() && self.non_item_fields == 0
     }
 
-    /// The body of a batch request.
+    /// Returns whether the object is the body of a batch request.
     pub(super) const fn is_batch(&self) -> bool {
         self.has_items && self.field_count == 1
     }
@@ -114,14 +116,15 @@ impl ObjectOutline {
         self.has_etcd_part && self.non_etcd_fields == 0
     }
 
-    /// The member with the rows, if the object may be a page of an API.
+    /// Returns the field that contains the rows, if the object looks like a page of an API
+    /// response.
     pub(super) fn page_rows(&self) -> Option<&str> {
         self.row_array.as_deref().filter(|name| {
             self.row_arrays == 1 && (self.has_paging || name.eq_ignore_ascii_case("items"))
         })
     }
 
-    /// The one member that is an array of objects, if there is one.
+    /// Returns the field that is an array of objects, if there is exactly one.
     pub(super) fn rows(&self) -> Option<&str> {
         self.row_array.as_deref().filter(|_| self.row_arrays == 1)
     }

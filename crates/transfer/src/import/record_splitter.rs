@@ -1,5 +1,5 @@
-//! `RecordSplitter`: the lines of an input, or the items of a JSON array, one by one and each of
-//! bounded length.
+//! Splits an input into lines, or into the items of a JSON array, and limits the length of each
+//! record.
 
 use std::io::{self, BufRead};
 
@@ -9,19 +9,21 @@ use super::{
 };
 use crate::{limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
 
-/// A buffer that grew beyond this for one long part is let go after it.
+/// If a long record grows the buffer beyond this size, the buffer is released afterwards.
 const BUFFER_RETAINED_BYTES: usize = 1 << 20;
-/// From here on a buffer grows at once to what the longest part takes: doubling would hold it twice.
+/// Above this size, the buffer grows directly to the maximum record length, because repeated
+/// doubling would hold two large copies in memory.
 const BUFFER_LARGE_BYTES: usize = 1 << 20;
 
-/// Reads an input part by part.
+/// Reads an input one record at a time.
 pub(super) struct RecordSplitter<'r> {
     reader: &'r mut dyn BufRead,
-    /// What the input consists of here; none before the first look.
+    /// How the input is currently split, or `None` if that has not been detected yet.
     mode: Option<SplitMode>,
-    /// The bytes of a part, with its line break, or with all that stands before it in an array.
+    /// The bytes of the current record, including its line break or, in an array, the preceding
+    /// separator.
     raw: Vec<u8>,
-    /// Where its text begins.
+    /// The offset in `raw` at which the record's content starts.
     content_start: usize,
 }
 
@@ -31,13 +33,13 @@ enum SplitMode {
 }
 
 pub(super) enum SplitResult {
-    /// A line or an item.
+    /// A complete line or item.
     Record,
-    /// A line without a line break.
+    /// A final line without a line break.
     LastLine,
-    /// Too long to be taken, and passed over if that was asked for.
+    /// A record that exceeds the length limit. It has been consumed if invalid lines are skipped.
     TooLong,
-    /// The input ends within an array.
+    /// The input ended inside an array.
     Truncated,
     End,
 }
@@ -47,12 +49,12 @@ impl<'r> RecordSplitter<'r> {
         Self { reader, mode: None, raw: Vec::new(), content_start: 0 }
     }
 
-    /// All bytes of the part that was read last.
+    /// Returns all bytes of the most recently read record.
     pub(super) fn raw(&self) -> &[u8] {
         &self.raw
     }
 
-    /// Its text.
+    /// Returns the content of the most recently read record.
     pub(super) fn text(&self) -> &[u8] {
         let text = self.raw.get(self.content_start..).unwrap_or_default();
         if matches!(self.mode, Some(SplitMode::Items(_))) {
@@ -62,7 +64,7 @@ impl<'r> RecordSplitter<'r> {
         }
     }
 
-    /// Reads the next part.
+    /// Reads the next record.
     pub(super) fn next(&mut self, batcher: &mut Batcher) -> io::Result<SplitResult> {
         if self.raw.capacity() > BUFFER_RETAINED_BYTES {
             self.raw = Vec::new();
@@ -100,7 +102,7 @@ impl<'r> RecordSplitter<'r> {
         }
     }
 
-    /// Finds out what the input consists of from here on.
+    /// Detects whether the input continues with lines or with an array.
     fn detect_mode(&mut self, batcher: &mut Batcher) -> io::Result<()> {
         let is_resuming = batcher.is_resumed() && self.raw.is_empty();
         let beginning = self.reader.fill_buf()?;
@@ -120,7 +122,8 @@ impl<'r> RecordSplitter<'r> {
         Ok(())
     }
 
-    /// Takes what says nothing after an array. Where more follows, it is an input of its own.
+    /// Consumes the whitespace and closing brace after an array. Any further data is treated as a
+    /// new input.
     fn close_array(&mut self, batcher: &mut Batcher) -> io::Result<()> {
         self.mode = None;
         loop {
@@ -148,7 +151,7 @@ impl<'r> RecordSplitter<'r> {
         }
     }
 
-    /// Keeps the next bytes of the reader's buffer.
+    /// Moves bytes from the reader's buffer to the current record.
     fn append(&mut self, bytes: usize) -> io::Result<()> {
         if self.raw.capacity() - self.raw.len() < bytes && self.raw.len() > BUFFER_LARGE_BYTES {
             self.raw.reserve_exact(IMPORT_LINE_BYTES_MAX - self.raw.len());
@@ -158,7 +161,8 @@ impl<'r> RecordSplitter<'r> {
         Ok(())
     }
 
-    /// Takes the rest of a part that is too long, without keeping it. Where a fault ends the import, it stays where it is.
+    /// Skips the rest of an oversized record without buffering it. Does not read further if an
+    /// invalid line stops the import.
     fn skip_record(
         &mut self,
         mut bytes: usize,
@@ -187,7 +191,8 @@ impl<'r> RecordSplitter<'r> {
 }
 
 impl SplitMode {
-    /// How many of these bytes belong to the part, and whether it ends there.
+    /// Returns how many of these bytes belong to the current record, and whether the record ends
+    /// there.
     fn scan(&mut self, chunk: &[u8]) -> ScanResult {
         match self {
             Self::Lines => memchr::memchr(b'\n', chunk)

@@ -1,5 +1,5 @@
-//! Redis as a source: SCAN from the first cursor to the last, strings with their times to live. Keys of other types are skipped and
-//! told, since this store has no such values.
+//! Imports the string keys of a Redis server with their TTLs, using a full SCAN. Keys of other
+//! types are skipped and reported, because kvstore has no equivalent types.
 
 use std::{
     collections::BTreeMap,
@@ -24,59 +24,65 @@ use super::{
 };
 use crate::wording;
 
-/// Keys that are asked for at one time.
+/// The COUNT argument of each SCAN.
 const SCAN_KEYS: usize = 1_000;
-/// Bytes of values that are fetched at one time, unless one alone has more.
+/// The maximum total size of the values fetched in one pipeline. A larger value is fetched
+/// separately.
 const FETCH_BYTES: u64 = 4 << 20;
 
-/// A Redis that answered.
+/// A connected Redis server to import from.
 pub(super) struct RedisSource {
     runtime: Runtime,
     connection: MultiplexedConnection,
-    /// The number of the database that is imported.
+    /// The number of the database to import.
     database: i64,
-    /// How many keys it has of every type; `None` where the user may not ask.
+    /// The number of keys of all types, or `None` if the user is not allowed to run DBSIZE.
     pub(super) keys: Option<u64>,
-    /// How many of them were looked at.
+    /// The number of keys processed so far.
     pub(super) seen: Arc<AtomicU64>,
-    /// Bytes of keys and values that were fetched.
+    /// The total size of the keys and values fetched so far.
     pub(super) read: Arc<AtomicU64>,
 }
 
-/// A string that is to be fetched.
+/// A string key whose value has not been fetched yet.
 struct StringKey {
     key: Vec<u8>,
     bytes: u64,
-    /// As PTTL says it: -1 is none, -2 is a key that has gone.
+    /// The result of PTTL: -1 if the key has no TTL, or -2 if it no longer exists.
     ttl_millis: i64,
 }
 
-/// A key that is no string, and its type.
+/// A key of an unsupported type, and the name of that type.
 type UnsupportedKey = (Vec<u8>, String);
 
 impl RedisSource {
-    /// Connects, so that a wrong address is said before the work begins. Blocks; must not be called from async code.
+    /// Connects to Redis, so that an invalid address is reported before the import starts. This
+    /// blocks, so it must not be called from async code.
     pub(super) fn connect(url: &str, ca_file: Option<&Path>) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .context("the runtime can't be started")?;
+            .context("failed to start the async runtime")?;
         let (mut connection, database) =
             runtime.block_on(redis_connection::connect(url, ca_file))?;
-        // Only for showing how far it is: a user who may not ask for it can import as well.
+        // The key count is only used to display progress, so ignore a permission error.
         let keys = runtime.block_on(cmd("DBSIZE").query_async(&mut connection)).ok();
         Ok(Self { runtime, connection, database, keys, seen: Arc::default(), read: Arc::default() })
     }
 
-    /// Gives every string to the batcher.
+    /// Passes every string key to the batcher.
     pub(super) fn read(&mut self, batcher: &mut Batcher) -> anyhow::Result<()> {
-        // A user who may not ask for it can import as well.
+        // INFO is only used for warnings, so ignore a permission error.
         let info: String = self
             .runtime
             .block_on(cmd("INFO").query_async(&mut self.connection))
             .unwrap_or_default();
         if self.is_part_of_cluster(&info) {
-            batcher.report_missing(1, "this is one node of a cluster, and has a part of its keys: import from each of the masters".to_owned())?;
+            batcher.report_missing(
+                1,
+                "this Redis Cluster node has only some of the keys; import from each master"
+                    .to_owned(),
+            )?;
         }
         let mut others: BTreeMap<String, u64> = BTreeMap::new();
         let mut cursor = 0;
@@ -87,7 +93,7 @@ impl RedisSource {
             let (mut string_keys, unsupported) = self.string_keys(keys)?;
             for (key, kind) in unsupported {
                 let reason = format!(
-                    "the key {} is of type {kind}: only strings can be imported",
+                    "the key {} has type {kind}, but only strings can be imported",
                     display_key(&key)
                 );
                 batcher.push(SourceRecord::entry(ParsedLine::Unsupported(reason), None))?;
@@ -105,7 +111,7 @@ impl RedisSource {
                     let (ttl, is_clamped) = ttl(string_key.ttl_millis)?;
                     let parsed = match value {
                         Some(value) => encode_item(&string_key.key, &value, ttl, &mut json),
-                        // It has gone since.
+                        // The key was deleted or expired after the scan.
                         None => ParsedLine::Blank,
                     };
                     batcher.push(SourceRecord::entry(parsed, is_clamped.then_some(TTL_CLAMPED)))?;
@@ -122,7 +128,7 @@ impl RedisSource {
         }
         for (kind, count) in others {
             batcher.note(format!(
-                "{} of type {kind} not imported: only strings are",
+                "skipped {} of type {kind} because only strings can be imported",
                 wording::counted(count, "key", "keys")
             ))?;
         }
@@ -135,7 +141,8 @@ impl RedisSource {
         self.runtime.block_on(scan.query_async(&mut self.connection)).context(REQUEST_FAILED)
     }
 
-    /// An answer for each command. Redis may give no keys at a SCAN, and the library refuses a pipeline of none.
+    /// Runs a pipeline and returns one reply per command. SCAN can return no keys, and the library
+    /// rejects an empty pipeline, so that case is handled here.
     fn query_pipeline<T: FromRedisValue>(&mut self, pipeline: &Pipeline) -> anyhow::Result<Vec<T>> {
         if pipeline.is_empty() {
             return Ok(Vec::new());
@@ -143,7 +150,7 @@ impl RedisSource {
         self.runtime.block_on(pipeline.query_async(&mut self.connection)).context(REQUEST_FAILED)
     }
 
-    /// The strings among these keys, and the others with their types.
+    /// Splits the keys into string keys and keys of other types.
     fn string_keys(
         &mut self,
         keys: Vec<Vec<u8>>,
@@ -157,7 +164,7 @@ impl RedisSource {
         for (key, kind) in keys.into_iter().zip(types) {
             match &*kind {
                 "string" => strings.push(key),
-                // It has gone since.
+                // The key was deleted or expired after the scan.
                 "none" => {}
                 _ => others.push((key, kind)),
             }
@@ -176,7 +183,8 @@ impl RedisSource {
         Ok((string_keys.collect(), others))
     }
 
-    /// Whether it is a node of a cluster, and not the master of all slots. Redis and Valkey name their mode differently, and this alike.
+    /// Returns whether the server is a cluster node that does not own all slots. Checks
+    /// `cluster_enabled`, because Redis and Valkey use different names for the mode field.
     fn is_part_of_cluster(&mut self, info: &str) -> bool {
         info.lines().any(|line| line.trim() == "cluster_enabled:1") && {
             let nodes = self
@@ -189,7 +197,7 @@ impl RedisSource {
         }
     }
 
-    /// Names the other databases that have keys.
+    /// Returns a notice that lists the other databases that contain keys, if any.
     fn other_databases(&self, info: &str) -> Option<String> {
         let with_keys = info.lines().filter_map(|line| {
             line.strip_prefix("db")?.split_once(":keys=")?.0.parse::<i64>().ok()
@@ -199,8 +207,12 @@ impl RedisSource {
             .map(|database| database.to_string())
             .collect();
         let (imported, listed) = (self.database, others.join(", "));
-        (!others.is_empty())
-            .then(|| format!("only database {imported} was imported; there are keys in {listed} too: name one at the end of the URL"))
+        (!others.is_empty()).then(|| {
+            format!(
+                "only database {imported} was imported, but these databases also contain keys: \
+                 {listed}; to import one, append its number to the URL"
+            )
+        })
     }
 
     fn fetch(
@@ -214,7 +226,7 @@ impl RedisSource {
         let values: Vec<Option<Vec<u8>>> = self.query_pipeline(&gets)?;
         if values.len() != string_keys.len() {
             return Err(anyhow!(
-                "the Redis answered {} of {} GETs; importing again is safe",
+                "Redis replied to {} of {} GET commands; it is safe to run the import again",
                 values.len(),
                 string_keys.len()
             ));
@@ -223,9 +235,9 @@ impl RedisSource {
     }
 }
 
-const REQUEST_FAILED: &str = "the Redis did not answer as it should; importing again is safe";
+const REQUEST_FAILED: &str = "a Redis request failed; it is safe to run the import again";
 
-/// How many of these are fetched together.
+/// Returns how many of the leading keys to fetch in one pipeline.
 fn fetch_batch_len(string_keys: &[StringKey]) -> usize {
     let mut bytes = 0;
     let fit = string_keys.iter().take_while(|string_key| {
@@ -235,9 +247,9 @@ fn fetch_batch_len(string_keys: &[StringKey]) -> usize {
     fit.count().max(1)
 }
 
-/// What has so much time left, and whether that is more than an entry can have.
+/// Converts a PTTL result to a TTL. Also returns whether the TTL was reduced to the maximum.
 fn ttl(millis: i64) -> anyhow::Result<(Option<Ttl>, bool)> {
-    // What has a moment left has a second left here: no expiry would be worse.
+    // Round up to at least one second, because dropping the TTL would keep the key forever.
     let Some(seconds) = u64::try_from(millis).ok().map(|millis| millis.div_ceil(1_000).max(1))
     else {
         return Ok((None, false));

@@ -1,4 +1,5 @@
-//! The connection to a Redis whose keys are imported: its URL, and TLS with the certificates of `--ca-file`.
+//! Connects to the Redis server of an import, optionally over TLS with the CA certificates from
+//! `--ca-file`.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -10,16 +11,18 @@ use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerNam
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-const UNREACHABLE: &str = "can't reach the Redis; check the URL, its password and that it runs";
+const UNREACHABLE: &str =
+    "cannot connect to Redis; check the URL and the password, and that Redis is running";
 
-/// Connects to the Redis of a URL, and gives the number of its database too. The certificate of a `rediss://` one is trusted by this machine, or is in the file.
+/// Connects to Redis and also returns the database number from the URL. For a `rediss://` URL, the
+/// server certificate is verified against the system CA certificates and `ca_file`.
 pub(super) async fn connect(
     url: &str,
     ca_file: Option<&Path>,
 ) -> anyhow::Result<(MultiplexedConnection, i64)> {
     check_login(url)?;
     let client =
-        Client::open(url).context("the URL names no Redis; write it as redis://host:6379/0")?;
+        Client::open(url).context("invalid Redis URL; use the format redis://host:6379/0")?;
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(CONNECT_TIMEOUT))
         .set_response_timeout(Some(RESPONSE_TIMEOUT));
@@ -33,11 +36,11 @@ pub(super) async fn connect(
     };
     let stream = timeout(CONNECT_TIMEOUT, connect_tls(host, *port, ca_file))
         .await
-        .context("it took too long")
+        .context("the connection timed out")
         .context(UNREACHABLE)??;
     let login = MultiplexedConnection::new_with_config(info.redis_settings(), stream, config);
     let (connection, driver) = login.await.context(UNREACHABLE)?;
-    // It ends with the connection.
+    // The task exits when the connection closes.
     tokio::spawn(driver);
     Ok((connection, info.redis_settings().db()))
 }
@@ -51,16 +54,17 @@ async fn connect_tls(
         tls::client_config(ca_file.map_or(TrustSource::System, TrustSource::SystemAndFile))
             .map_err(|reason| anyhow!(reason))?;
     let name = ServerName::try_from(host.to_owned())
-        .with_context(|| format!("{host:?} is no name of a server"))?;
+        .with_context(|| format!("{host:?} is not a valid server name"))?;
     let stream = TcpStream::connect((host, port)).await.context(UNREACHABLE)?;
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
     stream.map_err(|error| match tls::tls_error(&error) {
-        Some(tls_error) => anyhow!(tls::explain_error(tls_error, "the Redis", "--ca-file")),
+        Some(tls_error) => anyhow!(tls::explain_error(tls_error, "the Redis server", "--ca-file")),
         None => anyhow!(error).context(UNREACHABLE),
     })
 }
 
-/// Refuses a user name or password with a sign that ends it before its time. The URL would name another host.
+/// Rejects a user name or password with an unescaped character that ends the URL's authority,
+/// because the URL would then refer to a different host.
 fn check_login(url: &str) -> anyhow::Result<()> {
     let Some((scheme, rest)) = url.split_once("://") else { return Ok(()) };
     let login = rest.rsplit_once('@').map_or("", |(login, _)| login);
@@ -72,7 +76,8 @@ fn check_login(url: &str) -> anyhow::Result<()> {
         return Ok(());
     };
     bail!(
-        "the URL has a {character} before its @; write signs in the password as %23 (#), %2F (/), %3F (?), %40 (@) and %25 (%)"
+        "the URL contains {character} before the @; percent-encode special characters in the \
+         password as %23 (#), %2F (/), %3F (?), %40 (@) and %25 (%)"
     )
 }
 
@@ -86,7 +91,7 @@ mod tests {
             let message = check_login(url).expect_err(url).to_string();
             assert!(
                 message.contains("as %23 (#), %2F (/)") && !message.contains("ann"),
-                "{url} said {message}"
+                "unexpected message for {url}: {message}"
             );
         }
         for url in [

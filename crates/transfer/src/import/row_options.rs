@@ -4,7 +4,8 @@ use crate::table::Dialect;
 
 #[derive(Debug, Clone)]
 pub struct RowOptions {
-    /// The column, JSON member or JSON pointer that holds the key. If set, each row is stored as a JSON document.
+    /// The column, JSON member or JSON pointer that holds the key. If set, each row is stored as a
+    /// JSON document.
     pub key: Option<String>,
     /// Text that is prepended to every key.
     pub prefix: Option<String>,
@@ -18,7 +19,7 @@ impl RowOptions {
         self.prefix.as_deref().unwrap_or_default()
     }
 
-    /// Whether an option is given that means something for tables alone.
+    /// Returns whether any CSV-only option is set.
     pub(super) fn has_csv_options(&self) -> bool {
         !self.numbers.is_empty() || self.dialect != Dialect::default()
     }

@@ -1,4 +1,5 @@
-//! Sending one batch until its outcome is known: again and again while the server is gone, and without the items that it refuses.
+//! Sends one batch until its outcome is known. Retries while the server is unavailable, and can
+//! resend the batch without the items that the server rejected.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,40 +11,43 @@ use tokio_util::sync::CancellationToken;
 use super::batcher::{ImportBatch, OnInvalid};
 use crate::{frontend::Frontend, retry::OutageTracker};
 
-/// Hex digits of a batch's hash in its idempotency key.
+/// The number of hex digits of a batch's hash that are included in its idempotency key.
 const HASH_DIGITS: usize = 16;
 
-/// What all batches of an import have in common.
+/// Sends individual batches, using the client and settings shared by the whole import.
 pub(super) struct RetryingSender {
     client: Client,
     outage: OutageTracker,
     on_invalid: OnInvalid,
-    /// What the idempotency keys begin with.
+    /// The prefix of the idempotency keys.
     name: String,
-    /// Where entries are restored: what the last batch was answered with, and the next one expects.
+    /// For a restore with metadata, the revision from the last response, which the next request
+    /// must include.
     applied: Option<AtomicU64>,
-    /// Nothing is waited for any more.
+    /// Cancels any wait between retries.
     pub(super) stop: CancellationToken,
 }
 
-/// A batch is stored, less what was refused of it.
+/// The result of a batch that was stored, apart from the rejected items.
 #[derive(Debug, Default)]
 pub(super) struct SendResult {
     pub(super) rejected: Vec<(u64, String)>,
-    /// Nothing of it is stored yet: the rest is to be sent once it is noted what was refused.
+    /// Set if nothing has been stored yet. The caller must save the rejected lines in the state and
+    /// then resend the remaining items.
     pub(super) needs_resend: bool,
 }
 
-/// A batch is not stored, or nobody knows.
+/// The batch was not stored, or its outcome is unknown.
 #[derive(Debug)]
 pub(super) enum SendError {
-    /// It was given up while the server was away.
+    /// The import was stopped while waiting to retry.
     Stopped,
-    /// What the server said, and the lines that were sent.
+    /// The server's error, and the line numbers of the items that were sent.
     Server(ClientError, Vec<u64>),
 }
 
-/// A failed batch. The text describes the batch, and the client's error lets the caller classify the failure.
+/// A failed batch. The text describes the batch, and the client's error lets the caller classify
+/// the failure.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 pub struct BatchError {
@@ -69,12 +73,12 @@ impl RetryingSender {
         }
     }
 
-    /// Where entries are restored: what the next batch expects.
+    /// For a restore with metadata, returns the revision that the next request must include.
     pub(super) fn applied(&self) -> Option<u64> {
         self.applied.as_ref().map(|applied| applied.load(Ordering::Acquire))
     }
 
-    /// Sends a batch without those of its lines that are to be passed over.
+    /// Sends a batch without the items on `skipped_lines`.
     pub(super) async fn send(
         &self,
         batch: &ImportBatch,
@@ -101,7 +105,8 @@ impl RetryingSender {
                     let faults = item_errors(&error).into_iter().flatten();
                     let mut rejected: Vec<_> =
                         faults.filter_map(|(at, reason)| Some((*lines.get(at)?, reason))).collect();
-                    // What refuses a body by its size names no item.
+                    // A 413 response does not identify an item, but a batch of one item leaves no
+                    // doubt.
                     if let (true, Some(413), [line]) =
                         (rejected.is_empty(), error.status(), &lines[..])
                     {
@@ -124,13 +129,15 @@ impl RetryingSender {
         Ok(sent)
     }
 
-    /// The same for the same part of the input at the same place of the same import, whenever it is sent.
+    /// Returns the idempotency key, which depends only on the import, the batch's offset and
+    /// content, and the number of rejected items.
     fn key(&self, batch: &ImportBatch, rejected: usize) -> String {
         let hash = batch.range.blake3.get(..HASH_DIGITS).unwrap_or_default();
         format!("{}-{}-{hash}-{rejected}", self.name, batch.range.from)
     }
 
-    /// What the server said in the end; `None` where the import was stopped before.
+    /// Sends the items with retries and returns the final result, or `None` if the import was
+    /// stopped first.
     async fn send_with_retries(
         &self,
         items: &EncodedItems,
@@ -146,7 +153,8 @@ impl RetryingSender {
                 Err(error) => error,
             };
             let Some(wait) = self.outage.retry_delay(&error, &mut backoff) else {
-                // That the last attempt was not applied says nothing of an earlier one that may have been.
+                // Prefer an earlier error with an unknown outcome, because that attempt may have
+                // been applied even though the last one was not.
                 return Some(Err(uncertain.filter(|_| error.is_retryable()).unwrap_or(error)));
             };
             if error.outcome() == WriteOutcome::Unknown {
@@ -172,7 +180,7 @@ impl RetryingSender {
     }
 }
 
-/// Items and their lines without some.
+/// Returns the items and their line numbers, except for the lines that match `is_excluded`.
 fn without(
     items: &EncodedItems,
     lines: &[u64],
@@ -188,13 +196,15 @@ fn without(
     (items.filter(|at| is_kept.get(at).copied().unwrap_or(true)), kept)
 }
 
-/// Whether the server had this batch before, from the import that goes on here: since then its entries have less time to live, or none,
-/// so that the items are others. They were right when they were stored, and are not stored again.
+/// Returns whether the server already stored this batch before the import was resumed. The request
+/// differs now only because the TTLs have decreased or expired, which causes an idempotency
+/// mismatch. The stored entries are correct, so they are not sent again.
 fn is_stored_already(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { problem } if problem.kind.ends_with("idempotency-mismatch"))
 }
 
-/// The items that the server found fault with; `None` where it found fault with anything else.
+/// Returns the index and error message of each rejected item, or `None` if the error is not only
+/// about individual items.
 fn item_errors(error: &ClientError) -> Option<Vec<(usize, String)>> {
     let ClientError::Refused { problem } = error else { return None };
     let item_errors: Option<Vec<_>> = problem
@@ -207,7 +217,7 @@ fn item_errors(error: &ClientError) -> Option<Vec<(usize, String)>> {
     item_errors.filter(|item_errors| !item_errors.is_empty())
 }
 
-/// The position of an item from a JSON pointer into the batch.
+/// Extracts the index of an item from a JSON pointer into the batch.
 fn position(pointer: &str) -> Option<usize> {
     pointer.strip_prefix("/items/")?.split('/').next()?.parse().ok()
 }
@@ -215,7 +225,7 @@ fn position(pointer: &str) -> Option<usize> {
 impl SendError {
     pub(super) fn explain(self, batch: &ImportBatch, frontend: &dyn Frontend) -> anyhow::Error {
         let Self::Server(error, lines) = self else {
-            return anyhow!("the import was stopped while the server was away");
+            return anyhow!("the import was stopped while the server was unavailable");
         };
         if let (Some(faults), ClientError::Refused { problem }) = (item_errors(&error), &error) {
             let text = format_item_errors(&faults, batch.unit, &lines, problem);
@@ -223,19 +233,19 @@ impl SendError {
         }
         let (first, count) = (lines.first().copied().unwrap_or(batch.totals.lines), lines.len());
         let outcome = match error.outcome() {
-            WriteOutcome::NotApplied => "it was not stored",
-            WriteOutcome::Unknown => "whether it was stored is not known",
+            WriteOutcome::NotApplied => "and was not stored",
+            WriteOutcome::Unknown => "and may or may not have been stored",
         };
         let explained = frontend.describe(&error);
         let text = format!(
-            "the batch of {count} items from {} {first} on failed, {outcome}: {explained:#}",
+            "the batch of {count} items starting at {} {first} failed {outcome}: {explained:#}",
             batch.unit
         );
         BatchError { error, text }.into()
     }
 }
 
-/// The first faults with their lines.
+/// Formats the first few item errors with their line numbers.
 fn format_item_errors(
     item_errors: &[(usize, String)],
     unit: &str,
@@ -250,6 +260,10 @@ fn format_item_errors(
     if item_errors.len() > ERRORS_SHOWN_MAX {
         text.push_str(&format!("\n  and {} more", item_errors.len() - ERRORS_SHOWN_MAX));
     }
-    text.push_str(&format!("; the server refused the batch (HTTP {}), and nothing of it is stored; mend it, or pass over what can't be stored with --skip-invalid", problem.status));
+    text.push_str(&format!(
+        "; the server rejected the batch (HTTP {}) and stored none of it; fix the input, or skip \
+         invalid entries with --skip-invalid",
+        problem.status
+    ));
     text
 }

@@ -1,6 +1,8 @@
-//! The state of an import: what is certainly stored, so that an import that broke off can go on.
+//! The saved state of an import, which records how much of the input is known to be stored so that
+//! an interrupted import can be resumed.
 //!
-//! Batches after the place that it names may be stored too: they are sent again under the same idempotency keys.
+//! Batches after the saved offset may have been stored too. They are resent with the same
+//! idempotency keys, so they are not applied twice.
 
 use std::{io, path::Path};
 
@@ -12,54 +14,57 @@ use crate::resume_file::ResumeFile;
 
 const FORMAT: u32 = 2;
 
-/// The file of an import's state, beside its input.
+/// Returns the default state file, which is stored next to the input.
 pub(super) fn default_state_file(input: &Path) -> ResumeFile {
     ResumeFile::next_to(input, ".import-state")
 }
 
-/// What was done with the input up to some place.
+/// The running totals of an import.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportTotals {
-    /// Lines, or items of another format.
+    /// The number of lines, or items of another format, that were read.
     pub lines: u64,
-    /// Entries that were stored.
+    /// The number of entries stored.
     pub entries: u64,
-    /// Lines that were wrong and passed over.
+    /// The number of invalid lines that were skipped.
     pub skipped: u64,
-    /// Entries that had expired, so that there was nothing to store.
+    /// The number of entries that were not stored because they had expired.
     pub expired: u64,
 }
 
-/// All that an import needs in order to go on.
+/// Everything that is needed to resume an import.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ImportState {
     format: u32,
-    /// What the idempotency keys of this import begin with.
+    /// The prefix of this import's idempotency keys.
     pub(super) name: String,
-    /// Where the entries went.
+    /// The URL of the target server.
     server: String,
     /// Whether entries are restored with their metadata.
     with_metadata: bool,
-    /// The first stretch of the input that was stored, and the last.
+    /// The first stored range of the input. `tail` is the last one.
     head: Option<InputRange>,
     tail: Option<InputRange>,
-    /// Where entries are restored: what the last batch was answered with, and the next one expects.
+    /// For a restore with metadata, the revision from the last response, which the next request
+    /// must include.
     pub(super) applied_revision: u64,
-    /// What came before the end of the last stretch, and how many of its entries the server refused.
+    /// The totals up to the end of `tail`. `refused` is the number of those entries that the server
+    /// rejected.
     totals: ImportTotals,
     refused: u64,
-    /// Where entries are restored: what was refused of the batch after that, whose other entries may be there already.
+    /// For a restore with metadata, the rejected lines of the batch after `tail`. The other entries
+    /// of that batch may already be stored.
     passed_over: Option<SkippedLines>,
 }
 
-/// Entries that the server refused of a batch, before the rest of it was sent.
+/// The lines of a batch that the server rejected before the remaining lines were sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct SkippedLines {
     batch: InputRange,
     lines: Vec<u64>,
 }
 
-/// A part of the input, by which it is recognised.
+/// A byte range of the input, with a hash to verify that the input has not changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct InputRange {
     pub(super) from: u64,
@@ -69,8 +74,9 @@ pub(super) struct InputRange {
 
 impl ImportState {
     pub(super) fn new(server: &str, with_metadata: bool) -> anyhow::Result<Self> {
-        let random = getrandom::u64()
-            .map_err(|error| anyhow!("the system gives no random numbers: {error}"))?;
+        let random = getrandom::u64().map_err(|error| {
+            anyhow!("cannot get random numbers from the operating system: {error}")
+        })?;
         Ok(Self {
             format: FORMAT,
             name: format!("import-{random:016x}"),
@@ -85,15 +91,19 @@ impl ImportState {
         })
     }
 
-    /// The state of an import that broke off, if there is one.
+    /// Loads the state of an interrupted import, if there is one.
     pub(super) fn load(file: &ResumeFile) -> anyhow::Result<Option<Self>> {
         let Some(text) = file.read()? else { return Ok(None) };
         let state: Self = serde_json::from_slice(&text).with_context(|| {
-            format!("{} is not the state of an import; name another with --state, or start again without --resume", file.path().display())
+            format!(
+                "{} is not a valid import state file; specify another file with --state, or start \
+                 over without --resume",
+                file.path().display()
+            )
         })?;
         ensure!(
             state.format == FORMAT,
-            "{} was written by another version of kvstore; go on with that one",
+            "{} was written by another version of kvstore; resume with that version",
             file.path().display()
         );
         Ok(Some(state))
@@ -101,14 +111,11 @@ impl ImportState {
 
     pub(super) fn save(&self, file: &ResumeFile) -> anyhow::Result<()> {
         file.replace(self).with_context(|| {
-            format!(
-                "can't write {}; name a file that can be written with --state",
-                file.path().display()
-            )
+            format!("cannot write {}; specify a writable file with --state", file.path().display())
         })
     }
 
-    /// Where in the plain input the next batch begins.
+    /// Returns the offset in the uncompressed input at which the next batch starts.
     pub(super) const fn offset(&self) -> u64 {
         match &self.tail {
             Some(tail) => tail.to,
@@ -116,7 +123,7 @@ impl ImportState {
         }
     }
 
-    /// A stretch is stored, and all before it.
+    /// Records that this range, and everything before it, is stored.
     pub(super) fn mark_stored(&mut self, range: InputRange, totals: ImportTotals, rejected: u64) {
         self.head.get_or_insert_with(|| range.clone());
         self.tail = Some(range);
@@ -125,10 +132,13 @@ impl ImportState {
         self.passed_over = None;
     }
 
-    /// These lines of a batch were refused, and are passed over from now on.
+    /// Records that the server rejected these lines of a batch, so that they are skipped from now
+    /// on.
     ///
-    /// It is saved before the rest is sent. When the answer to that gets lost, the rest alone can be sent again: together with what
-    /// was refused it would be no repeat of what is there, and be taken for another's write.
+    /// The state must be saved before the remaining lines are sent. If that response is lost, a
+    /// resumed import must resend exactly the same lines. With the rejected lines included, the
+    /// server would not recognize the request as a retry and would attribute the stored entries to
+    /// another writer.
     pub(super) fn skip_lines(&mut self, batch: &InputRange, lines: impl Iterator<Item = u64>) {
         let before = self
             .passed_over
@@ -141,7 +151,7 @@ impl ImportState {
         });
     }
 
-    /// The lines of a batch that are passed over.
+    /// Returns the lines of a batch that must be skipped.
     pub(super) fn skipped_lines(&self, batch: &InputRange) -> Vec<u64> {
         self.passed_over
             .as_ref()
@@ -149,12 +159,12 @@ impl ImportState {
             .map_or_else(Vec::new, |skipped| skipped.lines.clone())
     }
 
-    /// What was read up to there, whatever the server said of it.
+    /// Returns the totals as read from the input, without accounting for rejections by the server.
     pub(super) const fn input_totals(&self) -> ImportTotals {
         self.totals
     }
 
-    /// What became of it.
+    /// Returns the totals, counting entries that the server rejected as skipped.
     pub(super) fn totals(&self) -> ImportTotals {
         let ImportTotals { entries, skipped, .. } = self.totals;
         ImportTotals {
@@ -169,22 +179,26 @@ impl ImportState {
         self.with_metadata
     }
 
-    /// Whether this import may go on: to the same server, in the same way.
+    /// Checks that the import is resumed with the same server and the same `--with-metadata`
+    /// setting.
     pub(super) fn check(&self, server: &str, with_metadata: bool) -> anyhow::Result<()> {
         ensure!(
             self.server == server,
-            "the import that broke off went to {}, not to {server}; go on there, or start again without --resume",
+            "the interrupted import used the server {}, not {server}; resume with that server, or \
+             start over without --resume",
             self.server
         );
         ensure!(
             self.with_metadata == with_metadata,
-            "the import that broke off was made {} --with-metadata; go on the same way, or start again without --resume",
+            "the interrupted import ran {} --with-metadata; resume it the same way, or start over \
+             without --resume",
             if self.with_metadata { "with" } else { "without" }
         );
         Ok(())
     }
 
-    /// Brings the input to where the import broke off. It must be the input that was imported so far.
+    /// Advances the input to the saved offset, and verifies that the first and last stored ranges
+    /// are unchanged.
     pub(super) fn seek_to_offset(&self, input: &mut Input) -> anyhow::Result<()> {
         let (Some(head), Some(tail)) = (&self.head, &self.tail) else { return Ok(()) };
         let mut same = next_bytes_match(input, head)?;
@@ -194,7 +208,7 @@ impl ImportState {
         }
         ensure!(
             same,
-            "the input is not the one whose import broke off: what was stored from it is not there; start again without --resume"
+            "the input differs from that of the interrupted import; start over without --resume"
         );
         Ok(())
     }

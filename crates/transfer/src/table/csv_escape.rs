@@ -1,6 +1,8 @@
-//! Guards: apostrophes that keep a spreadsheet from running a text as a formula (CSV injection), or from converting it.
+//! Escapes CSV cells with apostrophes, so that a spreadsheet neither executes them as formulas (CSV
+//! injection) nor converts them to other types.
 //!
-//! A reader may split rows at another separator than the table's, so a formula is looked for after each of them (OWASP, "CSV Injection").
+//! A spreadsheet may split rows at a different separator than the file uses, so formulas are also
+//! escaped after every possible separator (OWASP, "CSV Injection").
 
 use super::boolean;
 
@@ -21,27 +23,27 @@ const MONTHS: [&str; 12] = [
     "december",
 ];
 
-/// A cell with its guards.
+/// An escaped cell.
 pub(crate) struct EscapedCell {
     pub(crate) text: String,
-    /// An apostrophe was put before it.
+    /// Whether an apostrophe was added at the start.
     pub(crate) has_leading_escape: bool,
-    /// Apostrophes were put behind separators.
+    /// Whether apostrophes were added after separators.
     pub(crate) has_inner_escapes: bool,
 }
 
 impl EscapedCell {
-    /// JSON, or anything else that no spreadsheet converts.
+    /// Escapes JSON, or other content that spreadsheets do not convert.
     pub(crate) fn from_json(text: &str) -> Self {
         Self::new(text, needs_leading_escape(text))
     }
 
-    /// A text.
+    /// Escapes a string, including one that a spreadsheet would convert to another type.
     pub(crate) fn from_text(text: &str) -> Self {
         Self::new(text, needs_leading_escape(text) || is_convertible(text))
     }
 
-    /// A text that gets the first apostrophe in any case.
+    /// Escapes a string and always adds the leading apostrophe.
     pub(crate) fn from_literal(text: &str) -> Self {
         Self::new(text, true)
     }
@@ -64,12 +66,12 @@ impl EscapedCell {
     }
 }
 
-/// A cell without the apostrophe before it.
+/// Removes the leading apostrophe from a cell.
 pub(crate) fn strip_leading_escape(cell: &str) -> &str {
     cell.strip_prefix('\'').unwrap_or(cell)
 }
 
-/// A cell without the apostrophes that were put behind its separators.
+/// Removes the apostrophes that were added after separators.
 pub(crate) fn strip_inner_escapes(cell: &str) -> String {
     let segments = cell.split_inclusive(SEPARATORS).enumerate();
     segments
@@ -81,12 +83,13 @@ pub(crate) fn strip_inner_escapes(cell: &str) -> String {
         .collect()
 }
 
-/// A cell without any guard.
+/// Removes all escapes from a cell.
 pub(crate) fn unescape(cell: &str) -> String {
     strip_inner_escapes(strip_leading_escape(cell))
 }
 
-/// Whether a spreadsheet may take a text for a number, a date, a time or a boolean, and save it in another spelling.
+/// Returns whether a spreadsheet might interpret a string as a number, date, time or boolean, and
+/// save it in a different format.
 pub(crate) fn is_convertible(text: &str) -> bool {
     let is_date_word = |word: &str| {
         let is_prefix_of = |month: &str| {
@@ -105,7 +108,8 @@ fn needs_leading_escape(text: &str) -> bool {
         || text.trim_start_matches([' ', '"']).starts_with(FORMULA_PREFIXES)
 }
 
-/// Whether a piece up to the next separator is a formula, or would be one without its apostrophes. A negative number in JSON is none.
+/// Returns whether the segment up to the next separator is a formula, ignoring leading apostrophes.
+/// A negative JSON number is not a formula.
 fn is_formula(segment: &str) -> bool {
     let text = segment.trim_start_matches('\'').trim_start_matches([' ', '"']);
     text.starts_with(FORMULA_PREFIXES)

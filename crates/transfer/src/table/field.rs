@@ -1,4 +1,5 @@
-//! A member of a document as a cell, and back. Where the cell does not give the member exactly, the row has a note with its JSON.
+//! Converts between document fields and CSV cells. If a cell cannot represent a field exactly, the
+//! row's `guard` column contains a hint with the original JSON.
 
 use serde_json::value::RawValue;
 
@@ -9,13 +10,14 @@ use super::{
 };
 use crate::json;
 
-/// A member as it is written.
+/// The cell of a document field.
 pub(crate) struct FieldCell {
     pub(crate) text: String,
     pub(crate) needs_hint: bool,
 }
 
-/// The cell of a member's JSON; `None` where a spreadsheet would not keep it.
+/// Converts a field's JSON value to a cell. Returns `None` if a spreadsheet would not preserve the
+/// value.
 pub(crate) fn write(value: &str, decimal: DecimalSeparator) -> Option<FieldCell> {
     let (text, needs_hint) = match value {
         "null" | "\"\"" => (String::new(), true),
@@ -33,10 +35,10 @@ pub(crate) fn write(value: &str, decimal: DecimalSeparator) -> Option<FieldCell>
     Some(FieldCell { text, needs_hint })
 }
 
-/// The JSON of a cell; `None` where the document has no such member.
+/// Converts a cell to a JSON value. Returns `None` if the document does not have this field.
 ///
 /// # Errors
-/// Says why the cell has no certain meaning.
+/// Returns a message if the cell is invalid or ambiguous.
 pub(crate) fn read(
     cell: &str,
     hint: Option<&str>,
@@ -59,8 +61,9 @@ pub(crate) fn read(
         return Ok(Some(boolean.to_owned()));
     }
     if text.starts_with(['{', '[']) {
-        let document = serde_json::from_str::<&RawValue>(&text)
-            .map_err(|error| format!("it is not JSON: {error}; {IMPORT_AS_STRING_HINT}"))?;
+        let document = serde_json::from_str::<&RawValue>(&text).map_err(|error| {
+            format!("the cell is not valid JSON: {error}; {IMPORT_AS_STRING_HINT}")
+        })?;
         return Ok(Some(document.get().to_owned()));
     }
     if let Some(number) = decimal.read(&text)? {
@@ -68,13 +71,14 @@ pub(crate) fn read(
     }
     if is_convertible(&text) && !begins_with_date(&text) {
         return Err(format!(
-            "{text:?} may be a number that a spreadsheet has converted; write the number, or {IMPORT_AS_STRING_HINT}"
+            "{text:?} may be a number that a spreadsheet has converted; enter the original \
+             number, or {IMPORT_AS_STRING_HINT}"
         ));
     }
     Ok(Some(json::string(&text)))
 }
 
-const IMPORT_AS_STRING_HINT: &str = "put an apostrophe before a text";
+const IMPORT_AS_STRING_HINT: &str = "start the cell with an apostrophe to import it as a string";
 
 fn begins_with_date(text: &str) -> bool {
     text.get(..10)

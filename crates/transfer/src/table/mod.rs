@@ -1,6 +1,9 @@
-//! The conventions of CSV that export and import share, so that entries survive a spreadsheet: guards, numbers, and the cells of members.
+//! The CSV conventions that export and import share so that entries survive editing in a
+//! spreadsheet. They cover escapes, numbers and the cells of document fields.
 //!
-//! `docs/guides/import-export.md` describes them. The data browser follows them too, and `crates/kvstore/tests/tables.json` holds both to the same cases.
+//! The conventions are described in `docs/guides/import-export.md`. The data browser implements
+//! them too, and both implementations are tested against the cases in
+//! `crates/kvstore/tests/tables.json`.
 
 pub(crate) mod csv_escape;
 pub(crate) mod field;
@@ -8,7 +11,7 @@ pub(crate) mod number;
 
 use self::number::DecimalSeparator;
 
-/// What the columns of a table with a column for each member begin with, if they are not members.
+/// The prefix of the columns that are not document fields, in an export with `--columns`.
 pub(crate) const RESERVED_PREFIX: &str = "kv:";
 
 /// The delimiter and decimal separator of a CSV file. `None` selects the default.
@@ -19,7 +22,7 @@ pub struct Dialect {
 }
 
 impl Dialect {
-    /// The decimal sign of a table with this delimiter.
+    /// Returns the configured decimal separator, or the default one for this delimiter.
     pub(crate) fn decimal(self, delimiter: u8) -> DecimalSeparator {
         self.decimal.unwrap_or(if delimiter == b';' {
             DecimalSeparator::Comma
@@ -29,12 +32,12 @@ impl Dialect {
     }
 }
 
-/// The length of a cell, as spreadsheets count it.
+/// Returns the length of a cell in UTF-16 code units, as spreadsheets count it.
 pub(crate) fn length(cell: &str) -> usize {
     cell.encode_utf16().count()
 }
 
-/// The boolean that a spreadsheet writes like this, in one of the languages of western Europe.
+/// Converts a spreadsheet boolean in one of several Western European languages to JSON.
 pub(crate) fn boolean(cell: &str) -> Option<&'static str> {
     let is_among = |words: &[&str]| words.iter().any(|word| cell.trim().eq_ignore_ascii_case(word));
     if is_among(&["true", "wahr", "vrai", "verdadero", "vero", "waar"]) {

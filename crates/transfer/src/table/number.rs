@@ -1,12 +1,13 @@
-//! Numbers in cells: decimal signs, the spellings that a spreadsheet keeps, and whether it has only respelled one.
+//! Handles numbers in CSV cells: decimal separators, the formats that spreadsheets preserve, and
+//! detection of numbers that a spreadsheet has only reformatted.
 
 use serde_json::value::RawValue;
 
-/// Digits that every spreadsheet saves as they are.
+/// The number of digits that every spreadsheet saves unchanged.
 const PLAIN_DIGITS_MAX: usize = 9;
-/// Digits that a spreadsheet computes with.
+/// The precision of spreadsheet arithmetic, in significant digits.
 const EXACT_DIGITS_MAX: usize = 15;
-/// The relative error of those.
+/// The relative error at that precision.
 const EXACT_ERROR_MAX: f64 = 1e-14;
 
 /// The decimal separator of the numbers in a CSV file.
@@ -24,21 +25,23 @@ impl DecimalSeparator {
         }
     }
 
-    /// A JSON number as a cell.
+    /// Formats a JSON number as a cell.
     pub(crate) fn write(self, number: &str) -> String {
         number.replace('.', self.as_str())
     }
 
-    /// A cell as a JSON number with the same digits; `None` where it is no number.
+    /// Converts a cell to a JSON number with the same digits. Returns `None` if the cell is not a
+    /// number.
     ///
     /// # Errors
-    /// Its sign may separate thousands.
+    /// Returns a message if the separator could be a thousands separator.
     pub(crate) fn read(self, cell: &str) -> Result<Option<String>, String> {
         let cell = cell.trim();
         let cell = cell.strip_prefix('+').unwrap_or(cell);
         if is_ambiguous(cell) && !cell.contains(self.as_str()) {
             return Err(format!(
-                "{cell} may have thousands or decimals; save numbers without a sign for thousands, or give --decimal"
+                "{cell} is ambiguous, because the separator could mark thousands or decimals; \
+                 save numbers without thousands separators, or set --decimal"
             ));
         }
         let number = cell.replace(',', ".");
@@ -50,21 +53,22 @@ impl DecimalSeparator {
     }
 }
 
-/// Whether a text is a number of JSON.
+/// Returns whether a string is a valid JSON number.
 pub(crate) fn is_number(text: &str) -> bool {
     text.starts_with(|character: char| character == '-' || character.is_ascii_digit())
         && serde_json::from_str::<&RawValue>(text)
             .is_ok_and(|number| number.get().len() == text.len())
 }
 
-/// Whether a text is an amount, which is to be added up, and not an identifier.
+/// Returns whether a string looks like a quantity that users may calculate with, rather than a
+/// numeric identifier.
 pub(crate) fn is_quantity(text: &str) -> bool {
     is_number(text)
         && !text.contains(['e', 'E'])
         && (text.contains('.') || digits(text) <= EXACT_DIGITS_MAX)
 }
 
-/// Whether every spreadsheet saves this number of JSON with the same digits.
+/// Returns whether every spreadsheet saves this JSON number with the same digits.
 pub(crate) fn is_plain(number: &str) -> bool {
     let ends_in_zero = number.contains('.') && number.ends_with('0');
     digits(number) <= PLAIN_DIGITS_MAX
@@ -75,7 +79,8 @@ pub(crate) fn is_plain(number: &str) -> bool {
         && !is_ambiguous(number)
 }
 
-/// Whether a cell is what a spreadsheet makes of this number of JSON, and not another number that a person entered.
+/// Returns whether a cell is a spreadsheet's reformatting of this JSON number, rather than a
+/// different number that a user entered.
 pub(crate) fn is_reformatted(cell: &str, number: &str) -> bool {
     let cell = cell.trim().replace(',', ".");
     if cell == number {
@@ -86,7 +91,7 @@ pub(crate) fn is_reformatted(cell: &str, number: &str) -> bool {
     else {
         return false;
     };
-    // Beyond the range of a spreadsheet, a number becomes its largest.
+    // A spreadsheet clamps numbers that are outside its range.
     let [saved, exact] = [saved, exact].map(|number| number.clamp(f64::MIN, f64::MAX));
     let error = (saved - exact).abs();
     let (mantissa, exponent) = cell
@@ -101,7 +106,8 @@ pub(crate) fn is_reformatted(cell: &str, number: &str) -> bool {
         || (is_rounded && error < last_digit)
 }
 
-/// Whether a cell is a long whole number of which a spreadsheet has kept the first digits alone: `1.23457E+11`.
+/// Returns whether a cell is a long integer that a spreadsheet has rounded to scientific notation,
+/// such as `1.23457E+11`.
 pub(crate) fn is_rounded_integer(cell: &str) -> bool {
     let Some((mantissa, exponent)) = cell.split_once("E+") else { return false };
     mantissa.split_once(['.', ',']).is_some_and(|(first, rest)| {
@@ -109,7 +115,7 @@ pub(crate) fn is_rounded_integer(cell: &str) -> bool {
     })
 }
 
-/// `1,234` or `1.234`.
+/// Returns whether the separator could mark either thousands or decimals, as in `1,234` or `1.234`.
 fn is_ambiguous(cell: &str) -> bool {
     let Some((integer_part, rest)) = cell.strip_prefix('-').unwrap_or(cell).split_once(['.', ','])
     else {

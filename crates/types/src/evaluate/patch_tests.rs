@@ -1,4 +1,4 @@
-//! Patches of what is stored, as `evaluate` decides them.
+//! Tests for how `evaluate` handles patches.
 
 use super::*;
 use crate::{Condition, Edit, Expiry, IdempotencyKey, Key, MediaType, Patch, Ttl, Unfit};
@@ -31,7 +31,7 @@ fn stored(expires_at: Option<Timestamp>) -> Option<Header> {
     })
 }
 
-/// Decides a batch over keys that all hold the same.
+/// Evaluates a batch as if every key had the same header and value.
 fn evaluate_over<'a>(
     batch: &'a WriteBatch,
     header: Option<Header>,
@@ -74,7 +74,7 @@ fn patch_applies_to_stored_value_or_reports_reason() {
         (Edit::Keep, Some(text), Ok("text")),
         (Edit::Keep, None, Err(Unfit::Absent)),
     ] {
-        let case = format!("{edit:?} of {stored_value:?}");
+        let case = format!("{edit:?} applied to {stored_value:?}");
         let batch = WriteBatch::one(patch("a", edit), None);
         let evaluation = evaluate_over(
             &batch,
@@ -144,7 +144,7 @@ fn incrementing_expired_entry_starts_at_zero_without_expiry() {
     let evaluation = evaluate_over(&batch, stored(Some(STAMP)), &json("40"));
     assert_eq!(values(&evaluation.outcome), [(0, "1")]);
     let Outcome::Applied(Applied { items, .. }) = evaluation.outcome else {
-        panic!("it was applied")
+        panic!("expected the batch to be applied")
     };
     let header = items[0].header.unwrap();
     assert_eq!((items[0].kind, header.version, header.expires_at), (Kind::Created, 1, None));
@@ -164,10 +164,12 @@ fn patch_keeps_or_changes_expiry_without_editing_value() {
             IdempotencyKey::new("once").ok(),
         );
         let first = evaluate_over(&batch, stored(soon), &"text".into());
-        let Outcome::Applied(original) = first.outcome else { panic!("it was applied") };
+        let Outcome::Applied(original) = first.outcome else {
+            panic!("expected the batch to be applied")
+        };
         assert_eq!(original.items[0].header.unwrap().expires_at, expected, "{expiry:?}");
         let retry = first.record.unwrap().replay(&batch);
-        assert_eq!(retry.items[0].header.unwrap().expires_at, expected, "{expiry:?} at a repeat");
+        assert_eq!(retry.items[0].header.unwrap().expires_at, expected, "{expiry:?} on retry");
     }
 }
 
@@ -181,10 +183,16 @@ fn initial_ttl_applies_only_when_increment_creates_entry() {
         let batch = WriteBatch::one(patch("a", edit.clone()), IdempotencyKey::new("once").ok());
         let first = evaluate_over(&batch, before, &json("40"));
         assert_eq!(values(&first.outcome), [(0, if before.is_none() { "2" } else { "42" })]);
-        let Outcome::Applied(original) = first.outcome else { panic!("it was applied") };
+        let Outcome::Applied(original) = first.outcome else {
+            panic!("expected the batch to be applied")
+        };
         let retry = first.record.unwrap().replay(&batch);
         for (Applied { items, .. }, case) in [(original, "first"), (retry, "repeat")] {
-            assert_eq!(items[0].header.unwrap().expires_at, expected, "{case} over {before:?}");
+            assert_eq!(
+                items[0].header.unwrap().expires_at,
+                expected,
+                "{case}, with stored header {before:?}"
+            );
         }
     }
 }
@@ -207,7 +215,9 @@ fn increment_preserves_media_type_including_on_retry() {
             STAMP,
         )
         .unwrap();
-        let Outcome::Applied(original) = first.outcome else { panic!("it was applied") };
+        let Outcome::Applied(original) = first.outcome else {
+            panic!("expected the batch to be applied")
+        };
         let types = |values: &[(usize, Value)]| {
             values.iter().map(|(_, value)| value.media_type.clone()).collect::<Vec<_>>()
         };
@@ -220,7 +230,7 @@ fn increment_preserves_media_type_including_on_retry() {
     }
 }
 
-/// The request says by how much, and not to what.
+/// The request contains only the deltas, so the results must come from the idempotency record.
 #[test]
 fn retry_returns_original_increment_results() {
     let items =
@@ -240,7 +250,7 @@ fn retry_returns_original_increment_results() {
     .unwrap();
     assert_eq!(values(&retry.outcome), [(0, "42"), (2, "-9")]);
     let Outcome::Applied(Applied { replayed: true, items, .. }) = retry.outcome else {
-        panic!("it was repeated")
+        panic!("expected a replayed outcome")
     };
     assert_eq!(
         items.iter().map(|item| item.header.unwrap().value_len).collect::<Vec<_>>(),

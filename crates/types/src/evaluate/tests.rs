@@ -1,4 +1,4 @@
-//! `evaluate` by a table: what is stored, what is asked, what comes of it.
+//! Tests for `evaluate`. Each case specifies the stored state, a request and the expected outcome.
 
 use super::*;
 use crate::{Condition, IdempotencyKey, Key, Ttl, limits::IDEMPOTENCY_KEPT_SECONDS};
@@ -23,7 +23,7 @@ fn check(text: &str, condition: Option<Condition>) -> Item {
     Item { key: key(text), mutation: Mutation::Check, condition }
 }
 
-/// An entry of version 3 at revision 7, created and last written at 100 and 200 us.
+/// Returns a header with version 3 and revision 7, created at 100 µs and last written at 200 µs.
 fn stored(expires_at: Option<Timestamp>) -> Header {
     let (created_at, updated_at) = (Timestamp::from_micros(100), Timestamp::from_micros(200));
     Header { version: 3, revision: Revision(7), created_at, updated_at, expires_at, value_len: 9 }
@@ -36,7 +36,7 @@ fn applied(evaluation: &Evaluation<'_>) -> Applied {
     }
 }
 
-/// Decides a batch that needs no present value.
+/// Evaluates a batch that does not need to read any stored value.
 fn evaluate<'a>(
     batch: &'a WriteBatch,
     current: &[Option<Header>],
@@ -45,7 +45,7 @@ fn evaluate<'a>(
     stamp: Timestamp,
 ) -> Evaluation<'a> {
     super::evaluate(batch, current, |key| Err(key.clone()), record, revision, stamp)
-        .expect("no value is asked for")
+        .expect("no stored value should be read")
 }
 
 #[test]
@@ -57,8 +57,9 @@ fn put_and_delete_outcomes_for_each_state_and_condition() {
     let (same, other) =
         (Some(Condition::Revision(Revision(7))), Some(Condition::Revision(Revision(8))));
     use Kind::{Created, Deleted, Updated};
-    // What is stored, the condition, and the kinds of a put and of a delete: `Err(true)` where the condition fails, `Err(false)` where
-    // nothing changes.
+    // Each row has a name, the stored header, the condition, and the expected results of a put and
+    // of a delete. `Err(true)` means that the condition fails, and `Err(false)` means that nothing
+    // changes.
     type Row =
         (&'static str, Option<Header>, Option<Condition>, Result<Kind, bool>, Result<Kind, bool>);
     let table: [Row; 20] = [
@@ -96,7 +97,7 @@ fn put_and_delete_outcomes_for_each_state_and_condition() {
                     assert_eq!(evaluation.changes.len(), 1, "{case}: one change");
                     assert_eq!(
                         evaluation.changes[0].before, current,
-                        "{case}: what must go is what is stored, expired or not"
+                        "{case}: `before` must be the stored header, even if it has expired"
                     );
                 }
                 Err(true) => {
@@ -141,7 +142,7 @@ fn headers_after_create_update_and_recreate() {
     assert_eq!(
         header(Some(stored(Some(STAMP)))),
         new,
-        "an expired entry leaves nothing to its key's new life"
+        "a recreated key must not inherit anything from its expired entry"
     );
     let updated = Header { version: 4, created_at: Timestamp::from_micros(100), ..new };
     assert_eq!(header(Some(stored(None))), updated);
@@ -151,7 +152,7 @@ fn headers_after_create_update_and_recreate() {
     assert_eq!(
         cleared.items[0].header.unwrap().expires_at,
         None,
-        "a put without a time to live clears the expiry"
+        "a put without a TTL clears the expiry"
     );
 }
 
@@ -177,7 +178,7 @@ fn batch_preserves_item_order_and_reports_all_failed_conditions() {
     assert_eq!(
         changed,
         [("a", true), ("b", false), ("d", true)],
-        "a delete of an absent key is no change"
+        "deleting a missing key is not a change"
     );
 
     let present = Some(Condition::Present);
@@ -200,15 +201,22 @@ fn idempotency_record_overrides_conditions_until_it_expires() {
     let idempotency_key = || Some(IdempotencyKey::new("once").unwrap());
     let create = WriteBatch::one(put("a", Some(10), Some(Condition::Absent)), idempotency_key());
     let first = evaluate(&create, &[None], None, REVISION, STAMP);
-    let record = first.record.clone().expect("an applied batch with a key leaves a record");
+    let record = first
+        .record
+        .clone()
+        .expect("an applied batch with an idempotency key should produce a record");
     let original = Applied { replayed: true, ..applied(&first) };
 
     let later = STAMP.plus_seconds(IDEMPOTENCY_KEPT_SECONDS);
     let just_before = Timestamp::from_micros(later.as_micros() - 1);
     for (current, stamp) in [(None, STAMP.next()), (Some(stored(None)), just_before)] {
         let retry = evaluate(&create, &[current], Some(&record), Revision(60), stamp);
-        assert_eq!(retry.outcome, Outcome::Applied(original.clone()), "a repeat over {current:?}");
-        assert!(retry.changes.is_empty() && retry.record.is_none(), "a repeat changes nothing");
+        assert_eq!(
+            retry.outcome,
+            Outcome::Applied(original.clone()),
+            "retry with stored header {current:?}"
+        );
+        assert!(retry.changes.is_empty() && retry.record.is_none(), "a retry changes nothing");
     }
     let other = WriteBatch::one(put("a", Some(11), Some(Condition::Absent)), idempotency_key());
     assert_eq!(
@@ -217,11 +225,11 @@ fn idempotency_record_overrides_conditions_until_it_expires() {
     );
 
     let after_expiry = evaluate(&other, &[None], Some(&record), Revision(60), later);
-    assert!(!applied(&after_expiry).replayed, "an ended record does not count");
+    assert!(!applied(&after_expiry).replayed, "an expired record must be ignored");
     assert_eq!(
         after_expiry.record.map(|record| record.revision),
         Some(Revision(60)),
-        "and gives way to a new one"
+        "an expired record must be replaced"
     );
     assert_eq!(
         evaluate(&create, &[None], None, REVISION, STAMP).record.map(|record| record.hash),
@@ -229,7 +237,9 @@ fn idempotency_record_overrides_conditions_until_it_expires() {
     );
 }
 
-/// It was refused after an upgrade with the advice to use another key, which would have applied it twice.
+/// A record written before an upgrade may have been hashed without media types. Reporting a
+/// mismatch would advise the client to use a new idempotency key, which would apply the write
+/// twice.
 #[test]
 fn retry_matches_record_hashed_without_media_type() {
     let batch = |text: &'static str, media_type: Option<&str>| {
@@ -254,17 +264,18 @@ fn retry_matches_record_hashed_without_media_type() {
     assert!(is_replayed(&untyped, &batch("x", Some("text/plain"))));
     assert!(
         !is_replayed(&untyped, &batch("y", Some("text/plain"))),
-        "another value is another request"
+        "a different value is a different request"
     );
     assert!(is_replayed(&typed, &batch("x", Some("text/plain"))));
     assert!(
         !is_replayed(&typed, &batch("x", Some("image/png")))
             && !is_replayed(&typed, &batch("x", None)),
-        "another type is, too"
+        "a different media type is a different request"
     );
 }
 
-/// A repeat of a delete that had found nothing deleted what somebody had stored since.
+/// Without the record, retrying a delete that found nothing would delete a value that another
+/// client has stored since.
 #[test]
 fn no_op_batch_is_recorded_under_its_idempotency_key() {
     let idempotency_key = || Some(IdempotencyKey::new("once").unwrap());
@@ -300,7 +311,7 @@ fn check_item_guards_batch_without_changing_its_key() {
     let passing = batch(Condition::Revision(Revision(7)));
     let evaluation = evaluate(&passing, &current, None, REVISION, STAMP);
     assert_eq!(applied(&evaluation).items[1], ItemOutcome { kind: Kind::Checked, header: None });
-    assert_eq!(evaluation.changes.len(), 1, "the key that was checked is left alone");
+    assert_eq!(evaluation.changes.len(), 1, "the checked key must remain unchanged");
     let failing = batch(Condition::Absent);
     let failed = vec![FailedCondition { index: 1, current: current[1] }];
     assert_eq!(
@@ -344,7 +355,11 @@ fn only_applied_batches_produce_idempotency_records() {
     let failing = WriteBatch::one(put("a", None, Some(Condition::Present)), idempotency_key());
     assert_eq!(evaluate(&failing, &[None], None, REVISION, STAMP).record, None);
     let plain = WriteBatch::one(put("a", None, None), None);
-    assert_eq!(evaluate(&plain, &[None], None, REVISION, STAMP).record, None, "no key, no record");
+    assert_eq!(
+        evaluate(&plain, &[None], None, REVISION, STAMP).record,
+        None,
+        "a batch without an idempotency key must not produce a record"
+    );
 }
 
 #[test]
@@ -354,7 +369,7 @@ fn timestamps_follow_proposal_time_but_never_decrease() {
     assert_eq!(next_stamp(at(10), at(11)), at(11));
     assert_eq!(next_stamp(at(10), at(10)), at(11));
     assert_eq!(next_stamp(at(10), at(-5)), at(11));
-    assert_eq!(next_stamp(at(i64::MAX), at(0)), at(i64::MAX), "the end of time is the end");
+    assert_eq!(next_stamp(at(i64::MAX), at(0)), at(i64::MAX), "timestamps saturate at the maximum");
 }
 
 #[test]

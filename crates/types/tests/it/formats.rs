@@ -1,4 +1,5 @@
-//! Stored forms: fixtures of every released format, round trips of random records, and random bytes, which must never panic.
+//! Tests for the storage formats. They cover fixtures of every released format, round trips of
+//! random records, and random input, which must never cause a panic.
 
 use bytes::Bytes;
 use kvstore_types::{
@@ -6,23 +7,23 @@ use kvstore_types::{
 };
 use proptest::prelude::*;
 
-/// A header of format 1. It must stay readable for as long as there is a record that holds one.
+/// A header in format 1, which must remain readable as long as stored records can contain it.
 const HEADER_1: &[u8] = &[
     0x03, // version 3
     0xac, 0x02, // revision 300
     0x00, 0x40, 0xf2, 0x06, 0x00, 0x00, 0x00, 0x00, // created at 116,539,392 us
     0x01, 0x40, 0xf2, 0x06, 0x00, 0x00, 0x00, 0x00, // updated one microsecond later
     0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x01, // expires at 2^56 us
-    0x80, 0x20, // 4096 bytes of value
+    0x80, 0x20, // value length 4096
 ];
 
-/// An idempotency record of format 1.
+/// An idempotency record in format 1.
 const RECORD_1: &[u8] = &[
     0x01, // format
     0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25,
     26, 27, 28, 29, 30, 31, // hash
     0xac, 0x02, // revision 300
-    0x01, 0x40, 0xf2, 0x06, 0x00, 0x00, 0x00, 0x00, // stamp
+    0x01, 0x40, 0xf2, 0x06, 0x00, 0x00, 0x00, 0x00, // timestamp
     0x02, // two items
     0x02, 0x03, 0x00, 0x40, 0xf2, 0x06, 0x00, 0x00, 0x00, 0x00, // an update to version 3
     0x03, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, // a delete
@@ -71,7 +72,7 @@ fn encoded(header: &Header) -> Vec<u8> {
 fn format_1_is_read_and_written_byte_for_byte() {
     let mut rest = HEADER_1;
     assert_eq!(Header::decode(&mut rest), Ok(header_1()));
-    assert!(rest.is_empty(), "a header takes its own bytes, found {rest:?} left");
+    assert!(rest.is_empty(), "decoding must consume the whole header, but {rest:?} is left");
     assert_eq!(encoded(&header_1()), HEADER_1);
     assert_eq!(IdempotencyRecord::decode(RECORD_1), Ok(record_1()));
     assert_eq!(record_1().encode(), RECORD_1);
@@ -83,14 +84,14 @@ fn truncated_overlong_and_unknown_format_records_are_rejected() {
         assert_eq!(
             Header::decode(&mut &HEADER_1[..end]),
             Err(DecodeError::Truncated),
-            "a header cut at {end}"
+            "a header truncated to {end} bytes"
         );
     }
     for end in 0..RECORD_1.len() {
         assert_eq!(
             IdempotencyRecord::decode(&RECORD_1[..end]),
             Err(DecodeError::Truncated),
-            "a record cut at {end}"
+            "a record truncated to {end} bytes"
         );
     }
     assert_eq!(
@@ -113,7 +114,7 @@ fn time() -> impl Strategy<Value = Timestamp> {
 }
 
 fn header() -> impl Strategy<Value = Header> {
-    // An expiry lies after the epoch: it is a stamp and at least a second.
+    // An expiry is always after the epoch, because it is later than the timestamp of a write.
     let expires_at = prop::option::of((1..=i64::MAX).prop_map(Timestamp::from_micros));
     (any::<u64>(), any::<u64>(), time(), time(), expires_at, any::<u64>()).prop_map(
         |(version, revision, created_at, updated_at, expires_at, value_len)| Header {
@@ -170,7 +171,7 @@ proptest! {
             bytes[0] = 1;
         }
         if let Ok(record) = IdempotencyRecord::decode(&bytes) {
-            prop_assert_eq!(IdempotencyRecord::decode(&record.encode()), Ok(record), "what can be read can be written");
+            prop_assert_eq!(IdempotencyRecord::decode(&record.encode()), Ok(record), "a decoded record must round-trip");
         }
         let _ = Header::decode(&mut &bytes[..]);
     }
@@ -180,7 +181,8 @@ proptest! {
         let mut bytes = record.encode();
         let at = at.index(bytes.len());
         bytes[at] ^= flip;
-        // A number may be spelt in more than one way, so a flip can also give the same record; a panic it must never give.
+        // A varint has several valid encodings, so a flipped byte may even decode to the same
+        // record. Decoding must never panic.
         if let Ok(found) = IdempotencyRecord::decode(&bytes) {
             prop_assert!(found.items.len() <= bytes.len(), "no more items than bytes");
         }

@@ -1,4 +1,5 @@
-//! Tests of the data model's public face: stored forms, byte for byte and at random, and ranges against their definition.
+//! Tests for the public API of the data model. They check the storage formats against fixtures and
+//! random input, and check key ranges against their definition.
 
 mod formats;
 mod ranges;

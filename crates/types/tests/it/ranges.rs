@@ -1,9 +1,11 @@
-//! A range's bounds in bytes agree with what it holds, for any keys, ends and prefix.
+//! Checks that the byte bounds of a range select exactly the keys that it contains, for arbitrary
+//! keys, bounds and prefixes.
 
 use kvstore_types::{Key, KeyRange};
 use proptest::prelude::*;
 
-/// Short texts over characters whose encodings touch: ends of each encoded length, and neighbours.
+/// Generates short strings from adjacent characters and from characters at the boundaries between
+/// UTF-8 encoding lengths.
 fn text() -> impl Strategy<Value = String> {
     let character = prop::sample::select(
         &[
@@ -35,7 +37,7 @@ proptest! {
         start in prop::option::of(key()), end in prop::option::of(key()), prefix in prop::option::of(text()), key in key(),
     ) {
         let Ok(range) = KeyRange::new(start.clone(), end.clone(), prefix.as_deref()) else {
-            prop_assert!(start > end, "only ends the wrong way round are refused");
+            prop_assert!(start > end, "a range is rejected only if start is greater than end");
             return Ok(());
         };
         let within = start.is_none_or(|start| key >= start)

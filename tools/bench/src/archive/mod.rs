@@ -1,4 +1,5 @@
-//! The archive's benchmark (`make bench-archive`): the time of a restore, and what archiving takes from a server's rates.
+//! The archive benchmark (`make bench-archive`), which measures restore time and the effect of
+//! archiving on throughput.
 
 mod rates;
 mod restore;
@@ -14,7 +15,8 @@ use crate::{
     settings::{Defaults, Settings},
 };
 
-/// A measurement is longer than the default of `--archive-every`, so that it has an upload.
+/// Each measurement lasts longer than the default of `--archive-every`, so that it includes an
+/// upload.
 const DEFAULTS: Defaults = Defaults { rounds: 5, seconds: 12 };
 
 pub(crate) async fn run(settings: &Settings, sizes: &RestoreSizes) -> Result<Report> {

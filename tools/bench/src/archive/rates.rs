@@ -1,5 +1,7 @@
-//! Durable PUT and GET with an archive against without, in pairs of runs. The archive is a directory on the same disk: an S3 server
-//! would take processor time that is another machine's.
+//! Compares the throughput of durable PUT and GET with and without an archive, in paired runs.
+//!
+//! The archive is a directory on the same disk, because a local S3 server would use CPU time that
+//! belongs to another machine in production.
 
 use std::path::Path;
 
@@ -29,25 +31,29 @@ pub(super) async fn measure(
             rates(binary, work_dir, Some(archive_dir.path()), schedule),
             rates(binary, work_dir, None, schedule),
         );
-        // Each goes first in turn.
+        // Alternate which configuration runs first.
         let (with, without) = if round % 2 == 0 {
             (with.await?, without.await?)
         } else {
             let without = without.await?;
             (with.await?, without)
         };
-        progress!("GET and PUT a second: {with:.0?} with an archive, {without:.0?} without");
+        progress!("GET and PUT per second: {with:.0?} with an archive, {without:.0?} without");
         for ((_, ratios), (with, without)) in ratios.iter_mut().zip(with.into_iter().zip(without)) {
             ratios.push(with / without);
         }
     }
     for (target, ratios) in ratios {
-        report.evaluate(target, median(&ratios), format!("median of the pairs {ratios:.2?}"));
+        report.evaluate(
+            target,
+            median(&ratios),
+            format!("median of the paired ratios {ratios:.2?}"),
+        );
     }
     Ok(())
 }
 
-/// GETs and PUTs a second, of a new server.
+/// Starts a new server and returns its GET and PUT throughput.
 async fn rates(
     binary: &Path,
     work_dir: &Path,

@@ -1,5 +1,7 @@
-//! The time of a restore, from S3 on loopback and from a directory, against the least that any restore has to do: to copy the tables and
-//! the log, and to start on them. Each time ends with the first read of the last write.
+//! Measures the time to restore from S3 on loopback and from a directory.
+//!
+//! The baseline is the minimum work of any restore, which is to copy the SST files and the log and
+//! start a server on them. Each measurement ends when the last write can be read.
 
 use std::{
     ffi::OsStr,
@@ -28,17 +30,17 @@ use crate::{
 const STORED_VALUE_BYTES: usize = 1_000;
 const WRITTEN_VALUE_BYTES: usize = 256;
 const CHANGES_KEPT_MB: &str = "KVSTORE_CHANGES_KEPT_MB";
-/// The tables of a new data directory, with the log in `wal/`.
+/// The storage engine's subdirectory in a new data directory. Its log is in `wal/`.
 const DATABASE: &str = "db-000001";
 
-/// The store that is restored.
+/// The size of the store to restore.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreSizes {
-    /// Megabytes of values in the snapshot; some five times as much disk is needed
+    /// Megabytes of values in the snapshot. The benchmark needs about five times as much disk space
     #[arg(long, default_value_t = 2_000, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) data_mb: u64,
 
-    /// Single writes of 256 bytes after it, sent at full speed
+    /// Number of individual 256-byte writes to send at full speed after the snapshot
     #[arg(long, default_value_t = 3_600_000, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) writes: u64,
 }
@@ -97,17 +99,18 @@ pub(super) async fn measure(
         }
     }
     for (target, _, times) in restores {
-        let detail = format!("{times:.1?} s against {copies:.1?} s; {download}");
+        let detail = format!("{times:.1?} s compared with {copies:.1?} s; {download}");
         report.evaluate(target, median(&times) / median(&copies), detail);
     }
     Ok(())
 }
 
-/// Starts the server, and stops it once the writes are archived. The last one is to the key after the loaded ones.
+/// Starts the server, sends the writes, and stops it once they are archived. The last write creates
+/// the key that follows the loaded keys.
 async fn write_after_snapshot(server: &mut Kvstore, entries: u64, writes: u64) -> Result<()> {
     server.restart(0).await?;
     wait_until_archived(server).await?;
-    progress!("the snapshot is whole");
+    progress!("the snapshot is complete");
     let plan = WorkloadSpec {
         operation: Operation::Put,
         keys: KeyDistribution::Uniform(entries),
@@ -120,19 +123,20 @@ async fn write_after_snapshot(server: &mut Kvstore, entries: u64, writes: u64) -
         "{} of {writes} writes were sent within {STEP_TIMEOUT:?}",
         sample.requests
     );
-    progress!("{writes} writes, {:.0} a second", sample.per_second);
+    progress!("{writes} writes at {:.0} per second", sample.per_second);
     let mut http = server.connect().await?;
     let request = http.request(
         Method::PUT,
         &key_path(entries),
         Bytes::from(format!(r#"{{"value":"{}"}}"#, value(0, WRITTEN_VALUE_BYTES))),
     )?;
-    ensure!(http.send(request).await?.status.is_success(), "the last write was refused");
+    ensure!(http.send(request).await?.status.is_success(), "the last write was rejected");
     wait_until_archived(server).await?;
     server.process.stop().await.map(drop)
 }
 
-/// Gives the tables from before the writes the log from after them, so that a start replays all of it.
+/// Moves the log from after the writes into the copy from before them, so that startup replays all
+/// of it.
 fn move_log(after: &Path, before: &Path) -> Result<()> {
     let log = PathBuf::from(DATABASE).join("wal");
     fs::remove_dir_all(before.join(&log))?;
@@ -140,7 +144,8 @@ fn move_log(after: &Path, before: &Path) -> Result<()> {
     Ok(fs::rename(after.join("MARK"), before.join("MARK"))?)
 }
 
-/// Copies a bucket to a directory, and says what that took: the S3 server's share in a restore.
+/// Copies a bucket to a directory and describes how long that took, which shows the S3 server's
+/// share of a restore.
 fn download(moto: &Moto, bucket: &str, directory: &Path) -> Result<String> {
     let (names, started_at, mut bytes) = (moto.names(bucket)?, Instant::now(), 0);
     for name in &names {
@@ -150,7 +155,7 @@ fn download(moto: &Moto, bucket: &str, directory: &Path) -> Result<String> {
         fs::write(path, content)?;
     }
     Ok(format!(
-        "{} objects with {} MB, which moto serves one by one in {:.1?}",
+        "{} objects totaling {} MB, which moto serves sequentially in {:.1?}",
         names.len(),
         bytes / 1_000_000,
         started_at.elapsed()
@@ -162,7 +167,7 @@ enum RestoreSource<'a> {
     Archive(&'a OsStr),
 }
 
-/// The seconds from an empty directory to the first read of a key.
+/// Returns the seconds from an empty data directory until the first successful read of `last_key`.
 async fn time_restore(
     server: &mut Kvstore,
     last_key: u64,

@@ -1,4 +1,4 @@
-//! What the archive's measurements ask of a server.
+//! Helpers that the archive benchmarks use to wait for a server.
 
 use std::time::{Duration, Instant};
 
@@ -7,11 +7,11 @@ use serde_json::Value;
 
 use crate::{kvstore::Kvstore, workload::BASE};
 
-/// The longest load, and the longest wait for an archive.
+/// The timeout for loading data and for waiting until it is archived.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits until a restore would have all writes.
+/// Waits until all writes have been archived.
 pub(super) async fn wait_until_archived(server: &Kvstore) -> Result<()> {
     let started_at = Instant::now();
     loop {
@@ -25,7 +25,7 @@ pub(super) async fn wait_until_archived(server: &Kvstore) -> Result<()> {
         }
         ensure!(
             health.get("archive").is_some() && started_at.elapsed() < STEP_TIMEOUT,
-            "the archive does not catch up: {health}"
+            "the archive did not catch up: {health}"
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }

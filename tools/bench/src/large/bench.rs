@@ -1,5 +1,5 @@
-//! `LargeBench`: the shared context of the larger-than-memory benchmark, and the loading of a
-//! server under a memory limit.
+//! The shared context of the larger-than-memory benchmark, and a helper that loads a server under a
+//! memory limit.
 
 use std::{
     path::Path,
@@ -21,11 +21,12 @@ use crate::{
 pub(super) const VALUE_BYTES: usize = 200;
 const LOAD_BATCH: u64 = 5_000;
 pub(super) const SMALL_KEYS: u64 = 100_000;
-/// Compaction is over once the total size of the tables has not changed for this long.
+/// Compaction is considered finished once the total size of the SST files has not changed for this
+/// long.
 const COMPACTION_IDLE_TIME: Duration = Duration::from_secs(5);
 const COMPACTION_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The context that reads and writes share.
+/// The context that the read and write benchmarks share.
 pub(super) struct LargeBench<'a> {
     pub(super) binary: &'a Path,
     pub(super) work_dir: &'a Path,
@@ -69,14 +70,14 @@ impl LargeBench<'_> {
                 return Err(error);
             }
         };
-        progress!("{:.0} entries a second", entries as f64 / elapsed.as_secs_f64());
+        progress!("{:.0} entries per second", entries as f64 / elapsed.as_secs_f64());
         wait_for_compaction(&server).await;
         server.check_operations(entries, VALUE_BYTES, 100, 100).await?;
         Ok(server)
     }
 }
 
-/// Waits until compaction is over, or for [`COMPACTION_TIMEOUT`].
+/// Waits until compaction has finished, for at most [`COMPACTION_TIMEOUT`].
 async fn wait_for_compaction(server: &Kvstore) {
     progress!("waiting for compaction to finish");
     let started = Instant::now();
@@ -90,7 +91,7 @@ async fn wait_for_compaction(server: &Kvstore) {
     }
 }
 
-/// Fails if a measurement is missing (NaN or infinite).
+/// Returns `figure`, or fails if it is NaN or infinite, which means that it was not measured.
 pub(super) fn finite(figure: f64, what: &str) -> Result<f64> {
     figure.is_finite().then_some(figure).with_context(|| format!("{what} was not measured"))
 }

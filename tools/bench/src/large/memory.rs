@@ -1,4 +1,5 @@
-//! Memory usage of the server from its cgroup: OOM kills, peak anonymous memory, and growth (leaks) from round to round.
+//! Tracks the server's memory usage through its cgroup: OOM kills, peak anonymous memory, and
+//! growth between rounds, which indicates a leak.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ pub(super) struct MemoryRecorder {
     cgroup: Arc<Cgroup>,
     sampler: MemorySampler,
     peak_outside_rounds: u64,
-    /// The peak of each round by workload. Workloads use the memory budget differently, so growth is measured within each.
+    /// The peak of each round, grouped by workload. Growth is measured per workload because each
+    /// uses the memory budget differently.
     loads: Vec<(&'static str, Vec<u64>)>,
 }
 
@@ -34,7 +36,8 @@ impl MemoryRecorder {
         self.peak_outside_rounds = self.sampler.take_peak();
     }
 
-    /// Begins the rounds of another workload. The peak since the last round counts for none of them.
+    /// Starts the rounds of a new workload. The peak since the previous round is not attributed to
+    /// any round.
     pub(super) fn begin_workload(&mut self, load: &'static str) {
         self.peak_outside_rounds = self.peak_outside_rounds.max(self.sampler.take_peak());
         self.loads.push((load, Vec::new()));
@@ -86,7 +89,8 @@ impl MemoryRecorder {
     }
 }
 
-/// Growth from the first round to the last; `None` with fewer than two rounds.
+/// Returns the growth from the first round to the last, or `None` if there are fewer than two
+/// rounds.
 fn growth(rounds: &[u64]) -> Option<u64> {
     match rounds {
         [first, .., last] => Some(last.saturating_sub(*first)),

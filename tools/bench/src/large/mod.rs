@@ -1,4 +1,5 @@
-//! The larger-than-memory benchmark (`make bench-large`): random reads and durable writes under a cgroup's memory limit.
+//! The larger-than-memory benchmark (`make bench-large`), which measures random reads and durable
+//! writes under a cgroup memory limit.
 
 mod bench;
 mod memory;
@@ -24,7 +25,7 @@ use crate::{
 };
 
 const DEFAULTS: Defaults = Defaults { rounds: 3, seconds: 15 };
-/// Disk space for [`ALL_ENTRIES`], with the temporary files of compaction.
+/// The disk space needed for [`ALL_ENTRIES`], including temporary compaction files.
 const DISK_BYTES: u64 = 10 << 30;
 
 const READS: &[Target] = &[targets::LARGE_READS_DISK];
@@ -50,7 +51,10 @@ pub(crate) async fn run(settings: &Settings, large: &LargeSettings) -> Result<Re
     ));
     parameters.push((
         "random reads",
-        format!("on the disk as it is, and limited to {} reads a second", large.disk_reads),
+        format!(
+            "with an unthrottled disk, and limited to {} disk reads per second",
+            large.disk_reads
+        ),
     ));
     let mut report = Report::new("large", Machine::detect(), settings.purpose(), parameters);
     if let Err(reason) = check_disk(&bench).and_then(|()| bench.cgroup("trial").map(drop)) {
@@ -98,7 +102,7 @@ async fn measure(
         server.stop().await
     };
     let outcome = outcome.await;
-    // Also after a failure, of which an OOM kill is the most likely cause.
+    // Evaluate memory even after a failure, because an OOM kill is the most likely cause.
     memory.evaluate(bench.settings.memory_mb, report)?;
     outcome
 }
@@ -108,7 +112,8 @@ fn check_disk(bench: &LargeBench<'_>) -> Result<()> {
     let free = free_bytes(bench.work_dir)?;
     ensure!(
         free >= needed,
-        "{} GiB of disk are needed, {} GiB are free; name another folder with --work-dir",
+        "the benchmark needs {} GiB of disk space, but only {} GiB are free; choose another \
+         directory with --work-dir",
         needed >> 30,
         free >> 30
     );

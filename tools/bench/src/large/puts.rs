@@ -1,5 +1,8 @@
-//! Random durable PUT with cold data: each write reads the key's record from disk first. The baseline is the same load on a data set
-//! that fits in memory. An open-loop load on a few hot keys runs beside both, to detect head-of-line blocking by cold writes.
+//! Measures random durable PUTs on cold data, where each write must first read the key's record
+//! from disk. The baseline is the same load on a data set that fits in memory.
+//!
+//! In both cases, an open-loop load on a few hot keys runs concurrently to detect head-of-line
+//! blocking by cold writes.
 
 use anyhow::{Context, Result};
 
@@ -19,10 +22,10 @@ const CONNECTIONS: usize = 64;
 const HOT_KEYS: u64 = 16;
 const HOT_CONNECTIONS: usize = 4;
 const HOT_PER_SECOND: f64 = 200.0;
-const MANY: &str = "random durable PUT under the cap";
-const FEW: &str = "the same on 100,000 keys";
-const HOT_MANY: &str = "PUT to 16 hot keys beside the first";
-const HOT_FEW: &str = "PUT to 16 hot keys beside the second";
+const MANY: &str = "random durable PUT, larger than memory";
+const FEW: &str = "random durable PUT, 100,000 keys";
+const HOT_MANY: &str = "PUT to 16 hot keys, larger than memory";
+const HOT_FEW: &str = "PUT to 16 hot keys, 100,000 keys";
 
 pub(super) async fn measure(
     bench: &LargeBench<'_>,
@@ -58,7 +61,7 @@ pub(super) async fn measure(
     report.evaluate(targets::LARGE_PUT, rate, ratio.to_string());
     let p99 = finite(hot_many.p99_us / hot_few.p99_us, "p99 of PUT to hot keys")?;
     let detail = format!(
-        "{:.2} ms against {:.2} ms, from the intended times",
+        "{:.2} ms compared with {:.2} ms, measured from the intended send times",
         hot_many.p99_us / 1e3,
         hot_few.p99_us / 1e3
     );
@@ -67,7 +70,7 @@ pub(super) async fn measure(
     Ok(())
 }
 
-/// Runs the random and the hot load on one server at the same time.
+/// Runs the random load and the hot-key load concurrently on one server.
 async fn load(bench: &LargeBench<'_>, server: &Kvstore, keys: u64) -> Result<(Sample, Sample)> {
     let load = |keys, connections, pace| {
         let plan = WorkloadSpec { operation: Operation::Put, keys, value_bytes: VALUE_BYTES };

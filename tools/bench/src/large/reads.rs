@@ -1,5 +1,7 @@
-//! Random reads of a data set larger than memory. They run twice: on the disk as it is, where a fast one makes the load CPU-bound, and
-//! with limited read IOPS, where the target is the share of them that become answers.
+//! Measures random reads on a data set larger than memory.
+//!
+//! The first run uses the unthrottled disk, so a fast disk makes it CPU-bound. The second run
+//! limits the read IOPS, and its target is the ratio of completed requests to available disk reads.
 
 use anyhow::Result;
 
@@ -16,7 +18,7 @@ use crate::{
     targets::LARGE_READS_DISK,
 };
 
-const WORKLOAD_NAME: &str = "random GET under the cap";
+const WORKLOAD_NAME: &str = "random GET, larger than memory";
 
 pub(super) async fn measure(
     bench: &LargeBench<'_>,
@@ -45,15 +47,15 @@ pub(super) async fn measure(
         report.not_run(LARGE_READS_DISK, format!("{reason:#}"));
         return Ok(());
     }
-    memory.begin_workload("reads of the slower disk");
+    memory.begin_workload("reads with limited IOPS");
     let limited =
-        rounds(bench, &load, &format!("{WORKLOAD_NAME}, {reads} disk reads a second"), memory)
+        rounds(bench, &load, &format!("{WORKLOAD_NAME}, {reads} disk reads per second"), memory)
             .await?;
     let rate = finite(limited.median, "the rate of reads")?;
     report.evaluate(
         LARGE_READS_DISK,
         rate / reads as f64,
-        format!("{rate:.0} a second of {reads}"),
+        format!("{rate:.0} requests per second with {reads} IOPS"),
     );
     report.measurements.push(limited);
     group.limit_disk_reads(None)

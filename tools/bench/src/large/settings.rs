@@ -3,13 +3,13 @@
 use clap::Args;
 
 pub(super) const ALL_ENTRIES: u64 = 16_000_000;
-/// Read IOPS of the disk for which the targets were set.
+/// The read IOPS of the disk for which the targets were set.
 const DISK_READS: u64 = 18_000;
 
-/// Options of this command only.
+/// The options of the `large` subcommand.
 #[derive(Debug, Args)]
 pub(crate) struct LargeSettings {
-    /// Entries to load; the targets hold for the default
+    /// Number of entries to load. The targets apply only to the default
     #[arg(long, value_name = "N", default_value_t = ALL_ENTRIES, value_parser = clap::value_parser!(u64).range(10_000..=1_000_000_000))]
     pub(super) entries: u64,
 
@@ -17,7 +17,7 @@ pub(crate) struct LargeSettings {
     #[arg(long, value_name = "MIB", default_value_t = 640)]
     pub(super) memory_mb: u64,
 
-    /// The limit of the server's memory cgroup
+    /// The memory limit of the server's cgroup
     #[arg(long, value_name = "MIB", default_value_t = 1_024)]
     pub(super) cap_mb: u64,
 
@@ -25,11 +25,11 @@ pub(crate) struct LargeSettings {
     #[arg(long, value_name = "N", default_value_t = DISK_READS, value_parser = clap::value_parser!(u64).range(100..))]
     pub(super) disk_reads: u64,
 
-    /// Connections to kvstore that read
+    /// Number of connections that send reads
     #[arg(long, value_name = "N", default_value_t = 32)]
     pub(super) readers: usize,
 
-    /// Time-out for loading the entries
+    /// Timeout for loading the entries
     #[arg(long, value_name = "SECONDS", default_value_t = 1_800)]
     pub(super) load_seconds_max: u64,
 }

@@ -1,4 +1,5 @@
-//! A non-blocking connection of the load generator, with at most one request in flight (no pipelining).
+//! A non-blocking connection of the load generator, with at most one request in flight (no
+//! pipelining).
 
 use std::{
     io::{ErrorKind, Read, Write},
@@ -49,12 +50,12 @@ impl Connection {
         &self.stream
     }
 
-    /// The request in flight.
+    /// Returns the request in flight, if any.
     pub(super) const fn in_flight(&self) -> Option<InFlightRequest> {
         self.in_flight
     }
 
-    /// Sends the request with this number.
+    /// Sends the request with the sequence number `number`.
     pub(super) fn send(
         &mut self,
         number: u64,
@@ -69,7 +70,7 @@ impl Connection {
         self.write()
     }
 
-    /// Continues after an epoll event. Returns the request if its response is complete.
+    /// Resumes I/O after an epoll event. Returns the in-flight request if its response is complete.
     pub(super) fn resume(&mut self, buffer: &mut [u8]) -> Result<Option<InFlightRequest>> {
         self.write()?;
         loop {
@@ -78,7 +79,7 @@ impl Connection {
                 Ok(count) => count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(error) => return Err(error).context("reading an answer"),
+                Err(error) => return Err(error).context("reading a response"),
             };
             if self.reader.feed(buffer.get(..count).unwrap_or_default())? {
                 return self
@@ -87,7 +88,7 @@ impl Connection {
                     .map(Some)
                     .context("the server sent a response without a request");
             }
-            // A short read has emptied the socket; epoll reports new data.
+            // A short read has drained the socket, so epoll will report any new data.
             if count < buffer.len() {
                 return Ok(None);
             }

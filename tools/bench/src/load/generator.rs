@@ -1,5 +1,5 @@
-//! The load generator: a single-threaded epoll event loop over many connections, for closed-loop and open-loop load. It records
-//! latencies in HDR histograms.
+//! The built-in load generator. It is a single-threaded epoll loop that drives many connections in
+//! a closed or open loop, and it records latencies in HDR histograms.
 
 use std::{
     collections::VecDeque,
@@ -24,18 +24,18 @@ use super::{
 };
 use crate::usage::{Meter, Usage, thread_time};
 
-/// The time-out of a request, and the longest delay behind the schedule of an open loop.
+/// The timeout for one request. In an open loop, it is measured from the intended send time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest wait for events, after which requests are checked for time-outs.
+/// The longest wait for events, after which requests are checked for timeouts.
 const WAIT_SECONDS_MAX: i64 = 1;
 /// The highest latency that the histograms can record, in microseconds.
 const LATENCY_US_MAX: u64 = 600_000_000;
 const BUFFER_BYTES: usize = 256 << 10;
 const EVENTS_MAX: usize = 256;
-/// The event data of the timer. Those of a connection are its index.
+/// The epoll event data that identifies the timer. A connection's event data is its index.
 const TIMER: u64 = u64::MAX;
 
-/// A workload on a server, and the number and pace of its requests.
+/// A workload, the server to send it to, and its concurrency and pacing.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) server: LoadTarget,
@@ -48,7 +48,7 @@ pub(crate) struct Load {
 pub(crate) struct Latencies {
     pub(crate) reads: Histogram<u64>,
     pub(crate) writes: Histogram<u64>,
-    /// Of all requests, measured from the actual send time: the service time.
+    /// The service time of all requests, which is measured from the actual send time.
     pub(crate) service_time: Histogram<u64>,
     pub(crate) seconds: f64,
     pub(crate) usage: Usage,
@@ -59,21 +59,21 @@ impl Load {
         self.run(RunDeadline::after(time)).await
     }
 
-    /// Runs until `stop`. A response that is an error fails the run.
+    /// Runs the load until `stop`. Any error response fails the run.
     pub(crate) async fn run(self, stop: RunDeadline) -> Result<Latencies> {
         tokio::task::spawn_blocking(move || Generator::new(&self, &stop)?.run()).await?
     }
 }
 
 impl Latencies {
-    /// Reads and writes together.
+    /// Returns the combined latencies of reads and writes.
     pub(crate) fn all(&self) -> Result<Histogram<u64>> {
         let mut all = self.reads.clone();
         all.add(&self.writes)?;
         Ok(all)
     }
 
-    /// The throughput and the latency percentiles of all requests.
+    /// Returns the throughput and latency percentiles of all requests.
     pub(crate) fn sample(&self) -> Result<Sample> {
         Ok(Sample::from_latencies(&self.all()?, self.seconds, self.usage))
     }
@@ -84,7 +84,7 @@ struct Generator {
     timer: Timer,
     requests: Requests,
     connections: Vec<Connection>,
-    /// Indexes of the idle connections, the longest idle first.
+    /// The indexes of the idle connections, starting with the one that has been idle longest.
     idle: VecDeque<usize>,
     pace: Pace,
     stop: RunDeadline,
@@ -108,7 +108,7 @@ impl Generator {
         let mut connections = Vec::with_capacity(load.connections);
         for index in 0..load.connections {
             let connection = Connection::open(port, dialect.protocol())?;
-            // Edge-triggered, so that no request needs an `epoll_ctl`.
+            // Edge-triggered events avoid an `epoll_ctl` call for each request.
             let flags = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::ET;
             epoll::add(
                 &epoll,
@@ -152,12 +152,13 @@ impl Generator {
         let seconds = self.stop.planned().min(started.elapsed()).as_secs_f64();
         let [reads, writes, service_time] = self.histograms;
         if service_time.is_empty() {
-            bail!("nothing was answered in {seconds:.1} s");
+            bail!("no response was received in {seconds:.1} s");
         }
         Ok(Latencies { reads, writes, service_time, seconds, usage })
     }
 
-    /// Sends the requests that are due, as far as connections are idle. Returns whether more will follow.
+    /// Sends as many due requests as there are idle connections. Returns whether more requests will
+    /// follow.
     fn send_due_requests(&mut self) -> Result<bool> {
         let mut now = Instant::now();
         loop {
@@ -205,26 +206,31 @@ impl Generator {
             .max();
         match longest {
             Some(longest) if longest > REQUEST_TIMEOUT => {
-                bail!("no answer within {REQUEST_TIMEOUT:?}")
+                bail!("no response within {REQUEST_TIMEOUT:?}")
             }
             _ => Ok(()),
         }
     }
 
     fn resume(&mut self, index: usize, buffer: &mut [u8]) -> Result<()> {
-        let connection =
-            self.connections.get_mut(index).context("an event of an unknown connection")?;
+        let connection = self
+            .connections
+            .get_mut(index)
+            .context("received an event for an unknown connection")?;
         let Some(request) = connection.resume(buffer)? else { return Ok(()) };
         self.idle.push_back(index);
         self.record(request, Instant::now())
     }
 
-    /// Records a response. A closed loop ignores those after the end of the run, except for the first response of a run that timed out:
-    /// it extends the run, so that a stall as long as the whole run is measured too.
+    /// Records a response.
+    ///
+    /// A closed loop ignores responses that arrive after the end of the run. If the run had no
+    /// response at all, the first one extends the run instead, so that a stall as long as the whole
+    /// run is still measured.
     fn record(&mut self, request: InFlightRequest, received_at: Instant) -> Result<()> {
         let InFlightRequest { intended, sent, kind } = request;
         if received_at.saturating_duration_since(intended) > REQUEST_TIMEOUT {
-            bail!("a response came more than {REQUEST_TIMEOUT:?} after its intended send time");
+            bail!("a response arrived more than {REQUEST_TIMEOUT:?} after its intended send time");
         }
         if self.pace == Pace::Closed && self.stop.is_past(received_at) {
             let is_first = self.histograms.iter().all(Histogram::is_empty);

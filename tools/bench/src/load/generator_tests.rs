@@ -1,4 +1,5 @@
-//! Tests of the load generator with a mock server that answers at once, stalls once, or returns errors.
+//! Tests for the load generator, using a mock server that responds immediately, stalls once, or
+//! returns errors.
 
 use std::{
     net::Ipv4Addr,
@@ -19,7 +20,7 @@ use super::{
     WorkloadSpec,
 };
 
-/// A server that delays the response number `stalled` by `stall`, and no other.
+/// Starts a server that delays only response number `stalled`, by `stall`.
 async fn serve(stalled: usize, stall: Duration) -> u16 {
     let count = Arc::new(AtomicUsize::new(0));
     let handler = move || {
@@ -64,15 +65,20 @@ async fn stall_is_charged_to_every_delayed_request() {
     assert_eq!(
         (results.reads.len(), results.writes.len()),
         (400, 0),
-        "every intended request is sent"
+        "every scheduled request should be sent"
     );
     let over = |histogram: &Histogram<u64>| histogram.len() - histogram.count_between(0, 400_000);
-    // 800 ms at 200 a second delay 160 requests, and half of them by more than 400 ms.
-    assert!(over(&results.reads) >= 70, "{} of 400 show the stall", over(&results.reads));
+    // At 200 requests per second, an 800 ms stall delays 160 requests, half of them by more than
+    // 400 ms.
+    assert!(
+        over(&results.reads) >= 70,
+        "only {} of 400 latencies include the stall",
+        over(&results.reads)
+    );
     assert_eq!(
         results.service_time.count_between(790_000, 100_000_000),
         1,
-        "one request met the stall itself"
+        "only one request should have the stall in its service time"
     );
     let sample = results.sample().unwrap();
     assert!(sample.p90_us.unwrap() >= 300_000.0, "{sample:?}");
@@ -92,7 +98,7 @@ async fn open_loop_keeps_its_rate_and_stops_on_request() {
     let (results, ()) = tokio::join!(load.run(stop.clone()), stopper);
     let sent = results.unwrap().reads.len();
     assert!(started.elapsed() < Duration::from_secs(20), "took {:?}", started.elapsed());
-    assert!(sent >= 295, "{sent} requests were intended in 600 ms at 500 a second");
+    assert!(sent >= 295, "only {sent} requests were sent in 600 ms at 500 per second");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -119,9 +125,17 @@ async fn closed_loop_is_extended_if_a_stall_outlasts_the_run() {
         .run_for(Duration::from_millis(50))
         .await
         .unwrap();
-    assert!(results.seconds >= 0.6, "as long again as the stall, {} s", results.seconds);
-    assert!(results.reads.len() > 10, "{} reads after the first", results.reads.len());
-    assert!(results.reads.max() >= 290_000, "the stall counts, {} us", results.reads.max());
+    assert!(
+        results.seconds >= 0.6,
+        "the run should last twice as long as the stall, but took {} s",
+        results.seconds
+    );
+    assert!(results.reads.len() > 10, "only {} reads completed", results.reads.len());
+    assert!(
+        results.reads.max() >= 290_000,
+        "the maximum latency should include the stall, but is {} us",
+        results.reads.max()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -130,7 +144,7 @@ async fn error_response_fails_the_run() {
     let error = run(port, 100.0, Duration::from_millis(100))
         .await
         .err()
-        .expect("404 is no result")
+        .expect("a 404 should fail the run")
         .to_string();
     assert!(error.contains("404"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Bulk loading of a kvstore server through its batch API, over several connections.
+//! Bulk-loads a kvstore server through its batch API, using several connections.
 
 use std::{
     sync::{
@@ -20,11 +20,11 @@ use crate::{
     workload::{BASE, batch_body, scattered},
 };
 
-/// Back-off after a 503.
+/// The delay before retrying after a 503.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const REPORT_EVERY: u64 = 1_000_000;
 
-/// The entries to load, and how.
+/// The parameters of a bulk load.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Loader {
     pub(crate) port: u16,
@@ -41,7 +41,7 @@ struct BatchSummary {
 }
 
 impl Loader {
-    /// Writes every entry once, not in the order of the keys. Returns the time that it took.
+    /// Writes every entry once, in scattered key order, and returns the elapsed time.
     pub(crate) async fn run(self) -> Result<Duration> {
         let started = Instant::now();
         let next = Arc::new(AtomicU64::new(0));
@@ -81,7 +81,7 @@ impl Loader {
     }
 }
 
-/// Posts a batch, and retries it after a 503, which says that it was not applied.
+/// Posts a batch and retries it after a 503, which guarantees that it was not applied.
 async fn post(http: &mut HttpClient, body: Bytes, items: u64) -> Result<()> {
     loop {
         let mut request = http.request(Method::POST, &format!("{BASE}/kv/batch/"), body.clone())?;
@@ -92,7 +92,11 @@ async fn post(http: &mut HttpClient, body: Bytes, items: u64) -> Result<()> {
             continue;
         }
         let result: BatchSummary = response.json()?;
-        ensure!(result.count == items, "a batch of {items} counted {}", result.count);
+        ensure!(
+            result.count == items,
+            "a batch of {items} items reported a count of {}",
+            result.count
+        );
         return Ok(());
     }
 }

@@ -1,8 +1,10 @@
-//! Load generators: our own for HTTP servers and Redis, and wrappers of redis-benchmark and pgbench.
+//! Load generators: a built-in one for HTTP servers and Redis, and wrappers for redis-benchmark and
+//! pgbench.
 //!
-//! A closed loop measures throughput; an open loop measures latencies at a fixed rate. Our own generator shares the processors with
-//! the server, so it is built to use little CPU time: one thread, requests from prepared parts, and responses parsed no further than
-//! their status and length.
+//! A closed loop measures throughput, and an open loop measures latency at a fixed rate. The
+//! built-in generator shares the CPUs with the server, so it is designed to use little CPU time. It
+//! runs on one thread, assembles requests from prepared parts, and parses only the status and
+//! length of each response.
 
 mod connection;
 mod dialects;
@@ -30,7 +32,7 @@ pub(crate) use self::{
 };
 use crate::usage::Usage;
 
-/// The target of a load generator.
+/// The server that a load generator sends requests to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LoadTarget {
     pub(crate) port: u16,
@@ -46,14 +48,15 @@ pub(crate) struct Sample {
     pub(crate) per_second: f64,
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
-    /// Not every load generator reports these.
+    /// Not every load generator reports p90, p99.9 and resource usage.
     pub(crate) p90_us: Option<f64>,
     pub(crate) p999_us: Option<f64>,
     pub(crate) usage: Option<Usage>,
 }
 
 impl Sample {
-    /// Computes throughput and percentiles from the latencies (in microseconds) of a run of this length.
+    /// Computes the throughput and percentiles of a run that lasted `seconds`. The latencies are in
+    /// microseconds.
     pub(crate) fn from_latencies(latencies: &Histogram<u64>, seconds: f64, usage: Usage) -> Self {
         let percentile = |quantile: f64| latencies.value_at_quantile(quantile) as f64;
         Self {

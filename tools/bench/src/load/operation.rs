@@ -1,26 +1,26 @@
-//! `Operation`: the kind of request that a workload sends.
+//! Defines the kinds of requests that a workload can send.
 
 /// The kind of request that a workload sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
     Get,
     Put,
-    /// GET in this percentage of requests, otherwise PUT.
+    /// This percentage of the requests are GETs, and the rest are PUTs.
     Mix {
         reads_percent: u32,
     },
-    /// A range query: a page of entries in the order of the keys.
+    /// A range query for one page of entries in key order.
     Page {
         entries: usize,
     },
-    /// A batch of writes. The batches partition the keys, so that no key is twice in a batch.
+    /// A batch of writes. The batches partition the keys, so no key occurs twice in a batch.
     Batch {
         items: usize,
         response: BatchResponse,
     },
 }
 
-/// Whether the response to a batch lists the entries, if the server offers the choice.
+/// Whether the response to a batch lists the entries, on servers that offer the choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BatchResponse {
     Entries,

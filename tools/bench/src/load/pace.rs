@@ -1,5 +1,6 @@
-//! The pace of requests: a closed loop, which sends as soon as a connection is free, or an open loop with a fixed arrival rate. Latencies
-//! of the open loop count from the intended send time, which avoids coordinated omission.
+//! Schedules requests. A closed loop sends a request as soon as a connection is free, and an open
+//! loop sends at a fixed rate. Open-loop latencies are measured from the intended send time, which
+//! avoids coordinated omission.
 
 use std::{
     sync::{
@@ -12,26 +13,28 @@ use std::{
 /// Closed-loop or open-loop load.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Pace {
-    /// Closed loop: each connection sends its next request after the response. Latency counts from the send time.
+    /// A closed loop, in which each connection sends its next request after the previous response.
+    /// Latency is measured from the send time.
     Closed,
-    /// Open loop: requests per second. Latency counts from the intended send time, so that a stall is charged to every request that it
-    /// delayed, and not only to the one in flight (coordinated omission; Gil Tene, "How NOT to Measure Latency").
+    /// An open loop with this many requests per second. Latency is measured from the intended send
+    /// time, so a stall is charged to every request that it delays and not only to the one in
+    /// flight. This avoids coordinated omission (Gil Tene, "How NOT to Measure Latency").
     Open(f64),
 }
 
-/// The send time of the next request.
+/// When to send the next request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NextSend {
-    /// Now. Its intended send time was this.
+    /// The request is due now. Contains its intended send time.
     Due(Instant),
-    /// At this time.
+    /// The request is due at this later time.
     Later(Instant),
-    /// There is no next request.
+    /// There are no more requests.
     Never,
 }
 
 impl Pace {
-    /// The send time of the request with this number, in a run that ends at `stop`.
+    /// Returns when to send request `number` in a run that ends at `stop`.
     pub(super) fn next(self, number: u64, now: Instant, stop: &RunDeadline) -> NextSend {
         match self {
             _ if number >= stop.requests_max => NextSend::Never,
@@ -49,7 +52,7 @@ impl Pace {
     }
 }
 
-/// The end of a run. Requests that were intended before it are sent, late ones included; later ones are not.
+/// The end of a run. Every request that was scheduled before it is sent, even if it is late.
 #[derive(Debug, Clone)]
 pub(crate) struct RunDeadline {
     start: Instant,
@@ -59,12 +62,12 @@ pub(crate) struct RunDeadline {
 }
 
 impl RunDeadline {
-    /// A run that starts now and ends after `limit`, or when [`RunDeadline::now`] is called.
+    /// Starts a run that ends after `limit`, or when [`RunDeadline::stop_now`] is called.
     pub(crate) fn after(limit: Duration) -> Self {
         Self::after_requests(limit, u64::MAX)
     }
 
-    /// The same, with a limit on the number of requests.
+    /// Starts a run that also ends after `requests_max` requests.
     pub(crate) fn after_requests(limit: Duration, requests_max: u64) -> Self {
         let limit_nanos = nanos(limit);
         Self {
@@ -75,23 +78,23 @@ impl RunDeadline {
         }
     }
 
-    /// Restarts the clock, since connecting is not part of the run.
+    /// Restarts the clock, because connecting is not part of the run.
     pub(super) fn restarted(&self) -> Self {
         Self { start: Instant::now(), ..self.clone() }
     }
 
-    /// Ends the run.
+    /// Ends the run immediately.
     pub(crate) fn stop_now(&self) {
         self.end_nanos.fetch_min(nanos(self.start.elapsed()), Ordering::Relaxed);
     }
 
-    /// Whether the run is over at this time.
+    /// Returns whether the run is over at time `at`.
     pub(crate) fn is_past(&self, at: Instant) -> bool {
         nanos(at.saturating_duration_since(self.start)) >= self.end_nanos.load(Ordering::Relaxed)
     }
 
-    /// Extends the run to twice the time from its start to `from`. Returns `false`, and changes
-    /// nothing, if [`RunDeadline::now`] ended the run.
+    /// Extends the run to twice the time between its start and `from`. Returns `false` and changes
+    /// nothing if [`RunDeadline::stop_now`] ended the run.
     pub(super) fn extend(&self, from: Instant) -> bool {
         let end = nanos(from.saturating_duration_since(self.start)).saturating_mul(2);
         self.end_nanos
@@ -99,7 +102,7 @@ impl RunDeadline {
             .is_ok()
     }
 
-    /// The planned length of the run.
+    /// Returns the planned duration of the run.
     pub(super) fn planned(&self) -> Duration {
         Duration::from_nanos(self.end_nanos.load(Ordering::Relaxed))
     }
@@ -123,7 +126,7 @@ mod tests {
         assert_eq!(
             pace.next(99, at(5_000), &stop),
             NextSend::Due(at(990)),
-            "what was intended before the end is sent after it"
+            "a request scheduled before the end should be sent even if it is late"
         );
         assert_eq!(pace.next(100, at(300), &stop), NextSend::Never);
     }
@@ -143,10 +146,16 @@ mod tests {
         let stop = RunDeadline::after(Duration::from_secs(1));
         let at = |millis| stop.start + Duration::from_millis(millis);
         assert!(stop.extend(at(1_500)));
-        assert!(!stop.is_past(at(2_999)) && stop.is_past(at(3_000)), "as long again as it took");
+        assert!(
+            !stop.is_past(at(2_999)) && stop.is_past(at(3_000)),
+            "the run should be extended to twice its elapsed time"
+        );
         let stop = RunDeadline::after(Duration::from_secs(1));
         stop.stop_now();
         assert!(!stop.extend(stop.start + Duration::from_millis(1_500)));
-        assert!(stop.is_past(stop.start + Duration::from_millis(1_500)), "it stays ended");
+        assert!(
+            stop.is_past(stop.start + Duration::from_millis(1_500)),
+            "a stopped run should not be extended"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Runs PostgreSQL's pgbench on a script, with prepared statements, and parses its throughput (tps) and its transaction log.
+//! Runs a script with PostgreSQL's pgbench, using prepared statements, and parses its throughput
+//! (tps) and transaction log.
 
 use std::{path::PathBuf, process::Command as Tool, time::Duration};
 
@@ -12,13 +13,14 @@ use crate::{
     workload::{HOT_KEY, VALUE_BYTES},
 };
 
-/// Threads of pgbench: on two cores one may be saturated, and more than two gain nothing.
+/// The number of pgbench threads. On two cores, one thread can become the bottleneck, and more than
+/// two do not help.
 const THREADS: &str = "2";
-/// The sampling rate of the transaction log: logging every transaction would slow pgbench down.
+/// The sampling rate of the transaction log. Logging every transaction would slow pgbench down.
 const LOG_SAMPLING_RATE: &str = "0.1";
-/// How often each client runs a script in a smoke test.
+/// The number of transactions per client in a smoke test.
 const SMOKE_TEST_TRANSACTIONS: &str = "10";
-/// Added to the time-out, for connecting and for the end of the run.
+/// Extra time that is added to the timeout for connecting and finishing.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(60);
 
 /// A pgbench script and its database.
@@ -30,13 +32,13 @@ pub(crate) struct Pgbench {
     pub(crate) script: &'static str,
     /// The number of keys to choose from.
     pub(crate) keys: u64,
-    /// The parent of the temporary folder for its logs.
+    /// The parent of the temporary directory for pgbench's logs.
     pub(crate) work_dir: PathBuf,
 }
 
 impl Pgbench {
-    /// Runs the script for `time`, rounded up to whole seconds. pgbench can't run for less than one, so in a smoke test each client runs
-    /// the script a few times.
+    /// Runs the script for `time`, rounded up to whole seconds. pgbench cannot run for less than
+    /// one second, so a smoke test runs a fixed number of transactions instead.
     pub(crate) async fn run(&self, connections: usize, time: Duration) -> Result<Sample> {
         let dir = tempfile::Builder::new().prefix("pgbench-").tempdir_in(&self.work_dir)?;
         let script = dir.path().join("script.sql");
@@ -81,7 +83,7 @@ impl Pgbench {
     }
 }
 
-/// Reads the latencies, which are the third field of a line.
+/// Records the latencies from a transaction log, where they are the third field of each line.
 fn read_log(text: &str, latencies: &mut Histogram<u64>) -> Result<()> {
     for line in text.lines() {
         let latency = line.split(' ').nth(2).and_then(|cell| cell.parse::<u64>().ok());
@@ -94,14 +96,14 @@ fn read_log(text: &str, latencies: &mut Histogram<u64>) -> Result<()> {
 fn sample(text: &str, latencies: &Histogram<u64>) -> Result<Sample> {
     let after = |label: &str| -> Result<&str> {
         let rest = text.lines().find_map(|line| line.trim().strip_prefix(label));
-        // With `-t` this is "done/planned".
+        // With `-t`, the count has the format "done/planned".
         rest.and_then(|rest| rest.split([' ', '/']).find(|word| !word.is_empty()))
             .with_context(|| format!("no {label:?} in: {}", text.trim()))
     };
     let requests = after("number of transactions actually processed:")?.parse()?;
     let failed: u64 = after("number of failed transactions:")?.parse()?;
     let per_second = after("tps =")?.parse()?;
-    ensure!(failed == 0 && requests > 0, "transactions of pgbench failed: {}", text.trim());
+    ensure!(failed == 0 && requests > 0, "pgbench transactions failed: {}", text.trim());
     let percentile = |quantile: f64| latencies.value_at_quantile(quantile) as f64;
     Ok(Sample {
         requests,
@@ -118,8 +120,12 @@ fn sample(text: &str, latencies: &Histogram<u64>) -> Result<Sample> {
 mod tests {
     use super::*;
 
-    const VALID_OUTPUT: &str = "number of clients: 64\nnumber of transactions actually processed: 41\nnumber of failed transactions: 0 (0.000%)\n\
-        latency average = 4.1 ms\ninitial connection time = 80.1 ms\ntps = 15012.5 (without initial connection time)\n";
+    const VALID_OUTPUT: &str = "number of clients: 64\n\
+     number of transactions actually processed: 41\n\
+     number of failed transactions: 0 (0.000%)\n\
+     latency average = 4.1 ms\n\
+     initial connection time = 80.1 ms\n\
+     tps = 15012.5 (without initial connection time)\n";
 
     #[test]
     fn output_and_log_are_parsed_into_a_sample() {

@@ -1,42 +1,44 @@
-//! An incremental parser for HTTP/1.1 and RESP responses. It finds the end of a response and checks its status, and skips the rest.
+//! An incremental parser for HTTP/1.1 and RESP responses. It only checks the status and finds the
+//! end of each response.
 
 use anyhow::{Context, Result, bail};
 
 /// The maximum number of headers in a response.
 const HEADERS_MAX: usize = 32;
-/// The maximum length of a response in an error message.
+/// The maximum number of response bytes that an error message quotes.
 const EXCERPT_BYTES: usize = 300;
 
 /// The wire protocol of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     Http,
-    /// The Redis protocol without pipelining: one value per response, and no arrays.
+    /// The Redis protocol, limited to one non-array reply at a time.
     Resp,
 }
 
-/// Parses the responses on one connection, one after the other.
+/// Parses the successive responses on one connection.
 #[derive(Debug)]
 pub(super) struct ResponseParser {
     protocol: Protocol,
     state: ParserState,
-    /// An incomplete head or chunk size.
+    /// Buffered bytes of incomplete headers or an incomplete chunk size.
     pending: Vec<u8>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ParserState {
     Headers,
-    /// The bytes left of the body.
+    /// The number of body bytes that remain.
     Body(usize),
     ChunkSize,
-    /// The bytes left of the chunk and its trailing line break.
+    /// The number of bytes that remain in the chunk, including its trailing line break.
     Chunk(usize),
     /// The trailer section after the last chunk.
     Trailer,
 }
 
-/// A parser step: the bytes consumed and the next state, which is `None` at the end of the response. `None` needs more bytes.
+/// The result of one parser step, or `None` if more input is needed. It contains the number of
+/// bytes consumed and the next state, which is `None` at the end of the response.
 type ParseStep = Option<(usize, Option<ParserState>)>;
 
 impl ResponseParser {
@@ -44,10 +46,10 @@ impl ResponseParser {
         Self { protocol, state: ParserState::Headers, pending: Vec::new() }
     }
 
-    /// Parses received bytes. Returns whether the response is complete.
+    /// Parses received bytes and returns whether the response is complete.
     ///
     /// # Errors
-    /// The response has an error status or is malformed, or more bytes follow it.
+    /// Fails if the response has an error status, is malformed, or is followed by more bytes.
     pub(super) fn feed(&mut self, arrived: &[u8]) -> Result<bool> {
         if self.pending.is_empty() {
             return self.advance(arrived);
@@ -67,7 +69,7 @@ impl ResponseParser {
             let Some(next) = next else {
                 self.state = ParserState::Headers;
                 if !bytes.is_empty() {
-                    bail!("bytes after the end of a response: {}", excerpt(bytes));
+                    bail!("unexpected bytes after the end of a response: {}", excerpt(bytes));
                 }
                 return Ok(true);
             };
@@ -107,7 +109,8 @@ impl ResponseParser {
     }
 }
 
-/// Consumes up to `left` bytes: the state is `more` until all have arrived, and `then` after that.
+/// Consumes up to `remaining` bytes. The next state is `more` until all of them have arrived, and
+/// `then` afterward.
 fn consume(
     bytes: &[u8],
     remaining: usize,
@@ -128,7 +131,7 @@ fn parse_http_headers(bytes: &[u8]) -> Result<ParseStep> {
         .with_context(|| format!("invalid HTTP response: {}", excerpt(bytes)))?;
     let httparse::Status::Complete(used) = parsed else { return Ok(None) };
     if !matches!(response.code, Some(200 | 201)) {
-        bail!("answered {}: {}", response.code.unwrap_or_default(), excerpt(bytes));
+        bail!("the server returned {}: {}", response.code.unwrap_or_default(), excerpt(bytes));
     }
     let value = |name: &str| {
         response
@@ -146,7 +149,7 @@ fn parse_http_headers(bytes: &[u8]) -> Result<ParseStep> {
         Some(coding) if coding.eq_ignore_ascii_case(b"chunked") => {
             Ok(Some((used, Some(ParserState::ChunkSize))))
         }
-        _ => bail!("a response without a length: {}", excerpt(bytes)),
+        _ => bail!("the response has no length: {}", excerpt(bytes)),
     }
 }
 
@@ -155,15 +158,15 @@ fn parse_resp_header(bytes: &[u8]) -> Result<ParseStep> {
     let line = bytes.get(..end).unwrap_or_default().trim_ascii_end();
     match line.split_first() {
         Some((b'+' | b':', _)) => Ok(Some((end + 1, None))),
-        // A missing key has the length -1. It is an error, since a workload must read existing keys.
+        // A missing key has length -1. That is an error because workloads must read existing keys.
         Some((b'$', length)) => {
             let length =
                 std::str::from_utf8(length).ok().and_then(|text| text.parse::<usize>().ok());
             let length =
-                length.with_context(|| format!("Redis has no such value: {}", excerpt(bytes)))?;
+                length.with_context(|| format!("Redis returned no value: {}", excerpt(bytes)))?;
             Ok(Some((end + 1, Some(ParserState::Body(length + 2)))))
         }
-        _ => bail!("Redis answered {}", excerpt(bytes)),
+        _ => bail!("Redis replied with {}", excerpt(bytes)),
     }
 }
 
@@ -194,11 +197,11 @@ mod tests {
             for cut in 1..response.len() {
                 let mut reader = ResponseParser::new(protocol);
                 let excerpt = String::from_utf8_lossy(response);
-                assert!(!reader.feed(&response[..cut]).unwrap(), "{excerpt} cut at {cut}");
-                assert!(reader.feed(&response[cut..]).unwrap(), "{excerpt} cut at {cut}");
+                assert!(!reader.feed(&response[..cut]).unwrap(), "{excerpt} split at {cut}");
+                assert!(reader.feed(&response[cut..]).unwrap(), "{excerpt} split at {cut}");
                 assert!(
                     reader.feed(response).unwrap(),
-                    "the next one after {excerpt} cut at {cut}"
+                    "the response after {excerpt} split at {cut}"
                 );
             }
             let mut reader = ResponseParser::new(protocol);

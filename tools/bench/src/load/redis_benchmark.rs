@@ -1,4 +1,5 @@
-//! Runs redis-benchmark without pipelining, and parses the throughput and the latency percentiles in its CSV output.
+//! Runs redis-benchmark without pipelining, and parses the throughput and the latency percentiles
+//! in its CSV output.
 
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ pub(crate) enum RedisBenchmarkTest {
     Set,
 }
 
-/// redis-benchmark on a Redis server. It takes a number of requests instead of a duration, which is estimated from the last rate.
+/// Runs redis-benchmark against a Redis server. The tool requires a request count instead of a
+/// duration, so the count is estimated from the previous rate.
 #[derive(Debug, Clone)]
 pub(crate) struct RedisBenchmark {
     server: LoadTarget,
@@ -36,7 +38,7 @@ impl RedisBenchmark {
         Self { server, test, rate: None }
     }
 
-    /// Runs the test for about `time`. Before the first run, a short one estimates the rate.
+    /// Runs the test for about `time`. The first call starts with a short run to estimate the rate.
     pub(crate) async fn run(&mut self, connections: usize, time: Duration) -> Result<Sample> {
         let rate = match self.rate {
             Some(rate) => rate,
@@ -70,7 +72,7 @@ impl RedisBenchmark {
     }
 }
 
-/// Parses the row of a test. Columns are found by name.
+/// Parses the CSV row of a test. Columns are located by name.
 fn parse(text: &str, test: &str, requests: u64) -> Result<Sample> {
     let mut rows =
         text.lines().map(cells).skip_while(|row| row.first().is_none_or(|cell| *cell != "test"));
@@ -84,7 +86,7 @@ fn parse(text: &str, test: &str, requests: u64) -> Result<Sample> {
             .with_context(|| format!("no {name} in: {}", text.trim()))
     };
     let per_second = column("rps")?;
-    ensure!(per_second > 0.0, "nothing was answered: {}", text.trim());
+    ensure!(per_second > 0.0, "no requests completed: {}", text.trim());
     let (p50_us, p99_us) = (column("p50_latency_ms")? * 1e3, column("p99_latency_ms")? * 1e3);
     Ok(Sample { requests, per_second, p50_us, p99_us, p90_us: None, p999_us: None, usage: None })
 }

@@ -1,5 +1,8 @@
-//! Generates the requests of a workload: operations on keys with a uniform, zipfian or sequential distribution. They are made before the run
-//! and sent again and again, as redis-benchmark does, unless each key must be met once or there are far more keys than requests.
+//! Generates the requests of a workload, with uniformly, Zipf, or sequentially distributed keys.
+//!
+//! Like redis-benchmark, it builds the requests before the run and sends them repeatedly. It
+//! generates them on demand if each key must be used exactly once or if there are far more keys
+//! than prebuilt requests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,20 +15,22 @@ use super::{
 };
 use crate::workload::scattered;
 
-/// The seed of the next run. With the same seed, a run would find the keys of the last one in the cache.
+/// The seed for the next run. Each run needs a new seed, or it would find the previous run's keys
+/// in the cache.
 static SEED: AtomicU64 = AtomicU64::new(42);
-/// The length of the text from which values are cut. Long enough that values in one block of a table rarely overlap, since overlaps
-/// would compress well.
+/// The length of the string from which values are sliced. It is long enough that values in the same
+/// SST block rarely overlap, because overlapping values would compress unrealistically well.
 const TEXT_BYTES: usize = 1_000_000;
-/// The number of zipfian keys that are drawn before the run. They repeat after that.
+/// The number of Zipf-distributed keys that are drawn before the run. The sequence then repeats.
 const DRAWS: usize = 1 << 20;
-/// Bytes of the requests that are made before a run.
+/// The maximum total size of the prebuilt requests.
 const PREBUILT_BYTES_MAX: usize = 32 << 20;
-/// Their number.
+/// The maximum number of prebuilt requests.
 const PREBUILT_REQUESTS_MAX: usize = 1 << 16;
-/// With more keys the requests of a run that repeats them would find a part of the keys in the caches.
+/// The largest key count for which requests are prebuilt. With more keys, the repeated requests
+/// would cover only a subset, which would stay in the caches.
 const PREBUILT_KEYS_MAX: u64 = 1_000_000;
-/// The skew of the zipfian distribution; YCSB's default.
+/// The skew of the Zipf distribution, which is YCSB's default.
 const THETA: f64 = 0.99;
 
 /// The distribution of keys.
@@ -34,11 +39,12 @@ pub(crate) enum KeyDistribution {
     One(u64),
     /// Uniform over the keys below this number.
     Uniform(u64),
-    /// Zipfian over the keys below this number. Popular keys are scattered over the key space.
+    /// Zipf-distributed over the keys below this number. Popular keys are scattered across the key
+    /// space.
     Zipfian(u64),
-    /// Sequential over the keys below this number, again and again.
+    /// Cycles sequentially through the keys below this number.
     Cycle(u64),
-    /// As `Uniform`, but batches cover the keys below this number in a scattered order, each key once.
+    /// Like `Uniform`, except that batches cover each key exactly once, in scattered order.
     Scattered(u64),
 }
 
@@ -49,7 +55,7 @@ pub(super) enum RequestKind {
     Write,
 }
 
-/// A workload: an operation, a distribution of keys, and the size of values.
+/// A workload, which consists of an operation, a key distribution and a value size.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WorkloadSpec {
     pub(crate) operation: Operation,
@@ -69,11 +75,11 @@ pub(super) struct Requests {
     prebuilt: PrebuiltRequests,
 }
 
-/// Requests that were made before the run, one after the other.
+/// The concatenated requests that were built before the run.
 #[derive(Default)]
 struct PrebuiltRequests {
     bytes: Vec<u8>,
-    /// Where each ends, and what it is.
+    /// The end offset and kind of each request.
     ends: Vec<(usize, RequestKind)>,
 }
 
@@ -91,10 +97,10 @@ impl PrebuiltRequests {
 }
 
 impl WorkloadSpec {
-    /// Does the expensive work before the run.
+    /// Does the expensive preparation before the run starts.
     pub(super) fn prepare(self, dialect: Dialect) -> Result<Requests> {
         let Self { operation, keys, value_bytes } = self;
-        ensure!(dialect.supports(operation), "{dialect:?} has no {operation:?}");
+        ensure!(dialect.supports(operation), "{dialect:?} does not support {operation:?}");
         let mut random = SmallRng::seed_from_u64(SEED.fetch_add(1, Ordering::Relaxed));
         let draws = match keys {
             KeyDistribution::Zipfian(count) => zipfian(count, &mut random)?,
@@ -132,7 +138,7 @@ impl WorkloadSpec {
 }
 
 impl Requests {
-    /// Appends the request with this number to `out`, and returns its kind.
+    /// Appends request `number` to `out` and returns its kind.
     pub(super) fn write(&mut self, number: u64, out: &mut Vec<u8>) -> RequestKind {
         self.prebuilt.write(number, out).unwrap_or_else(|| self.generate(number, out))
     }
@@ -206,9 +212,13 @@ impl Requests {
     }
 }
 
-/// Draws from a zipfian distribution: the n-th most popular of `count` keys has a probability proportional to 1/n^THETA.
+/// Draws keys from a Zipf distribution, in which the n-th most popular of `count` keys has a
+/// probability proportional to 1/n^THETA.
 fn zipfian(count: u64, random: &mut SmallRng) -> Result<Vec<u32>> {
-    ensure!(count > 0 && u32::try_from(count).is_ok(), "a zipfian over {count} keys");
+    ensure!(
+        count > 0 && u32::try_from(count).is_ok(),
+        "cannot draw a Zipf distribution over {count} keys"
+    );
     let sums: Vec<f64> = (1..=count)
         .scan(0.0, |sum, rank| {
             *sum += (rank as f64).powf(-THETA);
@@ -270,7 +280,7 @@ mod tests {
             }
             assert!(
                 covered.iter().all(|key| *key < 1_000) && covered.len() > 500,
-                "{keys:?} met {}",
+                "{keys:?} covered {} keys",
                 covered.len()
             );
         }

@@ -1,5 +1,5 @@
-//! A high-resolution timer (timerfd) for the open loop. The time-outs of epoll have a resolution of a millisecond, which is longer than
-//! many of the measured latencies.
+//! A high-resolution timer (timerfd) for the open loop. epoll timeouts have a resolution of one
+//! millisecond, which is longer than many of the measured latencies.
 
 use std::time::Instant;
 
@@ -52,7 +52,8 @@ impl Timer {
         Ok(())
     }
 
-    /// Records that the timer expired. Its counter is not read, since the next `arm` resets it.
+    /// Records that the timer has expired. Its counter does not need to be read because the next
+    /// `arm` resets it.
     pub(super) const fn expired(&mut self) {
         self.armed = None;
     }

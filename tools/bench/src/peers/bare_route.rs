@@ -1,5 +1,6 @@
-//! The HTTP baseline, called "bare route" in reports: an axum route that returns a static response. It does no lookup and no
-//! serialization, so the difference to kvstore is the overhead of kvstore itself.
+//! The HTTP baseline, which reports call "bare route". It is an axum route that returns a static
+//! response without any lookup or serialization, so the difference from kvstore shows kvstore's own
+//! overhead.
 
 use std::{io::Write, net::Ipv4Addr, path::Path};
 
@@ -16,7 +17,7 @@ use crate::{
     workload::{BASE, HOT_KEY, key_path},
 };
 
-/// The server process, which runs until it is killed.
+/// Runs the baseline server until the process is killed.
 pub(crate) async fn serve(port: u16, entry: &Path, out: &mut (dyn Write + Send)) -> Result<()> {
     let entry = Bytes::from(std::fs::read(entry)?);
     let handler = move |KeyPath(_key): KeyPath<String>| {
@@ -28,23 +29,24 @@ pub(crate) async fn serve(port: u16, entry: &Path, out: &mut (dyn Write + Send))
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
         .await?
         .tap_io(|stream| drop(stream.set_nodelay(true)));
-    writeln!(out, "the bare route listens on http://127.0.0.1:{port}")?;
+    writeln!(out, "the bare route is listening on http://127.0.0.1:{port}")?;
     Ok(axum::serve(listener, router).await?)
 }
 
-/// A running server process.
+/// A running baseline server process.
 pub(crate) struct BareRoute {
     process: Process,
     port: u16,
 }
 
 impl BareRoute {
-    /// Starts the server with kvstore's response for the hot key.
+    /// Starts the server. `entry` is kvstore's response for the hot key, which the server returns
+    /// for every key.
     pub(crate) async fn start(work_dir: &Path, entry: &Bytes) -> Result<Self> {
         let (port, file) = (free_port()?, work_dir.join("entry.json"));
         std::fs::write(&file, entry)?;
         let mut command =
-            Command::new(std::env::current_exe().context("the path of this program")?);
+            Command::new(std::env::current_exe().context("finding the path of this program")?);
         command.arg("bare-route").arg("--port").arg(port.to_string()).arg("--entry").arg(&file);
         let mut process =
             Process::start("the bare route", command, work_dir.join("bare-route.txt"))?;
@@ -52,12 +54,12 @@ impl BareRoute {
         let response = HttpClient::connect(port).await?.get(&key_path(HOT_KEY)).await?;
         ensure!(
             response.status.is_success() && response.body == *entry,
-            "the bare route answered {response:?}"
+            "the bare route returned {response:?}"
         );
         Ok(Self { process, port })
     }
 
-    /// The target for load generators. It answers GET of one key as kvstore does.
+    /// Returns the target for load generators. It responds to a single-key GET like kvstore does.
     pub(crate) const fn server(&self) -> LoadTarget {
         LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Kvstore }
     }
@@ -84,7 +86,10 @@ mod tests {
         let mut http = loop {
             match HttpClient::connect(port).await {
                 Ok(http) => break http,
-                Err(_) => assert!(!server.is_finished(), "the route ended before it answered"),
+                Err(_) => assert!(
+                    !server.is_finished(),
+                    "the server exited before it accepted a connection"
+                ),
             }
             kvstore_testkit::pause().await;
         };

@@ -1,5 +1,5 @@
-//! etcd, with a single member or several, reached through its JSON gateway (gRPC-gateway). By default it syncs its write-ahead log
-//! (fsync) before it acknowledges a write, as kvstore does.
+//! Runs etcd with one or more members and accesses it through its JSON gateway (gRPC-gateway). Like
+//! kvstore, etcd by default syncs its write-ahead log before it acknowledges a write.
 
 use std::{path::Path, time::Duration};
 
@@ -22,7 +22,8 @@ use crate::{
 /// etcd's default `--max-txn-ops`.
 pub(crate) const BATCH_ITEMS: usize = 128;
 const LOADING_CONNECTIONS: usize = 8;
-/// More than any run writes. Old revisions count too, since the history is never compacted here.
+/// A quota that no run reaches. Old revisions count toward it because the benchmark never compacts
+/// etcd's history.
 const QUOTA_BYTES: u64 = 8 << 30;
 const LOADING_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -33,7 +34,7 @@ pub(crate) struct Etcd {
     dir: TempDir,
 }
 
-/// The response to a range request; the gateway sends 64-bit integers as strings.
+/// The response to a range request. The gateway encodes 64-bit integers as strings.
 #[derive(Debug, Deserialize)]
 struct RangeResponse {
     #[serde(default)]
@@ -48,25 +49,26 @@ struct KeyValue {
 }
 
 impl Etcd {
-    /// Starts a server with a data directory below `work`, loads the keys, and checks them.
+    /// Starts a server with a data directory under `work_dir`, loads the keys, and checks them.
     pub(crate) async fn start(work_dir: &Path) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("etcd-").tempdir_in(work_dir)?;
         let (process, port) = spawn_one(dir.path()).await?;
         let mut etcd = Self { process, port, dir };
         etcd.load().await?;
-        // Restart after loading: it enlarges a buffer that every read copies, and that never shrinks. Without that, reads are faster.
+        // Restart after loading. Loading permanently enlarges a buffer that every read copies, so
+        // reads are faster in a fresh process.
         etcd.process.stop_or_kill().await?;
         (etcd.process, etcd.port) = spawn_one(etcd.dir.path()).await?;
         etcd.check().await?;
         Ok(etcd)
     }
 
-    /// The target for load generators.
+    /// Returns the target for load generators.
     pub(crate) const fn server(&self) -> LoadTarget {
         LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Etcd }
     }
 
-    /// Writes every key, in as many batches as cover the key space once.
+    /// Writes every key once, in batches.
     async fn load(&self) -> Result<()> {
         let operation = Operation::Batch { items: BATCH_ITEMS, response: BatchResponse::Minimal };
         let plan = WorkloadSpec {
@@ -94,7 +96,7 @@ impl Etcd {
         let found: RangeResponse = http.post_json("/v3/kv/range", all).await?;
         ensure!(
             found.count == keys().to_string(),
-            "etcd holds {} keys instead of {}",
+            "etcd has {} keys instead of {}",
             found.count,
             keys()
         );
@@ -102,7 +104,10 @@ impl Etcd {
         let found: RangeResponse = http.post_json("/v3/kv/range", one).await?;
         let value = found.kvs.first().context("etcd does not have the hot key")?;
         let bytes = BASE64_STANDARD.decode(&value.value)?.len();
-        ensure!(bytes == VALUE_BYTES, "etcd has a value of {bytes} bytes");
+        ensure!(
+            bytes == VALUE_BYTES,
+            "etcd's value for the hot key has an unexpected size of {bytes} bytes"
+        );
         Ok(())
     }
 
@@ -111,9 +116,9 @@ impl Etcd {
     }
 }
 
-/// Starts a server with a single member, and waits for its health check.
+/// Starts a single-member cluster and waits for its health check.
 async fn spawn_one(dir: &Path) -> Result<(Process, u16)> {
-    let (mut process, port) = spawn(dir, 1)?.pop().context("one member")?;
+    let (mut process, port) = spawn(dir, 1)?.pop().context("no etcd member was started")?;
     process
         .wait_ready(|| async {
             let response = async { HttpClient::connect(port).await?.get("/health").await };
@@ -123,7 +128,7 @@ async fn spawn_one(dir: &Path) -> Result<(Process, u16)> {
     Ok((process, port))
 }
 
-/// Starts the members of a cluster, each a process with a port for clients.
+/// Starts the members of a cluster and returns each process with its client port.
 pub(crate) fn spawn(dir: &Path, members: usize) -> Result<Vec<(Process, u16)>> {
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let ports =
@@ -155,7 +160,7 @@ pub(crate) fn spawn(dir: &Path, members: usize) -> Result<Vec<(Process, u16)>> {
             &cluster.join(","),
         ]);
         command.arg("--quota-backend-bytes").arg(QUOTA_BYTES.to_string());
-        // The user's settings must not change the results.
+        // Remove the user's etcd settings so that they cannot affect the results.
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with("ETCD_")) {
                 command.env_remove(&name);

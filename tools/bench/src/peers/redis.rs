@@ -1,4 +1,5 @@
-//! A Redis server with the same durability as kvstore: `appendfsync always`, so a write is acknowledged after its fsync.
+//! Runs a Redis server with the same durability as kvstore. With `appendfsync always`, a write is
+//! acknowledged only after its fsync.
 
 use std::{net::Ipv4Addr, path::Path, time::Duration};
 
@@ -18,7 +19,7 @@ use crate::{
 };
 
 const LOADING_TIMEOUT: Duration = Duration::from_secs(60);
-/// Commands per pipeline while loading.
+/// The number of commands per pipeline during loading.
 const LOADING_CHUNK: u64 = 1_000;
 /// The key that redis-benchmark uses without `-r`.
 const BENCHMARK_HOT_KEY: &str = "key:__rand_int__";
@@ -31,7 +32,8 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// Starts a server with a data directory below `work`, loads the keys, and checks its configuration.
+    /// Starts a server with a data directory under `work_dir`, loads the keys, and checks its
+    /// configuration.
     pub(crate) async fn start(work_dir: &Path) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("redis-").tempdir_in(work_dir)?;
         let port = free_port()?;
@@ -45,33 +47,33 @@ impl Redis {
         command.args(["--auto-aof-rewrite-percentage", "0"]);
         let mut process = Process::start("redis-server", command, dir.path().join("output.txt"))?;
         process.wait_ready(|| async { Connection::open(port).await.is_ok() }).await?;
-        timeout(LOADING_TIMEOUT, load(port)).await.context("Redis took too long to load")??;
+        timeout(LOADING_TIMEOUT, load(port)).await.context("loading Redis timed out")??;
         let redis = Self { process, port, _dir: dir };
         redis.check().await?;
         Ok(redis)
     }
 
-    /// The target for load generators.
+    /// Returns the target for load generators.
     pub(crate) const fn server(&self) -> LoadTarget {
         LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Redis }
     }
 
-    /// Fails unless Redis syncs every write and holds the loaded keys.
+    /// Checks that Redis syncs every write and contains the loaded keys.
     pub(crate) async fn check(&self) -> Result<()> {
         let mut connection = Connection::open(self.port).await?;
         let setting = connection.query("CONFIG GET appendfsync\r\n", 5).await?;
         ensure!(setting.contains("always"), "Redis does not sync every write: {setting}");
         let state = connection.query("INFO persistence\r\n", 1).await?;
         for expected in ["aof_enabled:1", "aof_last_write_status:ok"] {
-            ensure!(state.contains(expected), "Redis does not say {expected}: {state}");
+            ensure!(state.contains(expected), "Redis does not report {expected}: {state}");
         }
         let reply = connection.query(&format!("GET {}\r\n", key(HOT_KEY)), 1).await?;
         ensure!(
             reply.trim_end().len() == VALUE_BYTES,
-            "Redis gave {reply} for a key that was loaded"
+            "Redis returned {reply} for a key that was loaded"
         );
         let reply = connection.query(&format!("GET {BENCHMARK_HOT_KEY}\r\n"), 1).await?;
-        ensure!(reply.trim_end().len() == VALUE_BYTES, "Redis gave {reply} for the hot key");
+        ensure!(reply.trim_end().len() == VALUE_BYTES, "Redis returned {reply} for the hot key");
         Ok(())
     }
 
@@ -94,7 +96,7 @@ async fn load(port: u16) -> Result<()> {
     Ok(())
 }
 
-/// A minimal client with inline commands, for loading and checks.
+/// A minimal client that uses inline commands, for loading and checks.
 struct Connection(BufReader<TcpStream>);
 
 impl Connection {
@@ -103,7 +105,7 @@ impl Connection {
             Self(BufReader::new(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?));
         connection.0.write_all(b"PING\r\n").await?;
         let line = connection.line().await?;
-        ensure!(line == "+PONG", "Redis answered {line} to PING");
+        ensure!(line == "+PONG", "Redis replied to PING with {line}");
         Ok(connection)
     }
 
@@ -117,12 +119,13 @@ impl Connection {
         self.0.write_all(text.as_bytes()).await?;
         for _ in 0..count {
             let line = self.line().await?;
-            ensure!(line == "+OK", "Redis answered {line} to SET");
+            ensure!(line == "+OK", "Redis replied to SET with {line}");
         }
         Ok(())
     }
 
-    /// Sends a command and reads its reply: a bulk string if `parts` is 1, otherwise this many lines of an array.
+    /// Sends a command and reads its reply. The reply is a bulk string if `parts` is 1, and
+    /// otherwise an array that spans `parts` lines.
     async fn query(&mut self, command: &str, parts: usize) -> Result<String> {
         self.0.write_all(command.as_bytes()).await?;
         if parts > 1 {
@@ -136,7 +139,7 @@ impl Connection {
         let length: usize = header
             .strip_prefix('$')
             .and_then(|text| text.parse().ok())
-            .with_context(|| format!("Redis answered {header}"))?;
+            .with_context(|| format!("Redis replied with {header}"))?;
         let mut bytes = vec![0; length + 2];
         self.0.read_exact(&mut bytes).await?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())

@@ -1,4 +1,4 @@
-//! `Finding`: a performance target with its measured value and verdict.
+//! Defines the result of checking one performance target.
 
 use serde::Serialize;
 
@@ -11,6 +11,6 @@ pub(crate) struct Finding {
     pub(crate) target: Target,
     pub(crate) figure: Option<f64>,
     pub(crate) verdict: Verdict,
-    /// The measurements behind the figure, or the reason why there is none.
+    /// The measurements that the figure is based on, or the reason why there is no figure.
     pub(crate) detail: String,
 }

@@ -1,5 +1,5 @@
-//! Results of a workload over its rounds: throughput and latency percentiles of a closed loop, latencies of an open loop at a fixed
-//! rate, and the ratio of two servers.
+//! Aggregates a workload's results over its rounds: closed-loop throughput and latency percentiles,
+//! open-loop latencies at a fixed rate, and the ratio between two servers.
 
 use std::fmt;
 
@@ -19,56 +19,58 @@ pub(crate) struct Measurement {
     pub(crate) median: f64,
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
-    /// Optional values are `None` if the load generator does not report them.
+    /// This and the following fields are `None` if the load generator does not report them.
     pub(crate) p90_us: Option<f64>,
     pub(crate) p999_us: Option<f64>,
     pub(crate) usage: Option<Usage>,
-    /// CPU time of the server per request, in microseconds.
+    /// The server's CPU time per request, in microseconds.
     pub(crate) server_us: Option<f64>,
 }
 
-/// The latencies of one workload on one server in an open loop, measured from the intended send times.
+/// The latencies of one workload on one server in an open loop, measured from the intended send
+/// times.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Latency {
     pub(crate) load: String,
     pub(crate) peer: &'static str,
     pub(crate) connections: usize,
     pub(crate) percent_of_peak: u32,
-    /// The rate of the whole workload. `sample` may hold only its reads or only its writes.
+    /// The rate of the whole workload. `sample` may cover only its reads or only its writes.
     pub(crate) per_second: f64,
     pub(crate) sample: Sample,
 }
 
-/// The unit of a rate, and how many units one request has.
+/// The unit of a rate, and the number of such units in one request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RateUnit {
     pub(crate) name: &'static str,
     pub(crate) per_request: f64,
 }
 
-/// The speed-up of one measurement over another, computed per round.
+/// The speedup of one measurement over another, computed per round.
 ///
-/// Both parts of a round run close together in time. So a machine that is slow for a while slows down both, and the ratio stays
-/// comparable. The ratio of two medians may compare different phases.
+/// The two measurements of a round run close together in time, so a temporary slowdown of the
+/// machine affects both and cancels out. A ratio of the two medians could instead compare a slow
+/// period with a fast one.
 #[derive(Debug)]
 pub(crate) struct Ratio {
-    /// The median rates.
+    /// The median rates of the two measurements.
     ours: f64,
     theirs: f64,
     rounds: Vec<f64>,
 }
 
 impl Ratio {
-    /// The median of the rounds, which is the result; NaN without rounds.
+    /// Returns the median of the per-round ratios, or NaN if there are no rounds.
     pub(crate) fn median(&self) -> f64 {
         median(&self.rounds)
     }
 }
 
-/// Both median rates and the ratio of each round.
+/// Formats both median rates and the ratio of each round.
 impl fmt::Display for Ratio {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.0} against {:.0} a second; by rounds", self.ours, self.theirs)?;
+        write!(f, "{:.0} vs. {:.0} per second; ratios per round:", self.ours, self.theirs)?;
         self.rounds.iter().try_for_each(|ratio| write!(f, " {ratio:.2}"))
     }
 }
@@ -76,14 +78,14 @@ impl fmt::Display for Ratio {
 pub(crate) const REQUESTS: RateUnit = RateUnit { name: "requests", per_request: 1.0 };
 
 impl Measurement {
-    /// The ratio of this rate to another one.
+    /// Returns the ratio of this rate to the rate of `other`.
     pub(crate) fn ratio_to(&self, other: &Self) -> Ratio {
         let rounds =
             self.rounds.iter().zip(&other.rounds).map(|(ours, theirs)| ours / theirs).collect();
         Ratio { ours: self.median, theirs: other.median, rounds }
     }
 
-    /// Aggregates the rounds of a workload: rates and latencies are medians over the rounds.
+    /// Aggregates the rounds of a workload. Rates and latencies are medians over the rounds.
     pub(crate) fn of(
         load: &str,
         peer: &'static str,
@@ -120,7 +122,7 @@ impl Measurement {
     }
 }
 
-/// The median of CPU usage, and the memory usage of the last round.
+/// Returns the median CPU usage and the memory usage of the last round.
 fn usage(samples: &[Sample]) -> Option<Usage> {
     let reported: Vec<Usage> = samples.iter().map(|sample| sample.usage).collect::<Option<_>>()?;
     let middle = |of: fn(&Usage) -> f64| median(&reported.iter().map(of).collect::<Vec<f64>>());
@@ -132,7 +134,8 @@ fn usage(samples: &[Sample]) -> Option<Usage> {
     })
 }
 
-/// The median. With an even number of values it is the mean of the middle two, and without values NaN.
+/// Returns the median, which is the mean of the middle two for an even number of values, and NaN
+/// for none.
 pub(crate) fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

@@ -1,4 +1,4 @@
-//! The benchmark report: tables for people, JSON for programs, an SVG chart, and the exit code.
+//! The benchmark report, which provides Markdown tables, JSON, an SVG chart, and the exit code.
 
 mod chart;
 mod finding;
@@ -18,7 +18,7 @@ use crate::{
     targets::{Target, Verdict},
 };
 
-/// A measurement without a target that could not run.
+/// A measurement that has no target and could not run.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct SkippedMeasurement {
     what: String,
@@ -29,9 +29,9 @@ pub(crate) struct SkippedMeasurement {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RunPurpose {
-    /// A benchmark: every floor must be met.
+    /// A full benchmark, in which every minimum target must be met.
     Judge,
-    /// A smoke test: everything must run, at any speed.
+    /// A smoke test, in which everything must run but speed does not matter.
     Try,
 }
 
@@ -67,7 +67,7 @@ impl Report {
         }
     }
 
-    /// The ratio of two servers' rates under the same workload, if both were measured.
+    /// Returns the ratio of two servers' rates under the same workload, if both were measured.
     pub(crate) fn ratio(
         &self,
         load: &str,
@@ -87,7 +87,7 @@ impl Report {
         })
     }
 
-    /// Compares a measured value with its target, and records the verdict.
+    /// Compares a measured value with its target and records the verdict.
     pub(crate) fn evaluate(&mut self, target: Target, figure: f64, detail: impl Into<String>) {
         let verdict = target.evaluate(figure);
         self.findings.push(Finding {
@@ -108,7 +108,7 @@ impl Report {
         });
     }
 
-    /// Records why a measurement without a target could not run, once per reason.
+    /// Records why a measurement without a target could not run. Duplicates are ignored.
     pub(crate) fn record_skipped(&mut self, what: &str, why: impl Into<String>) {
         let why = why.into();
         progress!("{what} NOT RUN: {why}");
@@ -117,7 +117,7 @@ impl Report {
         }
     }
 
-    /// 0: all floors are met. 1: a floor is not met. 3: something did not run.
+    /// Returns 1 if a minimum target was missed, 3 if a measurement did not run, and 0 otherwise.
     pub(crate) fn exit_code(&self) -> ExitCode {
         let any = |verdict| self.findings.iter().any(|finding| finding.verdict == verdict);
         if any(Verdict::NotMet) && self.purpose == RunPurpose::Judge {
@@ -173,7 +173,7 @@ impl Report {
             .with_context(|| format!("writing {}", path.display()))
     }
 
-    /// The ratio of kvstore's rate to this one, under the same workload.
+    /// Returns kvstore's rate divided by the rate of `measurement`, under the same workload.
     fn kvstore_ratio(&self, measurement: &Measurement) -> Option<f64> {
         self.ratio(&measurement.load, ["kvstore", measurement.peer], measurement.connections)
             .map(|ratio| ratio.median())
@@ -234,7 +234,10 @@ mod tests {
     #[test]
     fn chart_shows_only_workloads_that_all_peers_ran() {
         let mut report = report();
-        assert!(!chart::draw(&report.measurements).contains("put"), "etcd did not run it");
+        assert!(
+            !chart::draw(&report.measurements).contains("put"),
+            "the chart should omit a workload that etcd did not run"
+        );
         let etcd = Measurement { peer: "etcd", median: 30.0, ..report.measurements[0].clone() };
         report.measurements.push(etcd);
         let svg = chart::draw(&report.measurements);

@@ -50,7 +50,7 @@ pub(super) fn measurements(
 
 pub(super) fn latencies(all: &[Latency]) -> Table {
     let names =
-        ["Load", "Of peak", "Server", "Per second", "p50 ms", "p90 ms", "p99 ms", "p99.9 ms"];
+        ["Load", "% of peak", "Server", "Per second", "p50 ms", "p90 ms", "p99 ms", "p99.9 ms"];
     let mut table = table(&[&names[..], &USAGE_COLUMNS].concat());
     let mut load = None;
     for found in all {
@@ -80,8 +80,7 @@ pub(super) fn latencies(all: &[Latency]) -> Table {
 }
 
 pub(super) fn findings(all: &[Finding]) -> Table {
-    let mut table =
-        table(&["Must reach", "Measured", "At least", "Reach for", "Verdict", "Details"]);
+    let mut table = table(&["Target", "Measured", "Minimum", "Goal", "Verdict", "Details"]);
     for finding in all {
         let target = &finding.target;
         table.add_row([
@@ -98,16 +97,18 @@ pub(super) fn findings(all: &[Finding]) -> Table {
     table
 }
 
-/// CPU usage of the server and of the load generator, and the server's resident and anonymous memory.
+/// The columns for the CPU usage of the server and the load generator, and for the server's
+/// resident and anonymous memory.
 const USAGE_COLUMNS: [&str; 4] = ["Cores", "Generator cores", "RSS MB", "Anon. MB"];
 
-/// A load generator with this CPU usage is saturated, since it has one thread: latencies may be its own.
+/// The load generator has one thread, so it is saturated at this CPU usage and may itself be the
+/// cause of high latencies.
 const GENERATOR_CORES_SATURATED: f64 = 0.95;
 /// The footnote for a saturated load generator.
-pub(super) const SATURATION_NOTE: &str =
-    "* the load generator (one thread) was saturated: the latencies may be its own";
+pub(super) const SATURATION_NOTE: &str = "* the single-threaded load generator was saturated, \
+    which may have increased these latencies";
 
-/// Whether the table needs the footnote.
+/// Returns whether the table needs the footnote.
 pub(super) fn is_any_saturated(all: &[Latency]) -> bool {
     all.iter().any(|found| found.sample.usage.is_some_and(is_saturated))
 }
@@ -127,7 +128,7 @@ fn usage(usage: Option<Usage>) -> [String; 4] {
     ]
 }
 
-/// Milliseconds with three significant digits.
+/// Formats microseconds as milliseconds with three significant digits.
 fn millis(us: f64) -> String {
     match us / 1e3 {
         ms if ms < 1.0 => format!("{ms:.3}"),
@@ -155,7 +156,7 @@ fn table<T: AsRef<str>>(header: &[T]) -> Table {
     table
 }
 
-/// Aligns the columns in `words` to the left and all others to the right.
+/// Left-aligns the columns in `text_columns` and right-aligns all others.
 fn aligned(mut table: Table, text_columns: &[usize]) -> Table {
     for (index, column) in table.column_iter_mut().enumerate() {
         column.set_cell_alignment(if text_columns.contains(&index) {

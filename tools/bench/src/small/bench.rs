@@ -1,10 +1,9 @@
-//! `StandardBench`: the shared context of the groups of the standard benchmark.
+//! The context that all groups of the standard benchmark share.
 
 use std::path::Path;
 
 use crate::{kvstore::Setup, report::RunPurpose, rounds::Schedule};
 
-/// The context that the groups share.
 pub(super) struct StandardBench<'a> {
     pub(super) binary: &'a Path,
     pub(super) work_dir: &'a Path,
@@ -13,12 +12,12 @@ pub(super) struct StandardBench<'a> {
 }
 
 impl<'a> StandardBench<'a> {
-    /// Whether this is a smoke test.
+    /// Returns whether this is a smoke test.
     pub(super) fn is_quick(&self) -> bool {
         self.purpose == RunPurpose::Try
     }
 
-    /// The configuration of a server with default settings.
+    /// Returns the configuration of a server with default settings.
     pub(super) const fn setup(&self) -> Setup<'a> {
         Setup { binary: self.binary, work_dir: self.work_dir, cgroup: None, settings: Vec::new() }
     }

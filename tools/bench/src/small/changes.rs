@@ -1,4 +1,5 @@
-//! The change feed: the time from a write to a listener, and what 1,000 listeners take from writes.
+//! Measures the change feed: the latency from a write to a watcher, and the effect of 1,000
+//! watchers on write throughput.
 
 use std::{
     net::Ipv4Addr,
@@ -30,7 +31,7 @@ use crate::{
 };
 
 const WRITERS: u64 = 20;
-/// Of each writer: together they write 1,000 times a second.
+/// The interval between one writer's requests. Together, the writers send 1,000 per second.
 const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 const WATCHERS: u64 = 1_000;
 const CONNECTIONS: usize = 64;
@@ -58,7 +59,7 @@ async fn one_watcher(
     server: &Kvstore,
     report: &mut Report,
 ) -> Result<()> {
-    progress!("from a PUT to a listener");
+    progress!("latency from a PUT to a watcher");
     let (started_at, time) = (Instant::now(), bench.schedule.time * 2);
     let (mut watcher, mut latencies) = (server.connect().await?, Histogram::<u64>::new(3)?);
     let mut cursor = watcher.get_json::<Changes>(&format!("{BASE}/changes/")).await?.next_cursor;
@@ -72,7 +73,7 @@ async fn one_watcher(
         let now = micros(started_at);
         for change in page.changes {
             latencies.record(
-                now.saturating_sub(change.value.parse().context("a value is not a time")?),
+                now.saturating_sub(change.value.parse().context("a value is not a timestamp")?),
             )?;
         }
         cursor = page.next_cursor;
@@ -86,12 +87,12 @@ async fn one_watcher(
     report.evaluate(
         targets::WATCH_LATENCY,
         p99,
-        format!("p50 {p50:.2} ms; {rate:.0} changes a second, by long polling"),
+        format!("p50 {p50:.2} ms; {rate:.0} changes per second, using long polling"),
     );
     Ok(())
 }
 
-/// Puts the time at which it is sent, again and again.
+/// Repeatedly writes a value that contains the time at which it was sent.
 async fn write(
     mut http: HttpClient,
     writer: u64,
@@ -105,7 +106,7 @@ async fn write(
         let body = Bytes::from(format!(r#"{{"value":"{}"}}"#, micros(started_at)));
         let request = http.request(Method::PUT, &key_path(writer), body)?;
         let response = http.send(request).await?;
-        ensure!(response.status.is_success(), "a PUT answered {response:?}");
+        ensure!(response.status.is_success(), "a PUT returned {response:?}");
     }
     Ok(())
 }
@@ -130,37 +131,41 @@ async fn many_watchers(
     };
     let (mut ratios, mut rates) = (Vec::new(), Vec::new());
     for round in 1..=bench.schedule.rounds {
-        progress!("durable PUT without listeners and beside {WATCHERS}, round {round}");
+        progress!("durable PUT with 0 and {WATCHERS} watchers, round {round}");
         let without_watchers = load.run_for(bench.schedule.time).await?.sample()?.per_second;
         let mut watchers = start_watchers(server.port).await?;
         let with_watchers = load.run_for(bench.schedule.time).await?.sample()?.per_second;
-        ensure!(watchers.try_join_next().is_none(), "a listener was cut off");
+        ensure!(watchers.try_join_next().is_none(), "a watcher was disconnected");
         ratios.push(with_watchers / without_watchers);
         rates.push(with_watchers);
     }
     report.evaluate(
         targets::MANY_WATCHERS,
         median(&ratios),
-        format!("{:.0} PUT a second beside them; each change is for one", median(&rates)),
+        format!(
+            "{:.0} PUTs per second with watchers; each change goes to one watcher",
+            median(&rates)
+        ),
     );
     Ok(())
 }
 
-/// Listeners to whom, together, all keys belong.
+/// Starts watchers whose prefixes together cover all keys.
 async fn start_watchers(port: u16) -> Result<JoinSet<()>> {
     let mut watchers = JoinSet::new();
     for number in 0..WATCHERS {
         let last = key(number * (keys() / WATCHERS));
-        // The numbers of a hundred keys differ in their last two digits.
+        // Dropping the last two digits gives a prefix that covers 100 keys.
         let prefix = last.get(..last.len() - 2).unwrap_or_default();
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
         let request = format!(
-            "GET {BASE}/changes/?prefix={prefix} HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: text/event-stream\r\n\r\n"
+            "GET {BASE}/changes/?prefix={prefix} HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: \
+             text/event-stream\r\n\r\n"
         );
         stream.write_all(request.as_bytes()).await?;
         let mut start = [0; 12];
         stream.read_exact(&mut start).await?;
-        ensure!(start == *b"HTTP/1.1 200", "a listener was refused");
+        ensure!(start == *b"HTTP/1.1 200", "a watcher was rejected");
         watchers.spawn(async move {
             let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
         });

@@ -1,5 +1,5 @@
-//! Throughput in a closed loop: GET, durable PUT, batches, range queries (pages) and mixed workloads, compared with Redis, etcd and a
-//! static HTTP route.
+//! Measures closed-loop throughput for GET, durable PUT, batches, range queries and mixed
+//! workloads, and compares it with Redis, etcd and a static HTTP route.
 
 use std::time::Duration;
 
@@ -20,24 +20,25 @@ use crate::{
 
 const PUT: &str = "durable PUT, random keys";
 const HOT_GET: &str = "GET, one hot key";
-/// Redis under redis-benchmark, which is the baseline of the targets.
+/// The name under which Redis is reported when redis-benchmark generates the load.
 const REDIS_BENCHMARK: &str = "redis (redis-benchmark)";
 const REDIS_MSET: &str = "redis, MSET";
 const RANDOM_GET: &str = "GET, random keys";
 const BATCH: &str = "batch of 1,000, durable";
-const BATCH_ENTRIES: &str = "the same, answered with all entries";
+const BATCH_ENTRIES: &str = "batch of 1,000, durable, full response";
 const PAGE: &str = "page of 100";
 const ITEMS: RateUnit = RateUnit { name: "items", per_request: BATCH_ITEMS as f64 };
 const ETCD_ITEMS: RateUnit = RateUnit { name: "items", per_request: etcd::BATCH_ITEMS as f64 };
-/// With 256 batches in flight the first responses take a second.
+/// The minimum duration of a batch measurement. With 256 batches in flight, the first responses
+/// take one second.
 const BATCH_TIME_MIN: Duration = Duration::from_secs(4);
 const MIXED_CONNECTIONS: &[usize] = &[64];
 
-/// Half reads, half durable writes, with a skewed distribution of keys.
+/// A workload with half reads and half durable writes on a skewed key distribution.
 pub(super) const MIX_HALF: (&str, u32) = ("50 % GET, 50 % durable PUT, zipfian keys", 50);
 const MIX_READS: (&str, u32) = ("95 % GET, 5 % durable PUT, zipfian keys", 95);
 
-/// Measures a group at each number of connections, and compares the results with its targets.
+/// Measures a group at each connection count and compares the results with its targets.
 pub(super) async fn measure(
     group: &str,
     bench: &StandardBench<'_>,
@@ -54,7 +55,8 @@ pub(super) async fn measure(
     for connections in schedule.connections {
         for mut contenders in contenders(group, servers)? {
             let measured = run_interleaved(&mut contenders, *connections, schedule, report).await;
-            // On a slow machine the server sheds load: of 256 concurrent batches some get a 503, and there is no rate to report.
+            // On a slow machine, the server sheds some of the 256 concurrent batches with a 503, so
+            // there is no rate to report.
             if let Err(error) = measured {
                 servers.check().await?;
                 report.record_skipped(
@@ -76,7 +78,7 @@ pub(super) fn mix(reads_percent: u32) -> WorkloadSpec {
     plan(Operation::Mix { reads_percent }, KeyDistribution::Zipfian(keys()))
 }
 
-/// The workloads of a group, each with the servers that run it.
+/// Returns the workloads of a group, each with the servers that run it.
 fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
     Ok(match group {
         "hot-get" => {
@@ -126,16 +128,16 @@ fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
         "mixed" => [MIX_HALF, MIX_READS]
             .map(|(load, reads_percent)| on_each(load, mix(reads_percent), &servers.writers()))
             .into(),
-        _ => bail!("there is no group {group}"),
+        _ => bail!("unknown group {group}"),
     })
 }
 
-/// The servers that support range queries.
+/// Returns the servers that support range queries.
 fn range_query_servers(servers: &Servers) -> Vec<(&'static str, LoadTarget)> {
     servers.writers().into_iter().filter(|(name, _)| *name != "redis").collect()
 }
 
-/// Adds Redis under redis-benchmark, the load generator that its users know.
+/// Adds a contender that measures Redis with redis-benchmark, the tool that Redis users know.
 fn with_redis_benchmark(
     mut contenders: Vec<Contender>,
     test: RedisBenchmarkTest,
@@ -184,7 +186,8 @@ fn batches(servers: &Servers) -> Vec<Contender> {
     all
 }
 
-/// Judges against Redis under the same generator: redis-benchmark has one thread, and fills its own core first.
+/// Evaluates the targets against Redis with the same load generator. redis-benchmark is not used
+/// for this because it is single-threaded and saturates its own core first.
 fn evaluate_targets(group: &str, report: &mut Report) -> Result<()> {
     let ratios: &[(Target, &str, &str, usize)] = match group {
         "hot-get" => &[
@@ -192,13 +195,13 @@ fn evaluate_targets(group: &str, report: &mut Report) -> Result<()> {
             (targets::HOT_GET_REDIS, HOT_GET, "redis", 64),
         ],
         "put" => &[(targets::PUT_64, PUT, "redis", 64), (targets::PUT_1, PUT, "redis", 1)],
-        // MSET answers OK alone.
+        // MSET returns only OK, so it is compared with the minimal batch response.
         "batch" => &[(targets::BATCH, BATCH, REDIS_MSET, 64)],
         "pages" => &[(targets::PAGES, PAGE, "bare route", 64)],
         _ => &[],
     };
     for (target, load, peer, connections) in ratios {
-        // A smoke test skips some numbers of connections.
+        // A smoke test skips some connection counts.
         if report.measurements.iter().all(|found| found.connections != *connections) {
             continue;
         }
@@ -211,15 +214,15 @@ fn evaluate_targets(group: &str, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Additional ratios for the report.
+/// Formats additional ratios for the report.
 fn more_ratios(load: &str, peer: &str, connections: usize, report: &Report) -> String {
     let ratio_to =
         |other| report.ratio(load, ["kvstore", other], connections).map(|ratio| ratio.median());
     match (load, peer) {
         (BATCH, _) => ratio_to(REDIS_BENCHMARK)
-            .map_or(String::new(), |set| format!("; {set:.1} x against SETs one by one")),
+            .map_or(String::new(), |set| format!("; {set:.1} x compared with individual SETs")),
         (_, "redis") => ratio_to(REDIS_BENCHMARK)
-            .map_or(String::new(), |redis| format!("; {redis:.2} x against redis-benchmark")),
+            .map_or(String::new(), |redis| format!("; {redis:.2} x compared with redis-benchmark")),
         _ => String::new(),
     }
 }

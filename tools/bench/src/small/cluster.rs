@@ -1,5 +1,5 @@
-//! Three nodes of kvstore beside three members of etcd: durable writes that a majority has, and linearizable reads, at each one's leader and
-//! at another node.
+//! Compares a three-node kvstore cluster with a three-member etcd cluster. It measures durable,
+//! majority-replicated writes on the leader and linearizable reads on a follower.
 
 use std::{path::Path, time::Duration};
 
@@ -23,14 +23,14 @@ use crate::{
 };
 
 pub(super) const TARGETS: &[Target] = &[targets::CLUSTER_PUT, targets::CLUSTER_GET];
-const PUT: &str = "durable PUT at the leader of three";
-const GET: &str = "linearizable GET at a follower of three";
+const PUT: &str = "durable PUT on the leader of three nodes";
+const GET: &str = "linearizable GET on a follower of three nodes";
 const NODES: usize = 3;
 const CONNECTIONS: usize = 64;
 const LOADING_CONNECTIONS: usize = 8;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster whose data are removed when it is dropped.
+/// A running cluster. Its data is removed on drop.
 struct Cluster {
     nodes: Vec<(Process, u16)>,
     leader: usize,
@@ -54,7 +54,7 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
         run_interleaved(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
         let ratio = report
             .ratio(load, ["kvstore", "etcd"], CONNECTIONS)
-            .with_context(|| format!("{load} was not measured on both"))?;
+            .with_context(|| format!("{load} was not measured on both clusters"))?;
         report.evaluate(target, ratio.median(), ratio.to_string());
     }
     for cluster in [ours, theirs] {
@@ -147,7 +147,7 @@ struct EtcdHeader {
     member_id: String,
 }
 
-/// Waits until one of the nodes leads, and says which.
+/// Waits until a leader has been elected and returns its index.
 async fn wait_for_leader(
     nodes: &mut [(Process, u16)],
     is_leader: impl AsyncFn(u16) -> Result<bool>,
@@ -155,12 +155,16 @@ async fn wait_for_leader(
     let deadline = tokio::time::Instant::now() + READY_TIMEOUT;
     loop {
         for (number, (_, port)) in nodes.iter().enumerate() {
-            // One that is not ready refuses, or answers something else.
+            // A node that is not ready yet refuses the connection or returns an unexpected
+            // response.
             if is_leader(*port).await.unwrap_or(false) {
                 return Ok(number);
             }
         }
-        ensure!(tokio::time::Instant::now() < deadline, "no node leads after {READY_TIMEOUT:?}");
+        ensure!(
+            tokio::time::Instant::now() < deadline,
+            "no leader was elected within {READY_TIMEOUT:?}"
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -1,5 +1,6 @@
-//! Tail latency during compaction: PUT at half the peak rate in an open loop, while a stream of larger values keeps compaction busy.
-//! A disk probe shows how much of it is due to stalls of the disk itself.
+//! Measures tail latency during compaction. PUTs run in an open loop at half the peak rate, while a
+//! background stream of larger values keeps compaction busy. A disk probe shows how much of the
+//! latency is caused by the disk's own stalls.
 
 use std::{
     fmt,
@@ -23,9 +24,10 @@ use crate::{
     workload::keys,
 };
 
-/// The metric of the bytes that compaction wrote.
+/// The metric that counts the bytes written by compaction.
 const COMPACTED: &str = "kvstore_engine_compaction_bytes_total";
-/// The metrics of running background work. The preloaded data is in the tables once no flush is running.
+/// The metrics for running background work. The preloaded data is in SST files once no flush is
+/// running.
 const FLUSHING: &str = "kvstore_engine_running_flushes";
 const COMPACTING: &str = "kvstore_engine_running_compactions";
 const GIB: f64 = (1_u64 << 30) as f64;
@@ -36,30 +38,31 @@ const TIME_MIN: Duration = Duration::from_secs(10);
 const TIME_MAX: Duration = Duration::from_secs(120);
 const METRICS_LAG_MAX: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The length of the disk probe before a round, and its maximum number of attempts.
+/// The duration of each disk probe before a round.
 const DISK_PROBE_TIME: Duration = Duration::from_secs(10);
 const DISK_PROBE_ATTEMPTS: usize = 6;
 /// The pause between two syncs of the disk probe that runs during the load.
 const PROBE_PAUSE: Duration = Duration::from_millis(10);
 
-/// The background stream: batches of values that are small enough to be stored in the same tables as those of PUT.
+/// The background stream writes batches of values that are small enough to be stored in the same
+/// SST files as the measured PUTs.
 const STREAM_KEYS: u64 = 150_000;
 const STREAM_VALUE_BYTES: usize = 4_000;
 const STREAM_ITEMS: usize = 16;
 const STREAM_PER_SECOND: f64 = 128.0;
 
-/// One round: PUT until enough data was compacted.
+/// The results of one round, which sends PUTs until enough data has been compacted.
 struct CompactionRound {
-    /// Half of the peak rate, measured just before.
+    /// Half of the peak rate, which is measured just before the round.
     rate: f64,
-    /// From the intended send times.
+    /// Measured from the intended send times.
     p99_ms: f64,
-    /// From the actual send times.
+    /// This field and the next are measured from the actual send times.
     p50_ms: f64,
     sent_p99_ms: f64,
     compacted: f64,
     seconds: f64,
-    /// The disk probes before the round, and the one during it.
+    /// The disk probes before the round. `during` is the probe that ran during the round.
     before: Vec<FsyncStats>,
     during: FsyncStats,
 }
@@ -67,7 +70,8 @@ struct CompactionRound {
 pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> Result<()> {
     let mut server = start_loaded(bench.setup()).await?;
     progress!(
-        "loading {STREAM_KEYS} values of {STREAM_VALUE_BYTES} bytes, so that there is something to compact"
+        "loading {STREAM_KEYS} values of {STREAM_VALUE_BYTES} bytes, so that there is something \
+         to compact"
     );
     let preload = Loader {
         port: server.port,
@@ -88,7 +92,7 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
     for index in 1..=bench.schedule.rounds {
         match round(bench, &mut server, index).await {
             Ok(round) => rounds.push(round),
-            // Keep the results of the rounds before.
+            // Keep the results of the earlier rounds.
             Err(error) => {
                 server.process.check_running()?;
                 report.record_skipped(&format!("compaction, round {index}"), format!("{error:#}"));
@@ -104,14 +108,14 @@ async fn round(
     server: &mut Kvstore,
     index: usize,
 ) -> Result<CompactionRound> {
-    progress!("the peak of PUT, round {index}");
+    progress!("measuring peak PUT throughput, round {index}");
     wait_until_idle(server, &[FLUSHING, COMPACTING]).await?;
-    // Measured before each round, since the peak changes when other tenants use the machine.
+    // Measure the peak before each round, because it changes when other tenants use the machine.
     let rate =
         small_puts(server, Pace::Closed).run_for(PEAK_TIME).await?.sample()?.per_second / 2.0;
     wait_until_idle(server, &[FLUSHING, COMPACTING]).await?;
     let before = wait_for_stable_disk(bench).await?;
-    progress!("PUT at {rate:.0} a second while 1 GiB is compacted, round {index}");
+    progress!("PUT at {rate:.0} per second while 1 GiB is compacted, round {index}");
     let (stop, started) = (RunDeadline::after(TIME_MAX), Instant::now());
     let puts = small_puts(server, Pace::Open(rate));
     let stream = large_batches(server);
@@ -136,8 +140,9 @@ async fn round(
     })
 }
 
-/// Waits until the idle disk does not stall. Other tenants may share it, and only the effect of compaction is to be measured. If it
-/// never calms down, the round runs anyway, and the report shows the results of the disk probes.
+/// Waits until the idle disk shows no stalls, because other tenants may share it and only the
+/// effect of compaction should be measured. If the stalls persist, the round runs anyway and the
+/// report shows the probe results.
 async fn wait_for_stable_disk(bench: &StandardBench<'_>) -> Result<Vec<FsyncStats>> {
     let (time, tries) = if bench.is_quick() {
         (bench.schedule.time, 1)
@@ -158,7 +163,8 @@ async fn wait_for_stable_disk(bench: &StandardBench<'_>) -> Result<Vec<FsyncStat
     Ok(probes)
 }
 
-/// The result is the median of the rounds. The disk probes in the details show in which rounds the disk itself stalled.
+/// Evaluates the median of the rounds. The details include the disk probes, which show the rounds
+/// in which the disk itself stalled.
 fn evaluate_rounds(report: &mut Report, rounds: &[CompactionRound]) {
     let each: Vec<String> = rounds.iter().map(CompactionRound::to_string).collect();
     let detail = each.join("; ");
@@ -173,8 +179,10 @@ fn evaluate_rounds(report: &mut Report, rounds: &[CompactionRound]) {
 }
 
 impl CompactionRound {
-    /// p99 from the intended send times over the median service time, from the actual send times. With a median from the intended
-    /// times, an overloaded server with a growing queue would have a large median, and so a good ratio.
+    /// Returns the p99 latency from the intended send times divided by the median service time.
+    ///
+    /// The median is measured from the actual send times. Otherwise, an overloaded server with a
+    /// growing queue would have a large median and therefore a good ratio.
     fn ratio(&self) -> f64 {
         self.p99_ms / self.p50_ms
     }
@@ -186,7 +194,8 @@ impl fmt::Display for CompactionRound {
         let (ratio, compacted) = (self.ratio(), compacted / GIB);
         write!(
             f,
-            "{ratio:.1}: {rate:.0} a second, p99 {p99_ms:.2} ms from the intended times ({sent_p99_ms:.2} from the actual ones), "
+            "{ratio:.1}: {rate:.0} per second, p99 {p99_ms:.2} ms from the intended send times \
+             ({sent_p99_ms:.2} from the actual ones), "
         )?;
         write!(
             f,
@@ -199,8 +208,8 @@ impl fmt::Display for CompactionRound {
     }
 }
 
-/// Waits until none of this background work is running. Otherwise the round would include write stalls that are due to the preload,
-/// and not to the compaction that it measures.
+/// Waits until the metrics in `running` show no background work. Otherwise, the round would include
+/// write stalls caused by the preload and not by the compaction that it measures.
 async fn wait_until_idle(server: &Kvstore, running: &[&str]) -> Result<()> {
     let started = Instant::now();
     loop {
@@ -218,13 +227,13 @@ async fn wait_until_idle(server: &Kvstore, running: &[&str]) -> Result<()> {
         }
         ensure!(
             started.elapsed() < TIME_MAX,
-            "{} did not end within {TIME_MAX:?}",
+            "{} did not reach 0 within {TIME_MAX:?}",
             running.join(" and ")
         );
     }
 }
 
-/// Ends the loads once enough data was compacted, and returns the compacted bytes.
+/// Stops the loads once enough data has been compacted, and returns the number of compacted bytes.
 async fn stop_after_compaction(server: &Kvstore, stop: &RunDeadline) -> Result<f64> {
     let volume = wait_for_compacted_bytes(server).await;
     stop.stop_now();
@@ -233,7 +242,8 @@ async fn stop_after_compaction(server: &Kvstore, stop: &RunDeadline) -> Result<f
 
 async fn wait_for_compacted_bytes(server: &Kvstore) -> Result<f64> {
     let started = Instant::now();
-    // The server updates its metrics periodically, so the first value that counts is one read after an update.
+    // The server updates its metrics periodically, so wait for an update before reading the
+    // starting value.
     tokio::time::sleep(METRICS_LAG_MAX).await;
     let before = compacted(server).await?;
     loop {

@@ -1,5 +1,6 @@
-//! Latency percentiles in an open loop, at fixed percentages of each server's peak throughput. The peak is measured just before, under
-//! the same workload, so that all servers have the same utilization and none is overloaded.
+//! Measures latency percentiles in an open loop at fixed percentages of each server's peak
+//! throughput. The peak is measured just beforehand with the same workload, so that all servers
+//! have the same utilization and none is overloaded.
 
 use anyhow::{Context, Result};
 
@@ -18,7 +19,8 @@ use crate::{
 const CONNECTIONS: usize = 64;
 const PERCENT_OF_PEAK: &[u32] = &[10, 50, 80];
 const QUICK_PERCENT_OF_PEAK: &[u32] = &[50];
-/// Runs are longer than those for throughput by this factor, since high percentiles need many requests.
+/// Latency runs last this many times as long as throughput runs, because high percentiles need many
+/// requests.
 const TIME_FACTOR: u32 = 2;
 
 pub(super) async fn measure(
@@ -42,7 +44,7 @@ pub(super) async fn measure(
     for (name, plan, participants) in loads {
         let mut peaks = Vec::new();
         for (peer, server) in participants {
-            progress!("{name} on {peer}: the peak");
+            progress!("{name} on {peer}: measuring the peak");
             let load = Load { server, plan, connections: CONNECTIONS, pace: Pace::Closed };
             let latencies = load
                 .run_for(bench.schedule.time)
@@ -54,10 +56,10 @@ pub(super) async fn measure(
         for percent in percentages {
             for (peer, server, peak) in &peaks {
                 let per_second = peak * f64::from(*percent) / 100.0;
-                progress!("{name} on {peer} at {per_second:.0} a second");
+                progress!("{name} on {peer} at {per_second:.0} per second");
                 let latencies = run(bench, *server, plan, per_second).await;
                 let latencies = latencies
-                    .with_context(|| format!("{name} on {peer} at {per_second:.0} a second"))?;
+                    .with_context(|| format!("{name} on {peer} at {per_second:.0} per second"))?;
                 let row = |load: String, sample| Latency {
                     load,
                     peer,
@@ -87,14 +89,15 @@ async fn run(
     load.run_for(time).await
 }
 
-/// Reports reads and writes of a mixed workload separately, since their latencies differ.
+/// Returns the report rows for a run. A mixed workload gets separate rows for reads and writes
+/// because their latencies differ.
 fn rows(name: &str, latencies: &Latencies) -> Result<Vec<(String, Sample)>> {
     if latencies.reads.is_empty() || latencies.writes.is_empty() {
         return Ok(vec![(name.to_owned(), latencies.sample()?)]);
     }
     let part = |histogram| Sample::from_latencies(histogram, latencies.seconds, latencies.usage);
     Ok(vec![
-        (format!("GET of {name}"), part(&latencies.reads)),
-        (format!("PUT of {name}"), part(&latencies.writes)),
+        (format!("GETs in {name}"), part(&latencies.reads)),
+        (format!("PUTs in {name}"), part(&latencies.writes)),
     ])
 }

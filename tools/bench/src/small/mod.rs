@@ -1,5 +1,6 @@
-//! The standard benchmark (`make bench`): 100,000 keys with values of 100 bytes. It compares kvstore with Redis, etcd and a static HTTP
-//! route, and kvstore over PostgreSQL with pgbench.
+//! The standard benchmark (`make bench`), which uses 100,000 keys with 100-byte values. It compares
+//! kvstore with Redis, etcd and a static HTTP route, and it compares kvstore on PostgreSQL with
+//! pgbench.
 
 mod bench;
 mod changes;
@@ -26,10 +27,11 @@ use crate::{
     workload,
 };
 
-/// A shared machine is slow for some seconds at a time. One such phase does not decide the median of five rounds.
+/// A shared machine can be slow for several seconds at a time. With five rounds, one such period
+/// does not affect the median.
 const DEFAULTS: Defaults = Defaults { rounds: 5, seconds: 2 };
 
-/// The groups in the order in which they run, with the targets that each measures.
+/// The benchmark groups in execution order, each with the targets that it measures.
 const GROUPS: &[(&str, &[Target])] = &[
     ("idle", &[targets::IDLE]),
     ("hot-get", &[targets::HOT_GET_BARE, targets::HOT_GET_REDIS]),
@@ -47,7 +49,8 @@ const GROUPS: &[(&str, &[Target])] = &[
     ("cluster", cluster::TARGETS),
 ];
 
-/// Runs the benchmark. A group that fails is reported as not run, and the others continue.
+/// Runs the benchmark. If a group fails, it is reported as not run and the remaining groups
+/// continue.
 pub(crate) async fn run(settings: &Settings) -> Result<Report> {
     let names: Vec<&str> = GROUPS.iter().map(|(name, _)| *name).collect();
     settings.check_only(&names)?;
@@ -108,7 +111,8 @@ async fn run_group(
             } else {
                 closed_loops::measure(name, bench, &mut servers, report).await?;
             }
-            // Each group starts with new servers, so that its writes don't slow down the next group. A smoke test reuses them to save time.
+            // Each group starts with new servers so that its writes do not slow down the next
+            // group. A smoke test reuses the servers to save time.
             if bench.is_quick() {
                 *reusable = Some(servers);
                 return Ok(());

@@ -1,4 +1,5 @@
-//! Crash recovery time: kill -9 with a full write-ahead log, then the time from exec to the first read.
+//! Measures crash recovery time. The server is killed with SIGKILL while its write-ahead log is
+//! full, and the time from exec to the first read is measured.
 
 use std::time::{Duration, Instant};
 
@@ -23,17 +24,18 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
     let mut server = Kvstore::start(bench.setup()).await?;
     let (mut slowest, mut min_log_bytes, mut batches) = (Duration::ZERO, u64::MAX, 0);
     for _ in 0..bench.schedule.rounds {
-        // A start leaves nothing to replay, so this is what the next one will read.
+        // Startup leaves nothing to replay, so the next recovery will replay exactly these bytes.
         let bytes = fill_log(&server, &mut batches).await?;
         server.process.kill().await?;
-        // The last acknowledged batch must be there: a recovery that loses data does not count.
+        // The last acknowledged batch must exist, because a recovery that loses data is not valid.
         let recovery_time = server.restart(last_key(batches)).await?;
         server.check_entry(last_key(batches), VALUE_BYTES).await?;
         progress!("{recovery_time:?} with {} MiB of log", bytes >> 20);
         (slowest, min_log_bytes) = (slowest.max(recovery_time), min_log_bytes.min(bytes));
     }
     let detail = format!(
-        "slowest of {}, from exec to the first read of the last acknowledged key; at least {} MiB of log",
+        "slowest of {}, from exec to the first read of the last acknowledged key; at least {} MiB \
+         of log",
         bench.schedule.rounds,
         min_log_bytes >> 20
     );
@@ -41,19 +43,20 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
     server.stop().await
 }
 
-/// Writes batches until the log has [`WAL_BYTES`]. The server counts them once a second.
+/// Writes batches until the log contains [`WAL_BYTES`]. The server updates that metric once per
+/// second.
 async fn fill_log(server: &Kvstore, batches: &mut u64) -> Result<u64> {
     let (mut http, started, mut sent) = (server.connect().await?, Instant::now(), 0);
     loop {
         ensure!(
             started.elapsed() < FILL_TIMEOUT,
-            "the log does not have {WAL_BYTES} bytes after {FILL_TIMEOUT:?} of writing"
+            "the log did not reach {WAL_BYTES} bytes after {FILL_TIMEOUT:?} of writing"
         );
         if sent >= WAL_BYTES {
             let written = server
                 .metric(WAL_BYTES_METRIC)
                 .await?
-                .with_context(|| format!("there is no {WAL_BYTES_METRIC}"))?
+                .with_context(|| format!("the server has no metric {WAL_BYTES_METRIC}"))?
                 as u64;
             if written >= WAL_BYTES {
                 return Ok(written);
@@ -67,7 +70,7 @@ async fn fill_log(server: &Kvstore, batches: &mut u64) -> Result<u64> {
         let request =
             http.request(Method::POST, &format!("{BASE}/kv/batch/"), Bytes::from(body))?;
         let response = http.send(request).await?;
-        ensure!(response.status.is_success(), "a batch answered {response:?}");
+        ensure!(response.status.is_success(), "a batch returned {response:?}");
         *batches += 1;
     }
 }

@@ -1,4 +1,4 @@
-//! The servers that are compared, all running at the same time and loaded with the same keys.
+//! Starts the servers that are compared. They run at the same time and contain the same keys.
 
 use std::{path::Path, time::Duration};
 
@@ -21,11 +21,12 @@ pub(super) struct Servers {
     pub(super) kvstore: Kvstore,
     pub(super) bare: BareRoute,
     pub(super) redis: Redis,
-    /// `None` if it could not be started, which the report says. The others are measured without it.
+    /// `None` if etcd could not be started. The report mentions this, and the other servers are
+    /// still measured.
     pub(super) etcd: Option<Etcd>,
 }
 
-/// Starts a kvstore server with this configuration, and loads the keys.
+/// Starts a kvstore server with the given configuration and loads the keys.
 pub(super) async fn start_loaded(setup: Setup<'_>) -> Result<Kvstore> {
     let server = Kvstore::start(setup).await?;
     let loader = Loader {
@@ -40,7 +41,7 @@ pub(super) async fn start_loaded(setup: Setup<'_>) -> Result<Kvstore> {
     Ok(server)
 }
 
-/// The names and versions of the servers.
+/// Returns the names and versions of the servers.
 pub(super) async fn versions(kvstore: &Path) -> Vec<(&'static str, String)> {
     let mut all = Vec::new();
     for (name, program) in
@@ -68,14 +69,14 @@ impl Servers {
         Ok(Self { kvstore, bare, redis, etcd })
     }
 
-    /// The servers that support GET.
+    /// Returns the servers that support GET.
     pub(super) fn readers(&self) -> Vec<(&'static str, LoadTarget)> {
         let mut all = self.writers();
         all.insert(1, ("bare route", self.bare.server()));
         all
     }
 
-    /// The servers with durable writes.
+    /// Returns the servers that support durable writes.
     pub(super) fn writers(&self) -> Vec<(&'static str, LoadTarget)> {
         let etcd = self.etcd.as_ref().map(|etcd| ("etcd", etcd.server()));
         [("kvstore", self.kvstore.server()), ("redis", self.redis.server())]

@@ -1,4 +1,5 @@
-//! Bulk operations: import, export, and the effect of online backups on PUT; and the start-up time of a server with data.
+//! Measures import, export, the effect of online backups on PUT throughput, and the startup time of
+//! a server that contains data.
 
 use std::{
     fs::File,
@@ -33,7 +34,7 @@ pub(super) const TARGETS: &[Target] = &[
 
 const ENTRIES: u64 = 1_000_000;
 const QUICK_ENTRIES: u64 = 20_000;
-/// The batch size and the concurrency of `kvstore import`.
+/// The batch size of `kvstore import`.
 const BATCH: u64 = 1_000;
 const IMPORT_CONCURRENCY: usize = 4;
 const CONNECTIONS: usize = 64;
@@ -44,13 +45,14 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
     let entries = if bench.is_quick() { QUICK_ENTRIES } else { ENTRIES };
     let mut server = import(bench, entries, report).await?;
 
-    // Export and backup are measured on a restarted server, without the state that the import left in memory.
+    // Restart the server so that export and backup are measured without the state that the import
+    // left in memory.
     server.process.stop_or_kill().await?;
     let started = server.restart(HOT_KEY).await?;
     report.evaluate(
         targets::STARTUP,
         started.as_secs_f64(),
-        format!("from exec to the first read, over {entries} entries"),
+        format!("from exec to the first read, with {entries} entries"),
     );
     export(bench, &server, entries, report).await?;
     backups(bench, &server, entries, report).await?;
@@ -58,13 +60,14 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
     server.stop().await
 }
 
-/// Measures imports against a plain loader with the same batches. Returns the server of the last import.
+/// Compares `kvstore import` with a plain loader that sends the same batches. Returns the server of
+/// the last import.
 async fn import(bench: &StandardBench<'_>, entries: u64, report: &mut Report) -> Result<Kvstore> {
     let file = bench.work_dir.join("entries.ndjson");
     write_lines(&file, entries).with_context(|| format!("writing {}", file.display()))?;
     let (mut ours, mut bare, mut last) = (Vec::new(), Vec::new(), None);
     for round in 1..=bench.schedule.rounds {
-        progress!("import, and the same batches by a plain loader, round {round}");
+        progress!("import and plain loader, round {round}");
         // Only one server may run during a measurement.
         if let Some(before) = last.take() {
             Kvstore::stop(before).await?;
@@ -95,12 +98,12 @@ async fn import(bench: &StandardBench<'_>, entries: u64, report: &mut Report) ->
     report.evaluate(
         targets::IMPORT,
         ours / bare,
-        format!("{ours:.0} against {bare:.0} entries a second, of {entries}"),
+        format!("{ours:.0} vs. {bare:.0} entries per second, with {entries} entries"),
     );
     last.context("no round was run")
 }
 
-/// Writes the loader's entries in the same order, as lines of JSON.
+/// Writes the loader's entries as NDJSON, in the same order.
 fn write_lines(file: &Path, entries: u64) -> Result<()> {
     let mut lines = BufWriter::new(File::create(file)?);
     for number in (0..entries).map(|position| scattered(position, entries)) {
@@ -134,7 +137,7 @@ async fn export(
         ours.push(entries as f64 / usage.elapsed.as_secs_f64());
         client_peak = client_peak.max(usage.peak_resident);
         let lines = std::fs::read(&file)?.iter().filter(|byte| **byte == b'\n').count();
-        ensure!(lines as u64 == entries, "{lines} lines were exported, not {entries}");
+        ensure!(lines as u64 == entries, "exported {lines} lines instead of {entries}");
         std::fs::remove_file(&file)?;
         bare.push(gets.run_for(bench.schedule.time).await?.sample()?.per_second);
     }
@@ -143,14 +146,14 @@ async fn export(
     report.evaluate(
         targets::EXPORT,
         ours / bare,
-        format!("{ours:.0} entries against {bare:.0} requests a second"),
+        format!("{ours:.0} entries vs. {bare:.0} requests per second"),
     );
     report.evaluate(
         targets::EXPORT_CLIENT,
         client_peak as f64 / MB,
-        "peak RSS of `kvstore export`, mapped files included",
+        "peak RSS of `kvstore export`, including mapped files",
     );
-    let detail = "peak RSS since its start, mapped files included";
+    let detail = "peak RSS since startup, including mapped files";
     report.evaluate(
         targets::EXPORT_SERVER,
         peak_resident(server.process.pid())? as f64 / MB,
@@ -159,7 +162,7 @@ async fn export(
     Ok(())
 }
 
-/// Measures PUT alone, and during continuous backups.
+/// Measures PUT throughput with and without continuous backups.
 async fn backups(
     bench: &StandardBench<'_>,
     server: &Kvstore,
@@ -171,7 +174,7 @@ async fn backups(
         Load { server: server.server(), plan: puts, connections: CONNECTIONS, pace: Pace::Closed };
     let (mut without_backups, mut with_backups, mut backup_count) = (Vec::new(), Vec::new(), 0);
     for round in 1..=bench.schedule.rounds {
-        progress!("PUT alone and during backups, round {round}");
+        progress!("PUT with and without backups, round {round}");
         without_backups.push(puts.run_for(bench.schedule.time).await?.sample()?.per_second);
         let stop = RunDeadline::after(TOOL_TIMEOUT);
         let (latencies, created) = tokio::join!(puts.run(stop.clone()), async {
@@ -184,13 +187,14 @@ async fn backups(
     }
     let (without_backups, with_backups) = (median(&without_backups), median(&with_backups));
     let detail = format!(
-        "{with_backups:.0} against {without_backups:.0} a second, while {backup_count} backups were made"
+        "{with_backups:.0} vs. {without_backups:.0} per second, during {backup_count} backups"
     );
     report.evaluate(targets::BACKUP, (1.0 - with_backups / without_backups) * 100.0, detail);
     Ok(())
 }
 
-/// Makes backups for the time of a measurement, and at least one. Returns their number.
+/// Creates backups for the duration of a measurement and returns their number, which is at least
+/// one.
 async fn run_backups(bench: &StandardBench<'_>, server: &Kvstore) -> Result<usize> {
     let (started, mut backup_count) = (Instant::now(), 0);
     while backup_count == 0 || started.elapsed() < bench.schedule.time {

@@ -1,4 +1,4 @@
-//! Cases of E3: checkpoints.
+//! Cases for E3: engine checkpoints.
 
 use super::harness::{EngineHarness, START, engine_cases};
 use crate::{
@@ -35,26 +35,36 @@ fn checkpoint_restores_all_state(harness: EngineHarness) -> Result<(), CaseError
         ensure_eq!(
             restored.get(entry.key.as_str())?,
             Some(entry.clone()),
-            "a key that the checkpoint holds"
+            "a key in the checkpoint"
         );
     }
     ensure_eq!(restored.get("new")?, None, "a key written after the checkpoint");
     ensure_eq!(restored.contents()?, contents, "the contents of the checkpoint");
-    ensure_eq!(restored.engine.position(), position, "its position");
-    ensure_eq!(restored.engine.meta("clock")?.as_deref(), Some(&b"7"[..]), "its meta");
+    ensure_eq!(restored.engine.position(), position, "the position of the checkpoint");
+    ensure_eq!(
+        restored.engine.meta("clock")?.as_deref(),
+        Some(&b"7"[..]),
+        "the metadata of the checkpoint"
+    );
     ensure_eq!(
         restored.engine.expired_entries(None, START.plus_seconds(11), 10)?.len(),
         1,
-        "expired entries to reclaim"
+        "the number of expired entries to reclaim"
     );
     let outcomes = restored
         .apply_group(vec![(once, Some("once")), (vec![put("small", "3")], Some("twice"))])?;
-    ensure!(applied(outcomes[0].clone())?.replayed, "its idempotency records");
-    ensure!(!applied(outcomes[1].clone())?.replayed, "no record made after it");
+    ensure!(
+        applied(outcomes[0].clone())?.replayed,
+        "the checkpoint must contain the earlier idempotency record"
+    );
+    ensure!(
+        !applied(outcomes[1].clone())?.replayed,
+        "the checkpoint must not contain a later idempotency record"
+    );
     ensure_eq!(
         restored.get("small")?.map(|entry| entry.header.version),
         Some(2),
-        "it can be written"
+        "the version after a write to the opened checkpoint"
     );
     Ok(())
 }
@@ -63,11 +73,14 @@ fn checkpoint_does_not_overwrite_an_existing_path(harness: EngineHarness) -> Res
     harness.put("a", "1")?;
     let path = harness.checkpoint()?;
     harness.put("a", "2")?;
-    ensure!(harness.engine.checkpoint(&path).is_err(), "a second checkpoint at the same path");
+    ensure!(
+        harness.engine.checkpoint(&path).is_err(),
+        "a second checkpoint at the same path must fail"
+    );
     ensure_eq!(
         harness.open_checkpoint(&path)?.value("a")?.as_deref(),
         Some(&b"1"[..]),
-        "what the first checkpoint holds"
+        "the value in the first checkpoint"
     );
     Ok(())
 }

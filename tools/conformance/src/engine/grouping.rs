@@ -1,4 +1,4 @@
-//! Cases of E1 and E2: groups, prefetched headers and meta.
+//! Cases for E1 and E2: commit groups, prefetched headers and metadata.
 
 use std::sync::Arc;
 
@@ -41,21 +41,25 @@ fn group_is_evaluated_in_order(harness: EngineHarness) -> Result<(), CaseError> 
         (vec![at(base, put("base", "1"))], None),
         (vec![at(base, put("base", "2"))], None),
     ])?;
-    ensure_eq!(outcomes.len(), 8, "an outcome for each batch");
+    ensure_eq!(outcomes.len(), 8, "one outcome per batch");
     let kind = |index: usize| {
         applied(outcomes[index].clone()).map(|done| (done.revision.0 - base.0, done.items[0].kind))
     };
     ensure_eq!(kind(0)?, (1, Kind::Created), "the first put");
-    ensure_eq!(failed_conditions(outcomes[1].clone())?.len(), 1, "failed items of the second put");
+    ensure_eq!(
+        failed_conditions(outcomes[1].clone())?.len(),
+        1,
+        "the number of failed items in the second put"
+    );
     ensure_eq!(
         kind(2)?,
         (2, Kind::Updated),
-        "the update under the first put's revision: no revision was used in between"
+        "the update conditional on the first put's revision, with no revision used in between"
     );
     ensure_eq!(kind(3)?, (3, Kind::Deleted), "the delete");
     ensure_eq!(outcomes[4], Outcome::Unchanged, "the second delete");
     ensure_eq!(kind(5)?, (4, Kind::Created), "the put after the delete");
-    ensure_eq!(kind(6)?, (5, Kind::Updated), "the put under a known revision");
+    ensure_eq!(kind(6)?, (5, Kind::Updated), "the put conditional on a known revision");
     failed_conditions(outcomes[7].clone())?;
     let timestamps: Vec<_> = outcomes
         .iter()
@@ -64,12 +68,12 @@ fn group_is_evaluated_in_order(harness: EngineHarness) -> Result<(), CaseError> 
         .collect();
     ensure!(
         timestamps.windows(2).all(|pair| pair[0] < pair[1]),
-        "stamps grow within a group: {timestamps:?}"
+        "timestamps must increase within a group: {timestamps:?}"
     );
-    ensure_eq!(harness.value("a")?.as_deref(), Some(&b"3"[..]), "a in the end");
-    ensure_eq!(harness.value("base")?.as_deref(), Some(&b"1"[..]), "base in the end");
+    ensure_eq!(harness.value("a")?.as_deref(), Some(&b"3"[..]), "the final value of a");
+    ensure_eq!(harness.value("base")?.as_deref(), Some(&b"1"[..]), "the final value of base");
     ensure_eq!(harness.get("untouched")?, None, "the failed batch's other key");
-    ensure_eq!(harness.contents()?.len(), 3, "entries in the end");
+    ensure_eq!(harness.contents()?.len(), 3, "the final number of entries");
     Ok(())
 }
 
@@ -133,17 +137,24 @@ fn retry_within_a_group_gets_the_original_outcome(harness: EngineHarness) -> Res
         (vec![put("none", "x")], Some("later")),
     ])?;
     let (first, retry) = (applied(outcomes[0].clone())?, applied(outcomes[1].clone())?);
-    ensure!(!first.replayed && retry.replayed, "the second is a repeat: {outcomes:?}");
+    ensure!(
+        !first.replayed && retry.replayed,
+        "only the second batch must be replayed: {outcomes:?}"
+    );
     ensure_eq!(
         (retry.revision, retry.stamp, &retry.items),
         (first.revision, first.stamp, &first.items),
-        "the repeat's answer"
+        "the outcome of the retry"
     );
-    ensure_eq!(outcomes[2], Outcome::IdempotencyMismatch, "another request under the key");
+    ensure_eq!(
+        outcomes[2],
+        Outcome::IdempotencyMismatch,
+        "a different request with the same idempotency key"
+    );
     failed_conditions(outcomes[3].clone())?;
     ensure!(
         !applied(outcomes[4].clone())?.replayed,
-        "a failed batch leaves its key free for the next member"
+        "a failed batch must leave its idempotency key free for the next batch"
     );
     ensure_eq!(harness.get("a")?.map(|entry| entry.header.version), Some(1), "the version");
     Ok(())
@@ -167,7 +178,7 @@ fn group_advances_and_persists_the_position(harness: EngineHarness) -> Result<()
         );
         ensure!(
             position.revision > last.revision && position.stamp > last.stamp,
-            "it goes on: {position:?} after {last:?}"
+            "the position must advance: {position:?} after {last:?}"
         );
         last = position;
         harness
@@ -180,12 +191,15 @@ fn group_advances_and_persists_the_position(harness: EngineHarness) -> Result<()
     }
     let harness = harness.reopen()?;
     ensure_eq!(harness.engine.position().revision, last.revision, "the revision after reopening");
-    ensure!(harness.engine.position().stamp >= last.stamp, "the stamp after reopening");
+    ensure!(
+        harness.engine.position().stamp >= last.stamp,
+        "the timestamp must not decrease after reopening"
+    );
     Ok(())
 }
 
 fn metadata_is_written_with_the_timestamp(harness: EngineHarness) -> Result<(), CaseError> {
-    ensure_eq!(harness.engine.meta("clock")?, None, "meta that was never set");
+    ensure_eq!(harness.engine.meta("clock")?, None, "metadata that was never set");
     let done = harness.apply(vec![put("a", "1")])?;
     let later = done.stamp.plus_seconds(60);
     harness.engine.set_stamp(later, &[("clock", b"1"), ("members", b"\x00\xff")])?;
@@ -193,18 +207,26 @@ fn metadata_is_written_with_the_timestamp(harness: EngineHarness) -> Result<(), 
     ensure_eq!(
         (position.revision, position.stamp),
         (done.revision, later),
-        "the position with a later stamp"
+        "the position with a later timestamp"
     );
-    ensure_eq!(harness.engine.meta("clock")?.as_deref(), Some(&b"1"[..]), "the first meta");
+    ensure_eq!(
+        harness.engine.meta("clock")?.as_deref(),
+        Some(&b"1"[..]),
+        "the first metadata value"
+    );
     harness.engine.set_stamp(done.stamp, &[("clock", b"2")])?;
-    ensure_eq!(harness.engine.position().stamp, done.stamp, "a stamp that was set back");
-    ensure_eq!(harness.engine.meta("clock")?.as_deref(), Some(&b"2"[..]), "the second meta");
+    ensure_eq!(harness.engine.position().stamp, done.stamp, "a timestamp that was moved back");
+    ensure_eq!(
+        harness.engine.meta("clock")?.as_deref(),
+        Some(&b"2"[..]),
+        "the second metadata value"
+    );
     ensure_eq!(
         harness.engine.meta("members")?.as_deref(),
         Some(&b"\x00\xff"[..]),
-        "meta that was not set again"
+        "metadata that was not overwritten"
     );
-    ensure_eq!(harness.contents()?.len(), 1, "entries: meta is none");
+    ensure_eq!(harness.contents()?.len(), 1, "the number of entries, which excludes metadata");
     Ok(())
 }
 
@@ -221,24 +243,31 @@ fn metadata_survives_reopening(harness: EngineHarness) -> Result<(), CaseError> 
         ensure_eq!(
             harness.engine.meta("round")?.as_deref(),
             Some(&[round][..]),
-            "meta after reopening"
+            "the metadata after reopening"
         );
-        ensure_eq!(harness.value("a")?.as_deref(), Some(&[round][..]), "the key of the same group");
+        ensure_eq!(
+            harness.value("a")?.as_deref(),
+            Some(&[round][..]),
+            "the key written by the same group"
+        );
         let position = harness.engine.position();
         ensure_eq!(
             (position.revision, position.stamp),
             (done.revision, done.stamp),
-            "the position of the same group"
+            "the position written by the same group"
         );
         let again = harness
             .apply_group(vec![(vec![put("a", [round])], Some(&format!("once-{round}")))])?
             .remove(0);
-        ensure!(applied(again)?.replayed, "the record of the same group");
+        ensure!(
+            applied(again)?.replayed,
+            "the idempotency record of the same group must be stored"
+        );
     }
     Ok(())
 }
 
-/// A proposal whose headers are read now.
+/// Returns a proposal whose headers are prefetched now.
 fn prefetched_proposal(
     harness: &EngineHarness,
     item: kvstore_types::Item,
@@ -266,10 +295,10 @@ fn stale_prefetched_headers_are_ignored(harness: EngineHarness) -> Result<(), Ca
     ensure_eq!(
         applied(apply_one(&harness, update)?)?.items[0].kind,
         Kind::Created,
-        "an update whose key was deleted since its hint"
+        "an update whose key was deleted after the prefetch"
     );
 
-    // The change since the hint is in the same group.
+    // The change after the prefetch is in the same group.
     let (first, second) = (
         prefetched_proposal(&harness, put("b", "1"))?,
         prefetched_proposal(&harness, if_absent(put("b", "2")))?,
@@ -283,7 +312,7 @@ fn stale_prefetched_headers_are_ignored(harness: EngineHarness) -> Result<(), Ca
     ensure_eq!(
         applied(apply_one(&harness, fresh)?)?.items[0].header.map(|header| header.version),
         Some(2),
-        "a fresh hint does"
+        "the version after a write with up-to-date prefetched headers"
     );
     Ok(())
 }
@@ -330,7 +359,7 @@ fn reads_in_memory_agree_with_reads_from_disk(harness: EngineHarness) -> Result<
             ensure_eq!(
                 harness.engine.get_many(std::slice::from_ref(&key), START)?.value,
                 vec![entry.clone()],
-                "{name} by a read of many in round {round}"
+                "{name} from a multi-key read in round {round}"
             );
             ensure_eq!(
                 harness.contents()?.into_iter().find(|found| found.key == key),
@@ -359,7 +388,7 @@ fn group_is_atomic_for_readers(harness: EngineHarness) -> Result<(), CaseError> 
                     found.into_iter().map(|entry| entry.and_then(|entry| entry.value)).collect();
                 ensure!(
                     values.windows(2).all(|pair| pair[0] == pair[1]),
-                    "a group is whole to a reader: {values:?}"
+                    "a reader saw a partial group: {values:?}"
                 );
                 reads += 1;
             }
@@ -368,7 +397,7 @@ fn group_is_atomic_for_readers(harness: EngineHarness) -> Result<(), CaseError> 
     });
     let mut written = Ok(());
     for round in 0..300_u32 {
-        // Four batches, one group: one write to every reader.
+        // The four batches form one group, so every reader must see them as a single write.
         let group =
             ["a", "b", "c", "d"].map(|key| (vec![put(key, round.to_string())], None)).to_vec();
         written = harness.apply_group(group).map(drop);
@@ -379,6 +408,6 @@ fn group_is_atomic_for_readers(harness: EngineHarness) -> Result<(), CaseError> 
     done.store(true, Ordering::SeqCst);
     let reads = reader.join().map_err(|_| CaseError::Failed("the reader panicked".into()))??;
     written?;
-    ensure!(reads > 0, "the reader looked");
+    ensure!(reads > 0, "the reader must read at least once");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! An engine under test: its fixture, the form of a case, and short words for what cases do.
+//! The fixture trait, the case type and the test harness of the engine suite.
 
 use std::{
     path::{Path, PathBuf},
@@ -11,38 +11,39 @@ use kvstore_types::{Applied, Entry, Header, Item, Key, Outcome, Projection, Revi
 
 use crate::{CaseError, test_store};
 
-/// An engine under test, with data of its own that no other case sees.
+/// An engine under test, with its own data that no other case can see.
 pub trait EngineFixture: Send + Sync + 'static {
-    /// The engine's name, for the report.
+    /// Returns the engine's name for the report.
     fn name(&self) -> &str;
 
-    /// Opens the engine: empty at the first call, and with what it kept after that. The one before it was dropped.
+    /// Opens the engine. It is empty on the first call and has its persisted data on later calls.
+    /// The previous instance has already been dropped.
     ///
     /// # Errors
-    /// It can't be opened.
+    /// Fails if the engine cannot be opened.
     fn open(&self) -> Result<Arc<dyn Engine>, CaseError>;
 
-    /// Whether the engine keeps its contents when it is opened again.
+    /// Returns whether the engine's contents survive reopening.
     fn is_persistent(&self) -> bool;
 
-    /// A path at which nothing is, on the disk that the engine uses; another one at each call.
+    /// Returns a new, unused path on the engine's file system.
     fn new_path(&self) -> PathBuf;
 
-    /// Opens another engine on a checkpoint, which it may move.
+    /// Opens a separate engine from a checkpoint. This may move the checkpoint's files.
     fn open_checkpoint(&self, path: &Path) -> Result<Arc<dyn Engine>, CaseError>;
 }
 
-/// A case of the engine suite.
+/// A test case of the engine suite.
 #[derive(Clone, Copy)]
 pub struct EngineCase {
-    /// What the engine must do, as a name.
+    /// The name, which describes the expected behavior.
     pub name: &'static str,
-    /// The clauses that it holds the engine to.
+    /// The contract clauses that the case verifies.
     pub clauses: &'static [&'static str],
     pub(super) run: fn(EngineHarness) -> Result<(), CaseError>,
 }
 
-/// The table of a module's cases.
+/// Defines a module's list of cases.
 macro_rules! engine_cases {
     ($($name:ident: [$($clause:literal),+]),+ $(,)?) => {
         pub(super) const CASES: &[$crate::engine::EngineCase] = &[
@@ -52,14 +53,14 @@ macro_rules! engine_cases {
 }
 pub(super) use engine_cases;
 
-/// An engine under test, with short words for what cases do to it.
+/// Wraps an engine under test and provides helper methods for the cases.
 pub(super) struct EngineHarness {
     pub(super) engine: Arc<dyn Engine>,
-    /// Last: it has the directory.
+    /// This field must be dropped last, because it owns the engine's directory.
     fixture: Arc<dyn EngineFixture>,
 }
 
-/// The time at which cases begin.
+/// The time at which every case starts.
 pub(super) const START: Timestamp = Timestamp::from_micros(1_000_000_000_000_000);
 
 impl EngineHarness {
@@ -71,7 +72,7 @@ impl EngineHarness {
     pub(super) fn reopen(self) -> Result<Self, CaseError> {
         let Self { fixture, engine } = self;
         if !fixture.is_persistent() {
-            return Err(CaseError::Skipped("the engine keeps nothing"));
+            return Err(CaseError::Skipped("the engine is not persistent"));
         }
         engine.flush()?;
         drop(engine);
@@ -80,7 +81,7 @@ impl EngineHarness {
 
     pub(super) fn checkpoint(&self) -> Result<PathBuf, CaseError> {
         if !self.fixture.is_persistent() {
-            return Err(CaseError::Skipped("the engine keeps nothing"));
+            return Err(CaseError::Skipped("the engine is not persistent"));
         }
         let path = self.fixture.new_path();
         self.engine.checkpoint(&path)?;
@@ -95,7 +96,7 @@ impl EngineHarness {
         Ok(self.engine.set_stamp(self.engine.position().stamp, &[(name, value)])?)
     }
 
-    /// Applies a group of batches, each with its idempotency key if it has one.
+    /// Applies a group of batches, each with an optional idempotency key.
     pub(super) fn apply_group(
         &self,
         batches: Vec<(Vec<Item>, Option<&str>)>,
@@ -108,7 +109,7 @@ impl EngineHarness {
         Ok(outcomes.into_iter().collect::<Result<_, _>>()?)
     }
 
-    /// Applies one batch that must be applied.
+    /// Applies one batch, and fails the case if the batch is not applied.
     pub(super) fn apply(&self, items: Vec<Item>) -> Result<Applied, CaseError> {
         let outcome = self
             .apply_group(vec![(items, None)])?
@@ -123,10 +124,10 @@ impl EngineHarness {
             .items
             .first()
             .and_then(|item| item.header)
-            .ok_or_else(|| CaseError::Failed(format!("a put of {key:?} gave no header")))
+            .ok_or_else(|| CaseError::Failed(format!("a put of {key:?} returned no header")))
     }
 
-    /// A key as it is at a time; from memory first, as a store reads.
+    /// Reads a key at the given time. Like a store, it tries memory first and then the disk.
     pub(super) fn get_at(&self, key: &str, now: Timestamp) -> Result<Option<Entry>, CaseError> {
         let key = Key::new(key)?;
         match self.engine.get(&key, Projection::Full, now, ReadTier::Memory) {
@@ -149,7 +150,7 @@ impl EngineHarness {
         Ok(self.get(key)?.map(|entry| entry.header.revision).unwrap_or_default())
     }
 
-    /// All entries, at the time of the last write.
+    /// Returns all entries that are visible at `START`.
     pub(super) fn contents(&self) -> Result<Vec<Entry>, CaseError> {
         Ok(self
             .engine

@@ -1,4 +1,5 @@
-//! Cases of C18 below a store: what is due, and what reclaiming may touch.
+//! Engine-level cases for C18: which expired entries are due for reclaiming, and what reclaiming
+//! may modify.
 
 use kvstore_embedded::{ExpiredEntry, Proposal, ReadTier};
 use kvstore_storage::EngineError;
@@ -46,23 +47,23 @@ fn expired_entries_are_due_oldest_first(harness: EngineHarness) -> Result<(), Ca
         harness.apply(vec![put_ttl(key, "x", ttl)])?;
     }
     harness.put("lasting", "x")?;
-    // These had an expiry that no longer counts.
+    // The initial expiration of these keys is cleared, deleted or replaced below.
     harness.apply(vec![
         put_ttl("cleared", "x", 5),
         put_ttl("deleted", "x", 5),
         put_ttl("moved", "x", 5),
     ])?;
     harness.apply(vec![put("cleared", "y"), delete("deleted"), put_ttl("moved", "y", 1_000)])?;
-    ensure_eq!(due_keys(&harness, START, 10)?, Vec::<String>::new(), "due at the start");
+    ensure_eq!(due_keys(&harness, START, 10)?, Vec::<String>::new(), "the keys due at the start");
     ensure_eq!(
         due_keys(&harness, after_start(31), 10)?,
         ["d", "a", "c"].map(str::to_owned).to_vec(),
-        "due after 31 s"
+        "the keys due after 31 s"
     );
     ensure_eq!(
         due_keys(&harness, after_start(100), 2)?,
         ["d", "a"].map(str::to_owned).to_vec(),
-        "the two oldest after 100 s"
+        "the two oldest keys due after 100 s"
     );
     let due = harness.engine.expired_entries(None, after_start(100), 1)?;
     let next: Vec<_> = harness
@@ -71,22 +72,22 @@ fn expired_entries_are_due_oldest_first(harness: EngineHarness) -> Result<(), Ca
         .into_iter()
         .map(|due| due.key.as_str().to_owned())
         .collect();
-    ensure_eq!(next, ["a", "c"].map(str::to_owned).to_vec(), "the two after the oldest");
+    ensure_eq!(next, ["a", "c"].map(str::to_owned).to_vec(), "the two keys that follow the oldest");
     ensure_eq!(
         due.first().map(|due| due.revision),
         Some(harness.revision("d")?),
-        "the revision named"
+        "the revision of the oldest due entry"
     );
     let expiry = harness.get("d")?.and_then(|entry| entry.header.expires_at).unwrap_or_default();
     ensure_eq!(
         due_keys(&harness, expiry, 10)?,
         vec!["d".to_owned()],
-        "due at the moment of expiry"
+        "the keys due at the expiration time"
     );
     ensure_eq!(
         due_keys(&harness, Timestamp::from_micros(expiry.as_micros() - 1), 10)?,
         Vec::<String>::new(),
-        "due just before it"
+        "the keys due just before the expiration time"
     );
     Ok(())
 }
@@ -97,14 +98,14 @@ fn multi_key_reads_apply_expiry_as_of_the_last_write(
     harness.apply(vec![put_ttl("lease", "x", 10)])?;
     let successor = proposal(vec![if_absent(delete("lease")), put("successor", "x")], None)?;
     applied(harness.engine.apply(&[successor], after_start(11))?.remove(0)?)?;
-    // A reader that took its time before that write, and its snapshot after.
+    // Simulate a reader that read the clock before that write but took its snapshot after it.
     let page: Vec<_> =
         harness.contents()?.iter().map(|entry| entry.key.as_str().to_owned()).collect();
-    ensure_eq!(page, vec!["successor".to_owned()], "what a page shows");
+    ensure_eq!(page, vec!["successor".to_owned()], "the keys in a page");
     let keys = [kvstore_types::Key::new("lease")?, kvstore_types::Key::new("successor")?];
     let many: Vec<_> =
         harness.engine.get_many(&keys, START)?.value.iter().map(Option::is_some).collect();
-    ensure_eq!(many, vec![false, true], "what a read of both shows");
+    ensure_eq!(many, vec![false, true], "the keys found by a multi-key read");
     Ok(())
 }
 
@@ -131,8 +132,9 @@ fn reclaiming_removes_only_the_given_expired_entries(
         .into_iter()
         .filter(|due| due.key.as_str() != "left")
         .collect();
-    ensure_eq!(due.len(), 3, "due, less the one that stays");
-    // One lives again since it was found due; one is named though it is not due; one never was.
+    ensure_eq!(due.len(), 3, "the number of due entries, excluding the one that is kept");
+    // Add entries that must not be reclaimed: one that was rewritten after it became due, one that
+    // is not due, and one that never existed.
     let again = harness
         .engine
         .apply(&[proposal(vec![put("again", "y")], None)?], after_start(11))?
@@ -143,26 +145,34 @@ fn reclaiming_removes_only_the_given_expired_entries(
     let live = harness
         .get("live")?
         .map(|entry| entry.header)
-        .ok_or_else(|| CaseError::Failed("live is gone".into()))?;
+        .ok_or_else(|| CaseError::Failed("the key 'live' is missing".into()))?;
     let expires_at = live.expires_at.unwrap_or_default();
     due.push(ExpiredEntry {
         key: kvstore_types::Key::new("live")?,
         revision: live.revision,
         expires_at,
     });
-    ensure_eq!(reclaim(&harness, &due, after_start(11))?, 2, "entries that went");
-    // Before store time reached their expiry, readers still saw them; looking there shows what is stored.
+    ensure_eq!(reclaim(&harness, &due, after_start(11))?, 2, "the number of reclaimed entries");
+    // Reading at a time before the expiration shows which entries are still physically stored.
     for (key, is_stored) in
         [("again", true), ("large", false), ("left", true), ("live", true), ("small", false)]
     {
         ensure_eq!(harness.get_at(key, START)?.is_some(), is_stored, "whether {key} is stored");
     }
-    ensure_eq!(harness.value("again")?.as_deref(), Some(&b"y"[..]), "the entry that lives again");
-    ensure_eq!(reclaim(&harness, &due, after_start(11))?, 0, "entries that went at a repeat");
+    ensure_eq!(
+        harness.value("again")?.as_deref(),
+        Some(&b"y"[..]),
+        "the value of the rewritten entry"
+    );
+    ensure_eq!(
+        reclaim(&harness, &due, after_start(11))?,
+        0,
+        "the number of entries reclaimed by a second call"
+    );
     ensure_eq!(
         due_keys(&harness, after_start(11), 10)?,
         vec!["left".to_owned()],
-        "what is still due"
+        "the keys that are still due"
     );
     Ok(())
 }
@@ -177,19 +187,19 @@ fn reclaiming_uses_no_revision(harness: EngineHarness) -> Result<(), CaseError> 
             after_start(20)
         )?,
         1,
-        "entries that went"
+        "the number of reclaimed entries"
     );
     let after = harness.engine.position();
     ensure_eq!(after.revision, before.revision, "the revision after reclaiming");
     ensure!(
         after.stamp >= after_start(20),
-        "the stamp after reclaiming, {:?}, is not before its proposal",
+        "the timestamp after reclaiming ({:?}) must not be before the proposed time",
         after.stamp
     );
     let done = harness.apply(vec![put("b", "x")])?;
     ensure!(
         done.stamp > after.stamp && done.revision > before.revision,
-        "a write after it goes on: {done:?}"
+        "a later write must advance the revision and timestamp: {done:?}"
     );
     Ok(())
 }
@@ -201,17 +211,17 @@ fn reclaimed_key_restarts_at_version_one(harness: EngineHarness) -> Result<(), C
         ensure_eq!(
             reclaim(&harness, &harness.engine.expired_entries(None, now, 10)?, now)?,
             1,
-            "entries that went in round {round}"
+            "the number of reclaimed entries in round {round}"
         );
         let done = harness.apply(vec![put_ttl("a", pattern(5000), 10)])?;
         ensure_eq!(
             (done.items[0].kind, done.items[0].header.map(|header| header.version)),
             (Kind::Created, Some(1)),
-            "a new life"
+            "the kind and version of the recreated key"
         );
         ensure!(
             done.revision > last.revision && done.stamp > last.stamp,
-            "it comes after the old: {done:?}"
+            "the recreated key must have a later revision and timestamp: {done:?}"
         );
         last = done;
     }
@@ -234,9 +244,10 @@ fn headers_prefetched_before_reclaiming_are_ignored(
             after_start(20)
         )?,
         1,
-        "entries that went"
+        "the number of reclaimed entries"
     );
-    // Proposed at a time when the hinted entry would still live: store time says otherwise.
+    // The proposed time is before the prefetched entry's expiration, but the store clock is already
+    // past it.
     let outcomes = harness.engine.apply(&[Proposal { batch, headers: Some(prefetched) }], START)?;
     let done = applied(
         outcomes.into_iter().next().ok_or_else(|| CaseError::Failed("no outcome".into()))??,
@@ -244,7 +255,7 @@ fn headers_prefetched_before_reclaiming_are_ignored(
     ensure_eq!(
         done.items.iter().map(|item| item.kind).collect::<Vec<_>>(),
         vec![Kind::Created, Kind::Updated],
-        "the kinds"
+        "the outcome kinds"
     );
     ensure_eq!(harness.value("a")?.as_deref(), Some(&b"new"[..]), "the value");
     Ok(())
@@ -260,11 +271,11 @@ fn unexpired_idempotency_records_are_not_reclaimed(
     reclaim(&harness, &harness.engine.expired_entries(None, just_before, 10)?, just_before)?;
     ensure!(
         applied(harness.apply_group(vec![(once(), Some("once"))])?.remove(0))?.replayed,
-        "a repeat after the entry was reclaimed"
+        "a retry must be replayed after the entry was reclaimed"
     );
     reclaim(&harness, &[], end)?;
     let again = applied(harness.apply_group(vec![(once(), Some("once"))])?.remove(0))?;
-    ensure!(!again.replayed, "a repeat after the record ended");
+    ensure!(!again.replayed, "a retry must not be replayed after the idempotency record expired");
     Ok(())
 }
 
@@ -275,16 +286,16 @@ fn due_entries_survive_reopening(harness: EngineHarness) -> Result<(), CaseError
     ensure_eq!(
         due_keys(&harness, after_start(100), 10)?,
         ["a", "b"].map(str::to_owned).to_vec(),
-        "due after reopening"
+        "the keys due after reopening"
     );
-    ensure_eq!(reclaim(&harness, &due, after_start(100))?, 2, "entries that went");
+    ensure_eq!(reclaim(&harness, &due, after_start(100))?, 2, "the number of reclaimed entries");
     let harness = harness.reopen()?;
     ensure_eq!(
         due_keys(&harness, after_start(100), 10)?,
         Vec::<String>::new(),
-        "due after reclaiming and reopening"
+        "the keys due after reclaiming and reopening"
     );
-    ensure_eq!(harness.contents()?.len(), 1, "what is stored");
+    ensure_eq!(harness.contents()?.len(), 1, "the number of stored entries");
     failed_conditions(
         harness.apply_group(vec![(vec![if_present(put("a", "1"))], None)])?.remove(0),
     )?;

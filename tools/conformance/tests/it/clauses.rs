@@ -1,4 +1,4 @@
-//! Cases and clauses match.
+//! Checks that every clause has a case and that cases cite only existing clauses.
 
 use std::collections::BTreeSet;
 
@@ -24,9 +24,5 @@ fn every_clause_is_cited_and_every_citation_is_a_clause() {
     }
     let names: BTreeSet<_> =
         store_cases.iter().chain(&engine_cases).map(|(name, _)| *name).collect();
-    assert_eq!(
-        names.len(),
-        store_cases.len() + engine_cases.len(),
-        "each case has a name of its own"
-    );
+    assert_eq!(names.len(), store_cases.len() + engine_cases.len(), "case names should be unique");
 }

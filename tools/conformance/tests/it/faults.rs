@@ -1,6 +1,8 @@
-//! Proof that the suite can fail: stores with one deliberate fault each, and the cases that must catch it.
+//! Verifies that the suite can fail, by running it against stores that each have one deliberate
+//! fault.
 //!
-//! Each fault wraps the specification, which has none. A fault that its cases let pass is a hole in the suite.
+//! Each faulty store wraps the reference model. A fault that its listed cases do not detect reveals
+//! a gap in the suite.
 
 mod faulty;
 
@@ -10,7 +12,7 @@ use kvstore_conformance::{CaseVerdict, Fixture, run_named};
 
 use self::faulty::{FaultyFixture, StoreFault};
 
-/// Every fault, with the cases that must fail on it.
+/// Each fault and the cases that must detect it.
 const FAULTS: &[(StoreFault, &[&str])] = &[
     (
         StoreFault::DropsEveryThirdPut,
@@ -126,10 +128,11 @@ fn every_deliberate_fault_is_detected_by_its_listed_cases() {
         .expect("a runtime");
     for (fault, cases) in FAULTS {
         let factory = || FaultyFixture::of(*fault) as Arc<dyn Fixture>;
-        let report =
-            runtime.block_on(run_named(&factory, cases)).expect("the cases named for the fault");
+        let report = runtime
+            .block_on(run_named(&factory, cases))
+            .expect("the cases listed for the fault should exist");
         for result in report.results {
-            let caught = matches!(&result.verdict, CaseVerdict::Failed(reason) if !reason.contains("no end after"));
+            let caught = matches!(&result.verdict, CaseVerdict::Failed(reason) if !reason.contains("timed out after"));
             assert!(caught, "{} does not catch {fault:?}: {:?}", result.name, result.verdict);
         }
     }
@@ -146,7 +149,8 @@ fn the_wrapper_without_a_fault_passes_the_same_cases() {
     names.sort_unstable();
     names.dedup();
     let factory = || FaultyFixture::of(StoreFault::None) as Arc<dyn Fixture>;
-    let report = runtime.block_on(run_named(&factory, &names)).expect("the cases of all faults");
+    let report =
+        runtime.block_on(run_named(&factory, &names)).expect("all listed cases should exist");
     assert_eq!(
         report.failures(),
         Vec::<String>::new(),

@@ -1,4 +1,4 @@
-//! The tests of the suite itself: it cites every clause, and it can fail.
+//! Tests of the conformance suite itself: it must cover every clause and must be able to fail.
 
 mod clauses;
 mod faults;

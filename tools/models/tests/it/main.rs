@@ -1,9 +1,14 @@
-//! Models of the protocols that are too entangled for reasoning alone, each checked through all its interleavings within its bounds.
+//! Model checks for protocols that are too complex to verify by reasoning. Each model is checked
+//! over all interleavings within its bounds.
 //!
-//! Each has deliberate flaws, which leave out one thing that the protocol does. That the checker finds what goes wrong then shows that this thing is
-//! needed, and that the checker looks.
+//! Each model also has deliberate flaws that omit one safeguard from the protocol. The checker must
+//! then find a violation, which shows both that the safeguard is necessary and that the checker is
+//! effective.
 
-#![expect(clippy::indexing_slicing, reason = "nodes and writes are few, and numbered")]
+#![expect(
+    clippy::indexing_slicing,
+    reason = "the models index small, fixed sets of nodes and writes"
+)]
 
 mod fence;
 mod membership;
@@ -12,7 +17,7 @@ use std::{fmt::Debug, hash::Hash, io::Write as _, time::Instant};
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-/// What a run came to.
+/// Checks a model, and returns the finished checker and a one-line report.
 fn check<M>(model: M) -> (impl Checker<M>, String)
 where
     M: Model + Debug + Send + Sync + 'static,
@@ -22,8 +27,8 @@ where
     let started_at = Instant::now();
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let name = format!("{model:?}");
-    // Depth first: many long paths end in a flaw, and one is found long before all shorter ones are searched. With `spawn_bfs` the
-    // counterexample is short.
+    // Search depth-first, because many long paths lead to a violation and one of them is found long
+    // before all shorter paths are exhausted. Use `spawn_bfs` to get a short counterexample.
     let checker = model
         .checker()
         .threads(threads)
@@ -33,12 +38,12 @@ where
     let (all, unique, depth) =
         (checker.state_count(), checker.unique_state_count(), checker.max_depth());
     let report = format!(
-        "{name}: {all} states, {unique} of them different, depth {depth}, in {:.1?}\n",
+        "{name}: {all} states, {unique} unique, depth {depth}, in {:.1?}\n",
         started_at.elapsed()
     );
     (checker, report)
 }
 
 fn print_report(report: &str) {
-    std::io::stderr().write_all(report.as_bytes()).expect("a place to report to");
+    std::io::stderr().write_all(report.as_bytes()).expect("stderr is writable");
 }

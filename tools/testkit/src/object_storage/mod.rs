@@ -1,4 +1,5 @@
-//! Object storage for tests: an S3 server, and a proxy before it that counts requests and makes them fail.
+//! Object storage for tests: an S3 server, and a proxy in front of it that records requests and
+//! injects failures.
 
 mod moto;
 mod proxy;

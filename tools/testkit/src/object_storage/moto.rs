@@ -1,5 +1,5 @@
-//! `Moto`: the S3 server of the Python package moto. The first use installs it, in the versions of `requirements.txt`, into a virtual
-//! environment in the user's cache.
+//! Runs the S3 server from the Python package moto. On first use, the versions in
+//! `requirements.txt` are installed into a virtual environment in the user's cache directory.
 
 use std::{
     collections::BTreeMap,
@@ -37,19 +37,20 @@ pub struct Moto {
 }
 
 impl Moto {
-    /// One for all tests of this process, which takes any key. Its listings have pages of three.
+    /// Returns the server that all tests in this process share. It accepts any credentials and
+    /// returns three keys per listing page.
     ///
     /// # Errors
-    /// It can't be installed, or does not start.
+    /// Returns an error if moto cannot be installed or fails to start.
     pub fn shared() -> Result<&'static Self> {
         static SHARED: OnceLock<Result<Moto>> = OnceLock::new();
         SHARED.get_or_init(|| Self::start(3)).as_ref().map_err(|error| anyhow!("{error:#}"))
     }
 
-    /// Starts one whose listings have so many names on a page.
+    /// Starts a server that returns `page_size` keys per listing page.
     ///
     /// # Errors
-    /// It can't be installed, or does not start.
+    /// Returns an error if moto cannot be installed or fails to start.
     pub fn start(page_size: usize) -> Result<Self> {
         let python = ensure_installed()?;
         let dir = tempfile::Builder::new().prefix("kvstore-moto-").tempdir()?.keep();
@@ -70,45 +71,46 @@ impl Moto {
         ]
         .concat();
         let moto = Self { server: SupervisedServer::start(&command, "KILL", &dir, &log)?, port };
-        wait_until("an answer of moto", RESPONSE_TIMEOUT, || {
+        wait_until("moto to respond", RESPONSE_TIMEOUT, || {
             Ok(moto.server.has_exited() || moto.send("s3", "GET /", b"").is_ok())
         })?;
         if moto.server.has_exited() {
-            bail!("moto does not start: {}", fs::read_to_string(log).unwrap_or_default().trim());
+            bail!("moto failed to start: {}", fs::read_to_string(log).unwrap_or_default().trim());
         }
         Ok(moto)
     }
 
-    /// The port on 127.0.0.1.
+    /// Returns the port on 127.0.0.1.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
     }
 
-    /// The variables of a client: keys, and this server as every endpoint.
+    /// Returns the environment variables for a client, with credentials and with every AWS endpoint
+    /// set to this server.
     #[must_use]
     pub fn variables(&self) -> BTreeMap<&'static str, OsString> {
         variables(self.port)
     }
 
-    /// Makes a bucket, and returns its name.
+    /// Creates a bucket and returns its name.
     ///
     /// # Errors
-    /// The server refuses, as in the following methods.
+    /// Returns an error if the request fails, as do the following methods.
     pub fn new_bucket(&self) -> Result<String> {
         static BUCKET_COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("bucket-{}", BUCKET_COUNT.fetch_add(1, Ordering::Relaxed));
         self.send("s3", &format!("PUT /{name}"), b"").map(|_| name)
     }
 
-    /// The names of all objects in a bucket.
+    /// Returns the names of all objects in a bucket.
     pub fn names(&self, bucket: &str) -> Result<Vec<String>> {
         let listing =
             self.send("s3", &format!("GET /{bucket}?list-type=2&max-keys=1000000"), b"")?;
         Ok(elements(&listing, "Key"))
     }
 
-    /// The content of an object.
+    /// Returns the content of an object.
     pub fn get(&self, bucket: &str, name: &str) -> Result<Vec<u8>> {
         self.send("s3", &format!("GET /{bucket}/{name}"), b"")
     }
@@ -123,8 +125,9 @@ impl Moto {
         self.send("s3", &format!("DELETE /{bucket}/{name}"), b"").map(drop)
     }
 
-    /// Makes a user who may take these actions, and returns its variables. From then on signatures and rights are checked, and the
-    /// other methods are refused.
+    /// Creates a user who may only perform these actions, and returns the user's environment
+    /// variables. From then on, the server verifies signatures and permissions, so the other
+    /// methods of this type fail.
     pub fn allow_only(&self, actions: &[&str]) -> Result<BTreeMap<&'static str, OsString>> {
         let policy = format!(
             r#"{{"Version":"2012-10-17","Statement":[{{"Effect":"Allow","Action":{actions:?},"Resource":"*"}}]}}"#
@@ -149,12 +152,15 @@ impl Moto {
         self.send("s3", "POST /moto-api/reset-auth", b"0").map(|_| variables)
     }
 
-    /// The body of a successful answer. The signature only says which service is meant.
+    /// Sends a request and returns the body of a successful response. The dummy signature only
+    /// selects the AWS service.
     fn send(&self, service: &str, request: &str, body: &[u8]) -> Result<Vec<u8>> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         let signature = format!(
-            "AWS4-HMAC-SHA256 Credential={ACCESS_KEY_ID}/20260101/us-east-1/{service}/aws4_request, SignedHeaders=host, Signature=0"
+            "AWS4-HMAC-SHA256 \
+             Credential={ACCESS_KEY_ID}/20260101/us-east-1/{service}/aws4_request, \
+             SignedHeaders=host, Signature=0"
         );
         let headers = format!(
             "host: 127.0.0.1:{}\r\nauthorization: {signature}\r\ncontent-length: {}",
@@ -168,13 +174,13 @@ impl Moto {
         stream.read_to_end(&mut response)?;
         ensure!(
             response.get(9) == Some(&b'2'),
-            "moto answers {request} with {}",
+            "moto responded to {request} with {}",
             String::from_utf8_lossy(&response)
         );
         let end = response
             .windows(4)
             .position(|bytes| bytes == b"\r\n\r\n")
-            .context("an answer without a head")?;
+            .context("the response has no complete headers")?;
         Ok(response.split_off(end + 4))
     }
 }
@@ -198,27 +204,28 @@ fn elements(xml: &[u8], name: &str) -> Vec<String> {
         .collect()
 }
 
-/// The Python that has moto.
+/// Installs moto if necessary, and returns the path of the virtual environment's Python
+/// interpreter.
 fn ensure_installed() -> Result<PathBuf> {
     let mut hasher = DefaultHasher::new();
     REQUIREMENTS.hash(&mut hasher);
     let dir = cache_dir(&format!("moto-{:016x}", hasher.finish()))
-        .context("there is no home directory for moto")?;
+        .context("cannot install moto without a home directory")?;
     fs::create_dir_all(&dir)?;
-    // Tests and the torture run start side by side.
+    // Take a lock, because tests and the torture run may install moto concurrently.
     let lock = File::create(dir.join("lock"))?;
     lock.lock()?;
     let python = dir.join("venv/bin/python");
     if !(dir.join("installed").exists() && python.exists()) {
         fs::write(dir.join("requirements.txt"), REQUIREMENTS)?;
-        // Debian's own Python, which install-deps.sh installs with its venv.
+        // Use Debian's Python, which install-deps.sh installs together with the venv module.
         let script = "/usr/bin/python3 -m venv --clear venv
             venv/bin/pip install --quiet --disable-pip-version-check --no-compile --no-deps --requirement requirements.txt
             touch installed";
         let output = Command::new("sh").args(["-ec", script]).current_dir(&dir).output()?;
         ensure!(
             output.status.success(),
-            "moto can't be installed: {}",
+            "cannot install moto: {}",
             String::from_utf8_lossy(&output.stderr)
         );
     }

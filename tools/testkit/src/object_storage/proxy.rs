@@ -1,4 +1,5 @@
-//! `StorageProxy`: an HTTP proxy that records each request to object storage, and treats it as a test's script says.
+//! An HTTP proxy that records each request to object storage and injects the faults that a test's
+//! script specifies.
 
 use std::{
     collections::BTreeMap,
@@ -14,29 +15,29 @@ use anyhow::Result;
 
 use super::{moto::variables, request::Request, response::MockResponse};
 
-/// The longest wait for a client or for the server.
+/// The I/O timeout for connections to the client and the server.
 const IO_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// What becomes of a request.
+/// How the proxy handles a request.
 #[derive(Debug, Clone)]
 pub enum ProxyAction {
-    /// It passes.
+    /// Forwards the request and the response unchanged.
     Pass,
-    /// The connection is cut, and the server sees nothing.
+    /// Closes the connection without forwarding the request.
     DropRequest,
-    /// The server does its work, and the connection is cut.
+    /// Forwards the request, but closes the connection without sending the response.
     DropResponse,
-    /// The connection is cut in the middle of the answer.
+    /// Closes the connection halfway through the response.
     TruncateResponse,
-    /// It passes, and reaches the server again after this long.
+    /// Forwards the request, and then sends it to the server again after this delay.
     Duplicate(Duration),
-    /// Its body and its answer pass at so many bytes a second.
+    /// Throttles the request body and the response to this many bytes per second.
     Slow(usize),
-    /// The server sees nothing, and the client gets no answer until it hangs up.
+    /// Neither forwards the request nor responds, until the client disconnects.
     Hold,
-    /// The same, but the server does its work.
+    /// Forwards the request, but withholds the response until the client disconnects.
     HoldResponse,
-    /// The server sees nothing, and the client gets this.
+    /// Returns this response without forwarding the request.
     Respond(MockResponse),
 }
 
@@ -45,21 +46,21 @@ type Script = Box<dyn FnMut(&Request) -> ProxyAction + Send>;
 struct StorageProxyState {
     script: Script,
     requests: Vec<Request>,
-    /// Requests whose treatment has not ended.
+    /// The number of requests that are being handled.
     in_flight: usize,
 }
 
-/// A proxy on loopback. It ends with this value.
+/// A proxy on a loopback port. It stops when this value is dropped.
 pub struct StorageProxy {
     port: u16,
     state: Arc<Mutex<StorageProxyState>>,
 }
 
 impl StorageProxy {
-    /// One that passes everything to this port of 127.0.0.1.
+    /// Starts a proxy that forwards all requests to this port on 127.0.0.1.
     ///
     /// # Errors
-    /// The system has no port to give.
+    /// Returns an error if no port is available.
     pub fn start(server: u16) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let port = listener.local_addr()?.port();
@@ -73,45 +74,46 @@ impl StorageProxy {
         Ok(Self { port, state })
     }
 
-    /// One without a server: the script answers every request.
+    /// Starts a mock server, in which the script provides the response to every request.
     ///
     /// # Errors
-    /// The system has no port to give.
+    /// Returns an error if no port is available.
     pub fn mock(mut script: impl FnMut(&Request) -> MockResponse + Send + 'static) -> Result<Self> {
         let proxy = Self::start(0)?;
         proxy.script(move |request| ProxyAction::Respond(script(request)));
         Ok(proxy)
     }
 
-    /// The port on 127.0.0.1 that clients connect to.
+    /// Returns the port on 127.0.0.1 that clients connect to.
     #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
     }
 
-    /// The variables of a client: keys, and this proxy as every endpoint.
+    /// Returns the environment variables for a client, with credentials and with every AWS endpoint
+    /// set to this proxy.
     #[must_use]
     pub fn variables(&self) -> BTreeMap<&'static str, OsString> {
         variables(self.port)
     }
 
-    /// Decides what becomes of each request from now on.
+    /// Sets the script that decides how each subsequent request is handled.
     pub fn script(&self, script: impl FnMut(&Request) -> ProxyAction + Send + 'static) {
         lock(&self.state).script = Box::new(script);
     }
 
-    /// Treats all requests from now on alike.
+    /// Handles all subsequent requests in the same way.
     pub fn apply_to_all(&self, action: ProxyAction) {
         self.script(move |_| action.clone());
     }
 
-    /// All requests so far, in the order of their arrival.
+    /// Returns all requests so far, in order of arrival.
     #[must_use]
     pub fn requests(&self) -> Vec<Request> {
         lock(&self.state).requests.clone()
     }
 
-    /// Whether no request is on its way to the server or back.
+    /// Returns whether no request is in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         lock(&self.state).in_flight == 0
@@ -120,7 +122,7 @@ impl StorageProxy {
 
 impl Drop for StorageProxy {
     fn drop(&mut self) {
-        // The accepting thread ends at the first connection after the state has gone.
+        // Drop the shared state and then connect, which wakes the accept thread so that it exits.
         self.state = Arc::new(Mutex::new(StorageProxyState {
             script: Box::new(|_| ProxyAction::Pass),
             requests: Vec::new(),
@@ -137,12 +139,12 @@ fn lock(state: &Mutex<StorageProxyState>) -> MutexGuard<'_, StorageProxyState> {
 fn accept(listener: &TcpListener, state: &Weak<Mutex<StorageProxyState>>, server: u16) {
     for client in listener.incoming().flatten().take_while(|_| state.strong_count() > 0) {
         let state = Weak::clone(state);
-        // A connection that fails is the client's matter.
+        // Ignore connection errors, because the client sees them too.
         thread::spawn(move || serve(&client, &state, server).ok());
     }
 }
 
-/// Serves one request: the server closes each connection too.
+/// Serves a single request per connection, as the upstream server does.
 fn serve(client: &TcpStream, state: &Weak<Mutex<StorageProxyState>>, server: u16) -> Result<()> {
     client.set_read_timeout(Some(IO_TIMEOUT))?;
     client.set_write_timeout(Some(IO_TIMEOUT))?;

@@ -1,4 +1,4 @@
-//! `Request`: the head of an HTTP request to object storage.
+//! Parses the request line and headers of an HTTP request to object storage.
 
 use std::io::BufRead;
 
@@ -7,37 +7,38 @@ use anyhow::{Context, Result, ensure};
 /// A request without its body.
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// Such as `PUT`.
+    /// The HTTP method, such as `PUT`.
     pub method: String,
-    /// Path and query.
+    /// The path and query string.
     pub target: String,
     headers: Vec<(String, String)>,
 }
 
 impl Request {
-    /// A header by its name in lower case; empty where there is none.
+    /// Returns the value of a header, or an empty string if it is missing. `name` must be in
+    /// lowercase.
     #[must_use]
     pub fn header(&self, name: &str) -> &str {
         self.headers.iter().find(|(found, _)| found == name).map_or("", |(_, value)| value)
     }
 
-    /// Whether it lists a bucket.
+    /// Returns whether the request lists a bucket.
     #[must_use]
     pub fn is_list(&self) -> bool {
         self.target.contains("list-type=")
     }
 
-    /// The length of its body.
+    /// Returns the length of the body.
     #[must_use]
     pub fn length(&self) -> usize {
         self.header("content-length").parse().unwrap_or(0)
     }
 
-    /// Reads a head, and returns it with its bytes.
+    /// Reads the request line and headers, and returns them both parsed and as raw bytes.
     pub(super) fn read(reader: &mut impl BufRead) -> Result<(Self, Vec<u8>)> {
         let mut bytes = Vec::new();
         while !bytes.ends_with(b"\r\n\r\n") {
-            ensure!(reader.read_until(b'\n', &mut bytes)? > 0, "the client has gone");
+            ensure!(reader.read_until(b'\n', &mut bytes)? > 0, "the client disconnected");
         }
         let mut headers = [httparse::EMPTY_HEADER; 64];
         let mut parsed = httparse::Request::new(&mut headers);

@@ -1,6 +1,6 @@
-//! `MockResponse`: an HTTP answer that the proxy gives in place of the server.
+//! HTTP responses that the proxy returns instead of forwarding a request.
 
-/// An answer.
+/// A canned HTTP response.
 #[derive(Debug, Clone)]
 pub struct MockResponse {
     status: u16,
@@ -9,28 +9,29 @@ pub struct MockResponse {
 }
 
 impl MockResponse {
-    /// One with this body.
+    /// Creates a response with a status and a body.
     #[must_use]
     pub fn new(status: u16, body: impl Into<String>) -> Self {
         Self { status, headers: String::new(), body: body.into() }
     }
 
-    /// An error in the form of S3.
+    /// Creates an error response in the S3 XML format.
     #[must_use]
     pub fn error(status: u16, code: &str, message: &str) -> Self {
         let body = format!(
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>{code}</Code><Message>{message}</Message></Error>"
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n\
+             <Error><Code>{code}</Code><Message>{message}</Message></Error>"
         );
         Self::new(status, body)
     }
 
-    /// What S3 says under load.
+    /// Returns the throttling error that S3 sends under load.
     #[must_use]
     pub fn slow_down() -> Self {
         Self::error(503, "SlowDown", "Please reduce your request rate.")
     }
 
-    /// What MinIO says when its disks are full.
+    /// Returns the error that MinIO sends when its disks are full.
     #[must_use]
     pub fn full() -> Self {
         Self::error(
@@ -40,7 +41,7 @@ impl MockResponse {
         )
     }
 
-    /// The same with one more header.
+    /// Adds a header.
     #[must_use]
     pub fn with_header(mut self, name: &str, value: &str) -> Self {
         self.headers += &format!("{name}: {value}\r\n");

@@ -1,4 +1,5 @@
-//! Links break as they are told. The servers start, survive what tests do to them, and leave nothing behind.
+//! Tests that the proxy injects the requested faults, and that the test servers start, survive
+//! restarts and leave nothing behind.
 
 mod processes;
 mod proxy;

@@ -1,4 +1,4 @@
-//! The processes of the benchmark and of the fault-injection tests.
+//! Tests the server processes that the benchmark and the fault-injection tests use.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use kvstore_testkit::Launch;
 
 #[tokio::test]
 async fn failed_startup_reports_its_log_and_inherits_no_environment() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut launch = Launch::new(Path::new("kvstore"), dir.path(), "data").expect("a port");
     launch.environment.insert("REDIS_URL", "ours".into());
     launch.wrapper = ["sh", "-c", "env; echo $0 $*; exit 3"].map(Into::into).into();
@@ -15,7 +15,7 @@ async fn failed_startup_reports_its_log_and_inherits_no_environment() {
         .expect("a shell")
         .wait_ready(|| async { false })
         .await
-        .expect_err("it ended")
+        .expect_err("the process exits")
         .to_string();
     let serve = format!(
         "kvstore serve --listen 127.0.0.1:{} --data-dir {}",

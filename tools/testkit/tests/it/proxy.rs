@@ -1,4 +1,4 @@
-//! Every way to break a link, seen from its two ends.
+//! Tests each fault of the TCP proxy from both the client and the server side.
 
 use std::{
     io::{Read, Write},
@@ -9,12 +9,12 @@ use std::{
 
 use kvstore_testkit::{Direction, Flow, Proxy, wait_until};
 
-/// Long enough for whatever should come.
+/// The timeout for data that is expected to arrive.
 const DEADLINE: Duration = Duration::from_secs(20);
-/// Long enough to see that something does not come.
+/// How long to wait before concluding that no data arrives.
 const IDLE_WAIT: Duration = Duration::from_millis(200);
 
-/// A server that sends back what it is sent, and a link to it.
+/// Starts an echo server and returns a proxy to it.
 fn echo() -> Proxy {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -24,7 +24,7 @@ fn echo() -> Proxy {
             thread::spawn(move || {
                 let mut buffer = [0; 1024];
                 while let Ok(read @ 1..) = stream.read(&mut buffer) {
-                    let bytes = buffer.get(..read).expect("what was read");
+                    let bytes = buffer.get(..read).expect("the bytes that were read");
                     if stream.write_all(bytes).is_err() {
                         return;
                     }
@@ -38,40 +38,40 @@ fn echo() -> Proxy {
 
 fn connect(proxy: &Proxy) -> TcpStream {
     let stream = TcpStream::connect(("127.0.0.1", proxy.port())).expect("a connection");
-    stream.set_read_timeout(Some(DEADLINE)).expect("a time-out");
+    stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
     stream
 }
 
 fn send(stream: &mut TcpStream, text: &str) {
-    stream.write_all(text.as_bytes()).expect("the text goes out");
+    stream.write_all(text.as_bytes()).expect("the write succeeds");
 }
 
 #[track_caller]
 fn assert_receives(stream: &mut TcpStream, text: &str) {
     let mut received = vec![0; text.len()];
-    stream.read_exact(&mut received).expect("an answer");
+    stream.read_exact(&mut received).expect("a response");
     assert_eq!(String::from_utf8_lossy(&received), text);
 }
 
 #[track_caller]
 fn assert_receives_nothing(stream: &mut TcpStream) {
-    stream.set_read_timeout(Some(IDLE_WAIT)).expect("a time-out");
-    let received = stream.read(&mut [0; 16]).expect_err("nothing should come").kind();
+    stream.set_read_timeout(Some(IDLE_WAIT)).expect("a timeout");
+    let received = stream.read(&mut [0; 16]).expect_err("no data should arrive").kind();
     assert!(
         matches!(received, std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut),
         "{received:?}"
     );
-    stream.set_read_timeout(Some(DEADLINE)).expect("a time-out");
+    stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
 }
 
-/// The connection ended, in order or not.
+/// Asserts that the connection was closed or reset.
 #[track_caller]
 fn assert_closed(stream: &mut TcpStream) {
     let read = stream.read(&mut [0; 16]);
     assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
     assert!(
         !matches!(&read, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock),
-        "it is silent, and not cut"
+        "the connection is idle but still open"
     );
 }
 
@@ -81,11 +81,12 @@ fn data_and_end_of_stream_are_forwarded() {
     let mut stream = connect(&proxy);
     send(&mut stream, "hello");
     assert_receives(&mut stream, "hello");
-    stream.shutdown(Shutdown::Write).expect("an end");
+    stream.shutdown(Shutdown::Write).expect("the shutdown succeeds");
     assert_receives(&mut stream, "bye");
     assert_closed(&mut stream);
     assert_eq!(proxy.accepted(), 1);
-    wait_until("the end of the connection", DEADLINE, || Ok(proxy.open() == 0)).expect("it ends");
+    wait_until("the connection to close", DEADLINE, || Ok(proxy.open() == 0))
+        .expect("the connection closes");
 }
 
 #[test]
@@ -134,7 +135,11 @@ fn delayed_data_arrives_after_the_delay() {
     let started = Instant::now();
     send(&mut stream, "1");
     assert_receives(&mut stream, "1");
-    assert!(started.elapsed() >= IDLE_WAIT * 2, "it came after {:?}", started.elapsed());
+    assert!(
+        started.elapsed() >= IDLE_WAIT * 2,
+        "the data arrived after only {:?}",
+        started.elapsed()
+    );
 }
 
 #[test]
@@ -148,7 +153,7 @@ fn response_can_be_lost_after_the_request_arrives() {
     assert_receives(&mut server, "do it");
     send(&mut server, "done");
     assert_closed(&mut client);
-    server.set_read_timeout(Some(DEADLINE)).expect("a time-out");
+    server.set_read_timeout(Some(DEADLINE)).expect("a timeout");
     assert_closed(&mut server);
 }
 
@@ -161,7 +166,7 @@ fn half_close_leaves_the_other_direction_open() {
     send(&mut client, "1");
     assert_receives(&mut server, "1");
     proxy.half_close(Direction::ToServer);
-    server.set_read_timeout(Some(DEADLINE)).expect("a time-out");
+    server.set_read_timeout(Some(DEADLINE)).expect("a timeout");
     assert_closed(&mut server);
     send(&mut server, "still here");
     assert_receives(&mut client, "still here");

@@ -1,4 +1,4 @@
-//! Starting, stopping, killing and leaving PostgreSQL and Redis.
+//! Tests starting, stopping, killing and cleaning up PostgreSQL and Redis.
 
 use std::path::Path;
 
@@ -18,22 +18,27 @@ fn postgres_keeps_committed_data_when_killed() {
     let name = url.rsplit('/').next().expect("a name");
     postgres.sql(name, "CREATE TABLE t AS SELECT 42 AS x").expect("a table");
     for round in 0..3 {
-        if round == 1 { postgres.stop() } else { postgres.kill() }.expect("an end");
+        if round == 1 { postgres.stop() } else { postgres.kill() }.expect("the server stops");
         assert!(
             postgres.sql(name, "SELECT 1").is_err(),
-            "it answers after its end in round {round}"
+            "the server still responds after it was stopped in round {round}"
         );
-        postgres.restart().expect("a start");
+        postgres.restart().expect("the server restarts");
         assert_eq!(
-            postgres.sql(name, "SELECT x FROM t").expect("an answer"),
+            postgres.sql(name, "SELECT x FROM t").expect("a result"),
             "42",
             "in round {round}"
         );
     }
-    assert_eq!(postgres.sql(name, "SHOW max_connections").expect("an answer"), "20");
-    let (pid, dir) = (postgres.pid().expect("it runs"), postgres.socket_dir().to_owned());
+    assert_eq!(postgres.sql(name, "SHOW max_connections").expect("a result"), "20");
+    let (pid, dir) =
+        (postgres.pid().expect("the server is running"), postgres.socket_dir().to_owned());
     drop(postgres);
-    assert!(!is_running(pid) && !dir.exists(), "process {pid} or {} is left", dir.display());
+    assert!(
+        !is_running(pid) && !dir.exists(),
+        "process {pid} or {} was left behind",
+        dir.display()
+    );
 }
 
 #[test]
@@ -46,11 +51,11 @@ fn each_database_is_distinct() {
 fn redis_restarts_on_the_same_port() {
     let redis = Redis::start(&["--maxmemory", "10mb"]).expect("a server");
     for round in 0..2 {
-        if round == 0 { redis.kill() } else { redis.stop() }.expect("an end");
+        if round == 0 { redis.kill() } else { redis.stop() }.expect("the server stops");
         assert!(
             std::net::TcpStream::connect(("127.0.0.1", redis.port())).is_err(),
-            "it answers after its end in round {round}"
+            "the server still responds after it was stopped in round {round}"
         );
-        redis.restart().expect("a start");
+        redis.restart().expect("the server restarts");
     }
 }

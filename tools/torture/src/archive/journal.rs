@@ -1,8 +1,10 @@
-//! The journal of the archive's test: every write of each writer since the store began, and the check that a restored store is the state
-//! after a prefix of them. No I/O.
+//! The journal for the archive test. It records every write of each writer since the store was
+//! created, and checks that a restored store equals the state after some prefix of those writes.
+//! This module performs no I/O.
 //!
-//! A writer has keys of its own and one request at a time. Each batch writes its first key, and a delete takes another key of the batch before it, so no two
-//! prefixes leave the same state, and a part of a batch leaves the state of none.
+//! Each writer has its own keys and sends one request at a time. Every batch writes the writer's
+//! first key, and a delete removes a different key of the preceding batch. As a result, no two
+//! prefixes produce the same state, and a partially applied batch matches no prefix.
 
 use std::collections::BTreeMap;
 
@@ -13,20 +15,20 @@ use crate::value::value;
 
 pub(super) const PREFIX: &str = "archived/";
 
-/// Entries by their keys.
+/// A map from keys to values.
 pub(super) type Contents = BTreeMap<String, Bytes>;
 
 /// A batch of puts, or one delete.
 #[derive(Debug, Clone)]
 pub(super) struct JournaledWrite {
-    /// The seed of its values.
+    /// The seed from which the values are generated.
     pub(super) id: u64,
-    /// Keys, each with the length of its value, or None for a delete.
+    /// The changed keys, each with the length of its value, or `None` for a delete.
     pub(super) changes: Vec<(String, Option<usize>)>,
     pub(super) sent: Timestamp,
-    /// None while the outcome is unknown.
+    /// The time of the acknowledgment, or `None` while the outcome is unknown.
     pub(super) acknowledged: Option<Timestamp>,
-    /// Known of acknowledged batches.
+    /// The revision, which is known only for acknowledged batches.
     pub(super) revision: Option<u64>,
 }
 
@@ -39,14 +41,15 @@ impl JournaledWrite {
     }
 }
 
-/// The writes that a store has to hold.
+/// Describes which writes a store must contain.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ExpectedWrites {
-    /// All that were acknowledged before this time, and any later ones.
+    /// The store must contain all writes acknowledged before this time, and may contain later ones.
     Until(Timestamp),
-    /// The same, but none that was sent after it.
+    /// The store must contain all writes acknowledged before this time, and none sent after it.
     At(Timestamp),
-    /// None after this revision, and all that were acknowledged before it was sent. Its own commit group is whole or absent.
+    /// The store must contain no write after revision `last`, and all writes acknowledged before
+    /// that revision was sent. The commit group of `last` is either complete or missing entirely.
     Revision { last: u64, sent: Timestamp },
 }
 
@@ -67,12 +70,13 @@ impl ExpectedWrites {
     }
 }
 
-/// The writes of each writer, in their order.
+/// The writes of each writer, in the order in which they were sent.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ArchiveJournal(pub(super) Vec<Vec<JournaledWrite>>);
 
 impl ArchiveJournal {
-    /// How many writes of each writer a store holds, or what is wrong with it.
+    /// Returns how many writes of each writer the store contains, or a description of the
+    /// violation.
     pub(super) fn compare(
         &self,
         contents: &Contents,
@@ -86,14 +90,15 @@ impl ArchiveJournal {
                 .filter(|(key, _)| key.starts_with(&prefix))
                 .map(|(key, value)| (key, value.clone()))
                 .collect();
-            let count = matching_prefix_len(writes, &writer_contents)
-                .ok_or_else(|| format!("the keys {prefix} are in no state that they ever had"))?;
+            let count = matching_prefix_len(writes, &writer_contents).ok_or_else(|| {
+                format!("the keys under {prefix} do not match any state that they have had")
+            })?;
             let (present, missing) = writes.split_at(count);
             if let Some(write) = missing.iter().find(|write| expected.requires(write)) {
-                return Err(format!("{expected:?}: it lacks {write:?}"));
+                return Err(format!("{expected:?}: the store is missing {write:?}"));
             }
             if let Some(write) = present.iter().find(|write| expected.forbids(write)) {
-                return Err(format!("{expected:?}: it has {write:?}"));
+                return Err(format!("{expected:?}: the store must not contain {write:?}"));
             }
             counts.push(count);
         }
@@ -104,14 +109,15 @@ impl ArchiveJournal {
             newest,
             split().flat_map(|(_, missing)| missing).filter_map(|write| write.revision).min(),
         ) {
-            (Some(present), Some(missing)) if missing < present => {
-                Err(format!("it has revision {present}, and lacks {missing}"))
-            }
+            (Some(present), Some(missing)) if missing < present => Err(format!(
+                "the store contains revision {present} but is missing revision {missing}"
+            )),
             _ => Ok(counts),
         }
     }
 
-    /// The time of the first acknowledgement that a store with so many writes lacks.
+    /// Returns the earliest acknowledgment time among the writes that are missing from a store with
+    /// the given write counts.
     pub(super) fn first_missing_ack_time(&self, counts: &[usize]) -> Option<Timestamp> {
         self.0
             .iter()
@@ -120,7 +126,8 @@ impl ArchiveJournal {
             .min()
     }
 
-    /// Goes on from a store with so many writes: the later ones never happened, and none of the others can be lost any more.
+    /// Resets the journal to match a store with the given write counts. Later writes are discarded,
+    /// and the remaining writes count as acknowledged, so they must not be lost.
     pub(super) fn truncate_to(&mut self, counts: &[usize], now: Timestamp) {
         for (writes, count) in self.0.iter_mut().zip(counts) {
             writes.truncate(*count);
@@ -130,7 +137,7 @@ impl ArchiveJournal {
         }
     }
 
-    /// The revision of a batch that was sent and acknowledged within these times.
+    /// Returns the revision of a batch that was sent and acknowledged between `from` and `to`.
     pub(super) fn revision_within(&self, from: Timestamp, to: Timestamp) -> Option<ExpectedWrites> {
         self.0
             .iter()
@@ -146,7 +153,7 @@ pub(super) fn key_prefix(writer: usize) -> String {
     format!("{PREFIX}{writer}/")
 }
 
-/// The number of writes after which the keys had these values.
+/// Returns the length of the prefix of `writes` that produces the state `found`.
 fn matching_prefix_len(
     writes: &[JournaledWrite],
     found: &BTreeMap<&String, Bytes>,
@@ -157,7 +164,7 @@ fn matching_prefix_len(
         return found.is_empty().then_some(0);
     };
     let batch_count = writes.iter().position(|write| write.id == last_batch)? + 1;
-    // With the delete that may follow it, and without.
+    // Try the batch both with and without the delete that may follow it.
     (batch_count..=writes.len().min(batch_count + 1))
         .rev()
         .find(|count| state_after(writes.split_at(*count).0) == *found)
@@ -187,7 +194,8 @@ mod tests {
         Timestamp::from_second(second).unwrap()
     }
 
-    /// Writer 0 has the revisions 1, 3 and a delete; writer 1 has revision 2. Write `n` takes from second `10 n` to `10 n + 1`.
+    /// Returns a journal in which writer 0 has revisions 1 and 3 followed by a delete, and writer 1
+    /// has revision 2. Write `n` lasts from second `10 * n` to second `10 * n + 1`.
     fn journal() -> ArchiveJournal {
         let write = |id: u64, keys: &[&str], length: Option<usize>| JournaledWrite {
             id,
@@ -219,7 +227,7 @@ mod tests {
             (ExpectedWrites::At(second(5)), &[[0, 0]]),
             (ExpectedWrites::At(second(35)), &[[2, 1]]),
             (ExpectedWrites::Revision { last: 2, sent: second(20) }, &[[1, 0], [1, 1]]),
-            // Not [2, 0]: revision 3 without revision 2.
+            // `[2, 0]` must fail because it has revision 3 without revision 2.
             (ExpectedWrites::Until(second(15)), &[[1, 0], [1, 1], [2, 1], [3, 1]]),
         ] {
             let all = (0..=3).flat_map(|first| [[first, 0], [first, 1]]);

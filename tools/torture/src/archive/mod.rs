@@ -1,10 +1,14 @@
-//! The continuous archive under failures. In each round clients write while the storage is healthy, flaky, away, full or emptied,
-//! after the volume was rolled back, or while a second server uses the same archive. Then the server is killed, stopped, loses its power
-//! or is lost with its disk. After each round another machine restores the newest state and some random seconds, and each is
-//! compared with the journal.
+//! Tests the continuous archive under failures.
 //!
-//! The newest state has to hold whole batches in their order, all that health has reported as archived, all after a stop, and with
-//! healthy storage all but the last 10 s.
+//! In each round, clients write while the storage is healthy, flaky, unavailable, full or emptied,
+//! after the volume has been rolled back, or while a second server uses the same archive. The
+//! server is then killed, shut down, powered off, or lost together with its disk. After each round,
+//! a simulated second machine restores the latest state and several random points in time, and each
+//! result is compared with the journal.
+//!
+//! The latest state must contain only complete batches, in order. It must include every write that
+//! the health endpoint reported as archived, and every write if the server shut down cleanly. If
+//! the storage was healthy, only the last 10 seconds may be missing.
 
 mod journal;
 mod plan;
@@ -24,14 +28,14 @@ use crate::{
 
 const DISK_MIB: u64 = 1_024;
 
-/// The kind of the place.
+/// The type of storage that holds the archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LocationKind {
     Bucket,
     Directory,
 }
 
-/// `seconds`: how many random seconds are restored in all.
+/// Runs `count` rounds and performs `point_in_time_restores` restores to random times in total.
 pub(crate) async fn run(
     setup: &Setup,
     location_kind: LocationKind,
@@ -50,7 +54,7 @@ pub(crate) async fn run(
         )?,
     };
     let mut rounds = ArchiveRounds::new(setup, &name, disk, storage)?;
-    // Half of them while the archive grows, the others from all of it.
+    // Half of the restores happen while the archive grows, and the rest use the finished archive.
     let restores_per_round = point_in_time_restores / 2 / count.max(1);
     for (number, round) in (1..).zip(plan(count)) {
         rounds

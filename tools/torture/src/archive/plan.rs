@@ -1,4 +1,5 @@
-//! The rounds of the archive's test: which trouble each has, and how it ends.
+//! Plans the rounds of the archive test. Each round has a scenario and a way of terminating the
+//! server.
 
 use rand::seq::SliceRandom as _;
 
@@ -12,13 +13,14 @@ pub(super) struct ArchiveRound {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ArchiveScenario {
-    /// The storage is like this until after the end, and through the next start.
+    /// The storage stays in this condition until the server has terminated and started again.
     Storage(StorageCondition),
-    /// None, and `--archive-every` has its default.
+    /// No fault is injected, and `--archive-every` has its default value.
     DefaultLag,
-    /// The storage is away for longer than the longest backoff, and comes back.
+    /// The storage is unavailable for longer than the maximum backoff, and then recovers.
     LongOutage,
-    /// The storage is away while more is written than the server's disk can hold, and comes back.
+    /// The storage is unavailable while clients write more than the server's disk can hold, and
+    /// then recovers.
     DiskFills,
     /// All objects are deleted from the archive while clients write.
     Emptied,
@@ -33,11 +35,13 @@ pub(super) enum Termination {
     Kill,
     PowerCut,
     Shutdown,
-    /// The server is killed and its directory deleted. The restored store goes on in the same place.
+    /// The server is killed and its data directory is deleted. The restored store continues to use
+    /// the same archive location.
     MachineLost,
 }
 
-/// Every condition with every ending, and six long rounds, in a random order; then the same again.
+/// Returns `count` rounds. Each cycle contains every combination of storage condition and
+/// termination, plus six long rounds, in random order.
 pub(super) fn plan(count: u32) -> impl Iterator<Item = ArchiveRound> {
     let shuffled = || {
         let terminations = [

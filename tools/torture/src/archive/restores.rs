@@ -1,4 +1,4 @@
-//! Restores on another machine, and their comparison with the journal.
+//! Restores the archive on a simulated second machine and compares the result with the journal.
 
 use std::{ops::Range, path::Path, process::Output, time::Duration};
 
@@ -16,15 +16,16 @@ use crate::server::Server;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The other machine, and what it has compared.
+/// Runs restores on the second machine and counts the comparisons.
 pub(super) struct RestoreVerifier {
     launch: Launch,
     location: std::ffi::OsString,
-    /// Of the newest state, of a second, and of a revision.
+    /// The number of restores of the latest state. The next two fields count restores to a point in
+    /// time and to a revision.
     pub(super) latest_restores: u32,
     pub(super) time_restores: u32,
     pub(super) revision_restores: u32,
-    /// Seconds within a gap that were refused.
+    /// The number of restores that were rejected because the requested time was in a gap.
     pub(super) rejected_restores: u32,
 }
 
@@ -41,7 +42,7 @@ impl RestoreVerifier {
         }
     }
 
-    /// Restores the newest state into a directory that is not there.
+    /// Restores the latest state into `data_dir`, which must not exist yet.
     pub(super) async fn restore_into(&self, data_dir: &Path) -> Result<()> {
         ensure_success(
             "restore",
@@ -53,7 +54,8 @@ impl RestoreVerifier {
         ensure_success("check", &self.run(&["check"], &[]).await?)
     }
 
-    /// Returns how many writes of each writer the restored store has.
+    /// Restores the store, compares it with the journal, and returns how many writes of each writer
+    /// it contains.
     pub(super) async fn compare(
         &mut self,
         journal: &ArchiveJournal,
@@ -63,7 +65,8 @@ impl RestoreVerifier {
         self.compare_restored(journal, expected).await
     }
 
-    /// Verifies that an abandoned history contains every write in its journal, and then discards it.
+    /// Verifies that an abandoned history contains every write in its journal, and then discards
+    /// it.
     pub(super) async fn recover_and_discard(
         &mut self,
         history: &str,
@@ -82,7 +85,8 @@ impl RestoreVerifier {
         )
     }
 
-    /// Restores a random second of these times. Now and then a revision of that second too.
+    /// Restores and checks a random second within `times`. Occasionally also restores a revision
+    /// that was written in the preceding second.
     pub(super) async fn compare_random(
         &mut self,
         journal: &ArchiveJournal,
@@ -100,7 +104,8 @@ impl RestoreVerifier {
         Ok(())
     }
 
-    /// A second that may lie in a gap is restored rightly, or refused.
+    /// Restores a random second that may be in a gap. The restore must either be correct or be
+    /// rejected.
     pub(super) async fn compare_or_expect_rejection(
         &mut self,
         journal: &ArchiveJournal,
@@ -114,7 +119,7 @@ impl RestoreVerifier {
             }
             Some(2) => self.rejected_restores += 1,
             _ => bail!(
-                "a restore of {second}, in a gap, ended with {}: {}",
+                "the restore to {second}, which is in a gap, failed with {}: {}",
                 output.status,
                 String::from_utf8_lossy(&output.stderr)
             ),
@@ -150,9 +155,9 @@ impl RestoreVerifier {
             ExpectedWrites::At(_) => self.time_restores += 1,
             ExpectedWrites::Revision { .. } => self.revision_restores += 1,
         }
-        journal
-            .compare(&contents, expected)
-            .map_err(|violation| anyhow!("a restored store is wrong: {violation}"))
+        journal.compare(&contents, expected).map_err(|violation| {
+            anyhow!("the restored store does not match the journal: {violation}")
+        })
     }
 
     async fn run(&self, subcommand: &[&str], arguments: &[String]) -> Result<Output> {
@@ -165,18 +170,19 @@ impl RestoreVerifier {
             .kill_on_drop(true);
         Ok(tokio::time::timeout(COMMAND_TIMEOUT, command.output())
             .await
-            .with_context(|| format!("{subcommand:?} hangs"))??)
+            .with_context(|| format!("{subcommand:?} timed out"))??)
     }
 }
 
 fn ensure_success(description: &str, output: &Output) -> Result<()> {
     let printed =
         [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat();
-    ensure!(output.status.success(), "{description} ended with {}: {printed}", output.status);
+    ensure!(output.status.success(), "{description} failed with {}: {printed}", output.status);
     Ok(())
 }
 
-/// A whole second within one of these times, if they have any.
+/// Returns a random whole second within one of the ranges, or `None` if they contain no whole
+/// second.
 fn random_second(times: &[Range<Timestamp>]) -> Result<Option<Timestamp>> {
     let candidates: Vec<_> = times
         .iter()

@@ -1,5 +1,5 @@
-//! `ArchiveRounds`: one store with an archive through the rounds of a plan, and the times that have
-//! to be restorable.
+//! Runs one archived store through the planned rounds and tracks the time ranges that must be
+//! restorable.
 
 mod incidents;
 
@@ -30,18 +30,19 @@ use crate::{
     workload::request,
 };
 
-/// What a restore may lack where the storage was healthy.
+/// The maximum period of writes that a restore may be missing if the storage was healthy.
 const MAX_LOSS: Duration = Duration::from_secs(10);
 const LOAD_MS: Range<u64> = 1_500..5_000;
-/// Between two and three uploads at the default interval.
+/// A load duration that covers two to three uploads at the default interval.
 const DEFAULT_LAG_LOAD_MS: Range<u64> = 20_000..30_000;
 const LONG_OUTAGE: Duration = Duration::from_secs(70);
-/// The longest backoff, a snapshot, and time to spare.
+/// Allows for the maximum backoff and a snapshot upload, plus a margin.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EXIT_UNARCHIVED: i32 = 9;
 const FREE_SPACE_THRESHOLD_MIB: u64 = 32;
-/// The room above the floor on a disk that fills, and what is written meanwhile.
+/// The free space above the threshold at the start of the disk-full scenario. The test then writes
+/// twice this amount.
 const HEADROOM_MIB: u64 = 256;
 const BALLAST_MIB: u64 = 2 * HEADROOM_MIB;
 
@@ -51,23 +52,24 @@ pub(super) struct ArchiveRounds {
     storage: ArchiveStorage,
     journal: ArchiveJournal,
     restores: RestoreVerifier,
-    /// Every second of these can be restored. The last one grows with what health reports.
+    /// The time ranges in which every second must be restorable. The last range grows as the health
+    /// endpoint reports progress.
     restorable: Vec<Range<Timestamp>>,
-    /// What the directory holds at the next start.
+    /// The writes that the data directory must contain at the next startup.
     on_disk: ExpectedWrites,
     acknowledged: usize,
-    /// The most that a restore has lacked with healthy storage.
+    /// The longest period of writes that a restore was missing while the storage was healthy.
     longest_loss: Duration,
     /// The second server of an overlapping deployment.
     second_server: Launch,
-    /// The longest time until health reported an incident.
+    /// The longest time that the health endpoint took to report an incident.
     slowest_report: Duration,
 }
 
-/// The part `archive` of a server's health.
+/// The `archive` section of the health response.
 #[derive(Debug)]
 struct ArchiveHealth {
-    /// Earlier writes are archived.
+    /// All writes before this time are archived.
     archived_until: Timestamp,
     is_restorable: bool,
     problem: Option<String>,
@@ -86,7 +88,7 @@ impl ArchiveRounds {
         launch.environment.extend([
             ("KVSTORE_ARCHIVE", storage.location()),
             ("KVSTORE_FREE_SPACE_FLOOR_MB", FREE_SPACE_THRESHOLD_MIB.to_string().into()),
-            // The log stays for the archive alone.
+            // Keep almost no log for the change feed, so that only the archive retains log files.
             ("KVSTORE_CHANGES_KEPT_MB", "1".into()),
         ]);
         let (restores, journal) = (
@@ -112,7 +114,7 @@ impl ArchiveRounds {
         })
     }
 
-    /// `seconds`: how many random seconds are restored after it.
+    /// Runs one round, and then restores to `restore_count` random points in time.
     pub(super) async fn run(
         &mut self,
         ArchiveRound { scenario, termination }: ArchiveRound,
@@ -151,7 +153,7 @@ impl ArchiveRounds {
         self.acknowledged += writers.finish(&mut self.journal).await?;
         self.storage.wait_until_idle()?;
 
-        let reported = self.restorable.last().context("nothing is restorable")?.end;
+        let reported = self.restorable.last().context("no time range is restorable")?.end;
         let expected = match (is_archived, is_healthy) {
             (true, _) => ExpectedWrites::ALL,
             (false, true) => ExpectedWrites::Until(reported.max(terminated_at - MAX_LOSS)),
@@ -174,14 +176,15 @@ impl ArchiveRounds {
         if termination == Termination::MachineLost {
             std::fs::remove_dir_all(&self.launch.data_dir)?;
             self.restores.restore_into(&self.launch.data_dir).await?;
-            // The first start of a new store asks the storage.
+            // A newly restored store needs to reach the storage during its first startup.
             self.storage.set_condition(StorageCondition::Healthy).await?;
             self.on_disk = expected;
         }
         Ok(())
     }
 
-    /// Lets the archive catch up, checks it, and restores random seconds until there were so many.
+    /// Lets the archive catch up and checks it. Then restores to random points in time until the
+    /// total reaches `restore_count`.
     pub(super) async fn finish(&mut self, restore_count: u32) -> Result<()> {
         let server = self.start().await?;
         self.catch_up(&server.client).await?;
@@ -203,9 +206,11 @@ impl ArchiveRounds {
             ..
         } = self.restores;
         format!(
-            "{} writes acknowledged; {} restores compared ({newest} of the newest state, {seconds} of a second, {revisions} of a revision), \
-             {refused} seconds in a gap refused; with healthy storage a restore lacked at most the last {:.1?}; \
-             health reported each emptied archive, stale volume and overlapping writer within {:.1?}",
+            "{} writes acknowledged; {} restores compared ({newest} of the latest state, \
+             {seconds} to a point in time, {revisions} to a revision), {refused} restores within \
+             a gap rejected; with healthy storage, a restore was missing at most the last {:.1?}; \
+             the health endpoint reported each emptied archive, stale volume and overlapping \
+             writer within {:.1?}",
             self.acknowledged,
             newest + seconds + revisions,
             self.longest_loss,
@@ -213,19 +218,22 @@ impl ArchiveRounds {
         )
     }
 
-    /// Starts the server, whose contents say what became of the writes without an answer.
+    /// Starts the server and uses its contents to determine the outcome of unacknowledged writes.
     async fn start(&mut self) -> Result<Server> {
         let server = Server::start(&self.launch).await?;
         let counts = self.journal.compare(&contents(&server.client).await?, self.on_disk);
         self.journal.truncate_to(
-            &counts.map_err(|violation| anyhow!("the server's own store is wrong: {violation}"))?,
+            &counts.map_err(|violation| {
+                anyhow!("the server's store does not match the journal: {violation}")
+            })?,
             Timestamp::now(),
         );
         self.on_disk = ExpectedWrites::ALL;
         Ok(server)
     }
 
-    /// Lets the writers work under a trouble. Returns the times that may have become a gap.
+    /// Runs a scenario while the writers are active. Returns the time range that may have become a
+    /// gap in the archive.
     async fn run_scenario(
         &mut self,
         scenario: ArchiveScenario,
@@ -242,7 +250,7 @@ impl ArchiveRounds {
                 self.track_progress(client, LONG_OUTAGE).await?;
                 ensure!(
                     health(client).await?.problem.is_some(),
-                    "health reports no problem after an outage of {LONG_OUTAGE:?}"
+                    "the health endpoint reports no problem after an outage of {LONG_OUTAGE:?}"
                 );
                 self.catch_up(client).await?;
             }
@@ -253,7 +261,8 @@ impl ArchiveRounds {
         self.track_progress(client, random_duration(LOAD_MS)).await.map(|()| gap)
     }
 
-    /// Writes go on, the gap is reported, and a snapshot closes it.
+    /// Fills the disk during a storage outage. Checks that writes continue, that the gap is
+    /// reported, and that a snapshot closes the gap.
     async fn fill_disk(&mut self, client: &Client) -> Result<Range<Timestamp>> {
         self.catch_up(client).await?;
         let (filler, started_at) = (DiskFiller::new(&self.disk.path)?, Instant::now());
@@ -263,7 +272,8 @@ impl ArchiveRounds {
         while written < BALLAST_MIB {
             ensure!(
                 started_at.elapsed() < CATCH_UP_TIMEOUT,
-                "the held log stops writes: {written} of {BALLAST_MIB} MiB were taken"
+                "the retained log is blocking writes: only {written} of {BALLAST_MIB} MiB were \
+                 accepted"
             );
             match request::put(client, "ballast", ballast.clone()).await {
                 Ok(()) => written += 1,
@@ -276,7 +286,7 @@ impl ArchiveRounds {
         while !health(client).await?.problem.is_some_and(|problem| problem.contains("gap")) {
             ensure!(
                 started_at.elapsed() < 2 * CATCH_UP_TIMEOUT,
-                "health reports no gap: {:?}",
+                "the health endpoint did not report a gap: {:?}",
                 health(client).await?
             );
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -289,10 +299,11 @@ impl ArchiveRounds {
             .zip(self.restorable.first())
             .map(|(before, after)| before.end..after.start);
         self.restorable.splice(..0, before);
-        gap.context("nothing is restorable")
+        gap.context("no time range is restorable")
     }
 
-    /// Heals the storage, and waits until health reports all writes until now as archived.
+    /// Makes the storage healthy and waits until the health endpoint reports all previous writes as
+    /// archived.
     async fn catch_up(&mut self, client: &Client) -> Result<()> {
         self.storage.set_condition(StorageCondition::Healthy).await?;
         let (started_at, mut target) = (Instant::now(), None);
@@ -308,13 +319,14 @@ impl ArchiveRounds {
             }
             ensure!(
                 started_at.elapsed() < CATCH_UP_TIMEOUT,
-                "the archive does not catch up: {health:?}"
+                "the archive did not catch up: {health:?}"
             );
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Notes for some time how far health says that the archive is.
+    /// Polls the health endpoint for the given duration and records how far archiving has
+    /// progressed.
     async fn track_progress(&mut self, client: &Client, duration: Duration) -> Result<()> {
         let started_at = Instant::now();
         while started_at.elapsed() < duration {
@@ -327,7 +339,8 @@ impl ArchiveRounds {
         Ok(())
     }
 
-    /// Returns whether the server's exit code says that all of its writes are archived.
+    /// Terminates the server. Returns whether its exit code indicates that all writes were
+    /// archived.
     async fn terminate(&mut self, server: Server, termination: Termination) -> Result<bool> {
         match termination {
             Termination::Kill | Termination::MachineLost => server.kill().await.map(|()| false),
@@ -335,12 +348,12 @@ impl ArchiveRounds {
                 let status = server.stop().await?;
                 ensure!(
                     status.success() || status.code() == Some(EXIT_UNARCHIVED),
-                    "the server ended with {status} on SIGTERM"
+                    "the server exited with {status} after SIGTERM"
                 );
                 Ok(status.success())
             }
             Termination::PowerCut => {
-                // A machine without power answers nothing: see `discard_acks_after`.
+                // Freeze the process first, because a machine without power cannot send responses.
                 server.process.signal(Signal::STOP)?;
                 let mut disks: Vec<_> =
                     [Some(&mut self.disk), self.storage.disk()].into_iter().flatten().collect();
@@ -361,12 +374,12 @@ async fn health(client: &Client) -> Result<ArchiveHealth> {
     let field = |name: &str| {
         document
             .pointer(&format!("/archive/{name}"))
-            .with_context(|| format!("no archive.{name} in {document}"))
+            .with_context(|| format!("archive.{name} is missing from {document}"))
     };
     Ok(ArchiveHealth {
         archived_until: requested_at
             - Duration::from_secs(
-                field("behind_seconds")?.as_u64().context("behind_seconds is no number")?,
+                field("behind_seconds")?.as_u64().context("behind_seconds is not a number")?,
             ),
         is_restorable: field("restorable_since")?.is_string(),
         problem: field("problem")?.as_str().map(str::to_owned),

@@ -1,4 +1,5 @@
-//! The place of the archive under test, and its failures: a bucket behind a proxy, or a directory on a disk of its own.
+//! The storage that holds the archive under test, with fault injection. It is either a bucket
+//! behind a proxy or a directory on a dedicated disk.
 
 use std::{collections::BTreeMap, ffi::OsString, time::Duration};
 
@@ -12,7 +13,7 @@ use crate::{
     mount::LoopDisk,
 };
 
-/// The time within which the requests of a dead server have arrived.
+/// How long to wait for the in-flight requests of a terminated server to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) enum ArchiveStorage {
@@ -20,11 +21,12 @@ pub(super) enum ArchiveStorage {
     Directory { disk: LoopDisk, filler: DiskFiller },
 }
 
-/// How the storage behaves.
+/// The simulated condition of the storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StorageCondition {
     Healthy,
-    /// Every second request is lost, refused, cut or repeated. A directory has no such failures.
+    /// Half of the requests are dropped, rejected, truncated or duplicated. This condition has no
+    /// effect on a directory.
     Flaky,
     Unavailable,
     Full,
@@ -32,7 +34,7 @@ pub(super) enum StorageCondition {
 
 impl ArchiveStorage {
     pub(super) fn bucket() -> Result<Self> {
-        // Most listings have several pages.
+        // Use a small page size so that most listings span several pages.
         let moto = Moto::start(50)?;
         Ok(Self::Bucket {
             name: moto.new_bucket()?,
@@ -55,7 +57,7 @@ impl ArchiveStorage {
         }
     }
 
-    /// The variables of the server.
+    /// Returns the environment variables for the server under test.
     pub(super) fn variables(&self) -> BTreeMap<&'static str, OsString> {
         match self {
             Self::Bucket { proxy, .. } => proxy.variables(),
@@ -63,7 +65,7 @@ impl ArchiveStorage {
         }
     }
 
-    /// The variables of another machine, whose link does not fail.
+    /// Returns the environment variables for the second machine, which bypasses the faulty proxy.
     pub(super) fn direct_variables(&self) -> BTreeMap<&'static str, OsString> {
         match self {
             Self::Bucket { moto, .. } => moto.variables(),
@@ -111,7 +113,8 @@ impl ArchiveStorage {
                 moto.names(name)?.iter().try_for_each(|object| moto.delete(name, object))
             }
             Self::Directory { disk, .. } => {
-                // Moving each entry away is atomic, so it cannot fail because of a concurrent upload.
+                // Moving each entry away is atomic, so it cannot fail because of a concurrent
+                // upload.
                 let trash = tempfile::tempdir_in(&disk.path)?;
                 for entry in std::fs::read_dir(disk.path.join("archive"))? {
                     let entry = entry?;
@@ -124,13 +127,13 @@ impl ArchiveStorage {
         }
     }
 
-    /// Waits until nothing that a dead server sent is on its way.
+    /// Waits until no request from a terminated server is still in flight.
     pub(super) fn wait_until_idle(&self) -> Result<()> {
         let Self::Bucket { proxy, .. } = self else { return Ok(()) };
-        wait_until("the end of all requests", DRAIN_TIMEOUT, || Ok(proxy.is_idle()))
+        wait_until("all requests to finish", DRAIN_TIMEOUT, || Ok(proxy.is_idle()))
     }
 
-    /// The disk that loses its power together with the server.
+    /// Returns the disk that loses power together with the server, if there is one.
     pub(super) fn disk(&mut self) -> Option<&mut LoopDisk> {
         match self {
             Self::Bucket { .. } => None,

@@ -1,4 +1,5 @@
-//! The load of the archive's test: writers that send batches and deletes, and note each in the journal.
+//! The workload for the archive test. Writers send batches and deletes, and record each one in the
+//! journal.
 
 use std::{
     sync::{
@@ -20,10 +21,11 @@ use crate::{histories::random_duration, workload::request};
 
 pub(super) const WRITERS: usize = 4;
 const KEYS: usize = 64;
-/// Between two writes of a writer. Each restore replays all writes since its snapshot.
+/// The pause between two writes of one writer. It limits the log size, because each restore replays
+/// all writes since its snapshot.
 const PAUSE_MS: std::ops::Range<u64> = 0..40;
 
-/// Writers at work.
+/// A set of running writer tasks.
 pub(super) struct Writers {
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<Result<Vec<JournaledWrite>>>>,
@@ -38,7 +40,7 @@ impl Writers {
         Self { stop, tasks }
     }
 
-    /// Adds their writes to the journal, and returns how many were acknowledged.
+    /// Stops the writers, adds their writes to the journal, and returns how many were acknowledged.
     pub(super) async fn finish(mut self, journal: &mut ArchiveJournal) -> Result<usize> {
         self.stop.store(true, Ordering::Relaxed);
         let mut acknowledged = 0;
@@ -57,7 +59,7 @@ impl Drop for Writers {
     }
 }
 
-/// What a store holds of the writers' keys.
+/// Reads all of the writers' keys and values from the store.
 pub(super) async fn contents(client: &Client) -> Result<Contents> {
     let (mut contents, mut pages) = (
         Contents::new(),
@@ -67,14 +69,14 @@ pub(super) async fn contents(client: &Client) -> Result<Contents> {
         for entry in page {
             contents.insert(
                 entry.key.as_str().to_owned(),
-                entry.value.context("an entry of a page has no value")?,
+                entry.value.context("a listed entry has no value")?,
             );
         }
     }
     Ok(contents)
 }
 
-/// Ends after a write whose outcome is unknown.
+/// Writes until `stop` is set or a write has an unknown outcome.
 async fn write(
     client: Client,
     writer: usize,
@@ -130,7 +132,7 @@ fn random_write(writer: usize, previous: Option<&JournaledWrite>) -> JournaledWr
     }
 }
 
-/// The revision of a batch.
+/// Sends a write. Returns the revision for a batch, or `None` for a delete.
 async fn send(client: &Client, write: &JournaledWrite) -> Result<Result<Option<u64>, ClientError>> {
     let mut items = Vec::new();
     for (key, value) in write.values() {

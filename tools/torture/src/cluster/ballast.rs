@@ -1,5 +1,5 @@
-//! Data outside of the journal: ballast, which fills the log and compresses to nothing in tables, and cold values, which stay in tables
-//! and give a copy its size.
+//! Writes data that the journal does not track. Ballast fills the log but compresses to almost
+//! nothing in SST files. Cold values stay in SST files and give Raft snapshots a realistic size.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,17 +14,20 @@ use super::retry::eventually;
 use crate::workload::request;
 
 const BALLAST_MIB: usize = 4;
-/// Several files of the log: a slow node may be far behind.
+/// The most ballast to write while waiting for a new log file. It spans several log files because a
+/// slow node may be far behind.
 const FILL_MIB_MAX: usize = 320;
-/// More than a slow follower may hold.
+/// The most ballast to write while waiting for a log file to be deleted. It exceeds the amount of
+/// log that is retained for a slow follower.
 const RETAINED_MIB_MAX: usize = 200;
 const COLD_VALUES: u64 = 32;
 const COLD_VALUE_BYTES: usize = 256 << 10;
 
-/// The pause between two values while a node gets round to deleting a file.
+/// The pause between two writes while waiting for a node to delete a log file.
 const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(900);
 
-/// Writes so much ballast through these nodes, within the limits of all.
+/// Writes `mib` MiB of ballast through the given nodes, and checks that all nodes stay within their
+/// resource limits.
 pub(super) async fn write(
     deployment: &mut ClusterDeployment,
     through: &[usize],
@@ -38,7 +41,8 @@ pub(super) async fn write(
     Ok(())
 }
 
-/// Writes ballast until each of `nodes` has begun another file of its log. Returns the files that were the newest before.
+/// Writes ballast until each of `nodes` has started a new log file. Returns the file that was
+/// previously the newest on each node.
 pub(super) async fn fill_log_file(
     deployment: &mut ClusterDeployment,
     through: &[usize],
@@ -48,7 +52,7 @@ pub(super) async fn fill_log_file(
     for index in nodes {
         deployment.wait_until_serving(*index).await?;
         let files = deployment.node(*index)?.files.clone();
-        newest.push((files.log_files().pop().context("no log")?, files));
+        newest.push((files.log_files().pop().context("no log file exists")?, files));
     }
     for _ in 0..FILL_MIB_MAX / BALLAST_MIB {
         if newest.iter().all(|(file, files)| files.log_files().last() != Some(file)) {
@@ -56,10 +60,11 @@ pub(super) async fn fill_log_file(
         }
         write(deployment, through, BALLAST_MIB).await?;
     }
-    anyhow::bail!("a log has no new file after {FILL_MIB_MAX} MiB: {newest:?}")
+    anyhow::bail!("a node did not start a new log file after {FILL_MIB_MAX} MiB: {newest:?}")
 }
 
-/// Writes ballast through these nodes until each has deleted all the log that it has now.
+/// Writes ballast through the given nodes until each of them has deleted all of its current log
+/// files.
 pub(super) async fn write_until_log_purged(
     deployment: &mut ClusterDeployment,
     nodes: &[usize],
@@ -72,10 +77,12 @@ pub(super) async fn write_until_log_purged(
         }
         write(deployment, nodes, BALLAST_MIB).await?;
     }
-    anyhow::bail!("one of {filled:?} is still there, {RETAINED_MIB_MAX} MiB after its end")
+    anyhow::bail!(
+        "one of {filled:?} still exists after another {RETAINED_MIB_MAX} MiB were written"
+    )
 }
 
-/// Writes the cold values and moves them out of the log, once.
+/// Writes the cold values and purges them from the log, unless that has already been done.
 pub(super) async fn ensure_cold_values(deployment: &mut ClusterDeployment) -> anyhow::Result<()> {
     if !deployment.has_cold_values {
         let all = deployment.all();
@@ -88,20 +95,20 @@ pub(super) async fn ensure_cold_values(deployment: &mut ClusterDeployment) -> an
     Ok(())
 }
 
-/// Fails unless a node that serves has all cold values, undamaged.
+/// Checks that the given node returns all cold values intact.
 pub(super) async fn check_cold_values(
     deployment: &ClusterDeployment,
     index: usize,
 ) -> anyhow::Result<()> {
     let node = deployment.node(index)?;
     for number in 0..COLD_VALUES {
-        let read = eventually("a sound copy of the cold values", async || {
+        let read = eventually("a successful read of the cold values", async || {
             request::get(&node.probe, &cold_key(number)).await
         })
         .await?;
         anyhow::ensure!(
             read == Some(cold_value(number)),
-            "{} has another {} than was written",
+            "{} returned a value for {} that differs from the one written",
             node.name,
             cold_key(number)
         );
@@ -109,7 +116,7 @@ pub(super) async fn check_cold_values(
     Ok(())
 }
 
-/// The text that a cold value begins with.
+/// Returns the marker string at the start of a cold value.
 pub(super) fn cold_marker(pick: usize) -> String {
     format!("cold value {:02} begins", pick as u64 % COLD_VALUES)
 }

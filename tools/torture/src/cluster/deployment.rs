@@ -1,5 +1,5 @@
-//! `ClusterDeployment`: the nodes of a running cluster and a spare machine, and what a client can
-//! find out about them. Nodes are named by their index; the spare one has the last.
+//! Manages the nodes of a running cluster plus one spare machine, and queries their state as a
+//! client would. Nodes are identified by index, and the spare machine has the last index.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,13 +17,15 @@ use crate::setup::Setup;
 use crate::shim::Shim;
 use crate::workload::request;
 
-/// A running cluster, stopped when it is dropped.
+/// A running cluster. Dropping it stops the nodes.
 pub(super) struct ClusterDeployment {
     machines: Vec<ClusterNode>,
     pub(super) peaks: PeakUsage,
-    /// For each fault that the cluster must get over by itself: the times until it took writes again.
+    /// For each fault from which the cluster must recover automatically, the measured times until
+    /// it accepted writes again.
     pub(super) outages: BTreeMap<ClusterFault, Vec<Duration>>,
-    /// Whether the cold values are in tables and no longer in the log, so that a new node needs a copy.
+    /// Whether the cold values exist only in SST files and no longer in the log, so that a new node
+    /// needs a Raft snapshot.
     pub(super) has_cold_values: bool,
 }
 
@@ -34,7 +36,8 @@ pub(super) struct Leader {
 }
 
 impl ClusterDeployment {
-    /// Starts a cluster whose nodes have one additional environment variable. The inner error is the reason why this machine can't do that.
+    /// Starts a cluster whose nodes have one additional environment variable. The inner error
+    /// explains why the test cannot run on this machine.
     pub(super) async fn start(
         setup: &Setup,
         count: u8,
@@ -59,7 +62,7 @@ impl ClusterDeployment {
         Ok(Ok(deployment))
     }
 
-    /// The number of members, and the index of the spare machine.
+    /// Returns the number of members, which is also the index of the spare machine.
     pub(super) fn count(&self) -> usize {
         self.machines.len() - 1
     }
@@ -76,7 +79,7 @@ impl ClusterDeployment {
         self.machines.iter().take(self.count())
     }
 
-    /// One client per member.
+    /// Returns one client per member.
     pub(super) fn clients(&self) -> Vec<Client> {
         self.members().map(|node| node.client.clone()).collect()
     }
@@ -89,7 +92,8 @@ impl ClusterDeployment {
         self.machines.get_mut(index).context("no such node")
     }
 
-    /// Starts a node with the present addresses of the members. The list has three or five, so the spare one leaves out the first.
+    /// Starts a node with the current member addresses. The list must have three or five entries,
+    /// so the spare machine's list omits the first member.
     pub(super) async fn start_node(&mut self, index: usize) -> anyhow::Result<()> {
         let urls: Vec<_> = self
             .machines
@@ -108,7 +112,7 @@ impl ClusterDeployment {
         Ok(())
     }
 
-    /// Kills nodes at the same moment.
+    /// Kills the given nodes simultaneously.
     pub(super) async fn kill_nodes(&mut self, indexes: &[usize]) -> anyhow::Result<()> {
         self.measure()?;
         for index in indexes {
@@ -120,7 +124,7 @@ impl ClusterDeployment {
         Ok(())
     }
 
-    /// Fails where a node exceeds a limit.
+    /// Records the resource usage of all nodes, and fails if a node exceeds a limit.
     pub(super) fn measure(&mut self) -> anyhow::Result<()> {
         self.machines.iter().try_for_each(|node| self.peaks.measure(node))
     }
@@ -129,7 +133,8 @@ impl ClusterDeployment {
         self.leader_among(&self.all()).await
     }
 
-    /// Waits until one of these nodes says that it leads, and none of them knows a later term.
+    /// Waits until one of the given nodes reports that it is the leader and none of them knows a
+    /// later term.
     pub(super) async fn leader_among(&self, indexes: &[usize]) -> anyhow::Result<Leader> {
         eventually("a leader", async || {
             let mut views = Vec::new();
@@ -144,14 +149,15 @@ impl ClusterDeployment {
             }
             match views.iter().max() {
                 Some(&(Some(term), true, index)) => Ok(Leader { index, term }),
-                _ => anyhow::bail!("term, leads, index: {views:?}"),
+                _ => anyhow::bail!("(term, is leader, index) of each node: {views:?}"),
             }
         })
         .await
     }
 
     pub(super) async fn wait_until_serving(&self, index: usize) -> anyhow::Result<()> {
-        eventually("the node serves reads", async || self.node(index)?.check_serving().await).await
+        eventually("the node to serve reads", async || self.node(index)?.check_serving().await)
+            .await
     }
 
     pub(super) async fn wait_until_all_serving(&self) -> anyhow::Result<()> {
@@ -161,7 +167,8 @@ impl ClusterDeployment {
         Ok(())
     }
 
-    /// Writes a value outside of the journal, through one of these nodes after the other until it is acknowledged.
+    /// Writes a value that the journal does not track, trying the given nodes in turn until one
+    /// acknowledges it.
     pub(super) async fn put(
         &self,
         through: &[usize],
@@ -176,7 +183,8 @@ impl ClusterDeployment {
         .await
     }
 
-    /// Waits until each of these nodes takes a write, and notes how long the fault kept them from it.
+    /// Waits until each of the given nodes accepts a write, and records how long the fault blocked
+    /// writes.
     pub(super) async fn wait_until_writable(
         &mut self,
         nodes: &[usize],
@@ -186,7 +194,7 @@ impl ClusterDeployment {
         for index in nodes {
             self.put(&[*index], "probe", &Bytes::from_static(b"on"))
                 .await
-                .context("writes do not go on")?;
+                .context("writes did not resume")?;
         }
         self.outages.entry(fault).or_default().push(since.elapsed());
         Ok(())

@@ -1,4 +1,5 @@
-//! Changes of the leader under load: it is killed, or stopped as for an upgrade, and the time without an acknowledged write is measured.
+//! Tests leader changes under load. The leader is either killed or shut down gracefully, and the
+//! test measures how long no write is acknowledged.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,8 @@ use crate::round::{ALL_KINDS_TIMEOUT, RoundRunner};
 use crate::summary::TestReport;
 
 const LOAD_MS: std::ops::Range<u64> = 300..900;
-/// Longer than any election: the cluster waits for something else.
+/// The longest acceptable write outage. No election takes this long, so exceeding it means that the
+/// cluster is waiting for something else.
 const MAX_WRITE_OUTAGE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +26,7 @@ pub(super) enum LeaderExit {
     Stopped,
 }
 
-/// Ends the leader so many times, and starts it again.
+/// Terminates and restarts the leader `times` times.
 pub(super) async fn run(
     deployment: &mut ClusterDeployment,
     times: u32,
@@ -66,7 +68,7 @@ pub(super) async fn run(
         rounds.violations.push(format!("no write was acknowledged for {longest:.2?}"));
     }
     let summary = format!(
-        "{} times; without an acknowledged write for {median:.2?} in the median, {longest:.2?} at most; {}",
+        "{} times; write outage: median {median:.2?}, maximum {longest:.2?}; {}",
         gaps.len(),
         rounds.summary()
     );

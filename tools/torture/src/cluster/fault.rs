@@ -1,5 +1,5 @@
-//! `ClusterFault`: the names of what can happen to a cluster, and how each may be combined with
-//! others. `inject` has the steps.
+//! Lists the faults that can be injected into a cluster and defines which of them can be combined.
+//! The `inject` module implements them.
 
 use std::fmt;
 
@@ -9,88 +9,95 @@ use clap::ValueEnum;
 pub(super) enum ClusterFault {
     LeaderKilled,
     NodeKilled,
-    /// As many nodes as the cluster can spare; writes must go on.
+    /// Kills as many nodes as the cluster can tolerate losing. Writes must continue.
     MinorityKilled,
     MajorityKilled,
-    /// All at once, while the disk of one is slow: the others have what it has not.
+    /// Kills all nodes at once while one node's disk is slow, so that its log is behind the others.
     AllKilled,
-    /// A majority, or all, lose their power at once, and all that was not synced.
+    /// Cuts the power to a majority or to all nodes at once, which discards all unsynced data.
     PowerCut,
-    /// SIGTERM, and a start.
+    /// Stops the leader with SIGTERM and restarts it.
     LeaderRestarted,
-    /// The leader is killed while each sync of another node takes 0.4 s; writes must go on.
+    /// Kills the leader while every sync on another node takes 0.4 s. Writes must continue.
     FailoverWithSlowDisk,
-    /// SIGSTOP, then SIGCONT.
+    /// Pauses the leader with SIGSTOP and resumes it with SIGCONT.
     LeaderPaused,
     NodePaused,
-    /// Nothing arrives on the connections that the others open to a node.
+    /// Blocks the requests on one node's incoming peer connections.
     NodeDeaf,
-    /// The answers on these connections are lost.
+    /// Blocks the replies on one node's incoming peer connections.
     AnswersLost,
-    /// The others can't connect to a node.
+    /// Makes one node refuse connections from its peers.
     LinksRefused,
-    /// The links to the leader are cut, and made again at once.
+    /// Closes the peer connections to the leader and lets the peers reconnect immediately.
     LinksCut,
-    /// The leader and the others lose each other; clients reach all.
+    /// Partitions the leader from the other nodes. Clients can still reach all nodes.
     LeaderIsolated,
-    /// The leader and one node lose each other; the others see both.
+    /// Partitions the leader from one follower. The other nodes can reach both.
     PartialPartition,
     DiskSlow,
-    /// The round-trip time between all nodes is 150 ms.
+    /// Raises the round-trip time between all nodes to 150 ms.
     NetworkLatency,
-    /// Every node's syncs take 0.5 to 1.5 s, and the times keep changing.
+    /// Makes syncs on every node take between 0.5 and 1.5 s, with delays that keep changing.
     AllDisksSlow,
-    /// One node's clock is wrong by minutes or days. No lease may expire early.
+    /// Shifts one node's clock by minutes or days. No lease may expire early.
     WrongClock,
-    /// A large value is written while all links are slow.
+    /// Writes a large value while all peer connections are slow.
     LinksSlow,
-    /// The others can't connect to the leader; writes must go on at all nodes.
+    /// Makes the leader refuse connections from its peers. Writes must continue on the other nodes.
     LeaderPortClosed,
     DiskFull,
-    /// The lead must move to a node with room.
+    /// Fills the leader's disk. Leadership must move to a node with free space.
     LeaderDiskFull,
-    /// A sync of a node's log fails; the node must end, and start again.
+    /// Makes a log sync fail on one node. The node must exit and then restart successfully.
     LogSyncFails,
-    /// `cluster lead`.
+    /// Transfers leadership with `cluster lead`.
     LeadMoved,
-    /// `cluster add`, then `cluster remove`; a leader may be killed meanwhile.
+    /// Runs `cluster add` and then `cluster remove`, possibly killing the leader during the change.
     NodeAdded,
-    /// `cluster remove`, then `cluster add`; a leader may be killed meanwhile.
+    /// Runs `cluster remove` and then `cluster add`, possibly killing the leader during the change.
     NodeRemoved,
-    /// A disk is lost, `cluster replace`; a leader may be killed meanwhile.
+    /// Wipes a node's disk and runs `cluster replace`, possibly killing the leader during the
+    /// change.
     NodeReplaced,
-    /// A node starts at another URL, `cluster add`.
+    /// Restarts a node at a new URL and runs `cluster add`.
     NewAddress,
-    /// The sender or the receiver of a copy is killed.
+    /// Kills the sender or the receiver of a Raft snapshot during the transfer.
     KilledDuringCopy,
-    /// A follower's whole directory is put back from an older image; it must not serve.
+    /// Rolls a follower's data directory back to an older image. The follower must not serve
+    /// requests.
     DirectoryPutBack,
-    /// A byte of a node's log is flipped.
+    /// Flips a byte in one node's log.
     LogByteFlipped,
-    /// A byte of the leader's tables is flipped, and a node added; its copy must be sound.
+    /// Flips a byte in the leader's SST files and adds a node. The new node must receive intact
+    /// data.
     TableByteFlipped,
-    /// A majority is lost for good, `cluster recover`; the first attempt fails.
+    /// Loses a majority permanently and runs `cluster recover`, making the first attempt fail.
     MajorityLost,
-    /// All nodes but one are put back from older images; that one must raise the divergence alarm.
+    /// Rolls all nodes but one back to older images. The remaining node must raise the divergence
+    /// alarm.
     MajorityPutBack,
-    /// A node is down until the others have deleted the log that it needs.
+    /// Keeps a node down until the others have purged the log entries that it needs.
     LeftBehind,
-    /// The same with a paused node that has an event stream open.
+    /// Pauses a node with an open event stream until the others have purged the log entries that it
+    /// needs.
     ListenerLeftBehind,
-    /// All nodes are killed as soon as the leader has deleted a file of its log.
+    /// Kills all nodes as soon as the leader has deleted a log file.
     KilledAfterPurge,
-    /// A follower's tables are put back from before its log begins; it must not start.
+    /// Rolls a follower's storage engine back to a state older than the start of its log. The
+    /// follower must fail to start.
     TablesPutBack,
-    /// A follower's disk stays full; the leader must not keep its log for it.
+    /// Keeps a follower's disk full. The leader must not retain its log for that follower.
     FollowerStaysFull,
-    /// More is written during a copy than the log keeps; one copy must be enough.
+    /// Writes more data during a Raft snapshot transfer than the log normally retains. One snapshot
+    /// must be enough.
     SlowCopy,
-    /// The leader's sync hangs while more is written than its memory holds.
+    /// Stalls the leader's sync while clients write more data than fits in its memory.
     LeaderSyncStalled,
 }
 
 impl ClusterFault {
-    /// The faults that may overlap another one. They last for a moment, and start no process.
+    /// The faults that may overlap with another fault. They are brief and do not start any process.
     pub(super) const SECONDARY: [Self; 11] = [
         Self::LeaderPaused,
         Self::NodePaused,
@@ -105,17 +112,20 @@ impl ClusterFault {
         Self::WrongClock,
     ];
 
-    /// Whether it writes a file of the log or more, which takes most of the time of a run.
+    /// Returns whether the fault writes at least one full log file. Such faults account for most of
+    /// the running time.
     pub(super) fn is_heavy(self) -> bool {
         self >= Self::LeftBehind
     }
 
-    /// Whether it loses acknowledged writes by design. It comes before the load of its round, and loses only writes of its own.
+    /// Returns whether the fault loses acknowledged writes by design. Such a fault runs before the
+    /// round's load starts, so that it loses only the writes that it makes itself.
     pub(super) const fn needs_idle_cluster(self) -> bool {
         matches!(self, Self::MajorityLost | Self::MajorityPutBack)
     }
 
-    /// Whether a second fault would undo it, or excuse what it looks for.
+    /// Returns whether the fault must run without a second fault, which could undo it or mask the
+    /// violation that it tests for.
     pub(super) const fn is_exclusive(self) -> bool {
         self.needs_idle_cluster()
             || matches!(
@@ -127,7 +137,8 @@ impl ClusterFault {
                     | Self::LogByteFlipped
                     | Self::KilledDuringCopy
                     | Self::SlowCopy
-                    // A second fault can force an election, which needs a longer timeout on disks that are this slow.
+                    // A second fault can force an election, which needs a longer timeout on disks
+                    // that are this slow.
                     | Self::AllDisksSlow
             )
     }

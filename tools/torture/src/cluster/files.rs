@@ -1,5 +1,5 @@
-//! `NodeDataDir`: the files of a node, as an operator sees and mishandles them: sizes, images that
-//! are put back, flipped bytes.
+//! Inspects and tampers with a node's data directory. It measures sizes, rolls files back to older
+//! images, and flips bytes.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -10,14 +10,15 @@ use std::process::Stdio;
 use anyhow::Context as _;
 use tokio::process::Command;
 
-/// A flipped byte of the log is at most this far from its end, where a start reads it.
+/// A flipped byte is at most this far from the end of the log, so that the node reads it during
+/// startup.
 const LOG_TAIL_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Clone)]
 pub(super) struct NodeDataDir(pub(super) PathBuf);
 
 impl NodeDataDir {
-    /// The files of the Raft log, the oldest first.
+    /// Returns the Raft log files, oldest first.
     pub(super) fn log_files(&self) -> Vec<PathBuf> {
         let mut files = children(&self.0.join("raft"));
         files.retain(|file| file.extension() == Some(OsStr::new("log")));
@@ -28,7 +29,7 @@ impl NodeDataDir {
         disk_usage(&self.0.join("raft"))
     }
 
-    /// All but what was set aside for the operator.
+    /// Returns the disk usage, excluding quarantined files.
     pub(super) fn disk_usage(&self) -> u64 {
         disk_usage(&self.0).saturating_sub(disk_usage(&self.quarantine_dir()))
     }
@@ -37,17 +38,18 @@ impl NodeDataDir {
         self.0.join("damaged")
     }
 
-    /// The copies that the node sends or receives.
+    /// Returns the Raft snapshots that the node is sending or receiving.
     pub(super) fn snapshots(&self) -> Vec<PathBuf> {
         children(&self.0.join("checkpoints"))
     }
 
-    /// How many copies the node has installed: each is a database with the next number.
+    /// Returns how many Raft snapshots the node has installed. Each installation increments the
+    /// number of the database directory.
     pub(super) fn snapshots_installed(&self) -> anyhow::Result<u32> {
         let number = self
             .database_dir_name()?
             .strip_prefix("db-")
-            .context("the name of a database")?
+            .context("unexpected database directory name")?
             .parse::<u32>()?;
         Ok(number.saturating_sub(1))
     }
@@ -59,13 +61,13 @@ impl NodeDataDir {
         Ok(())
     }
 
-    /// Copies the directory of a stopped node, in place of what is at `target`.
+    /// Copies the directory of a stopped node to `target`, replacing its contents.
     pub(super) async fn copy_to(&self, target: &Self) -> anyhow::Result<()> {
         target.remove()?;
         copy_dir(&self.0, &target.0).await
     }
 
-    /// Replaces the tables by those of an image, and leaves the log.
+    /// Replaces the storage engine's files with those of an image, and leaves the log unchanged.
     pub(super) async fn replace_database_from(&self, image: &Self) -> anyhow::Result<()> {
         fs::remove_dir_all(self.0.join(self.database_dir_name()?))?;
         copy_dir(&image.0.join(image.database_dir_name()?), &self.0.join(self.database_dir_name()?))
@@ -74,16 +76,17 @@ impl NodeDataDir {
 
     /// Flips a byte near the end of the log.
     pub(super) fn flip_log_byte(&self, pick: usize) -> anyhow::Result<()> {
-        let file = self.log_files().pop().context("no log")?;
+        let file = self.log_files().pop().context("no log file exists")?;
         // The rest of the file is preallocated.
         let written = fs::read(&file)?
             .iter()
             .rposition(|byte| *byte != 0)
-            .context("an empty file of the log")?;
+            .context("the log file is empty")?;
         flip_byte(&file, (written - pick % written.clamp(1, LOG_TAIL_BYTES)) as u64)
     }
 
-    /// Flips a byte so far behind each occurrence of a text in the tables. There must be one.
+    /// Flips the byte at `distance` bytes after each occurrence of `text` in the SST and blob
+    /// files. Fails if there is no occurrence.
     pub(super) async fn flip_database_bytes(
         &self,
         text: &str,
@@ -106,10 +109,11 @@ impl NodeDataDir {
             String::from_utf8(grep.env("LC_ALL", "C").stdin(Stdio::null()).output().await?.stdout)?;
         for line in found.lines() {
             let mut parts = line.rsplitn(3, ':').skip(1);
-            let (offset, file) = parts.next().zip(parts.next()).context("a line of grep")?;
+            let (offset, file) =
+                parts.next().zip(parts.next()).context("cannot parse the output of grep")?;
             flip_byte(Path::new(file), offset.parse::<u64>()? + distance)?;
         }
-        anyhow::ensure!(!found.is_empty(), "{text:?} is in no table");
+        anyhow::ensure!(!found.is_empty(), "{text:?} was not found in any SST or blob file");
         Ok(())
     }
 
@@ -122,7 +126,8 @@ impl NodeDataDir {
     }
 }
 
-/// Sorted. A running node deletes files at any time, so what can't be read is left out.
+/// Returns the sorted entries of a directory. Unreadable entries are skipped because a running node
+/// can delete files at any time.
 fn children(dir: &Path) -> Vec<PathBuf> {
     let mut children: Vec<_> =
         fs::read_dir(dir).into_iter().flatten().flatten().map(|child| child.path()).collect();
@@ -148,7 +153,7 @@ async fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
         "cp: {}",
         String::from_utf8_lossy(&output.stderr).trim()
     );
-    // An image that was put back is on the disk, also after a power cut.
+    // Sync the copy so that a restored image survives a later power cut.
     Ok(rustix::fs::syncfs(File::open(to)?)?)
 }
 

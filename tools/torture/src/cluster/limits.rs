@@ -1,16 +1,19 @@
-//! The limits on the memory, the log and the disk of each node, which are conditions of every round.
+//! The limits on each node's memory, log size and disk usage. Every round must stay within them.
 
 use super::node::{ClusterNode, MEMORY_MIB};
 
-/// Small budgets are exceeded by memory that does not shrink with them.
+/// The allowance above the configured budget covers fixed overhead that does not shrink with a
+/// small budget.
 const MEMORY_MIB_MAX: u64 = MEMORY_MIB + 128;
-/// Six files: a copy under way, or a node that does not answer, holds the log for a while.
+/// Six log files. A snapshot transfer or an unresponsive node temporarily prevents the log from
+/// being purged.
 const LOG_MIB_MAX: u64 = 384;
 const DISK_MIB_MAX: u64 = 640;
-/// Two files and preallocated room, once nothing holds the log.
+/// Two log files plus preallocated space. This limit applies once nothing prevents the log from
+/// being purged.
 const LOG_AT_REST_MIB_MAX: u64 = 144;
 
-/// The highest use of any node so far, in MiB.
+/// The highest usage of any node so far, in MiB.
 #[derive(Debug, Default)]
 pub(super) struct PeakUsage {
     memory: u64,
@@ -19,7 +22,7 @@ pub(super) struct PeakUsage {
 }
 
 impl PeakUsage {
-    /// Measures a node, and fails where it exceeds a limit.
+    /// Records a node's resource usage, and fails if it exceeds a limit.
     pub(super) fn measure(&mut self, node: &ClusterNode) -> anyhow::Result<()> {
         for (resource, bytes, peak, limit) in [
             ("memory", node.memory_peak_bytes().unwrap_or(0), &mut self.memory, MEMORY_MIB_MAX),
@@ -39,20 +42,20 @@ impl PeakUsage {
 
     pub(super) fn summary(&self) -> String {
         format!(
-            "a node used at most {} MiB of memory, {} MiB of log, {} MiB of disk",
+            "peak usage per node: {} MiB of memory, {} MiB of log, {} MiB of disk",
             self.memory, self.log, self.disk
         )
     }
 }
 
-/// Fails while a node still holds what only a fault needed.
+/// Fails if a node still has log files or snapshots that were needed only during a fault.
 pub(super) fn check_at_rest(node: &ClusterNode) -> anyhow::Result<()> {
     let (log, snapshots) = (node.files.log_bytes() >> 20, node.files.snapshots());
     anyhow::ensure!(
         log <= LOG_AT_REST_MIB_MAX,
-        "{} keeps {log} MiB of log; the limit is {LOG_AT_REST_MIB_MAX}",
+        "{} retains {log} MiB of log; the limit is {LOG_AT_REST_MIB_MAX}",
         node.name
     );
-    anyhow::ensure!(snapshots.is_empty(), "{} keeps the files of copies: {snapshots:?}", node.name);
+    anyhow::ensure!(snapshots.is_empty(), "{} still has snapshot files: {snapshots:?}", node.name);
     Ok(())
 }

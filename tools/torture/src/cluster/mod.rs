@@ -1,5 +1,8 @@
-//! Fault injection for a cluster, while clients write, read and listen at all nodes. A seed gives the `plan`, `inject` carries it out, and
-//! `rounds` checks that nothing acknowledged is lost, histories are linearizable, nodes and listeners agree, and limits are kept.
+//! Injects faults into a cluster while clients write, read and watch on all nodes.
+//!
+//! `plan` derives the faults from a seed, and `inject` applies them. `rounds` checks that no
+//! acknowledged write is lost, that histories are linearizable, that nodes and watchers agree, and
+//! that resource limits are respected.
 
 mod ballast;
 mod deployment;
@@ -27,31 +30,33 @@ use self::rounds::ClusterRun;
 use crate::setup::Setup;
 use crate::summary::{Summary, not_run, print_line};
 
-/// Options of `cluster`.
+/// Options for the `cluster` subcommand.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// How many rounds of load there are, with two faults each.
+    /// Number of load rounds. Each round injects two faults.
     #[arg(long, default_value_t = 100)]
     rounds: u32,
-    /// How many nodes the cluster has: 3 or 5.
+    /// Number of cluster nodes (3 or 5).
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=5))]
     nodes: u8,
-    /// Repeats the faults, victims and lengths of the run that printed it [default: a random one].
+    /// Reproduce the faults, target nodes and durations of the run that printed this seed [default:
+    /// random].
     #[arg(long)]
     seed: Option<u64>,
-    /// Inject these faults only, one at a time; with commas between.
+    /// Comma-separated list of faults. Only these faults are injected, one at a time.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<ClusterFault>,
-    /// Requests a second of all clients together, at most. A low rate lets several runs share a machine.
+    /// Maximum requests per second across all clients. A low rate lets several runs share a
+    /// machine.
     #[arg(long, default_value_t = 2_000)]
     rate: u32,
-    /// The election timeout of all nodes.
+    /// Election timeout for all nodes, in milliseconds.
     #[arg(long, default_value_t = 1_000)]
     election_timeout_ms: u64,
-    /// How many times the leader is killed, to measure how long there is none.
+    /// Number of times to kill the leader in order to measure the failover time.
     #[arg(long, default_value_t = 100)]
     failovers: u32,
-    /// How many times the leader is stopped as for an upgrade.
+    /// Number of times to shut down the leader gracefully, as in a rolling upgrade.
     #[arg(long, default_value_t = 50)]
     handovers: u32,
 }

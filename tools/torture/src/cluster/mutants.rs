@@ -1,5 +1,6 @@
-//! Mutants: servers with one deliberate fault each, in a build with the feature `mutants`. The rounds of faults must catch every one of them, so
-//! that a run without a finding says something.
+//! Mutation tests for the cluster. A mutant is a server with one deliberate bug, built with the
+//! `mutants` feature. The fault rounds must detect every mutant, which shows that a passing run is
+//! meaningful.
 
 use std::time::Instant;
 
@@ -14,29 +15,31 @@ use super::rounds::ClusterRun;
 use crate::setup::Setup;
 use crate::summary::{TestReport, not_run, print_line};
 
-/// Options of `cluster-mutants`.
+/// Options for the `cluster-mutants` subcommand.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// After so many rounds a mutant counts as not caught.
+    /// Number of rounds after which a mutant counts as undetected.
     #[arg(long, default_value_t = 60)]
     rounds: u32,
-    /// Run these mutants only; with commas between.
+    /// Comma-separated list of mutants. Only these mutants are run.
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(MUTANTS.map(|mutant| mutant.name)))]
     mutants: Vec<String>,
-    /// The seed of each mutant's plan.
+    /// Seed for the fault plan of each mutant.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Requests a second of all clients together, at most.
+    /// Maximum requests per second across all clients.
     #[arg(long, default_value_t = 2_000)]
     rate: u32,
 }
 
 struct Mutant {
-    /// What is wrong with it is said where `crates/embedded/src/mutant.rs` is asked for this name.
+    /// The mutant's name. The bug is described at the point in the server that passes this name to
+    /// `crates/embedded/src/mutant.rs`.
     name: &'static str,
-    /// The faults under which it shows.
+    /// The faults that expose the bug.
     faults: &'static [ClusterFault],
-    /// A part of the finding, so that a run that fails for another reason does not count. Empty where it shows in many ways.
+    /// A substring of the expected violation, so that a run that fails for another reason does not
+    /// count. It is empty if the bug has many possible symptoms.
     symptom: &'static str,
 }
 
@@ -59,15 +62,19 @@ const MUTANTS: [Mutant; 20] = [
     mutant("reads-without-a-barrier", &[LeaderIsolated, NodePaused], ""),
     mutant("resumes-without-its-vote", &[AllKilled, MajorityKilled], ""),
     mutant("listeners-sleep-through-a-copy", &[ListenerLeftBehind], "without a 410"),
-    mutant("starts-with-a-hole", &[TablesPutBack], "a hole is not reported as damage"),
-    mutant("takes-back-a-reverted-log", &[DirectoryPutBack], "serves though its log went back"),
-    mutant("recovers-without-a-skip", &[MajorityLost], "a revision is given twice"),
-    mutant("recover-cannot-be-repeated", &[MajorityLost], "can't be repeated"),
-    mutant("leads-without-room", &[LeaderDiskFull], "keeps the lead"),
-    mutant("purges-during-a-copy", &[SlowCopy], "deleted the log after the first"),
-    mutant("waits-for-a-full-follower", &[FollowerStaysFull], "kept for a full follower"),
-    mutant("ignores-new-addresses", &[NewAddress], "a member at a new address"),
-    mutant("sends-unverified-copies", &[TableByteFlipped], "got the leader's damage"),
+    mutant("starts-with-a-hole", &[TablesPutBack], "a log gap was not reported as corruption"),
+    mutant("takes-back-a-reverted-log", &[DirectoryPutBack], "although its log was rolled back"),
+    mutant("recovers-without-a-skip", &[MajorityLost], "a revision was reused"),
+    mutant("recover-cannot-be-repeated", &[MajorityLost], "cannot be retried"),
+    mutant("leads-without-room", &[LeaderDiskFull], "did not transfer leadership"),
+    mutant("purges-during-a-copy", &[SlowCopy], "purged the log after the first"),
+    mutant(
+        "waits-for-a-full-follower",
+        &[FollowerStaysFull],
+        "retained for a follower with a full disk",
+    ),
+    mutant("ignores-new-addresses", &[NewAddress], "did not rejoin at its new address"),
+    mutant("sends-unverified-copies", &[TableByteFlipped], "received the leader's corrupt data"),
     mutant("gathers-unsynced-entries", &[LeaderSyncStalled], "MiB of memory"),
 ];
 
@@ -100,7 +107,9 @@ pub(crate) async fn run(setup: &Setup, options: &Options) -> anyhow::Result<Test
                 caught.push(format!("{name} after {seconds} s"));
                 std::fs::remove_dir_all(&setup.scratch).ok();
             }
-            None => missed.push(format!("{name} failed, but not by {symptom:?}: {violations:?}")),
+            None => missed.push(format!(
+                "{name} failed without the expected symptom {symptom:?}: {violations:?}"
+            )),
         }
     }
     Ok(TestReport::new(missed, format!("caught: {}", caught.join(", "))))

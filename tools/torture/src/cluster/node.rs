@@ -1,6 +1,6 @@
-//! `ClusterNode`: one machine of a cluster: a server, a disk that can lose its power, and a proxy
-//! through which the other nodes reach it. Clients bypass the proxy, so a new proxy is a new
-//! address for the nodes alone.
+//! Simulates one machine of a cluster. It has a server, a disk that can lose power, and a proxy
+//! through which the other nodes reach it. Clients bypass the proxy, so replacing the proxy changes
+//! the node's address only for its peers.
 
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
@@ -19,11 +19,12 @@ use crate::setup::Setup;
 use crate::shim::Shim;
 use crate::workload::request;
 
-/// Room for the data and the log of a node. An image takes what is written to it.
+/// The disk size for a node's data and log. The disk image is sparse, so it uses only the space
+/// that is written.
 const DISK_MIB: u64 = 1_024;
 pub(super) const MEMORY_MIB: u64 = 64;
 
-/// The time-out of the requests that look at a node, which may be paused.
+/// The timeout for requests that probe a node, which may be paused.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct ClusterNode {
@@ -32,32 +33,35 @@ pub(super) struct ClusterNode {
     /// `None` while the node is down.
     pub(super) server: Option<Server>,
     pub(super) client: Client,
-    /// A client that gives up early.
+    /// A client with a short timeout.
     pub(super) probe: Client,
     pub(super) proxy: Arc<Proxy>,
-    /// The address that its own connections come from.
+    /// The source address of the node's outgoing connections.
     pub(super) source: IpAddr,
     pub(super) syncs: SyncControl,
     pub(super) clock: ClockControl,
     pub(super) files: NodeDataDir,
-    /// A place for an image of its files.
+    /// The directory for a saved image of the node's files.
     pub(super) image: NodeDataDir,
-    /// The output of the last start, and that of all before it.
+    /// The output of the most recent process. `earlier_log` has the output of all previous
+    /// processes.
     log: PathBuf,
     earlier_log: PathBuf,
     pub(super) disk: LoopDisk,
 }
 
-/// The trigger file of the shim, which decides what becomes of the syncs of a node's log.
+/// The shim's trigger file, which controls whether the node's log syncs are delayed, stalled or
+/// failed.
 #[derive(Debug, Clone)]
 pub(super) struct SyncControl(PathBuf);
 
-/// The file from which the shim reads the error of a node's system clock.
+/// The file from which the shim reads the offset of the node's system clock.
 #[derive(Debug, Clone)]
 pub(super) struct ClockControl(PathBuf);
 
 impl ClusterNode {
-    /// A node that does not run yet, with one additional environment variable. The inner error is the reason why this machine can't have one.
+    /// Creates a node with one additional environment variable, without starting it. The inner
+    /// error explains why the test cannot run on this machine.
     pub(super) fn new(
         setup: &Setup,
         shim: &Shim,
@@ -78,7 +82,8 @@ impl ClusterNode {
             ("TORTURE_SOURCE", source.to_string().into()),
             ("KVSTORE_MEMORY_MB", MEMORY_MIB.to_string().into()),
             ("KVSTORE_FREE_SPACE_FLOOR_MB", "16".into()),
-            // A file of the log goes as soon as its entries are in tables, so that little has to be written to leave a node behind.
+            // Delete each log file as soon as its entries are in SST files, so that a node falls
+            // behind the log after only a few writes.
             ("KVSTORE_CHANGES_KEPT_MB", "0".into()),
             ("KVSTORE_CHANGES_KEPT_HOURS", "0".into()),
         ]);
@@ -102,7 +107,7 @@ impl ClusterNode {
         }))
     }
 
-    /// Where the other nodes reach it.
+    /// Returns the URL at which the other nodes reach this node.
     pub(super) fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.proxy.port())
     }
@@ -113,7 +118,7 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Starts the server with this `REPLICA_NODES`, and waits until it listens.
+    /// Starts the server with `nodes` as `REPLICA_NODES`, and waits until it is listening.
     pub(super) async fn start(&mut self, nodes: &str) -> anyhow::Result<()> {
         if let Ok(log) = std::fs::read(&self.log) {
             std::fs::File::options()
@@ -129,14 +134,15 @@ impl ClusterNode {
         Ok(())
     }
 
-    /// Sends a signal. A node that lost its disk may have ended by itself.
+    /// Sends a signal. Errors are ignored because a node that lost its disk may already have
+    /// exited.
     pub(super) fn signal(&self, signal: Signal) {
         if let Some(server) = &self.server {
             server.process.signal(signal).ok();
         }
     }
 
-    /// SIGKILL, if it runs.
+    /// Sends SIGKILL if the server is running.
     pub(super) async fn kill(&mut self) -> anyhow::Result<()> {
         match self.server.take() {
             Some(server) => server.kill().await,
@@ -144,20 +150,20 @@ impl ClusterNode {
         }
     }
 
-    /// SIGTERM, which must be an orderly end.
+    /// Sends SIGTERM and checks that the server exits cleanly.
     pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
         let status = self
             .server
             .take()
-            .context("the node does not run")?
+            .context("the node is not running")?
             .stop()
             .await
             .with_context(|| self.name.clone())?;
-        anyhow::ensure!(status.success(), "{} ended with {status} on SIGTERM", self.name);
+        anyhow::ensure!(status.success(), "{} exited with {status} after SIGTERM", self.name);
         Ok(())
     }
 
-    /// Kills it, and deletes its data.
+    /// Kills the server and deletes its data.
     pub(super) async fn wipe(&mut self) -> anyhow::Result<()> {
         self.kill().await?;
         self.files.remove()
@@ -166,18 +172,19 @@ impl ClusterNode {
     pub(super) fn check_running(&mut self) -> anyhow::Result<()> {
         self.server
             .as_mut()
-            .context("it was not started")?
+            .context("the node was not started")?
             .process
             .check_running()
             .with_context(|| self.name.clone())
     }
 
-    /// Fails unless it answers a linearizable read. It has then applied all that was acknowledged before.
+    /// Checks that the node serves a linearizable read, which implies that it has applied all
+    /// previously acknowledged writes.
     pub(super) async fn check_serving(&self) -> anyhow::Result<()> {
         request::get(&self.probe, "probe").await.map(drop).with_context(|| self.name.clone())
     }
 
-    /// Whether a line of its output, of any start, has this text.
+    /// Returns whether any of the node's processes has logged `text`.
     pub(super) fn has_logged(&self, text: &str) -> bool {
         self.times_logged(text) > 0
     }
@@ -190,7 +197,8 @@ impl ClusterNode {
             .sum()
     }
 
-    /// The peak of the resident memory of the running process, without mapped files such as its code.
+    /// Returns the peak resident memory of the running process, excluding mapped files such as the
+    /// executable.
     pub(super) fn memory_peak_bytes(&self) -> Option<u64> {
         let status = std::fs::read_to_string(format!(
             "/proc/{}/status",
@@ -219,7 +227,8 @@ impl SyncControl {
         std::fs::write(&self.0, "sync EIO")
     }
 
-    /// Another fault may have done so before.
+    /// Restores normal syncs. Errors are ignored because an overlapping fault may already have
+    /// removed the file.
     pub(super) fn heal(&self) {
         std::fs::remove_file(&self.0).ok();
     }

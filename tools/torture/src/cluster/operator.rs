@@ -1,4 +1,5 @@
-//! The operator: types `kvstore cluster` commands as docs/operations/cluster.md has them, and repeats one that a fault has interrupted.
+//! Acts as the operator. It runs `kvstore cluster` commands as the manual describes them, and
+//! retries any command that a fault interrupted.
 
 use std::process::Stdio;
 
@@ -10,10 +11,10 @@ use super::deployment::ClusterDeployment;
 use super::node::ClusterNode;
 use super::retry::{WAIT_TIMEOUT, eventually};
 
-/// A change of the members.
+/// A membership change.
 #[derive(Debug, Clone)]
 pub(super) enum MembershipChange {
-    /// An empty node, or a member at a new address.
+    /// Adds an empty node, or updates the address of an existing member.
     Add {
         url: String,
     },
@@ -26,14 +27,14 @@ pub(super) enum MembershipChange {
     },
 }
 
-/// `kvstore cluster` with these arguments, for the server of a node.
+/// Builds a `kvstore cluster` command with the given arguments, addressed to the given node.
 pub(super) fn command(via: &ClusterNode, arguments: &[&str]) -> Command {
     let mut command = via.launch.command();
     command.arg("cluster").args(arguments).env("KVSTORE_URL", via.launch.url());
     command
 }
 
-/// Fails with the output of a command, unless it exits with 0.
+/// Runs a command. If it fails, the error includes its output.
 pub(super) async fn run(mut command: Command) -> anyhow::Result<()> {
     let arguments: Vec<_> = command
         .as_std()
@@ -45,46 +46,47 @@ pub(super) async fn run(mut command: Command) -> anyhow::Result<()> {
         command.stdin(Stdio::null()).kill_on_drop(true).output(),
     )
     .await;
-    let output = output.with_context(|| format!("`{}` does not end", arguments.join(" ")))??;
+    let output = output.with_context(|| format!("`{}` timed out", arguments.join(" ")))??;
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
         .trim()
         .replace('\n', " | ");
     anyhow::ensure!(
         output.status.success(),
-        "`{}` ended with {}: {printed}",
+        "`{}` failed with {}: {printed}",
         arguments.join(" "),
         output.status
     );
     Ok(())
 }
 
-/// Fails unless a node finds all members sound and caught up.
+/// Checks that the given node reports all members as healthy and caught up.
 pub(super) async fn check_status(via: &ClusterNode) -> anyhow::Result<()> {
     match run(command(via, &["status", "--check"])).await {
-        // The command says this only of sound members: there are two between a removal and an addition.
+        // The command reports this only if all members are healthy. It is expected between a
+        // removal and an addition, when there are only two members.
         Err(error) if error.to_string().contains("no node is to spare") => Ok(()),
         result => result.with_context(|| via.name.clone()),
     }
 }
 
-/// The id of the member at a node's address.
+/// Returns the member ID that is registered at a node's address.
 pub(super) async fn member_id(
     deployment: &ClusterDeployment,
     index: usize,
 ) -> anyhow::Result<String> {
     let node = deployment.node(index)?;
-    eventually("the id of a member", async || {
+    eventually("the node's member ID", async || {
         let members = node.probe.members().await?;
         members
             .into_iter()
             .find(|member| member.url == node.url())
             .map(|member| member.id)
-            .context("it is not listed")
+            .context("the node is not in the member list")
     })
     .await
 }
 
-/// Gives a member an empty disk and starts it. Returns the change that takes it in again.
+/// Restarts a member with an empty disk. Returns the change that adds it back to the cluster.
 pub(super) async fn lose_disk(
     deployment: &mut ClusterDeployment,
     index: usize,
@@ -95,7 +97,8 @@ pub(super) async fn lose_disk(
     Ok(MembershipChange::Replace { lost, url: deployment.node(index)?.url() })
 }
 
-/// Empties a member and replaces it by itself: the cure for a node that was refused or damaged.
+/// Wipes a member and adds it back at the same address. This is the fix for a rejected or corrupt
+/// node.
 pub(super) async fn replace(
     deployment: &mut ClusterDeployment,
     index: usize,
@@ -106,7 +109,7 @@ pub(super) async fn replace(
     deployment.wait_until_serving(index).await
 }
 
-/// Removes the spare machine from the members, and empties it.
+/// Removes the spare machine from the cluster and wipes it.
 pub(super) async fn remove_spare(
     deployment: &mut ClusterDeployment,
     via: usize,
@@ -115,7 +118,7 @@ pub(super) async fn remove_spare(
     MembershipChange::Remove { id: member_id(deployment, spare).await? }
         .complete(deployment, via)
         .await?;
-    // The majority of the larger cluster may need the node until the change has ended.
+    // The old configuration may need this node for its quorum until the change is complete.
     wait_until_healthy(deployment, via).await?;
     deployment.node_mut(spare)?.wipe().await
 }
@@ -124,7 +127,8 @@ pub(super) async fn wait_until_healthy(
     deployment: &ClusterDeployment,
     via: usize,
 ) -> anyhow::Result<()> {
-    eventually("all members are sound", async || check_status(deployment.node(via)?).await).await
+    eventually("all members to be healthy", async || check_status(deployment.node(via)?).await)
+        .await
 }
 
 impl MembershipChange {
@@ -136,7 +140,7 @@ impl MembershipChange {
         }
     }
 
-    /// Types the command at a member until its status shows the change.
+    /// Runs the command against a member until that member's status reflects the change.
     pub(super) async fn complete(
         &self,
         deployment: &ClusterDeployment,
@@ -152,7 +156,7 @@ impl MembershipChange {
             let members = node.probe.members().await?;
             anyhow::ensure!(
                 self.is_done(&members),
-                "the command succeeded, and the members are {members:?}"
+                "the command succeeded, but the members are {members:?}"
             );
             Ok(())
         })

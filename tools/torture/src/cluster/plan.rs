@@ -1,5 +1,5 @@
-//! The plan of a run: its faults, their victims and their lengths, as a function of a seed. The requests of the clients and the outcomes
-//! of elections are not part of it.
+//! Derives a run's faults, target nodes and durations from a seed. The seed does not determine
+//! client requests or election outcomes.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,35 +11,36 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::fault::ClusterFault;
 
-/// About half of the faults outlast the default election timeout.
+/// About half of the faults last longer than the default election timeout.
 const DURATION_MS: std::ops::Range<u64> = 100..3_500;
 const DELAY_MS: std::ops::Range<u64> = 0..600;
 
-/// The share of the faults that get a second one, of those that may.
+/// The probability that a non-exclusive fault overlaps with a second fault.
 const OVERLAP_PROBABILITY: f64 = 0.4;
 
-/// One fault, or two at once.
+/// One fault, or two overlapping faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FaultStep {
     pub(super) first: FaultParams,
     pub(super) second: Option<FaultParams>,
 }
 
-/// A fault with its random choices.
+/// A fault together with its randomly chosen parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FaultParams {
     pub(super) fault: ClusterFault,
     pub(super) duration: Duration,
-    /// The wait before a second fault, or before a kill that interrupts a command.
+    /// The delay before a second fault starts, or before a kill that interrupts a command.
     pub(super) delay: Duration,
-    /// Chooses between two forms of the fault.
+    /// A coin flip that selects one of two variants of the fault.
     pub(super) coin_flip: bool,
-    /// Chooses a node, or a byte.
+    /// A random number that selects a node or a byte.
     pub(super) selector: usize,
 }
 
-/// The endless steps of a seed: a deck is shuffled, dealt, and shuffled again. It holds the `named` faults, each alone; without any, all
-/// heavy faults once and the others twice.
+/// Returns an endless sequence of steps for a seed by repeatedly shuffling a deck of faults. If
+/// `named` is not empty, the deck contains only those faults and they never overlap. Otherwise it
+/// contains every heavy fault once and every other fault twice.
 pub(super) fn steps(seed: u64, named: &[ClusterFault]) -> impl Iterator<Item = FaultStep> + use<> {
     let mut rng = StdRng::seed_from_u64(seed);
     let (all, overlaps) = (ClusterFault::value_variants().iter().copied(), named.is_empty());
@@ -77,19 +78,19 @@ impl FaultParams {
         }
     }
 
-    /// An error of ten minutes to two days, in either direction.
+    /// Returns a clock offset between ten minutes and two days, in either direction.
     pub(super) fn clock_offset_seconds(&self) -> i64 {
         let seconds =
             [600, 3_600, 172_800].get(self.selector / 16 % 3).copied().unwrap_or_default();
         if self.coin_flip { seconds } else { -seconds }
     }
 
-    /// Any of `count` nodes.
+    /// Selects one of `count` nodes.
     pub(super) const fn node(&self, count: usize) -> usize {
         self.selector % count
     }
 
-    /// Any of `count` nodes but one.
+    /// Selects one of `count` nodes other than `excluded`.
     pub(super) const fn node_except(&self, excluded: usize, count: usize) -> usize {
         (excluded + 1 + self.selector % (count - 1)) % count
     }

@@ -1,15 +1,15 @@
-//! `RequestRate`: a request rate, as the pauses of the three kinds of clients. The load and the
-//! histories of single keys get two fifths each.
+//! Converts a request rate into pause lengths for the three kinds of clients. The main workload and
+//! the single-key histories each get two fifths of the rate, and transactions get the rest.
 
 use std::time::Duration;
 
 use crate::histories::RecordingPlan;
 use crate::{transactions, workload};
 
-/// Few, since each round reads them all at every node.
+/// The number of keys is small because each round reads all of them from every node.
 const KEYS: u32 = 100;
 
-/// Requests a second of all clients together, if the server answered at once.
+/// The combined requests per second of all clients, assuming that the server responds instantly.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RequestRate(pub(super) u32);
 
@@ -22,12 +22,12 @@ impl RequestRate {
         RecordingPlan { pause_max: self.pause_max(plan.tasks, 0.4), ..plan }
     }
 
-    /// These clients pause once in two requests.
+    /// Transaction clients pause only once per two requests, so their share is halved here.
     pub(super) fn transactions(self) -> Duration {
         self.pause_max(transactions::TASKS, 0.1)
     }
 
-    /// Pauses are uniform from zero to this.
+    /// Returns the maximum pause. Pauses are uniformly distributed between zero and this value.
     fn pause_max(self, tasks: u32, share: f64) -> Duration {
         Duration::from_secs_f64(2.0 * f64::from(tasks) / (share * f64::from(self.0.max(1))))
     }

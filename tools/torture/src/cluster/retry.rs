@@ -1,16 +1,17 @@
-//! Retries with a deadline, for what a cluster must do sooner or later.
+//! Retries with a deadline, for conditions that a cluster must eventually satisfy.
 
 use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::time::Instant;
 
-/// Long enough for a busy machine. A cluster that takes longer is stuck.
+/// Long enough for a busy machine. A cluster that takes longer is considered stuck.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Repeats an attempt until it succeeds. The error has `expected` and the failure of the last attempt.
+/// Retries `attempt` until it succeeds. On timeout, the error includes `expected` and the last
+/// failure.
 pub(super) async fn eventually<T>(
     expected: &str,
     mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,
@@ -20,7 +21,9 @@ pub(super) async fn eventually<T>(
         match attempt().await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
             result => {
-                return result.with_context(|| format!("not within {WAIT_TIMEOUT:?}: {expected}"));
+                return result.with_context(|| {
+                    format!("timed out after {WAIT_TIMEOUT:?} waiting for {expected}")
+                });
             }
         }
     }

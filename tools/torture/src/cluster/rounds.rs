@@ -1,6 +1,6 @@
-//! `ClusterRun`: the rounds of a plan. In each, clients write and read through all nodes while
-//! faults are injected; then the cluster must be sound, have all that was acknowledged, and be
-//! within its limits.
+//! Runs the rounds of a plan. In each round, clients read and write through all nodes while faults
+//! are injected. Afterward, the cluster must be healthy, contain every acknowledged write, and be
+//! within its resource limits.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -27,10 +27,11 @@ use crate::verify::StoreContents;
 
 const STEPS_PER_ROUND: usize = 2;
 
-/// The load runs this long before each fault.
+/// How long the load runs before each fault.
 const WARM_UP: Duration = Duration::from_millis(400);
 
-/// A fault may leave no node that can answer, so what succeeds amid faults counts over the whole run.
+/// A single fault may leave no node able to respond, so successes during faults are counted over
+/// the whole run instead of per history.
 const COVERAGE_MIN: Coverage = Coverage { successes: 50, during_faults: 0 };
 const DURING_FAULTS_MIN: usize = 10;
 const COMMITS_MIN: usize = 5;
@@ -38,7 +39,7 @@ const COMMITS_MIN: usize = 5;
 pub(super) struct ClusterRun {
     deployment: ClusterDeployment,
     rate: RequestRate,
-    /// The place for histories that fail.
+    /// The directory in which failing histories are saved.
     scratch: PathBuf,
     rounds: RoundRunner,
     watchers: ClusterWatchers,
@@ -55,7 +56,7 @@ impl ClusterRun {
         scratch: PathBuf,
     ) -> anyhow::Result<Self> {
         let clients = deployment.clients();
-        eventually("an empty store", async || {
+        eventually("the store to be cleared", async || {
             observe::clear(clients.first().context("no nodes")?).await
         })
         .await?;
@@ -75,7 +76,7 @@ impl ClusterRun {
         })
     }
 
-    /// Runs so many rounds, up to the first that finds something.
+    /// Runs `count` rounds, stopping at the first round that finds a violation.
     pub(super) async fn run_rounds(
         mut self,
         mut plan: impl Iterator<Item = FaultStep>,
@@ -110,7 +111,10 @@ impl ClusterRun {
             self.injected.keys().any(|violation| !violation.needs_idle_cluster()),
         );
         if has_load && during_faults < DURING_FAULTS_MIN {
-            self.rounds.violations.push(format!("only {during_faults} operations succeeded amid faults; {DURING_FAULTS_MIN} are needed"));
+            self.rounds.violations.push(format!(
+                "only {during_faults} operations succeeded during faults, but at least \
+                 {DURING_FAULTS_MIN} are required"
+            ));
         }
         TestReport::new(
             self.rounds.violations.clone(),
@@ -127,22 +131,25 @@ impl ClusterRun {
         let reader = clients.get(round as usize % clients.len()).context("no nodes")?;
         self.rounds.check(reader, round, &ops).await?;
         self.rounds.check_retries(reader, round).await?;
-        let contents = eventually("the nodes agree", async || self.common_contents().await).await?;
+        let contents =
+            eventually("the nodes to agree", async || self.common_contents().await).await?;
         self.watchers.check(&ops, &contents).await?;
         for node in self.deployment.members() {
             anyhow::ensure!(
                 !node.has_logged("was decided on another state"),
-                "{} met a misplaced entry",
+                "{} skipped an entry that was evaluated against a different state",
                 node.name
             );
             anyhow::ensure!(!node.has_logged("panicked"), "{} panicked", node.name);
-            eventually("a node at rest is within its limits", async || limits::check_at_rest(node))
-                .await?;
+            eventually("the idle node to be within its limits", async || {
+                limits::check_at_rest(node)
+            })
+            .await?;
         }
         Ok(())
     }
 
-    /// Injects the faults under load, judges the histories, and returns the requests of the journal.
+    /// Injects the faults under load, checks the histories, and returns the journaled requests.
     async fn load(&mut self, round: u32, steps: &[FaultStep]) -> anyhow::Result<Vec<Op>> {
         let clients = self.deployment.clients();
         let load = self.rounds.start_load(&clients);
@@ -158,11 +165,11 @@ impl ClusterRun {
         }
         RoundRunner::wait_for_all_kinds_since(&load, &load.shared.counts.snapshot(), WAIT_TIMEOUT)
             .await?;
-        eventually("meaningful histories", async || {
+        eventually("enough operations for a meaningful history", async || {
             let (completed, commits) = (recording.completed(), transactions.counts().commits);
             anyhow::ensure!(
                 completed >= COVERAGE_MIN.successes && commits >= COMMITS_MIN,
-                "{completed} answers, {commits} commits"
+                "{completed} responses, {commits} commits"
             );
             Ok(())
         })
@@ -185,12 +192,13 @@ impl ClusterRun {
         ops
     }
 
-    /// Injects a step, and waits until the cluster is whole: a next fault may destroy a disk.
+    /// Injects a step and waits until the cluster has fully recovered, because the next fault may
+    /// destroy a disk.
     async fn step(&mut self, step: &FaultStep) -> anyhow::Result<()> {
         let outages = self.deployment.outages.clone();
         inject(&mut self.deployment, step).await.with_context(|| step.to_string())?;
         if step.second.is_some() {
-            // The time would not be that of either fault.
+            // Discard the measured outage because it cannot be attributed to either fault.
             self.deployment.outages = outages;
             self.overlapped += 1;
         }
@@ -209,7 +217,7 @@ impl ClusterRun {
             deployment.node_mut(index)?.check_running().and(served)?;
         }
         let node = deployment.node(via)?;
-        eventually("all members are sound", async || {
+        eventually("all members to be healthy", async || {
             let members = node.probe.members().await?;
             let voters = members.iter().filter(|member| member.role != "learner").count();
             anyhow::ensure!(
@@ -221,7 +229,8 @@ impl ClusterRun {
         .await
     }
 
-    /// Reads everything from each node, and compares what does not expire.
+    /// Reads all entries from every node and checks that the nodes agree on the entries without a
+    /// TTL.
     async fn common_contents(&self) -> anyhow::Result<StoreContents> {
         let mut last: Option<StoreContents> = None;
         for node in self.deployment.members() {
@@ -235,7 +244,7 @@ impl ClusterRun {
             };
             let agrees =
                 last.as_ref().is_none_or(|last| without_ttl(last) == without_ttl(&contents));
-            anyhow::ensure!(agrees, "{} holds other entries than the node before it", node.name);
+            anyhow::ensure!(agrees, "{} has different entries than the previous node", node.name);
             last = Some(contents);
         }
         last.context("no nodes")
@@ -252,16 +261,16 @@ impl ClusterRun {
                 times.last().copied().unwrap_or_default(),
             );
             format!(
-                "{fault}: writes again after {median:.2?} in the median of {}, {longest:.2?} at most",
+                "{fault}: writes resumed after {median:.2?} (median of {}), at most {longest:.2?}",
                 times.len()
             )
         };
         let TransactionCounts { snapshots, commits } = self.transactions;
         let parts = [
-            format!("{}; {} times two at once", injected.join(", "), self.overlapped),
+            format!("{}; {} overlapping pairs", injected.join(", "), self.overlapped),
             self.rounds.summary(),
             self.histories.summary(),
-            format!("over several keys: {snapshots} snapshots, {commits} commits"),
+            format!("multi-key: {snapshots} snapshots, {commits} commits"),
             self.watchers.summary(),
             self.deployment.peaks.summary(),
         ];

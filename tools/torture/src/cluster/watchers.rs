@@ -1,5 +1,5 @@
-//! `ClusterWatchers`: one reader of the change feed at each node. Each must receive every
-//! acknowledged put and no refused one, in the same order as the others, or get 410.
+//! Runs one change feed watcher per node. Unless it gets a 410 response, each watcher must receive
+//! every acknowledged put and no rejected put, in the same order as the other watchers.
 
 use std::collections::BTreeSet;
 
@@ -12,23 +12,24 @@ use crate::watcher::{FeedWatcher, PutStream};
 
 pub(super) struct ClusterWatchers {
     watchers: Vec<FeedWatcher>,
-    /// Puts that were compared.
+    /// The number of puts compared so far.
     puts: usize,
 }
 
 impl ClusterWatchers {
-    /// Starts them while the load's keys are absent.
+    /// Starts the watchers. The workload's keys must not exist yet.
     pub(super) async fn start(clients: &[Client]) -> anyhow::Result<Self> {
         let mut watchers = Vec::new();
         for client in clients {
             let mut watcher = FeedWatcher::resyncing();
-            eventually("a listener gets a cursor", async || watcher.watch(client).await).await?;
+            eventually("a watcher to get a cursor", async || watcher.watch(client).await).await?;
             watchers.push(watcher);
         }
         Ok(Self { watchers, puts: 0 })
     }
 
-    /// Compares them with each other, with the requests since the last check, and with the contents, while the load is stopped.
+    /// Compares the watchers with each other, with the requests since the last check, and with the
+    /// store contents. The load must be stopped.
     pub(super) async fn check(
         &mut self,
         ops: &[Op],
@@ -38,11 +39,11 @@ impl ClusterWatchers {
             let differences = watcher.compare(contents).await;
             anyhow::ensure!(
                 differences.is_empty(),
-                "the listener at node-{number} differs from the store: {:?}",
+                "the watcher on node-{number} differs from the store: {:?}",
                 differences.first()
             );
         }
-        let streams = eventually("the listeners agree", async || {
+        let streams = eventually("the watchers to agree", async || {
             let streams: Vec<_> = self.watchers.iter().map(FeedWatcher::stream).collect();
             check_streams(&streams, ops).map(|()| streams)
         });
@@ -61,7 +62,7 @@ impl ClusterWatchers {
     pub(super) fn summary(&self) -> String {
         let resyncs: u64 = self.watchers.iter().map(FeedWatcher::resyncs).sum();
         format!(
-            "{} listeners agreed on {} puts, and got 410 {resyncs} times",
+            "{} watchers agreed on {} puts and got a 410 response {resyncs} times",
             self.watchers.len(),
             self.puts
         )
@@ -90,22 +91,23 @@ fn check_streams(streams: &[PutStream], ops: &[Op]) -> anyhow::Result<()> {
             .find(|put| put.0 >= first && !received.contains(put));
         anyhow::ensure!(
             missed.is_none(),
-            "the listener at node-{number} missed {missed:?} without a 410"
+            "the watcher on node-{number} missed {missed:?} without a 410"
         );
         let is_ordered = received.len() == puts.len() && puts.is_sorted_by_key(|put| put.revision);
         anyhow::ensure!(
             is_ordered,
-            "the listener at node-{number} received puts twice, or out of order"
+            "the watcher on node-{number} received puts twice or out of order"
         );
         let phantom = puts.iter().find(|put| put.op.is_none_or(|op| rejected.contains(&op)));
         anyhow::ensure!(
             phantom.is_none(),
-            "the listener at node-{number} received {phantom:?}, which was not applied"
+            "the watcher on node-{number} received {phantom:?}, which was not applied"
         );
         let agrees = if *follows_a_gap { longest.ends_with(puts) } else { longest == puts };
         anyhow::ensure!(
             agrees,
-            "the listener at node-{number} received other puts than another one: {} and {}",
+            "the watcher on node-{number} disagrees with the other puts received: it has {}, and \
+             the longest stream has {}",
             puts.len(),
             longest.len()
         );
@@ -128,7 +130,8 @@ mod tests {
     use crate::journal::{Journal, KeyWrite};
     use crate::watcher::ReceivedPut;
 
-    /// Requests 1 and 2 are acknowledged with these revisions, 3 has no response, and 4 is refused.
+    /// Checks the streams against a journal in which requests 1 and 2 are acknowledged with
+    /// revisions 1 and 2, request 3 has no response, and request 4 is rejected.
     fn check(streams: &[(&[u64], bool)]) -> String {
         let journal = Journal::default();
         for id in 1..=4 {

@@ -1,4 +1,5 @@
-//! Compares what health says of writes with how writes are answered.
+//! Checks that the health endpoint agrees with the actual responses about whether writes are
+//! accepted.
 
 use std::time::Duration;
 
@@ -8,23 +9,24 @@ use tokio::time::Instant;
 
 use crate::workload::request;
 
-/// The time within which health must say that writes are refused.
+/// How soon the health endpoint must report that writes are being rejected.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A key that the load does not use.
+/// A key that the workload does not use.
 const KEY: &str = "disk-pressure/health";
 
-/// What was seen.
+/// The result of monitoring the health endpoint.
 #[derive(Debug, Default)]
 pub(super) struct HealthObservations {
-    /// Times that health said so between two writes that were refused.
+    /// How often the health endpoint correctly reported, between two rejected writes, that writes
+    /// are not accepted.
     pub(super) rejections_reported: u64,
     pub(super) violation: Option<String>,
 }
 
-/// Writes, and asks for health between two writes, for so long.
+/// Alternates between writes and health requests for the given duration.
 pub(super) async fn monitor(
     client: &Client,
     duration: Duration,
@@ -41,7 +43,8 @@ pub(super) async fn monitor(
             let since: Instant = *wrong_since.get_or_insert_with(Instant::now);
             if since.elapsed() > REPORT_TIMEOUT {
                 observed.violation = Some(format!(
-                    "writes have been refused for {REPORT_TIMEOUT:?}, and health says that they are taken"
+                    "writes have been rejected for {REPORT_TIMEOUT:?}, but the health endpoint \
+                     reports that they are accepted"
                 ));
             }
         } else {
@@ -54,7 +57,7 @@ pub(super) async fn monitor(
     Ok(observed)
 }
 
-/// Whether a status says that the server can't take the write now.
+/// Returns whether a status means that the server cannot currently accept the write.
 pub(super) const fn is_rejection_status(status: u16) -> bool {
     matches!(status, 503 | 507)
 }
@@ -64,8 +67,8 @@ fn is_rejection(error: &ClientError) -> bool {
 }
 
 async fn accepts_writes(client: &Client) -> anyhow::Result<bool> {
-    let health = client.health().await.context("asking for health on a full disk")?;
+    let health = client.health().await.context("requesting the health status on a full disk")?;
     let flag =
         health.document.pointer("/cluster/can_accept_writes").and_then(|flag| flag.as_bool());
-    flag.context("health does not say whether writes are taken")
+    flag.context("the health response does not indicate whether writes are accepted")
 }

@@ -1,6 +1,9 @@
-//! Disk pressure: a disk that runs full and gets room again, while clients write and delete and entries expire. The server is killed,
-//! stopped or loses its power, also while the disk is full. It must never exit by itself, refuse a start, or leave the outcome of a
-//! refused write open; after each start the data is compared with the journal of acknowledged writes.
+//! Repeatedly fills and frees the server's disk while clients write and delete and entries expire.
+//! The server is killed, shut down or powered off, including while the disk is full.
+//!
+//! The server must never exit unexpectedly, fail to start, or report an unknown outcome for a
+//! rejected write. After each restart, the data is compared with the journal of acknowledged
+//! writes.
 
 mod health;
 mod plan;
@@ -27,21 +30,24 @@ use crate::workload::RunningLoad;
 
 const DISK_MIB: u64 = 640;
 
-/// More than a server needs.
+/// More inodes than a server needs.
 const INODES: u32 = 400;
 
-/// The rounds after which a new store begins: small stores and large ones meet different faults.
+/// The number of rounds after which a new store is created, because small and large stores expose
+/// different bugs.
 const ROUNDS_PER_STORE: u32 = 10;
 
 const LOAD_MS: std::ops::Range<u64> = 100..800;
 
-/// How long the disk is full: long enough for entries to expire, and for the sweeper to remove them.
+/// How long the disk stays full. This is long enough for entries to expire and for the sweeper to
+/// remove them.
 const FULL_MS: std::ops::Range<u64> = 1_200..2_500;
 
-/// The time for the exit of a server that no longer answers.
+/// How long to wait for an unresponsive server to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The time within which all kinds of writes must succeed once there is room. RocksDB lets compactions end first, and they have the lowest priority.
+/// How soon all kinds of writes must succeed after space is freed. The limit is generous because
+/// RocksDB first waits for compactions, which run at the lowest priority.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(setup: &Setup, rounds: u32) -> anyhow::Result<TestReport> {
@@ -51,7 +57,7 @@ pub(crate) async fn run(setup: &Setup, rounds: u32) -> anyhow::Result<TestReport
     for round in 0..rounds {
         let mut store = match current.take() {
             Some(store) => store,
-            // The disk of a store with a fault is kept, so each has a name of its own.
+            // Each store has a unique name because its disk is kept if a violation is found.
             None => match StoreUnderTest::create(setup, &format!("disk-pressure-{round}"))? {
                 Ok(store) => store,
                 Err(reason) => return not_run(reason),
@@ -69,7 +75,8 @@ pub(crate) async fn run(setup: &Setup, rounds: u32) -> anyhow::Result<TestReport
         stats.rounds += 1;
         if violations.len() > previous_count {
             print_line(&format!(
-                "full disk under load: faults in round {round}; the next one has a new store"
+                "full disk under load: violations in round {round}; the next round uses a new \
+                 store"
             ));
         } else if (round + 1) % ROUNDS_PER_STORE == 0 {
             store.disk.remove()?;
@@ -82,7 +89,8 @@ pub(crate) async fn run(setup: &Setup, rounds: u32) -> anyhow::Result<TestReport
     Ok(TestReport::new(violations, stats.summary()))
 }
 
-/// A store on a disk of its own. The disk comes last, so that it is unmounted last.
+/// A store on a dedicated disk. `disk` is the last field so that it is dropped, and therefore
+/// unmounted, last.
 struct StoreUnderTest {
     launch: Launch,
     rounds: RoundRunner,
@@ -98,8 +106,9 @@ impl StoreUnderTest {
         };
         let mut launch = setup.launch(name)?;
         launch.data_dir = disk.path.join("data");
-        // Little memory and a short history: tables are written, and log files deleted, while the disk is full. What the listener has not
-        // read when a server ends must be there after the start: three files of the log.
+        // Use little memory and short change retention, so that SST files are written and log files
+        // are deleted while the disk is full. The retention still covers three log files, because
+        // changes that the watcher has not read yet must survive a restart.
         launch.environment.extend([
             ("KVSTORE_MEMORY_MB", "64".into()),
             ("KVSTORE_CHANGES_KEPT_MB", "192".into()),
@@ -121,7 +130,7 @@ impl StoreUnderTest {
         self.launch
             .environment
             .insert("KVSTORE_FREE_SPACE_FLOOR_MB", plan.threshold_mib.to_string().into());
-        let mut server = self.start().await.context("a start with room")?;
+        let mut server = self.start().await.context("starting with free space")?;
         let mut load = self.rounds.start_load(std::slice::from_ref(&server.client));
         RoundRunner::wait_for_all_kinds(&load, random_duration(LOAD_MS))
             .await
@@ -130,7 +139,7 @@ impl StoreUnderTest {
         self.stay_full(&mut server, &load, stats).await?;
         if plan.restarts_while_full {
             let ops = self.terminate(server, load, plan.termination, stats).await?;
-            server = self.start().await.context("a start on the full disk")?;
+            server = self.start().await.context("starting on the full disk")?;
             self.rounds.compare(&server.client, round, &ops).await?;
             stats.startups_on_full_disk += 1;
             load = self.rounds.start_load(std::slice::from_ref(&server.client));
@@ -140,11 +149,11 @@ impl StoreUnderTest {
         let (before, since) = (load.shared.counts.snapshot(), Instant::now());
         RoundRunner::wait_for_all_kinds_since(&load, &before, RECOVERY_TIMEOUT)
             .await
-            .context("with room again")?;
+            .context("after space was freed")?;
         stats.slowest_recovery = stats.slowest_recovery.max(since.elapsed());
         tokio::time::sleep(random_duration(LOAD_MS)).await;
         let ops = self.terminate(server, load, plan.termination, stats).await?;
-        let server = self.start().await.context("a start with room again")?;
+        let server = self.start().await.context("starting after space was freed")?;
         self.rounds.check(&server.client, round, &ops).await?;
         self.rounds.check_retries(&server.client, round).await?;
         self.rounds.pause_watcher().await;
@@ -157,7 +166,7 @@ impl StoreUnderTest {
         Ok(server)
     }
 
-    /// Lets the load go on while the disk is full, and counts what succeeds.
+    /// Keeps the load running while the disk is full, and counts the successful requests.
     async fn stay_full(
         &mut self,
         server: &mut Server,
@@ -167,10 +176,14 @@ impl StoreUnderTest {
         let (before, expired) = (load.shared.counts.snapshot(), self.rounds.expired());
         let observed = health::monitor(&server.client, random_duration(FULL_MS)).await;
         if observed.is_err() {
-            // An exit explains why no answer came. It may not be over yet.
+            // If the server crashed, that explains the missing response, so give it time to finish
+            // exiting.
             let _ = tokio::time::timeout(EXIT_TIMEOUT, server.process.wait()).await;
         }
-        server.process.check_running().context("the server exited by itself on the full disk")?;
+        server
+            .process
+            .check_running()
+            .context("the server exited unexpectedly while the disk was full")?;
         let observed = observed?;
         stats.acknowledged.add_all(&load.shared.counts.since(&before));
         stats.expired += self.rounds.expired().saturating_sub(expired);
@@ -179,7 +192,7 @@ impl StoreUnderTest {
         Ok(())
     }
 
-    /// Ends the server and the load, and returns its requests.
+    /// Terminates the server and the load, and returns the load's requests.
     async fn terminate(
         &mut self,
         mut server: Server,
@@ -187,16 +200,16 @@ impl StoreUnderTest {
         termination: ServerExit,
         stats: &mut DiskPressureStats,
     ) -> anyhow::Result<Vec<Op>> {
-        server.process.check_running().context("the server exited by itself")?;
+        server.process.check_running().context("the server exited unexpectedly")?;
         self.rounds.pause_watcher().await;
         let failures = load.shared.failures.lock().clone();
         let terminated_at = std::time::Instant::now();
         if termination == ServerExit::PowerCut {
-            self.disk.cut_power().context("the file system cannot be shut down")?;
+            self.disk.cut_power().context("cannot shut down the file system")?;
         }
         if termination == ServerExit::Shutdown {
             let status = server.stop().await?;
-            anyhow::ensure!(status.success(), "the server ended with {status} on SIGTERM");
+            anyhow::ensure!(status.success(), "the server exited with {status} after SIGTERM");
         } else {
             server.kill().await?;
         }
@@ -214,14 +227,23 @@ impl StoreUnderTest {
     }
 }
 
-/// Failures, from before the server ended, that do not say that the write was not applied.
+/// Returns a violation for each request that failed while the server was running without being
+/// reported as not applied.
 fn unknown_outcome_violations(failures: &[(u64, u16)], ops: &[Op]) -> Vec<String> {
-    // Of a request with an idempotency key, the client repeats the attempts that fail, and the journal keeps it as unknown.
+    // Skip requests with an idempotency key, because the client retries them and the journal
+    // records their outcome as unknown.
     let unknown =
         |op: &&Op| matches!(op.outcome, RequestOutcome::Unknown) && op.idempotency_key.is_none();
     let unknown: HashSet<u64> = ops.iter().filter(unknown).map(|op| op.id).collect();
     let wrong = failures
         .iter()
         .filter(|(op, status)| !health::is_rejection_status(*status) || unknown.contains(op));
-    wrong.map(|(op, status)| format!("operation {op} was answered {status} while the server ran, and not refused as not_applied")).collect()
+    wrong
+        .map(|(op, status)| {
+            format!(
+                "operation {op} got status {status} from the running server without being \
+                 rejected as not_applied"
+            )
+        })
+        .collect()
 }

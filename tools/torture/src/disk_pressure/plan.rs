@@ -1,19 +1,21 @@
-//! The faults of each round: how full the disk is, at which free-space floor, and how the server ends.
+//! Chooses the parameters of each round: how full the disk is, the free-space threshold, and how
+//! the server is terminated.
 
 use crate::filler::FreeSpace;
 
-/// The faults of one round.
+/// The parameters of one round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct DiskPressurePlan {
     pub(super) free_space: FreeSpace,
-    /// The server's free-space floor. Without one, puts go on until the disk refuses them.
+    /// The server's free-space threshold. If it is zero, puts are accepted until the disk is
+    /// actually full.
     pub(super) threshold_mib: u32,
     pub(super) termination: ServerExit,
-    /// Whether the server also ends, and starts again, while the disk is full.
+    /// Whether the server is also terminated and restarted while the disk is full.
     pub(super) restarts_while_full: bool,
 }
 
-/// How a server ends.
+/// How the server is terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum ServerExit {
     /// SIGKILL.
@@ -24,18 +26,20 @@ pub(super) enum ServerExit {
 }
 
 impl DiskPressurePlan {
-    /// The plan of a round, counted from 0. The cycles' lengths are so that within 120 rounds all faults meet.
+    /// Returns the plan for a zero-based round number. The cycle lengths are chosen so that every
+    /// combination occurs within 120 rounds.
     pub(super) const fn for_round(round: u32) -> DiskPressurePlan {
         DiskPressurePlan {
             free_space: match round % 4 {
-                // Less than the log fills with zeros at a time.
+                // Less than the log preallocates with zeros at a time.
                 0 => FreeSpace::Bytes(300 << 10),
                 1 => FreeSpace::Bytes(0),
-                // Enough for the log, and not for a table.
+                // Enough for the log, but not for an SST file.
                 2 => FreeSpace::Bytes(6 << 20),
                 _ => FreeSpace::NoInodes,
             },
-            // Each degree meets the other floor four rounds later.
+            // Shift the pattern every four rounds, so that each fill level is combined with both
+            // thresholds.
             threshold_mib: if (round + round / 4).is_multiple_of(2) { 0 } else { 16 },
             termination: match round % 5 {
                 1 => ServerExit::Shutdown,

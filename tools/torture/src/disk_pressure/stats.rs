@@ -1,4 +1,5 @@
-//! Figures of what succeeded and what was refused while the disk was full. A run in which nothing succeeded then has shown nothing.
+//! Counts the requests that succeeded or were rejected while the disk was full. A run proves
+//! nothing unless both happened.
 
 use std::time::Duration;
 
@@ -10,18 +11,19 @@ pub(super) struct DiskPressureStats {
     pub(super) startups_on_full_disk: u32,
     /// Requests that were acknowledged while the disk was full.
     pub(super) acknowledged: AckCounts,
-    /// Entries whose expiry the change feed told of meanwhile.
+    /// Expirations that the change feed reported while the disk was full.
     pub(super) expired: u64,
-    /// Requests that were answered 503 or 507.
+    /// Requests that got a 503 or 507 response.
     pub(super) rejected: u64,
-    /// Times that health said so between two writes that were refused.
+    /// How often the health endpoint correctly reported, between two rejected writes, that writes
+    /// are not accepted.
     pub(super) rejections_reported: u64,
-    /// The longest time from room on the disk to a success of each kind of request.
+    /// The longest time from freeing space until every kind of request had succeeded.
     pub(super) slowest_recovery: Duration,
 }
 
 impl DiskPressureStats {
-    /// What must have happened and did not.
+    /// Returns a violation for each required event that never occurred.
     pub(super) fn missing_coverage(&self) -> Vec<String> {
         let puts = [
             RequestKind::Put,
@@ -35,8 +37,8 @@ impl DiskPressureStats {
             (puts.iter().sum(), "put was acknowledged"),
             (self.acknowledged.get(RequestKind::Delete), "delete was acknowledged"),
             (self.expired, "entry expired"),
-            (self.rejected, "write was refused"),
-            (self.rejections_reported, "refusal was told by health"),
+            (self.rejected, "write was rejected"),
+            (self.rejections_reported, "rejection was reported by the health endpoint"),
         ];
         required_events
             .iter()
@@ -47,7 +49,10 @@ impl DiskPressureStats {
 
     pub(super) fn summary(&self) -> String {
         format!(
-            "{} rounds, {} starts on the full disk; while it was full {} acknowledged ({}), {} entries expired, {} refused, health told of it {} times; with room again all kinds of writes succeeded within {:.2?}",
+            "{} rounds, {} startups on a full disk; while the disk was full, {} requests were \
+             acknowledged ({}), {} entries expired, {} requests were rejected, and the health \
+             endpoint reported the rejections {} times; after space was freed, all kinds of \
+             writes succeeded within {:.2?}",
             self.rounds,
             self.startups_on_full_disk,
             self.acknowledged.total(),

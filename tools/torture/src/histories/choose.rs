@@ -1,7 +1,8 @@
-//! Chooses the operations of a history at random: reads, puts, deletes, and compare-and-swap (conditional writes).
+//! Generates the random operations of a history: reads, puts, deletes, and conditional writes
+//! (compare-and-swap).
 //!
-//! The last key is a lease, an entry with a time to live (TTL). One task renews it just as it expires, or acquires it again; the others
-//! read it.
+//! The last key is a lease, which is an entry with a TTL. One task renews it just as it expires, or
+//! reacquires it, while the other tasks read it.
 
 use std::time::{Duration, Instant};
 
@@ -10,30 +11,31 @@ use rand::{Rng as _, SeedableRng as _};
 
 use crate::linear::{Call, Condition, OperationOutcome};
 
-/// Chooses the operations of one task.
+/// Generates the operations of one task.
 pub(super) struct OperationGenerator {
     rng: SmallRng,
-    /// The last revision of each key that this task has seen, or `None` if the key was absent.
+    /// The last revision of each key that this task has seen, or `None` if the key did not exist.
     known_revisions: Vec<Option<u64>>,
-    /// The next renewal of the lease, for the task that holds it.
+    /// The time of the next lease renewal. It is set only for the task that holds the lease.
     next_renewal: Option<Instant>,
 }
 
 /// The TTL of the lease, which is the shortest that the server accepts.
 pub(super) const LEASE_SECONDS: u64 = 1;
 
-/// The shortest time that the lease may live: the TTL minus the clock drift between client and store within that time.
+/// The minimum lifetime of the lease. It is the TTL minus an allowance for clock drift between the
+/// client and the store.
 const LEASE_TTL_MIN: Duration = Duration::from_millis(LEASE_SECONDS * 1_000 - 50);
 
 /// The renewal interval, chosen so that some renewals are in flight when the lease expires.
 const RENEWAL_INTERVAL_MS: std::ops::Range<u64> =
     LEASE_SECONDS * 1_000 - 10..LEASE_SECONDS * 1_000 + 2;
 
-/// The minimum back-off after a failure, so that a restarted server is not flooded.
+/// The minimum backoff after a failure, so that a restarted server is not flooded.
 const FAILURE_BACKOFF: Duration = Duration::from_millis(10);
 
 impl OperationGenerator {
-    /// Task 0 holds the lease.
+    /// Creates the generator for a task. Task 0 holds the lease.
     pub(super) fn new(keys: usize, task: u32) -> OperationGenerator {
         let next_renewal = (task == 0).then(Instant::now);
         OperationGenerator {
@@ -43,7 +45,7 @@ impl OperationGenerator {
         }
     }
 
-    /// Returns the index of a key, and an operation on it. `value` returns a new unique value.
+    /// Returns a key index and an operation on that key. `value` must return a new unique value.
     pub(super) fn choose(&mut self, value: impl FnOnce() -> u64) -> (usize, Call) {
         let lease = self.known_revisions.len().saturating_sub(1);
         let must_renew =
@@ -90,7 +92,7 @@ impl OperationGenerator {
             | OperationOutcome::CheckPassed => {}
         }
         if is_lease && known_revision.is_none() {
-            // The lease has expired: acquire it again at once.
+            // The lease has expired, so reacquire it immediately.
             self.next_renewal = self.next_renewal.map(|_| Instant::now());
         }
     }

@@ -1,6 +1,6 @@
-//! Linearizability test of a single server: concurrent clients record histories while the server is killed (SIGKILL) and paused
-//! (SIGSTOP), and the checker in `linear` verifies them. As a self-test, the checker must reject a history of two separate stores
-//! (split brain).
+//! Tests the linearizability of a single server. Concurrent clients record histories while the
+//! server is killed (SIGKILL) and paused (SIGSTOP), and the checker in `linear` verifies them. As a
+//! self-test, the checker must reject a history recorded against two separate stores (split brain).
 
 mod choose;
 mod record;
@@ -24,7 +24,7 @@ pub(crate) use record::RecordingPlan;
 pub(crate) use recorder::Recording;
 pub(crate) use verdict::{Coverage, FaultSpan, HistoryStats};
 
-/// Concurrent tasks and their keys. There are few keys, so that operations conflict.
+/// The number of concurrent tasks. They share only a few keys so that operations conflict.
 const TASKS: u32 = 12;
 const KEYS: usize = 4;
 const PAUSE_MAX: Duration = Duration::from_millis(4);
@@ -36,7 +36,7 @@ const PAUSES: usize = 3;
 /// The time between two faults.
 const FAULT_INTERVAL_MS: std::ops::Range<u64> = 300..1_200;
 
-/// The length of a pause. It is shorter than the time-out of a request, so that requests survive it.
+/// The duration of a pause. It is shorter than the request timeout so that requests survive it.
 const PAUSED_MS: std::ops::Range<u64> = 100..1_500;
 
 const COVERAGE_MIN: Coverage = Coverage { successes: 1_000, during_faults: 100 };
@@ -72,13 +72,14 @@ pub(crate) async fn run(setup: &Setup, histories: u32) -> anyhow::Result<TestRep
     }
     server.stop().await?;
     let summary = format!(
-        "{}; in each {KILLS} kills and {PAUSES} pauses; all are linearizable; the split brain of the self-test was detected",
+        "{}; {KILLS} kills and {PAUSES} pauses per history; all are linearizable; the self-test \
+         detected its split brain",
         stats.summary()
     );
     Ok(TestReport::new(violations, summary))
 }
 
-/// A plan with new keys, which no other history uses, in this run or another one.
+/// Returns a plan with unique keys that no other history uses, even in another run.
 pub(crate) fn plan(clients: Vec<Client>, history: u32) -> anyhow::Result<RecordingPlan> {
     let run_id: u32 = rand::random();
     let keys = (0..KEYS)
@@ -87,7 +88,7 @@ pub(crate) fn plan(clients: Vec<Client>, history: u32) -> anyhow::Result<Recordi
     Ok(RecordingPlan { clients, keys, tasks: TASKS, pause_max: PAUSE_MAX })
 }
 
-/// Kills and pauses the server in a random order, with time between the faults.
+/// Kills and pauses the server in random order, waiting between the faults.
 async fn inject_faults(launch: &Launch, mut server: Server) -> anyhow::Result<Server> {
     let (mut kills, mut pauses) = (KILLS, PAUSES);
     while kills + pauses > 0 {
@@ -107,16 +108,17 @@ async fn inject_faults(launch: &Launch, mut server: Server) -> anyhow::Result<Se
     Ok(server)
 }
 
-/// A random duration within this range of milliseconds.
+/// Returns a random duration within a range of milliseconds.
 pub(crate) fn random_duration(milliseconds: std::ops::Range<u64>) -> Duration {
     Duration::from_millis(rand::rng().random_range(milliseconds))
 }
 
-/// The number of operations after which two stores must have contradicted each other, and the time-out for them.
+/// The number of operations within which two separate stores must contradict each other.
 const SPLIT_BRAIN_OPERATIONS: usize = 400;
 const SPLIT_BRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A self-test of the checker: it must reject a history in which clients use two separate stores as if they were one.
+/// Tests the checker itself. It must reject a history in which clients use two separate stores as
+/// if they were one.
 async fn detect_split_brain(setup: &Setup, violations: &mut Vec<String>) -> anyhow::Result<()> {
     let mut servers = Vec::new();
     for name in ["apart-1", "apart-2"] {
@@ -128,14 +130,14 @@ async fn detect_split_brain(setup: &Setup, violations: &mut Vec<String>) -> anyh
     while recording.completed() < SPLIT_BRAIN_OPERATIONS {
         anyhow::ensure!(
             Instant::now() < deadline,
-            "two servers answered {} requests in {SPLIT_BRAIN_TIMEOUT:?}",
+            "the two servers completed only {} requests in {SPLIT_BRAIN_TIMEOUT:?}",
             recording.completed()
         );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     if linear::check(&recording.finish().await.operations).is_empty() {
         violations.push(
-            "the checker accepted a split brain (two separate stores): the checker is broken"
+            "the checker is broken: it accepted a history of two separate stores (split brain)"
                 .to_owned(),
         );
     }

@@ -1,4 +1,5 @@
-//! The data of a recording: its plan, the recorded operations, and the state that its tasks share.
+//! The data types for a recording: its plan, the recorded operations, and the state that its tasks
+//! share.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
@@ -17,7 +18,7 @@ pub(crate) struct RecordingPlan {
     pub(crate) clients: Vec<Client>,
     pub(crate) keys: Vec<Key>,
     pub(crate) tasks: u32,
-    /// The longest pause of a task between two requests.
+    /// The maximum pause between two requests of one task.
     pub(crate) pause_max: Duration,
 }
 
@@ -25,7 +26,7 @@ pub(crate) struct RecordingPlan {
 #[derive(Debug, Default)]
 pub(crate) struct RecordedHistory {
     pub(crate) operations: Vec<Operation>,
-    /// Responses that are wrong by themselves, regardless of other operations.
+    /// Responses that are invalid regardless of any other operation.
     pub(crate) invalid: Vec<String>,
 }
 

@@ -1,5 +1,5 @@
-//! `Recording`: records a history of concurrent operations, each with its invocation time, response time and outcome. The history is
-//! checked for linearizability afterwards.
+//! Records a history of concurrent operations, each with its invocation time, response time and
+//! outcome. The history is checked for linearizability afterward.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,13 +14,13 @@ use super::record::{RecordedHistory, RecordingPlan, RecordingState};
 use super::send::send;
 use crate::linear::{Operation, OperationOutcome};
 
-/// A running recording. Its tasks are aborted when it is dropped.
+/// A recording in progress. Dropping it aborts its tasks.
 pub(crate) struct Recording {
     shared: Arc<RecordingState>,
     tasks: JoinSet<()>,
 }
 
-/// The time-out for requests in flight when a recording ends.
+/// How long to wait for in-flight requests when a recording stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Recording {
@@ -41,12 +41,12 @@ impl Recording {
         Recording { shared, tasks }
     }
 
-    /// The time since the start of the recording, in nanoseconds.
+    /// Returns the time since the recording started, in nanoseconds.
     pub(crate) fn now(&self) -> u64 {
         self.shared.now()
     }
 
-    /// The number of operations with a known outcome.
+    /// Returns the number of operations with a successful outcome, as defined by [`is_success`].
     pub(crate) fn completed(&self) -> usize {
         self.shared
             .record
@@ -57,7 +57,8 @@ impl Recording {
             .count()
     }
 
-    /// Stops the tasks and returns the history. Operations without a response in time have an unknown outcome.
+    /// Stops the tasks and returns the history. Operations that do not get a response in time have
+    /// an unknown outcome.
     pub(crate) async fn finish(mut self) -> RecordedHistory {
         self.shared.stopped.store(true, Ordering::Relaxed);
         let all = async { while self.tasks.join_next().await.is_some() {} };
@@ -68,7 +69,7 @@ impl Recording {
     }
 }
 
-/// Whether an operation succeeded, or was rejected because its condition failed.
+/// Returns whether an operation either succeeded or was rejected because its precondition failed.
 pub(crate) fn is_success(operation: &Operation) -> bool {
     !matches!(operation.outcome, OperationOutcome::Unknown | OperationOutcome::NotApplied)
 }
@@ -84,7 +85,8 @@ async fn send_until_stopped(shared: &RecordingState, client: u32) {
         else {
             return;
         };
-        // Record the operation before it is sent, so that it is in the history even if this task is aborted.
+        // Record the operation before it is sent, so that it is in the history even if this task is
+        // aborted.
         let index = {
             let mut record = shared.record.lock();
             let (key, invoked) = (key.as_str().to_owned(), shared.now());

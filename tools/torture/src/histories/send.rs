@@ -1,4 +1,5 @@
-//! Sends one operation of a history to a server, and classifies its outcome: applied, not applied, or unknown.
+//! Sends one operation of a history to a server and classifies its outcome as applied, not applied
+//! or unknown.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use super::record::RecordingState;
 use crate::linear::{Call, Condition, OperationOutcome};
 use crate::value;
 
-/// The time-out of a request, after which its outcome is unknown.
+/// The request timeout. A request that times out has an unknown outcome.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) async fn send(
@@ -36,7 +37,8 @@ pub(super) async fn send(
         Err(_) => return OperationOutcome::Unknown,
     };
     match error {
-        // The response to a batch has no header with the current revision.
+        // A batch response does not report the current revision, so a failed check provides no
+        // usable information.
         ClientError::ConditionFailed { .. } if matches!(call, Call::Check { .. }) => {
             return OperationOutcome::NotApplied;
         }
@@ -61,7 +63,7 @@ pub(super) async fn send(
     }
 }
 
-/// Reads the key as a raw value or as JSON, at random.
+/// Reads the key, choosing randomly between the raw and JSON formats.
 async fn get(
     shared: &RecordingState,
     client: &Client,
@@ -75,7 +77,7 @@ async fn get(
             let expected = value::author(&bytes).and_then(|(author, _)| media_type(author));
             if entry.content_type.as_deref() != expected.as_ref().map(MediaType::as_str) {
                 shared.report_invalid(format!(
-                    "{}: get: the media type is {:?}, and {expected:?} was stored",
+                    "{}: get: the media type is {:?}, but {expected:?} was stored",
                     key.as_str(),
                     entry.content_type
                 ));
@@ -91,7 +93,7 @@ async fn get(
         .filter(|author| value_bytes(*author) == bytes);
     if author.is_none() {
         shared.report_invalid(format!(
-            "{}: get: {} bytes that nobody wrote, as revision {revision}",
+            "{}: get: revision {revision} has {} bytes that no client wrote",
             key.as_str(),
             bytes.len()
         ));
@@ -99,7 +101,7 @@ async fn get(
     Ok(OperationOutcome::Found { value: author.unwrap_or_default(), version, revision: revision.0 })
 }
 
-/// The media type of a value: every third value has one.
+/// Returns the media type for a value. Every third value has one.
 fn media_type(value: u64) -> Option<MediaType> {
     value.is_multiple_of(3).then(|| MediaType::new("application/x-tortured").ok()).flatten()
 }
@@ -124,7 +126,7 @@ async fn put(
     let stored = client.put(key, value_bytes(value), &options).await?;
     if stored.created != (stored.entry.version == 1) {
         shared.report_invalid(format!(
-            "{}: put: version {}, and created is {}",
+            "{}: put: the version is {}, but created is {}",
             key.as_str(),
             stored.entry.version,
             stored.created
@@ -164,7 +166,8 @@ async fn check(
     client.batch_encoded(&items, None).await.map(|_| OperationOutcome::CheckPassed)
 }
 
-/// The bytes of a value. Most are short; some are large enough to be stored apart from their keys.
+/// Returns the bytes for a value. Most values are short, but some are large enough to be stored
+/// separately from their keys.
 fn value_bytes(value: u64) -> Bytes {
     value::value(value, 0, if value.is_multiple_of(7) { 5_000 } else { 40 })
 }

@@ -1,5 +1,5 @@
-//! Judges a recorded history: whether it is linearizable, and whether enough operations succeeded during faults for the result to be
-//! meaningful.
+//! Checks that a recorded history is linearizable, and that enough operations succeeded during
+//! faults for the result to be meaningful.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,23 +7,23 @@ use std::time::Duration;
 use super::{record::RecordedHistory, recorder::is_success};
 use crate::linear::{self, Call, Operation, OperationOutcome};
 
-/// The start and the end of a fault, by the recording's clock.
+/// The start and end of a fault, measured by the recording's clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FaultSpan {
     pub(crate) from: u64,
     pub(crate) to: u64,
 }
 
-/// The minimum coverage of a history. With less, a passed check is not meaningful.
+/// The minimum coverage that a history needs for a passing check to be meaningful.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Coverage {
-    /// Successful operations in all.
+    /// The total number of successful operations.
     pub(crate) successes: usize,
-    /// Successful operations during faults.
+    /// The number of operations that succeeded during faults.
     pub(crate) during_faults: usize,
 }
 
-/// Statistics of one history or the sum of many.
+/// Statistics for one history, or the sum over several histories.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HistoryStats {
     pub(crate) histories: u32,
@@ -49,10 +49,12 @@ impl HistoryStats {
         self.slowest = self.slowest.max(other.slowest);
     }
 
-    /// "histories: 3, with 12 reads, ..."
+    /// Formats the statistics for the report.
     pub(crate) fn summary(&self) -> String {
         format!(
-            "histories: {}, with {} reads, {} writes, {} conditional writes, {} refused; {} of these amid faults, the slowest in {:.2?}; {} unknown",
+            "histories: {}, with {} reads, {} writes, {} conditional writes and {} failed \
+             preconditions; {} of these during faults; highest latency {:.2?}; {} unknown \
+             outcomes",
             self.histories,
             self.reads,
             self.writes,
@@ -94,7 +96,8 @@ impl HistoryStats {
 }
 
 impl RecordedHistory {
-    /// Checks the history and appends what is wrong to `faults`. A history with a fault is written to the file `keep`.
+    /// Checks the history and appends any violations to `violations`. If there are any, the history
+    /// is saved to `output_path`.
     pub(crate) fn verify(
         &self,
         spans: &[FaultSpan],
@@ -117,11 +120,14 @@ impl RecordedHistory {
         };
         violations.extend(self.invalid.iter().cloned());
         for (found, needed, description) in [
-            (stats.successes(), min.successes, "in all"),
-            (during.successes(), min.during_faults, "amid faults"),
+            (stats.successes(), min.successes, "in total"),
+            (during.successes(), min.during_faults, "during faults"),
         ] {
             if found < needed {
-                violations.push(format!("only {found} operations succeeded {description}; a meaningful history needs {needed}"));
+                violations.push(format!(
+                    "only {found} operations succeeded {description}; a meaningful history needs \
+                     {needed}"
+                ));
             }
         }
         for (found, description) in [
@@ -130,7 +136,7 @@ impl RecordedHistory {
             (during.conditional, "conditional write"),
         ] {
             if found == 0 && min.during_faults > 0 {
-                violations.push(format!("no {description} succeeded amid faults"));
+                violations.push(format!("no {description} succeeded during faults"));
             }
         }
         violations.extend(linear::check(&self.operations).iter().map(ToString::to_string));
@@ -148,9 +154,10 @@ impl RecordedHistory {
             .map(|operation| format!("{} {operation}\n", operation.key))
             .collect();
         match std::fs::write(path, lines) {
-            Ok(()) => violations.push(format!("the history is in {}", path.display())),
-            Err(error) => violations
-                .push(format!("the history could not be kept in {}: {error}", path.display())),
+            Ok(()) => violations.push(format!("the history was saved to {}", path.display())),
+            Err(error) => {
+                violations.push(format!("cannot save the history to {}: {error}", path.display()))
+            }
         }
     }
 }

@@ -1,9 +1,10 @@
-//! A brute-force linearizability checker, which tries every order. It is slow and simple, and serves as the test oracle for the search.
+//! A brute-force linearizability checker that tries every order. It is slow but simple, so it
+//! serves as the test oracle for the search.
 
 use super::operation::{Operation, OperationOutcome};
 use super::register::Register;
 
-/// Whether one key's operations are linearizable.
+/// Returns whether the operations on one key are linearizable.
 pub(super) fn is_linearizable(operations: &[Operation]) -> bool {
     let relevant: Vec<&Operation> = operations
         .iter()

@@ -1,5 +1,5 @@
-//! `KeyHistory`: the history of one key, prepared for the search: completed operations, and pending
-//! ones, whose effect is unknown.
+//! Prepares the history of one key for the search by splitting it into completed operations and
+//! pending operations, whose outcome is unknown.
 
 use std::collections::HashMap;
 
@@ -8,7 +8,7 @@ use super::operation::{Call, Operation, OperationOutcome};
 /// A completed operation, which took effect between its invocation and its response.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Completed {
-    /// Its index in the original list of operations.
+    /// The index in the original list of operations.
     pub(super) original_index: usize,
     pub(super) call: Call,
     pub(super) outcome: OperationOutcome,
@@ -16,15 +16,15 @@ pub(super) struct Completed {
     pub(super) returned: u64,
 }
 
-/// A pending operation, which took effect at any time after its invocation, or never.
+/// A pending operation, which may take effect at any time after its invocation, or never.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pending {
     pub(super) original_index: usize,
     pub(super) invoked: u64,
 }
 
-/// Pending operations with the same effect, by invocation time. They are indistinguishable, so it is enough to try them in this order
-/// (symmetry reduction).
+/// Pending operations with the same effect, sorted by invocation time. They are indistinguishable,
+/// so the search needs to try them only in this order (symmetry reduction).
 #[derive(Debug)]
 pub(super) struct PendingGroup {
     pub(super) call: Call,
@@ -33,13 +33,13 @@ pub(super) struct PendingGroup {
 
 #[derive(Debug)]
 pub(super) struct KeyHistory {
-    /// By invocation time.
+    /// Completed operations, sorted by invocation time.
     pub(super) completed: Vec<Completed>,
     pub(super) pending: Vec<PendingGroup>,
 }
 
 impl Completed {
-    /// The revision that a put returned.
+    /// Returns the revision if this operation is a successful put.
     pub(super) const fn stored_revision(&self) -> Option<u64> {
         match self.outcome {
             OperationOutcome::Stored { revision, .. } => Some(revision),
@@ -48,7 +48,7 @@ impl Completed {
     }
 }
 
-/// The metadata that a read returned with a value.
+/// The metadata of the first read that returned a value.
 struct FirstRead {
     version: u64,
     revision: u64,
@@ -68,7 +68,8 @@ impl KeyHistory {
                 (OperationOutcome::Unknown, Call::Put { value, .. }) => match first_reads
                     .get(&value)
                 {
-                    // A read returned its value, so it took effect before the response to that read.
+                    // A read returned this put's value, so the put took effect before that read's
+                    // response.
                     Some(read) => history.completed.push(Completed {
                         outcome: OperationOutcome::Stored {
                             version: read.version,
@@ -102,7 +103,7 @@ impl KeyHistory {
     }
 }
 
-/// Stands for the values of all puts that no read returned.
+/// A placeholder for the value of any put that no read returned.
 pub(super) const UNSEEN: u64 = u64::MAX;
 
 fn with_unseen_value(call: Call) -> Call {
@@ -112,7 +113,7 @@ fn with_unseen_value(call: Call) -> Call {
     }
 }
 
-/// For each value, the read that returned it first.
+/// Maps each value to the first read that returned it.
 fn first_reads(operations: &[&Operation]) -> HashMap<u64, FirstRead> {
     let mut first_reads: HashMap<u64, FirstRead> = HashMap::new();
     for operation in operations {

@@ -1,8 +1,10 @@
-//! Linearizability checker: whether one sequential order of the operations, consistent with real time, explains every response (Herlihy
-//! and Wing, 1990).
+//! A linearizability checker. A history is linearizable if some sequential order of its operations
+//! is consistent with real time and explains every response (Herlihy and Wing, 1990).
 //!
-//! Linearizability is compositional, so each key is checked alone (P-compositionality; Horn and Kroening, 2015). The algorithm is that
-//! of Wing and Gong (1993), with memoization of visited states (Lowe, 2017). It knows operations only, and nothing of servers.
+//! Linearizability is compositional, so each key is checked independently (P-compositionality; Horn
+//! and Kroening, 2015). The algorithm is that of Wing and Gong (1993), with memoization of visited
+//! states (Lowe, 2017). The checker works only on recorded operations and does not depend on the
+//! server.
 
 #[cfg(test)]
 mod brute_force;
@@ -25,16 +27,16 @@ pub(crate) use violation::Violation;
 /// The maximum number of states that the search visits per key.
 const MAX_STATES: usize = 2_000_000;
 
-/// The reason why a history is not accepted.
+/// The reason why a history was not accepted.
 #[derive(Debug)]
 pub(crate) enum CheckFailure {
     /// The history is not linearizable.
     NotLinearizable(Box<Violation>),
-    /// The search reached its limit without a result.
+    /// The search reached its state limit without a result.
     Undecided { key: String },
 }
 
-/// Checks the operations of every key. Returns at most one fault per key.
+/// Checks the operations of every key, and returns at most one failure per key.
 pub(crate) fn check(operations: &[Operation]) -> Vec<CheckFailure> {
     let mut keys: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
     for operation in operations {
@@ -61,7 +63,7 @@ impl std::fmt::Display for CheckFailure {
         match self {
             CheckFailure::NotLinearizable(violation) => violation.fmt(f),
             CheckFailure::Undecided { key } => {
-                write!(f, "{key}: undecided after {MAX_STATES} states of the search")
+                write!(f, "{key}: the search was undecided after {MAX_STATES} states")
             }
         }
     }

@@ -1,9 +1,10 @@
-//! `Operation`: one entry of a history. It is a request to one key, with its invocation time, response time and result.
+//! Defines one entry of a history: a request on a single key, with its invocation time, response
+//! time and outcome.
 
 use std::fmt;
 
-/// A request. Every put has a unique value, so that a read identifies its writer. `ttl` is the time to live (TTL) in nanoseconds:
-/// the entry may expire at any time after it, and not before.
+/// A request. Every put has a unique value, so a read identifies the put that wrote it. `ttl` is in
+/// nanoseconds. The entry may expire at any time after the TTL has elapsed, but not before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Call {
     Get,
@@ -15,7 +16,7 @@ pub(crate) enum Call {
     Delete {
         condition: Option<Condition>,
     },
-    /// An item of a batch that only checks a condition.
+    /// A batch item that only checks a condition.
     Check {
         condition: Condition,
     },
@@ -30,25 +31,27 @@ pub(crate) enum Condition {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OperationOutcome {
-    /// No response, or one that says that the outcome is unknown: the request may take effect at any later time, or never.
+    /// There was no response, or the response reported an unknown outcome. The request may take
+    /// effect at any later time, or never.
     Unknown,
-    /// The request had no effect, and will have none.
+    /// The request had no effect and never will.
     NotApplied,
     /// A read returned this entry.
     Found { value: u64, version: u64, revision: u64 },
-    /// A read or a delete found nothing.
+    /// A read or a delete did not find the key.
     NotFound,
     /// A put was applied.
     Stored { version: u64, revision: u64 },
     /// A delete was applied.
     Deleted,
-    /// A check held.
+    /// The condition of a check was satisfied.
     CheckPassed,
-    /// The condition failed: the key had this revision, or was absent.
+    /// The precondition failed. `current` is the key's revision, or `None` if the key did not
+    /// exist.
     PreconditionFailed { current: Option<u64> },
 }
 
-/// A request and its response. Times are in nanoseconds, from one monotonic clock.
+/// A request and its response. Times are in nanoseconds on a single monotonic clock.
 #[derive(Debug, Clone)]
 pub(crate) struct Operation {
     pub(crate) client: u32,
@@ -56,12 +59,12 @@ pub(crate) struct Operation {
     pub(crate) call: Call,
     pub(crate) outcome: OperationOutcome,
     pub(crate) invoked: u64,
-    /// The response time. Meaningless if the outcome is unknown.
+    /// The response time. It is meaningless if the outcome is unknown.
     pub(crate) returned: u64,
 }
 
 impl Operation {
-    /// The response time, or `None` if the outcome is unknown.
+    /// Returns the response time, or `None` if the outcome is unknown.
     pub(crate) fn response_time(&self) -> Option<u64> {
         (self.outcome != OperationOutcome::Unknown).then_some(self.returned)
     }
@@ -130,10 +133,10 @@ impl fmt::Display for OperationOutcome {
             OperationOutcome::Deleted => f.write_str("deleted"),
             OperationOutcome::CheckPassed => f.write_str("check passed"),
             OperationOutcome::PreconditionFailed { current: Some(revision) } => {
-                write!(f, "refused: the revision is {revision}")
+                write!(f, "precondition failed: the revision is {revision}")
             }
             OperationOutcome::PreconditionFailed { current: None } => {
-                f.write_str("refused: absent")
+                f.write_str("precondition failed: the key does not exist")
             }
         }
     }

@@ -1,5 +1,6 @@
-//! Property-based tests of the checker with random histories: histories of a correct register are accepted, impossible ones are
-//! rejected, and on small histories the search agrees with the brute-force checker.
+//! Property-based tests that run the checker on random histories. It must accept histories of a
+//! correct register, reject impossible ones, and agree with the brute-force checker on small
+//! histories.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
@@ -11,7 +12,8 @@ use super::{brute_force, check};
 #[derive(Debug, Clone, Copy)]
 struct RandomStep {
     kind: u8,
-    /// The times from the invocation to the effect, and from there to the response.
+    /// The time from the invocation to the effect. `response_delay` is the time from the effect to
+    /// the response.
     effect_delay: u64,
     response_delay: u64,
     delivery: u8,
@@ -28,7 +30,7 @@ fn step(overlap: u64) -> impl Strategy<Value = RandomStep> {
     )
 }
 
-/// A correct register, which executes operations one after the other and records their history.
+/// A correct register that executes operations sequentially and records their history.
 #[derive(Default)]
 struct Model {
     state: Option<(u64, u64, u64)>,
@@ -38,7 +40,7 @@ struct Model {
     operations: Vec<Operation>,
 }
 
-/// The time between the effects of two operations.
+/// The time between the effects of two consecutive operations.
 const INTERVAL: u64 = 10;
 
 impl Model {
@@ -119,7 +121,7 @@ impl Model {
     }
 }
 
-/// Changes the result of an operation. The history may still be linearizable.
+/// Changes the outcome of one operation. The resulting history may still be linearizable.
 fn mutate(operations: &mut [Operation], at: prop::sample::Index, mutation: u8) {
     let outcomes: Vec<OperationOutcome> =
         operations.iter().map(|operation| operation.outcome).collect();
@@ -193,7 +195,7 @@ proptest! {
             }
             _ => None,
         }).collect();
-        // The newest value that was certainly replaced before this time.
+        // Returns the newest value that had definitely been overwritten before the given time.
         let stale = |invoked: u64| puts.windows(2).filter(move |pair| pair[1].4 < invoked).map(|pair| pair[0]).next_back();
         let mut reads: Vec<&mut Operation> = operations
             .iter_mut()

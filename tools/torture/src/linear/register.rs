@@ -1,4 +1,5 @@
-//! `Register`: the sequential specification of one key: its state, the valid result of each operation, and the next state.
+//! The sequential specification of one key. It defines the key's state, the valid outcomes of each
+//! operation, and the resulting state.
 
 use std::fmt;
 
@@ -7,18 +8,18 @@ use super::operation::{Call, Condition, OperationOutcome};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Register {
-    /// The next revision is greater than `above`.
+    /// The key does not exist, and its next revision must be greater than `above`.
     Absent { above: u64 },
     Present {
         value: u64,
         version: u64,
         revision: RevisionBound,
-        /// The time from which the entry may have expired.
+        /// The earliest time at which the entry may expire.
         expiry: Option<u64>,
     },
 }
 
-/// A revision, which is known only as a lower bound if the response to the write was lost.
+/// A revision. If the response to the write was lost, only a lower bound is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum RevisionBound {
     Exact(u64),
@@ -26,7 +27,7 @@ pub(super) enum RevisionBound {
 }
 
 impl RevisionBound {
-    /// Narrows this revision down to `revision`; `None` if they contradict each other.
+    /// Narrows this revision to exactly `revision`, or returns `None` if that is a contradiction.
     fn narrow_to(self, revision: u64) -> Option<RevisionBound> {
         let is_possible = match self {
             RevisionBound::Exact(known) => known == revision,
@@ -35,7 +36,7 @@ impl RevisionBound {
         is_possible.then_some(RevisionBound::Exact(revision))
     }
 
-    /// The greatest known lower bound.
+    /// Returns the lowest possible value of this revision.
     const fn min_revision(self) -> u64 {
         match self {
             RevisionBound::Exact(revision) => revision,
@@ -48,7 +49,8 @@ impl Register {
     /// The initial state of a key.
     pub(super) const EMPTY: Register = Register::Absent { above: 0 };
 
-    /// The state after `call`, which was invoked at `invoked`, returned `answer`; `None` if that result is not valid in this state.
+    /// Returns the state after `call`, invoked at time `invoked`, completed with `outcome`. Returns
+    /// `None` if that outcome is invalid in this state.
     pub(super) fn apply(
         self,
         call: Call,
@@ -93,7 +95,8 @@ impl Register {
         }
     }
 
-    /// The state after `call` took effect without a response; `None` if it has no effect.
+    /// Returns the state after `call` took effect without a response, or `None` if it would have no
+    /// effect.
     pub(super) fn apply_pending(self, call: Call, invoked: u64) -> Option<Register> {
         match call {
             Call::Get | Call::Check { .. } => None,
@@ -110,7 +113,8 @@ impl Register {
         }
     }
 
-    /// The state after the entry expired by this time; `None` if it can't have expired.
+    /// Returns the state after the entry has expired, or `None` if it cannot have expired by the
+    /// given time.
     pub(super) fn expired(self, by: u64) -> Option<Register> {
         match self {
             Register::Present { expiry: Some(expiry), .. } if expiry <= by => self.deleted(),
@@ -155,7 +159,7 @@ impl Register {
         }
     }
 
-    /// The same state with the revision narrowed down to `revision`.
+    /// Returns this state with its revision narrowed to exactly `revision`.
     fn narrow_to(self, revision: u64) -> Option<Register> {
         match self {
             Register::Present { value, version, revision: known, expiry } => {
@@ -201,7 +205,7 @@ impl fmt::Display for Register {
             }
             Register::Present { value, version, revision, .. } => {
                 match *value {
-                    UNSEEN => f.write_str("a value that nobody read")?,
+                    UNSEEN => f.write_str("a value that no client read")?,
                     value => write!(f, "value {value}")?,
                 }
                 write!(f, ", version {version}, ")?;

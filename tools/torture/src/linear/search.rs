@@ -1,4 +1,5 @@
-//! A depth-first search with backtracking for a linearization of one key's history. Visited states are memoized.
+//! Searches for a linearization of one key's history, using depth-first search with backtracking.
+//! Visited states are memoized.
 
 use std::collections::HashSet;
 
@@ -14,24 +15,25 @@ pub(super) enum SearchOutcome {
     LimitReached,
 }
 
-/// The longest partial linearizations, for the report of a violation.
+/// Describes the longest partial linearizations, for use in a violation report.
 #[derive(Debug)]
 pub(super) struct PartialLinearization {
-    /// The first operation that can't be linearized before its response, as an index in the list of operations.
+    /// The index of the first operation that cannot be linearized before its response.
     pub(super) original_index: Option<usize>,
     /// The distinct states of the key at the end of these linearizations.
     pub(super) registers: Vec<Register>,
-    /// The last operations of one of these linearizations, as indexes in the list of operations.
+    /// The indexes of the last operations in one of these linearizations.
     pub(super) order: Vec<usize>,
 }
 
 /// The maximum number of states in a report.
 const MAX_REPORTED_STATES: usize = 4;
 
-/// The maximum number of operations of a partial linearization in a report.
+/// The maximum number of operations from a partial linearization in a report.
 const MAX_REPORTED_OPERATIONS: usize = 6;
 
-/// A step of a linearization: the index of the step before it, and that of the operation.
+/// One step of a linearization, consisting of the index of the previous step and the index of the
+/// operation.
 struct LinearizationStep {
     previous: usize,
     original_index: usize,
@@ -43,12 +45,13 @@ struct LinearizationSearch<'a> {
     visited: HashSet<SearchState, RandomState>,
     /// The stack of states to visit, each with its last step.
     stack: Vec<(SearchState, usize)>,
-    /// The latest time up to which a linearization covers all responses, and the last steps of such linearizations.
+    /// The latest time up to which some linearization covers all responses. `ends` has the last
+    /// steps of those linearizations.
     furthest: u64,
     ends: Vec<(Register, usize)>,
 }
 
-/// Searches for a linearization, in at most `max_states` states.
+/// Searches for a linearization, visiting at most `max_states` states.
 pub(super) fn search(history: &KeyHistory, max_states: usize) -> SearchOutcome {
     let mut search = LinearizationSearch {
         history,
@@ -88,8 +91,9 @@ impl<'a> LinearizationSearch<'a> {
         false
     }
 
-    /// Linearizes all operations that are valid here and don't change the state, such as reads: no later position is better for them.
-    /// Returns the operations that may come next.
+    /// Greedily linearizes all operations that are valid in this state and do not change it, such
+    /// as reads. This is safe because delaying them cannot help. Returns the operations that may
+    /// come next.
     fn linearize_reads(
         &mut self,
         state: &mut SearchState,
@@ -114,7 +118,8 @@ impl<'a> LinearizationSearch<'a> {
         }
     }
 
-    /// Pending operations are pushed first, and so are tried last: most of them had no effect.
+    /// Pushes the pending operations. They are pushed first so that they are tried last, because
+    /// most of them had no effect.
     fn push_pending(&mut self, state: &SearchState, step: usize, end: u64) {
         let history = self.history;
         for (kind, group) in history.pending.iter().enumerate() {
@@ -136,7 +141,8 @@ impl<'a> LinearizationSearch<'a> {
         }
     }
 
-    /// The entry may expire before all remaining operations, if its TTL ended before the first of their responses.
+    /// Pushes the state in which the entry expires before all remaining operations. This is
+    /// possible if its TTL elapsed before the first of their responses.
     fn push_expired(&mut self, state: &SearchState, step: usize, end: u64) {
         if let Some(register) = state.register.expired(end) {
             let mut state = state.clone();
@@ -145,14 +151,14 @@ impl<'a> LinearizationSearch<'a> {
         }
     }
 
-    /// Completed operations are tried in the order of their responses.
+    /// Pushes the completed operations so that they are tried in the order of their responses.
     fn push_completed(
         &mut self,
         state: &SearchState,
         step: usize,
         mut next: Vec<(u32, &'a Completed)>,
     ) {
-        // Revisions are monotonic, so the put with the lowest one comes first.
+        // Revisions increase monotonically, so only the put with the lowest revision can come next.
         let min_revision =
             next.iter().filter_map(|(_, completed)| completed.stored_revision()).min();
         next.retain(|(_, completed)| {

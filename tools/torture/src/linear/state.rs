@@ -1,4 +1,4 @@
-//! `SearchState`: a state of the search: the set of operations that are linearized so far, and the
+//! A state of the search, consisting of the operations that have been linearized so far and the
 //! resulting state of the key.
 
 use super::history::{Completed, KeyHistory};
@@ -8,9 +8,9 @@ use super::register::Register;
 pub(super) struct SearchState {
     /// All completed operations before this index are linearized.
     base: u32,
-    /// The indexes after it that are linearized too, ascending.
+    /// The indexes after `base` that are also linearized, in ascending order.
     ahead: Vec<u32>,
-    /// The number of linearized pending operations of each kind.
+    /// The number of linearized pending operations in each group.
     pub(super) used: Vec<u16>,
     pub(super) register: Register,
 }
@@ -25,13 +25,14 @@ impl SearchState {
         }
     }
 
-    /// Whether every completed operation is linearized.
+    /// Returns whether every completed operation is linearized.
     pub(super) fn is_complete(&self, history: &KeyHistory) -> bool {
         self.base as usize == history.completed.len()
     }
 
-    /// The completed operations that may be linearized next: those that were invoked before the first response among the remaining ones.
-    /// Also returns the time of that response.
+    /// Returns the completed operations that may be linearized next, which are those invoked before
+    /// the earliest response among the remaining operations. Also returns the time of that
+    /// response.
     pub(super) fn candidates<'a>(
         &self,
         history: &'a KeyHistory,

@@ -1,4 +1,5 @@
-//! Tests of the checker with hand-written histories: linearizable ones, and violations such as stale reads and lost updates.
+//! Tests the checker with fixed histories, covering both linearizable ones and violations such as
+//! stale reads and lost updates.
 
 use super::operation::{Call, Condition, Operation, OperationOutcome};
 use super::{CheckFailure, brute_force, check};
@@ -33,7 +34,7 @@ impl HistoryBuilder {
         self.op(times, Call::Put { value, condition: Some(condition), ttl: None }, outcome)
     }
 
-    /// A put with a TTL.
+    /// Adds a put with a TTL.
     fn lease(
         self,
         times: (u64, u64),
@@ -76,22 +77,29 @@ impl HistoryBuilder {
     #[track_caller]
     fn assert_linearizable(self) {
         let failures = check(&self.0);
-        assert!(failures.is_empty(), "a good history was refused:\n{}", failures[0]);
-        assert!(brute_force::is_linearizable(&self.0), "it is not good");
+        assert!(failures.is_empty(), "a linearizable history was rejected:\n{}", failures[0]);
+        assert!(
+            brute_force::is_linearizable(&self.0),
+            "the brute-force checker rejects this history"
+        );
     }
 
-    /// Expects a violation, whose report names the operation at this index.
+    /// Asserts that the history has a violation whose report blames the operation at `index`, and
+    /// returns the report.
     #[track_caller]
     fn assert_violation_at(self, index: usize) -> String {
-        assert!(!brute_force::is_linearizable(&self.0), "it is not bad");
+        assert!(
+            !brute_force::is_linearizable(&self.0),
+            "the brute-force checker accepts this history"
+        );
         let failures = check(&self.0);
         let [CheckFailure::NotLinearizable(violation)] = failures.as_slice() else {
-            panic!("a bad history was accepted: {failures:?}");
+            panic!("a non-linearizable history was accepted: {failures:?}");
         };
         let offender = violation.offender.as_ref().expect("an offender");
         assert_eq!(
             offender.client as usize, index,
-            "the report names another operation:\n{violation}"
+            "the report blames a different operation:\n{violation}"
         );
         violation.to_string()
     }
@@ -243,7 +251,7 @@ fn revisions_increase_across_a_delete() {
     history().put((0, 1), 1, 1, 5).delete((2, 3)).put((4, 5), 2, 1, 7).assert_linearizable();
     history().put((0, 1), 1, 1, 5).delete((2, 3)).put((4, 5), 2, 1, 5).assert_violation_at(2);
     history().put((0, 1), 1, 1, 5).put((2, 3), 2, 2, 5).assert_violation_at(1);
-    // The write in between has no response, but a revision of its own.
+    // The intermediate write has no response, but it still uses up a revision.
     history().put((0, 1), 1, 1, 5).lost_put(2, 7).put((3, 4), 2, 3, 6).assert_violation_at(1 + 1);
 }
 
@@ -320,7 +328,7 @@ fn entry_expires_once_and_not_before_its_ttl() {
     lease().get_absent((98, 99)).assert_violation_at(1);
     lease().get_absent((101, 102)).get((103, 104), 1, 1, 5).assert_violation_at(2);
     lease().get_absent((101, 102)).put((103, 104), 2, 1, 6).assert_linearizable();
-    // The put that follows has no TTL.
+    // The second put has no TTL, so the entry must not expire.
     lease().put((50, 51), 2, 2, 6).get_absent((300, 301)).assert_violation_at(2);
 }
 
@@ -399,7 +407,8 @@ fn long_history_is_checked_quickly() {
         }
     }
     assert!(check(&long.0).is_empty());
-    // The last read is stale. To reject it, the search must try every combination of pending operations.
+    // The last read is stale. To reject it, the search must try every combination of pending
+    // operations.
     let last = 20_000 * 10;
     long = long.get((last + 20, last + 21), 7, 7, 11);
     assert_eq!(check(&long.0).len(), 1);

@@ -1,4 +1,5 @@
-//! `Violation`: the counterexample to linearizability: the first operation whose result no order explains, and those around it.
+//! Describes a linearizability violation. The report shows the first operation whose outcome no
+//! order can explain, along with the operations around it.
 
 use std::fmt;
 
@@ -10,15 +11,15 @@ use super::search::PartialLinearization;
 #[derive(Debug)]
 pub(crate) struct Violation {
     key: String,
-    /// The operation whose result can't be explained.
+    /// The operation whose outcome cannot be explained.
     pub(crate) offender: Option<Operation>,
-    /// The possible states of the key before it.
+    /// The possible states of the key before the offending operation.
     registers: Vec<Register>,
     /// The last operations of a partial linearization.
     before: Vec<Operation>,
-    /// Concurrent operations that are not among those before.
+    /// Operations that are concurrent with the offending one and are not listed in `before`.
     concurrent: Vec<Operation>,
-    /// The put that wrote the value or the revision in the result.
+    /// The put that wrote the value or revision that the offending operation returned.
     writer: Option<Operation>,
     operations: usize,
     pending: usize,
@@ -56,14 +57,15 @@ impl Violation {
     }
 }
 
-/// Whether two operations were concurrent. A pending operation is concurrent with everything after it; here it counts only if it was
-/// invoked while the other one ran.
+/// Returns whether two operations were concurrent. Strictly, a pending operation is concurrent with
+/// all later ones, but the report includes it only if it was invoked while the offending operation
+/// was running.
 fn overlaps(operation: &Operation, offender: &Operation) -> bool {
     let ended = operation.response_time().unwrap_or(operation.returned);
     operation.invoked <= offender.returned && ended >= offender.invoked
 }
 
-/// The put that wrote the value or the revision in the offender's result.
+/// Finds the put that wrote the value or revision that `offender` returned.
 fn writer(operations: &[&Operation], offender: &Operation) -> Option<Operation> {
     let is_writer =
         |operation: &Operation| match (offender.outcome, operation.call, operation.outcome) {
@@ -84,7 +86,7 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{}: no order of its {} operations explains the answers ({} without one)",
+            "{}: no order of its {} operations explains the responses ({} pending)",
             self.key, self.operations, self.pending
         )?;
         for operation in &self.before {

@@ -1,5 +1,5 @@
-//! `PostgresDeployment`: two kvstore nodes over one PostgreSQL and one Redis. Each node is
-//! connected through proxies that inject network faults.
+//! Runs two kvstore nodes that share one PostgreSQL server and one Redis server. Each node connects
+//! to them through proxies that can inject network faults.
 
 use anyhow::Context as _;
 use kvstore_client::Client;
@@ -16,7 +16,7 @@ pub(crate) enum Cache {
     On,
 }
 
-/// A running deployment, stopped when it is dropped.
+/// A running deployment. Dropping it stops all processes.
 pub(crate) struct PostgresDeployment {
     pub(crate) database: Database,
     pub(crate) redis: Redis,
@@ -24,9 +24,9 @@ pub(crate) struct PostgresDeployment {
 }
 
 pub(crate) enum Database {
-    /// Started by the test, which may kill it.
+    /// A server that the test started and may kill.
     Managed(Postgres),
-    /// Given by the user (`--database-url`). No faults are injected into it.
+    /// A database that the user supplied with `--database-url`. No faults are injected into it.
     External,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct PostgresNode {
     /// `None` while the node is down.
     pub(super) server: Option<Server>,
     pub(super) client: Client,
-    /// The proxy to PostgreSQL; `None` if the database was given.
+    /// The proxy to PostgreSQL, or `None` if the database is external.
     pub(super) postgres_proxy: Option<Proxy>,
     pub(super) redis_proxy: Proxy,
 }
@@ -44,7 +44,8 @@ pub(super) struct PostgresNode {
 const NODES: usize = 2;
 
 impl PostgresDeployment {
-    /// Starts the deployment. `given` is the URL of an existing database to use instead of a new PostgreSQL.
+    /// Starts the deployment. If `external_url` is set, that database is used instead of a new
+    /// PostgreSQL server.
     pub(crate) async fn start(
         setup: &Setup,
         name: &str,
@@ -74,7 +75,7 @@ impl PostgresDeployment {
                         .replace(&format!(":{}/", postgres.port()), &format!(":{}/", proxy.port()));
                     (Some(proxy), url)
                 }
-                (_, _, external_url) => (None, external_url.context("a database")?.to_owned()),
+                (_, _, external_url) => (None, external_url.context("no database URL")?.to_owned()),
             };
             let redis_proxy = Proxy::start(deployment.redis.port())?;
             let mut launch = setup.launch(&format!("{name}-node-{number}"))?;
@@ -101,7 +102,7 @@ impl PostgresDeployment {
         Ok(deployment)
     }
 
-    /// One client per node.
+    /// Returns one client per node.
     pub(crate) fn clients(&self) -> Vec<Client> {
         self.nodes.iter().map(|node| node.client.clone()).collect()
     }
@@ -113,9 +114,9 @@ impl PostgresDeployment {
     /// Stops the nodes gracefully (SIGTERM).
     pub(crate) async fn stop(mut self, violations: &mut Vec<String>) -> anyhow::Result<()> {
         for node in &mut self.nodes {
-            let status = node.server.take().context("a node that does not run")?.stop().await?;
+            let status = node.server.take().context("the node is not running")?.stop().await?;
             if !status.success() {
-                violations.push(format!("a node ended with {status} on SIGTERM"));
+                violations.push(format!("a node exited with {status} after SIGTERM"));
             }
         }
         Ok(())
@@ -124,11 +125,11 @@ impl PostgresDeployment {
 
 impl PostgresNode {
     pub(super) fn running(&self) -> anyhow::Result<&Server> {
-        self.server.as_ref().context("the node does not run")
+        self.server.as_ref().context("the node is not running")
     }
 
     pub(super) async fn kill(&mut self) -> anyhow::Result<()> {
-        self.server.take().context("the node does not run")?.kill().await
+        self.server.take().context("the node is not running")?.kill().await
     }
 
     pub(super) async fn start(&mut self) -> anyhow::Result<()> {

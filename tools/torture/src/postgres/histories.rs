@@ -1,5 +1,5 @@
-//! Linearizability of two nodes over PostgreSQL, with and without a cache: histories are recorded through both nodes while processes
-//! crash and network links fail (partitions).
+//! Tests the linearizability of two nodes on PostgreSQL, with or without a cache. Histories are
+//! recorded through both nodes while processes crash and the network is partitioned.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,10 +13,10 @@ use super::injected_fault::InjectedFault;
 use crate::histories::{Coverage, FaultSpan, HistoryStats, Recording, plan, random_duration};
 use crate::summary::{TestReport, print_line};
 
-/// The minimum length of a history.
+/// The minimum duration of a history.
 const MIN_HISTORY_DURATION: Duration = Duration::from_secs(20);
 
-/// The length of a fault, and the time between two faults.
+/// The duration of a fault.
 const FAULT_MS: std::ops::Range<u64> = 300..2_500;
 const FAULT_INTERVAL_MS: std::ops::Range<u64> = 300..1_500;
 
@@ -64,7 +64,8 @@ pub(super) async fn run(
     ))
 }
 
-/// The faults of a history: with a cache all faults of Redis, otherwise those of the nodes; and one more, chosen at random.
+/// Returns the faults for one history. These are all Redis faults if the cache is enabled, or all
+/// node faults otherwise, plus one random fault.
 fn planned(
     deployment: &PostgresDeployment,
     cache: Cache,

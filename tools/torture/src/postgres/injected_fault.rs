@@ -1,4 +1,5 @@
-//! `InjectedFault`: the faults that are injected into a deployment: crashes, pauses (SIGSTOP), network partitions and lost responses.
+//! The faults that can be injected into a PostgreSQL deployment: crashes, pauses (SIGSTOP), network
+//! partitions and lost responses.
 
 use std::fmt;
 use std::io::{Read as _, Write as _};
@@ -15,34 +16,36 @@ use tokio::time::Instant;
 use super::deployment::{Database, PostgresDeployment};
 use crate::histories::random_duration;
 
-/// A fault, which ends after a while.
+/// A temporary fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum InjectedFault {
-    /// kill -9 and a restart.
+    /// Kills PostgreSQL with SIGKILL and restarts it.
     PostgresKilled,
-    /// An immediate shutdown and a restart.
+    /// Shuts down PostgreSQL in immediate mode and restarts it.
     PostgresRestarted,
-    /// PostgreSQL's responses to one node are lost, those to commits included, and the connections are closed.
+    /// Drops PostgreSQL's responses to one node, including responses to commits, and closes the
+    /// connections.
     ResponsesLost,
-    /// A network partition: nothing from one node reaches PostgreSQL.
+    /// Partitions the network so that no data from one node reaches PostgreSQL.
     PostgresPartitioned,
     NodeKilled,
-    /// SIGSTOP, then SIGCONT.
+    /// Pauses a node with SIGSTOP and resumes it with SIGCONT.
     NodePaused,
-    /// kill -9 and a restart from the last snapshot (RDB), if there is one.
+    /// Kills Redis with SIGKILL and restarts it from its last RDB snapshot, if there is one.
     RedisKilled,
     RedisPaused,
     RedisFlushed,
-    /// Redis saves a snapshot, which it loads after the next crash: a cache with stale entries.
+    /// Makes Redis save a snapshot. After the next crash, Redis loads it and therefore has stale
+    /// cache entries.
     RedisSaved,
-    /// Redis refuses the connections of one node.
+    /// Refuses one node's connections to Redis.
     RedisRefused,
-    /// A network partition between Redis and one node.
+    /// Partitions the network between Redis and one node.
     RedisPartitioned,
 }
 
 impl InjectedFault {
-    /// Faults of Redis and of the links to it.
+    /// Faults that affect Redis or the connections to it.
     pub(super) const REDIS: [Self; 6] = [
         Self::RedisKilled,
         Self::RedisPaused,
@@ -52,7 +55,7 @@ impl InjectedFault {
         Self::RedisPartitioned,
     ];
 
-    /// Faults of PostgreSQL and of the links to it.
+    /// Faults that affect PostgreSQL or the connections to it.
     pub(super) const POSTGRES: [Self; 4] = [
         Self::PostgresKilled,
         Self::PostgresRestarted,
@@ -62,7 +65,8 @@ impl InjectedFault {
 
     pub(super) const NODES: [Self; 2] = [Self::NodeKilled, Self::NodePaused];
 
-    /// Injects the fault, waits for a random time within `length` (in milliseconds), and ends the fault.
+    /// Injects the fault, waits for a random number of milliseconds within `duration`, and then
+    /// heals the fault.
     pub(super) async fn inject(
         self,
         deployment: &mut PostgresDeployment,
@@ -77,7 +81,7 @@ impl InjectedFault {
                 tokio::time::sleep(duration).await;
                 block_in_place(|| postgres.restart())
             }
-            // `restart` shuts down a running server in immediate mode.
+            // If the server is still running, this first shuts it down in immediate mode.
             Self::PostgresRestarted => {
                 let postgres = managed_postgres(deployment)?;
                 block_in_place(|| postgres.restart())
@@ -90,7 +94,7 @@ impl InjectedFault {
                 proxy.set(Direction::ToServer, Flow::Hold);
                 tokio::time::sleep(duration).await;
                 proxy.heal();
-                // The delayed data is stale, so the connections are closed.
+                // Close the connections because the delayed data is stale.
                 proxy.cut();
                 Ok(())
             }
@@ -131,7 +135,7 @@ impl InjectedFault {
         }
     }
 
-    /// Chooses one of these at random.
+    /// Chooses one of `faults` at random.
     pub(super) fn one_of(faults: &[Self]) -> anyhow::Result<Self> {
         faults.choose(&mut rand::rng()).copied().context("no fault to choose from")
     }
@@ -140,21 +144,21 @@ impl InjectedFault {
 fn managed_postgres(deployment: &PostgresDeployment) -> anyhow::Result<&Postgres> {
     match &deployment.database {
         Database::Managed(postgres) => Ok(postgres),
-        Database::External => anyhow::bail!("a database that was given is not broken"),
+        Database::External => anyhow::bail!("cannot inject faults into an external database"),
     }
 }
 
-/// The proxy between PostgreSQL and a node.
+/// Returns the proxy between a node and PostgreSQL.
 fn postgres_proxy(deployment: &mut PostgresDeployment, index: usize) -> anyhow::Result<&Proxy> {
     deployment
         .node(index)?
         .postgres_proxy
         .as_ref()
-        .context("a database that was given has no link to break")
+        .context("an external database has no proxy for injecting faults")
 }
 
-/// Responses are lost for short periods with pauses in between. To lose the response to a commit, the ones to the statements before it
-/// must arrive.
+/// Responses are dropped only in short bursts, because a commit's response can be lost only if the
+/// responses to the preceding statements arrive.
 const LOST_MS: std::ops::Range<u64> = 5..30;
 const DELIVERED_MS: std::ops::Range<u64> = 30..150;
 
@@ -171,7 +175,7 @@ async fn lose_responses(proxy: &Proxy, duration: Duration) -> anyhow::Result<()>
 
 const REDIS_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sends a command to Redis and expects the reply OK.
+/// Sends a command to Redis and checks that the reply is OK.
 fn send_command(redis: &Redis, command: &str) -> anyhow::Result<()> {
     block_in_place(|| {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, redis.port()))?;
@@ -181,7 +185,7 @@ fn send_command(redis: &Redis, command: &str) -> anyhow::Result<()> {
         stream.read_exact(&mut reply)?;
         anyhow::ensure!(
             reply == *b"+OK\r\n",
-            "Redis answers {command} with {:?}",
+            "Redis replied to {command} with {:?}",
             String::from_utf8_lossy(&reply)
         );
         Ok(())
@@ -193,16 +197,16 @@ impl fmt::Display for InjectedFault {
         f.write_str(match self {
             Self::PostgresKilled => "PostgreSQL killed",
             Self::PostgresRestarted => "PostgreSQL restarted",
-            Self::ResponsesLost => "PostgreSQL's answers lost",
-            Self::PostgresPartitioned => "PostgreSQL out of reach",
+            Self::ResponsesLost => "PostgreSQL responses lost",
+            Self::PostgresPartitioned => "PostgreSQL partitioned from one node",
             Self::NodeKilled => "node killed",
-            Self::NodePaused => "node stopped",
+            Self::NodePaused => "node paused",
             Self::RedisKilled => "Redis killed",
-            Self::RedisPaused => "Redis stopped",
+            Self::RedisPaused => "Redis paused",
             Self::RedisFlushed => "Redis flushed",
             Self::RedisSaved => "Redis saved",
-            Self::RedisRefused => "Redis cut off from one node",
-            Self::RedisPartitioned => "Redis out of one node's reach",
+            Self::RedisRefused => "Redis connections refused for one node",
+            Self::RedisPartitioned => "Redis partitioned from one node",
         })
     }
 }

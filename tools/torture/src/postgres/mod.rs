@@ -1,5 +1,6 @@
-//! Fault injection for kvstore over PostgreSQL: two nodes with one database and one Redis cache, whose processes and network links fail
-//! under load. No faults are injected into a database that the user gave.
+//! Injects faults into kvstore running on PostgreSQL. Two nodes share one database and one Redis
+//! cache, and processes and network connections fail under load. If the user supplies an external
+//! database, no faults are injected into it.
 
 mod deployment;
 mod histories;
@@ -13,19 +14,21 @@ use crate::summary::{Summary, TestReport};
 pub(crate) use deployment::Cache;
 use deployment::PostgresDeployment;
 
-/// Options of `postgres`.
+/// Options for the `postgres` subcommand.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// How many times PostgreSQL is restarted.
+    /// Number of times to restart PostgreSQL.
     #[arg(long, default_value_t = 50)]
     restarts: u32,
-    /// How many histories of 20 s are recorded and checked for linearizability, for each value of `--cache`.
+    /// Number of 20-second histories to record and check for linearizability, for each value of
+    /// `--cache`.
     #[arg(long, default_value_t = 50)]
     histories: u32,
-    /// Whether the nodes use Redis as a cache; may be repeated.
+    /// Whether the nodes use Redis as a cache. You can repeat this option.
     #[arg(long, default_values = ["on"])]
     cache: Vec<Cache>,
-    /// An existing database to use instead of a new PostgreSQL. Its entries are deleted; no faults are injected into it.
+    /// Use this existing database instead of starting PostgreSQL. Its entries are deleted, but no
+    /// faults are injected into it.
     #[arg(long, env = "KVSTORE_TEST_DATABASE_URL", hide_env_values = true)]
     database_url: Option<String>,
 }
@@ -46,8 +49,9 @@ pub(crate) async fn run(setup: &Setup, options: &Options, summary: &mut Summary)
         }
     }
     if is_external {
-        let reason = "the database was given, so neither it nor the links to it were broken";
-        summary.add("failures of PostgreSQL", Ok(TestReport::NotRun(reason.to_owned())));
+        let reason = "an external database was used, so no faults were injected into it or its \
+            connections";
+        summary.add("PostgreSQL failures", Ok(TestReport::NotRun(reason.to_owned())));
     }
 }
 
@@ -85,7 +89,7 @@ async fn run_histories(
     finish(deployment, report).await
 }
 
-/// Stops the deployment. A node that does not exit cleanly is a fault.
+/// Stops the deployment. A node that does not exit cleanly counts as a violation.
 async fn finish(deployment: PostgresDeployment, report: TestReport) -> anyhow::Result<TestReport> {
     let mut violations = Vec::new();
     deployment.stop(&mut violations).await?;

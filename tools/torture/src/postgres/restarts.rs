@@ -1,5 +1,6 @@
-//! Durability over crashes of PostgreSQL: in each cycle the database is killed or restarted under load, and a node, a link or Redis fails
-//! too. After recovery the data is compared with the journal of acknowledged writes.
+//! Tests durability across PostgreSQL crashes. In each cycle, the database is killed or restarted
+//! under load, and a node, a network connection or Redis also fails. After recovery, the data is
+//! compared with the journal of acknowledged writes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::{histories, observe};
 /// The time before the first fault and between two faults.
 const LOAD_MS: std::ops::Range<u64> = 200..1_200;
 
-/// The length of a fault.
+/// The duration of a fault.
 const FAULT_MS: std::ops::Range<u64> = 100..1_500;
 
 /// The number of cycles between two progress messages.
@@ -28,9 +29,9 @@ const PROGRESS_EVERY: u32 = 10;
 struct RestartCycles {
     rounds: RoundRunner,
     injected: BTreeMap<InjectedFault, u32>,
-    /// Requests acknowledged during faults of other components than PostgreSQL.
+    /// The number of requests acknowledged during faults in components other than PostgreSQL.
     during_faults: u64,
-    /// The longest recovery: from the start of PostgreSQL until all kinds of writes succeeded.
+    /// The longest time from PostgreSQL's startup until all kinds of writes succeeded.
     slowest_recovery: Duration,
 }
 
@@ -103,7 +104,7 @@ impl RestartCycles {
         Ok(())
     }
 
-    /// Waits until all kinds of writes succeed again, without intervention.
+    /// Waits until all kinds of writes succeed again without any intervention.
     async fn recover(&mut self, load: &RunningLoad) -> anyhow::Result<()> {
         let started_at = Instant::now();
         RoundRunner::wait_for_all_kinds_since(
@@ -130,23 +131,26 @@ impl RestartCycles {
             && self.rounds.violations.is_empty()
         {
             self.rounds.violations.push(format!(
-                "PostgreSQL was to be restarted {restarts} times, and was {database_restarts} times"
+                "PostgreSQL should have been restarted {restarts} times, but was restarted \
+                 {database_restarts} times"
             ));
         }
         if self.during_faults == 0 {
             self.rounds.violations.push(
-                "nothing was acknowledged while something beside PostgreSQL was broken".to_owned(),
+                "no request was acknowledged during faults in components other than PostgreSQL"
+                    .to_owned(),
             );
         }
         let injected: Vec<String> =
             self.injected.iter().map(|(fault, times)| format!("{fault} {times} times")).collect();
         let since = if matches!(deployment.database, Database::Managed(_)) {
-            "PostgreSQL's start"
+            "PostgreSQL's startup"
         } else {
             "the end of a fault"
         };
         let summary = format!(
-            "{}; all kinds of writes back within {:.2?} of {since}; {}; {} of them while something beside it was broken",
+            "{}; all kinds of writes resumed within {:.2?} of {since}; {}; {} requests were \
+             acknowledged during faults in other components",
             injected.join(", "),
             self.slowest_recovery,
             self.rounds.summary(),

@@ -1,33 +1,34 @@
-//! Checks a trace of system calls: the write-ahead log write of each acknowledged key must be covered by an fsync that completed before
-//! the response was sent.
+//! Analyzes a system call trace. The write-ahead log write for each acknowledged key must be
+//! covered by an fsync that completed before the response was sent.
 
 use std::collections::HashMap;
 
 use super::trace::{Syscall, SyscallEvent, events};
 
-/// The result of checking a trace.
+/// The result of analyzing a trace.
 #[derive(Debug, Default)]
 pub(super) struct TraceAnalysis {
-    /// Acknowledgements after a sync of their log write.
+    /// The number of acknowledgments that were sent after a sync covering their log write.
     pub(super) covered: usize,
-    /// Acknowledgements without such a sync, and the reason.
+    /// A description of each acknowledgment that was sent without such a sync.
     pub(super) violations: Vec<String>,
-    /// Successful syncs of log files.
+    /// The number of successful log file syncs.
     pub(super) syncs: usize,
 }
 
-/// The state of one log file. Positions are numbers of writes.
+/// The state of one log file. Positions are measured in number of writes.
 #[derive(Debug, Default)]
 struct TracedLogFile {
     /// The data of each completed write.
     written: Vec<String>,
-    /// The number of writes that a completed sync covers.
+    /// The number of writes that completed syncs cover.
     synced: usize,
-    /// The number of writes that each running sync covers: those completed at its start. The key identifies the call.
+    /// For each sync in progress, the number of writes that had completed when it started. The
+    /// address of the call's arguments identifies the sync.
     syncing: HashMap<*const u8, usize>,
 }
 
-/// Checks every acknowledgement in the trace.
+/// Checks every acknowledgment in the trace.
 pub(super) fn analyze(text: &str) -> TraceAnalysis {
     let mut analysis = TraceAnalysis::default();
     let mut logs: HashMap<String, TracedLogFile> = HashMap::new();
@@ -62,28 +63,30 @@ pub(super) fn analyze(text: &str) -> TraceAnalysis {
 }
 
 fn check_key(logs: &HashMap<String, TracedLogFile>, key: &str, analysis: &mut TraceAnalysis) {
-    // The response belongs to the newest write of the key, since there is at most one request per key in flight.
+    // The response belongs to the newest write of the key, because at most one request per key is
+    // in flight.
     let newest = logs.iter().filter_map(|(path, log)| {
         Some((path, log, log.written.iter().rposition(|data| data.contains(key))?))
     });
     match newest.max_by_key(|(path, _, _)| path.as_str()) {
         None => analysis
             .violations
-            .push(format!("{key} was acknowledged, and no write to a log holds it")),
+            .push(format!("{key} was acknowledged, but no log write contains it")),
         Some((path, log, position)) if position >= log.synced => {
             analysis.violations.push(format!(
-                "{key} was acknowledged before a sync of {path} that covers it had ended"
+                "{key} was acknowledged before a sync of {path} that covers it had finished"
             ));
         }
         Some(_) => analysis.covered += 1,
     }
 }
 
-/// The response to a batch names no key. Batches are sent without concurrent requests, so every write must be synced at that time.
+/// Checks a batch response, which contains no key. Batches are sent without concurrent requests, so
+/// every previous write must have been synced.
 fn check_batch(logs: &HashMap<String, TracedLogFile>, analysis: &mut TraceAnalysis) {
     match logs.iter().find(|(_, log)| log.written.len() > log.synced) {
         Some((path, _)) => analysis.violations.push(format!(
-            "a batch was acknowledged before a sync of {path} that covers it had ended"
+            "a batch was acknowledged before a sync of {path} that covers it had finished"
         )),
         None => analysis.covered += 1,
     }
@@ -110,7 +113,7 @@ fn is_sync(call: &Syscall<'_>) -> bool {
     matches!(call.name, "fdatasync" | "fsync")
 }
 
-/// Whether a path is that of a segment of the write-ahead log, such as `.../wal/0000000004.log`.
+/// Returns whether a path is a write-ahead log segment, such as `.../wal/0000000004.log`.
 fn is_log(target: &str) -> bool {
     target.ends_with(".log") && target.contains("/wal/")
 }

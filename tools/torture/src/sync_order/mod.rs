@@ -1,5 +1,6 @@
-//! Fsync before acknowledgement: the server runs under strace, and the trace must show that each write was synced before its response was
-//! sent. As a self-test, the check must fail on the same trace without its syncs.
+//! Checks that the server calls fsync before it acknowledges a write. The server runs under strace,
+//! and the trace must show that each write was synced before its response was sent. As a self-test,
+//! the check must fail on the same trace with the syncs removed.
 
 mod analyze;
 #[cfg(test)]
@@ -24,7 +25,7 @@ use analyze::TraceAnalysis;
 /// The number of sequential writes. Every fifth one is followed by a delete and a batch.
 const SEQUENTIAL_WRITES: usize = 60;
 
-/// The number of concurrent tasks, and of writes per task.
+/// The number of concurrent tasks.
 const TASKS: usize = 16;
 const WRITES_PER_TASK: usize = 20;
 
@@ -37,8 +38,10 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
         .await
     {
         Ok(status) if status.success() => {}
-        Ok(status) => return not_run(format!("strace cannot trace here: {status}")),
-        Err(error) => return not_run(format!("strace cannot be started: {error}")),
+        Ok(status) => {
+            return not_run(format!("strace cannot trace processes on this machine: {status}"));
+        }
+        Err(error) => return not_run(format!("cannot start strace: {error}")),
     }
     let trace = setup.scratch.join("sync.trace");
     let mut launch = setup.launch("sync")?;
@@ -46,26 +49,28 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
     let server = Server::start(&launch).await?;
     let acknowledged = send_writes(&server.client).await?;
     server.stop().await?;
-    let text = std::fs::read(&trace).context("the trace cannot be read")?;
+    let text = std::fs::read(&trace).context("cannot read the trace")?;
     let text = String::from_utf8_lossy(&text);
     let analysis = analyze::analyze(&text);
     let mut violations = analysis.violations.clone();
     if analysis.covered + analysis.violations.len() != acknowledged {
         violations.push(format!(
-            "{acknowledged} writes were acknowledged, and the trace shows {}",
+            "{acknowledged} writes were acknowledged, but the trace shows {}",
             analysis.covered + analysis.violations.len()
         ));
     }
     violations.extend(self_test(&text, &analysis));
     let summary = format!(
-        "{} acknowledgements, each after a sync that covers it ({} syncs); a trace without syncs was rejected",
+        "{} acknowledgments, each after a sync that covers it ({} syncs); a trace without syncs \
+         was rejected",
         analysis.covered, analysis.syncs
     );
     Ok(TestReport::new(violations, summary))
 }
 
-/// The strace command. `-s` avoids truncated strings, since keys are searched in the data of log writes and in the `KV-Key` headers;
-/// `-D` keeps the server our child process; `-yy` prints paths and sockets.
+/// Builds the strace command line. `-s` prevents truncated strings, because the check searches for
+/// keys in log writes and `KV-Key` headers. `-D` keeps the server a direct child process, and `-yy`
+/// prints paths and socket addresses.
 fn strace(trace: &Path) -> Vec<OsString> {
     let calls = "trace=write,pwrite64,writev,pwritev,pwritev2,sendto,sendmsg,fsync,fdatasync,sync_file_range,msync";
     let mut arguments: Vec<OsString> = [
@@ -88,7 +93,7 @@ fn strace(trace: &Path) -> Vec<OsString> {
     arguments
 }
 
-/// Writes unique keys. Returns the number of acknowledged requests.
+/// Writes unique keys and returns the number of acknowledged requests.
 async fn send_writes(client: &Client) -> anyhow::Result<usize> {
     let mut acknowledged = 0;
     for n in 0..SEQUENTIAL_WRITES {
@@ -96,7 +101,10 @@ async fn send_writes(client: &Client) -> anyhow::Result<usize> {
         request::put(client, &key, value(&key, 40 + 100 * n)).await?;
         acknowledged += 1;
         if n % 5 == 0 {
-            anyhow::ensure!(request::delete(client, &key).await?, "{key} was not there to delete");
+            anyhow::ensure!(
+                request::delete(client, &key).await?,
+                "{key} was not found by the delete"
+            );
             request::batch(
                 client,
                 &[format!("sync-batch-{n:06}-a"), format!("sync-batch-{n:06}-b")],
@@ -122,20 +130,26 @@ async fn send_writes(client: &Client) -> anyhow::Result<usize> {
     Ok(acknowledged)
 }
 
-/// A value that begins with its key. If a block boundary of the log splits one of the two copies, the other one is whole.
+/// Returns a value that begins with its key. The log then contains the key twice, so one occurrence
+/// stays intact if a block boundary splits the other.
 fn value(key: &str, length: usize) -> Bytes {
     let mut value = key.as_bytes().to_vec();
     value.resize(length.max(key.len()), b'v');
     value.into()
 }
 
-/// A self-test of the check: without the syncs in the trace, every acknowledgement must be a fault.
+/// Tests the check itself. With the syncs removed from the trace, every acknowledgment must be
+/// reported as a violation.
 fn self_test(text: &str, analysis: &TraceAnalysis) -> Option<String> {
     let trace_without_syncs: String =
         text.lines().filter(|line| !line.contains("sync(")).flat_map(|line| [line, "\n"]).collect();
     let without_syncs = analyze::analyze(&trace_without_syncs);
     let found = without_syncs.violations.len();
     let expected = analysis.covered + analysis.violations.len();
-    (found != expected || found == 0)
-        .then(|| format!("the self-test found {found} faults in a trace without syncs instead of {expected}: the check is broken"))
+    (found != expected || found == 0).then(|| {
+        format!(
+            "the check is broken: the self-test found {found} violations in a trace without syncs \
+             instead of {expected}"
+        )
+    })
 }

@@ -1,4 +1,5 @@
-//! Tests of the check with hand-written traces: correct ones, and one for each violation that it must detect.
+//! Tests the analysis with fixed traces, covering correct ones and each violation that it must
+//! detect.
 
 use super::analyze::analyze;
 

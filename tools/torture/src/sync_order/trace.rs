@@ -1,5 +1,6 @@
-//! Parses the output of strace (`-f -ttt -yy`) into events: the start and the end of each system call. Strace stops a thread at each
-//! event until it has logged it, so the order of the lines is consistent with the happens-before order.
+//! Parses the output of `strace -f -ttt -yy` into start and end events for each system call.
+//! Because strace stops a thread at each event until it has logged it, the line order is consistent
+//! with the happens-before order.
 
 use std::collections::HashMap;
 
@@ -20,7 +21,7 @@ pub(super) struct Syscall<'a> {
     pub(super) arguments: &'a str,
 }
 
-/// Parses all events, in order.
+/// Parses all events in order.
 pub(super) fn events(text: &str) -> Vec<SyscallEvent<'_>> {
     let mut events = Vec::new();
     let mut unfinished: HashMap<&str, Syscall<'_>> = HashMap::new();
@@ -58,7 +59,8 @@ fn split_first_word(line: &str) -> Option<(&str, &str)> {
 fn call(text: &str) -> Option<Syscall<'_>> {
     let (name, arguments) = text.split_once('(')?;
     let (_, after) = arguments.split_once('<')?;
-    // The name of a socket contains "->", so the closing ">" is the one before a comma, a parenthesis or a space.
+    // A socket name contains "->", so the closing ">" is the one followed by a comma, a parenthesis
+    // or a space.
     let end = after
         .match_indices('>')
         .map(|(at, _)| at)
@@ -66,7 +68,7 @@ fn call(text: &str) -> Option<Syscall<'_>> {
     Some(Syscall { name, target: after.get(..end.unwrap_or(after.len()))?, arguments })
 }
 
-/// Whether the return value, the last `= n` of the line, is not negative.
+/// Returns whether the call's return value, which is the last `= n` on the line, is non-negative.
 fn succeeded(text: &str) -> bool {
     text.rsplit_once(" = ")
         .is_some_and(|(_, result)| !result.starts_with('-') && !result.starts_with('?'))

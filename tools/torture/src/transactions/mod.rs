@@ -1,5 +1,6 @@
-//! Histories over several keys: clients read a snapshot of all keys (a page, or a read of many), and commit a batch on the condition that
-//! a part of it still holds. `serializable` judges the record.
+//! Records multi-key histories. Each client reads a snapshot of all keys, either as one page of a
+//! listing or as a multi-key read. It then commits a batch on the condition that part of the
+//! snapshot is still current. The `serializable` module checks the recorded history.
 
 mod serializable;
 
@@ -22,11 +23,11 @@ use self::serializable::{
 pub(crate) const TASKS: u32 = 4;
 const KEYS: usize = 6;
 
-/// The time-out of a request, after which its outcome is unknown.
+/// The request timeout. A request that times out has an unknown outcome.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
-/// A running recording. Its tasks are aborted when it is dropped.
+/// A recording in progress. Dropping it aborts its tasks.
 pub(crate) struct TransactionRecording {
     shared: Arc<TransactionWorkload>,
     tasks: JoinSet<()>,
@@ -38,12 +39,12 @@ struct TransactionWorkload {
     keys: Vec<Key>,
     pause_max: Duration,
     stopped: AtomicBool,
-    /// Logical time: the order of invocations and responses.
+    /// A logical clock that orders invocations and responses.
     clock: AtomicU64,
     history: Mutex<TransactionHistory>,
 }
 
-/// The size of one history, or the sum of many.
+/// The size of one history, or the sum over several histories.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct TransactionCounts {
     pub(crate) snapshots: usize,
@@ -86,7 +87,7 @@ impl TransactionRecording {
         TransactionCounts { snapshots: history.snapshots.len(), commits }
     }
 
-    /// Stops the clients, and appends the anomalies of the history to `faults`.
+    /// Stops the clients and appends the history's anomalies to `violations`.
     pub(crate) async fn verify(mut self, violations: &mut Vec<String>) -> TransactionCounts {
         self.shared.stopped.store(true, Ordering::Relaxed);
         while self.tasks.join_next().await.is_some() {}
@@ -129,7 +130,10 @@ impl TransactionWorkload {
                 ..PageQuery::default()
             });
             let page = pages.next_page().await?.unwrap_or_default();
-            anyhow::ensure!(pages.next_page().await?.is_none(), "two pages are two snapshots");
+            anyhow::ensure!(
+                pages.next_page().await?.is_none(),
+                "the listing spans two pages, so it is not a single snapshot"
+            );
             page
         };
         let version = |entry: &Entry| {
@@ -148,7 +152,8 @@ impl TransactionWorkload {
             .collect())
     }
 
-    /// Writes one key blindly and one on a condition, and checks a third.
+    /// Commits a batch that writes one key unconditionally, writes a second key conditionally, and
+    /// checks a third.
     async fn commit(&self, snapshot: &ReadSnapshot) {
         let mut seen: Vec<(usize, u64)> =
             snapshot.versions.iter().map(|version| version.revision).enumerate().collect();

@@ -1,13 +1,15 @@
-//! Strict serializability of a history over several keys. No search is needed: revisions state the order of the commits, and the check is
-//! that this order explains every snapshot and condition, and agrees with real time. It knows no server.
+//! Checks that a multi-key history is strictly serializable. No search is needed because revisions
+//! define the commit order. The check verifies that this order explains every snapshot and
+//! condition, and that it is consistent with real time. It works only on the recorded history.
 //!
-//! A transaction without a response counts as committed once a snapshot shows its value. Otherwise nothing is concluded from it.
+//! A transaction without a response counts as committed if a snapshot shows its value. Otherwise it
+//! is ignored.
 
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(super) struct TransactionHistory {
-    /// The index of a transaction is its id, and the value that it writes.
+    /// A transaction's index serves as both its ID and the value that it writes.
     pub(super) transactions: Vec<Transaction>,
     pub(super) snapshots: Vec<ReadSnapshot>,
 }
@@ -16,7 +18,8 @@ pub(super) struct TransactionHistory {
 pub(super) struct Transaction {
     pub(super) invoked: u64,
     pub(super) writes: Vec<usize>,
-    /// Keys, and the revisions that they must have; 0 for an absent key.
+    /// The keys and the revisions that they must have. Revision 0 means that the key must not
+    /// exist.
     pub(super) conditions: Vec<(usize, u64)>,
     pub(super) outcome: TransactionOutcome,
 }
@@ -36,21 +39,22 @@ pub(super) struct ReadSnapshot {
     pub(super) versions: Vec<KeyVersion>,
 }
 
-/// The state of a key. The default is that of an absent one.
+/// The state of a key. The default value represents a missing key.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct KeyVersion {
     pub(super) revision: u64,
     pub(super) writer: Option<usize>,
 }
 
-/// The ids of the committed transactions, by revision.
+/// Maps revisions to the IDs of committed transactions.
 type Commits = BTreeMap<u64, usize>;
 
 impl TransactionHistory {
     pub(super) fn anomalies(&self) -> Vec<String> {
         let mut anomalies = Vec::new();
         let commits = self.commits(&mut anomalies);
-        // What a client knew at a moment: the time of a response, and the highest revision in it.
+        // Collect the time and highest revision of each response, to determine what clients knew at
+        // any point in time.
         let acknowledged =
             self.transactions.iter().filter_map(|transaction| match transaction.outcome {
                 TransactionOutcome::Committed { revision, returned } => Some((returned, revision)),
@@ -70,14 +74,19 @@ impl TransactionHistory {
         for snapshot in &self.snapshots {
             let (revision, known) = (snapshot.revision(), known_at(snapshot.invoked));
             if revision < known {
-                anomalies.push(format!("stale read: a snapshot ends at revision {revision}, and {known} was known before it began"));
+                anomalies.push(format!(
+                    "stale read: a snapshot is at revision {revision}, but revision {known} was \
+                     known before it began"
+                ));
             }
             for (key, version) in snapshot.versions.iter().enumerate() {
                 let latest = self.latest(&commits, key, revision);
                 if latest != version.revision {
                     let observed = version.revision;
-                    anomalies
-                        .push(format!("fractured read: a snapshot at revision {revision} shows key {key} at {observed}, not at {latest}"));
+                    anomalies.push(format!(
+                        "fractured read: a snapshot at revision {revision} shows key {key} at \
+                         {observed} instead of {latest}"
+                    ));
                 }
             }
         }
@@ -88,14 +97,17 @@ impl TransactionHistory {
             let known = known_at(transaction.invoked);
             if revision <= known {
                 anomalies.push(format!(
-                    "a commit got revision {revision}, and {known} was known before it began"
+                    "a commit got revision {revision}, but revision {known} was known before it \
+                     began"
                 ));
             }
             for &(key, expected) in &transaction.conditions {
                 let latest = self.latest(&commits, key, revision.saturating_sub(1));
                 if latest != expected {
-                    anomalies
-                        .push(format!("write skew or lost update: commit {revision} required key {key} at {expected}, not at {latest}"));
+                    anomalies.push(format!(
+                        "write skew or lost update: commit {revision} required key {key} at \
+                         revision {expected}, but it was at {latest}"
+                    ));
                 }
             }
         }
@@ -126,21 +138,24 @@ impl TransactionHistory {
                     .is_some_and(|transaction| transaction.outcome != TransactionOutcome::Aborted)
             };
             let Some(id) = writer.filter(may_commit) else {
-                anomalies.push(format!("aborted read: revision {revision} has the value of {writer:?}, which was refused or never sent"));
+                anomalies.push(format!(
+                    "aborted read: revision {revision} has the value of {writer:?}, which was \
+                     rejected or never sent"
+                ));
                 continue;
             };
             if *commits.entry(revision).or_insert(id) != id
                 || *revisions.entry(id).or_insert(revision) != revision
             {
                 anomalies.push(format!(
-                    "revision {revision} and transaction {id} do not belong to each other alone"
+                    "revision {revision} and transaction {id} do not map one-to-one"
                 ));
             }
         }
         commits
     }
 
-    /// The revision of a key after the commits up to a revision.
+    /// Returns the revision of `key` after all commits up to `revision`.
     fn latest(&self, commits: &Commits, key: usize, revision: u64) -> u64 {
         let writes = |id: usize| {
             self.transactions.get(id).is_some_and(|transaction| transaction.writes.contains(&key))
@@ -154,7 +169,8 @@ impl TransactionHistory {
 }
 
 impl ReadSnapshot {
-    /// Every commit writes a key, so a snapshot shows the last one before it.
+    /// Returns the revision of the last commit before the snapshot. It is visible in the snapshot
+    /// because every commit writes a key.
     fn revision(&self) -> u64 {
         self.versions.iter().map(|version| version.revision).max().unwrap_or(0)
     }
@@ -164,7 +180,7 @@ impl ReadSnapshot {
 mod tests {
     use super::*;
 
-    /// A transaction from time 0 to 10.
+    /// Returns a committed transaction that runs from time 0 to time 10.
     fn committed(revision: u64, writes: &[usize], conditions: &[(usize, u64)]) -> Transaction {
         let outcome = TransactionOutcome::Committed { revision, returned: 10 };
         Transaction {
@@ -175,7 +191,8 @@ mod tests {
         }
     }
 
-    /// Transaction `n` has revision `n + 1`.
+    /// Returns a snapshot with the given revisions, assuming that transaction `n` has revision
+    /// `n + 1`.
     fn snapshot(invoked: u64, revisions: [usize; 2]) -> ReadSnapshot {
         let version = |revision: usize| KeyVersion {
             revision: revision as u64,
@@ -222,7 +239,7 @@ mod tests {
             (anomalies(&late, &[]), "a commit got revision 1"),
             (
                 anomalies(&[committed(1, &[0], &[]), committed(1, &[1], &[])], &[]),
-                "do not belong to each other",
+                "do not map one-to-one",
             ),
         ] {
             assert!(found.contains(expected), "expected {expected:?}, found {found:?}");

@@ -1,4 +1,5 @@
-//! Verifies the state of one key against its requests: lost writes, resurrected or corrupt values, partial batches and wrong expiry.
+//! Verifies the state of one key against its requests. It detects lost writes, resurrected or
+//! corrupt values, partial batches and incorrect expiration.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,7 @@ use super::types::{
 use crate::journal::{KeyChange, RequestOutcome};
 use crate::value;
 
-/// The requests to one key, and its state before them.
+/// The requests for one key, and the key's state before them.
 pub(crate) struct KeyVerifier<'a> {
     pub(crate) name: &'a str,
     pub(crate) baseline: &'a Baseline,
@@ -17,10 +18,10 @@ pub(crate) struct KeyVerifier<'a> {
     pub(crate) read_interval: ReadInterval,
 }
 
-/// The maximum delay of an expiry.
+/// How long an entry may remain visible after its TTL has elapsed.
 const EXPIRY_SLACK: Duration = Duration::from_secs(2);
 
-/// Entries with a longer TTL can't expire during a cycle.
+/// Entries with a longer TTL cannot expire during a cycle.
 const SHORT_TTL_MAX: Duration = Duration::from_secs(60);
 
 impl KeyVerifier<'_> {
@@ -47,7 +48,7 @@ impl KeyVerifier<'_> {
         self.baseline.contents.get(self.name)
     }
 
-    /// The puts that are known to have taken effect, with their revisions.
+    /// Returns the puts that are known to have taken effect, with their revisions.
     pub(super) fn puts(&self) -> impl Iterator<Item = (&KeyRequest<'_>, u64)> {
         self.requests
             .iter()
@@ -57,12 +58,12 @@ impl KeyVerifier<'_> {
             })
     }
 
-    /// Verifies a key that has the same revision as before.
+    /// Verifies a key whose revision has not changed since the baseline.
     fn check_unchanged(&self, entry: &ReadEntry, violations: &mut Vec<DurabilityViolation>) {
         if self.old().is_some_and(|old| old.value != entry.value) {
             violations.push(self.violation(
                 ViolationKind::Corrupt,
-                format!("revision {} has other bytes than before", entry.revision),
+                format!("the value of revision {} has changed", entry.revision),
             ));
         }
         self.check_superseded(entry.revision, violations);
@@ -72,14 +73,14 @@ impl KeyVerifier<'_> {
             .find(|request| request.is_delete() && request.completed().is_some())
         {
             let detail = format!(
-                "deleted by operation {}, and there is the value from before",
+                "deleted by operation {}, but the previous value still exists",
                 delete.op.id
             );
             violations.push(self.violation(ViolationKind::Resurrected, detail));
         }
     }
 
-    /// Verifies a key that was written since.
+    /// Verifies a key that has been written since the baseline.
     fn check_new(&self, entry: &ReadEntry, violations: &mut Vec<DurabilityViolation>) {
         let Some(author) = self.author(entry) else {
             violations.push(self.unknown_author(entry));
@@ -89,13 +90,13 @@ impl KeyVerifier<'_> {
         if author.op.value(author.item).as_ref() != Some(&entry.value) {
             violations.push(self.violation(
                 ViolationKind::Corrupt,
-                format!("the bytes are not those of operation {id}"),
+                format!("the value differs from what operation {id} wrote"),
             ));
         }
         if matches!(author.op.outcome, RequestOutcome::NotApplied) {
             violations.push(self.violation(
                 ViolationKind::RejectedWriteApplied,
-                format!("operation {id} was answered as not applied"),
+                format!("operation {id} was reported as not applied"),
             ));
         }
         if let Some(highest) = self
@@ -106,7 +107,10 @@ impl KeyVerifier<'_> {
         {
             violations.push(self.violation(
                 ViolationKind::WrongRevision,
-                format!("revision {} after {highest}", entry.revision),
+                format!(
+                    "revision {} is not greater than the earlier revision {highest}",
+                    entry.revision
+                ),
             ));
         }
         self.check_superseded(entry.revision, violations);
@@ -121,27 +125,29 @@ impl KeyVerifier<'_> {
 
     fn unknown_author(&self, entry: &ReadEntry) -> DurabilityViolation {
         match value::author(&entry.value) {
-            // The outcome of every request that could have written it was settled by an earlier check.
+            // The writer belongs to an earlier cycle, and an earlier check already established that
+            // its value was gone.
             Some((op, _)) => self.violation(
                 ViolationKind::Resurrected,
                 format!(
-                    "operation {op} of an earlier time is there, as revision {}",
+                    "the value of operation {op} from an earlier cycle has reappeared as revision \
+                     {}",
                     entry.revision
                 ),
             ),
             None => self.violation(
                 ViolationKind::Corrupt,
-                format!("revision {} was written by nobody", entry.revision),
+                format!("revision {} has a value that no client wrote", entry.revision),
             ),
         }
     }
 
-    /// Finds lost writes: no known write may have a greater revision than the current one.
+    /// Detects lost writes. No known write may have a greater revision than the current one.
     fn check_superseded(&self, revision: u64, violations: &mut Vec<DurabilityViolation>) {
         for (request, later) in self.puts().filter(|(_, later)| *later > revision) {
             violations.push(self.missing_write(
                 request,
-                format!("its revision {later} is later than {revision}, which is there"),
+                format!("its revision {later} is newer than the stored revision {revision}"),
             ));
         }
     }
@@ -159,7 +165,7 @@ impl KeyVerifier<'_> {
         };
         if let Some(delete) = self.requests.iter().find(is_later_delete) {
             let detail = format!(
-                "operation {} was deleted by operation {}, and is there",
+                "the value of operation {} was deleted by operation {}, but still exists",
                 author.op.id, delete.op.id
             );
             violations.push(self.violation(ViolationKind::Resurrected, detail));
@@ -178,40 +184,44 @@ impl KeyVerifier<'_> {
         else {
             return;
         };
-        // The key was read at the start of the reading or later.
+        // The key was read no earlier than the start of the scan.
         let age = self.read_interval.began.saturating_duration_since(completed_at);
         if age > ttl + EXPIRY_SLACK {
             violations.push(self.violation(
                 ViolationKind::Resurrected,
                 format!(
-                    "operation {} is there {age:?} after its answer, with a life of {ttl:?}",
+                    "the value of operation {} still exists {age:?} after its response, despite a \
+                     TTL of {ttl:?}",
                     author.op.id
                 ),
             ));
         }
     }
 
-    /// Verifies an absent key: its entry must have been deleted, or have expired.
+    /// Verifies a missing key. Its entry must have been deleted or have expired.
     fn check_missing(&self, violations: &mut Vec<DurabilityViolation>) {
         let removed =
             self.requests.iter().any(|request| request.may_remove(self.read_interval.ended));
         if let Some(old) = self.old().filter(|old| !removed && !old.has_ttl) {
             violations.push(self.violation(
                 ViolationKind::Lost,
-                format!("revision {} was there before, and nothing removed it", old.revision),
+                format!(
+                    "revision {} existed before and is missing, although nothing removed it",
+                    old.revision
+                ),
             ));
         }
         for (put, revision) in self.puts() {
             if !self.requests.iter().any(|request| self.explains_absence(request, put, revision)) {
                 violations.push(self.missing_write(
                     put,
-                    format!("revision {revision} is gone, and nothing removed it"),
+                    format!("revision {revision} is missing, although nothing removed it"),
                 ));
             }
         }
     }
 
-    /// Whether `remover` may have taken effect after `put` and left the key absent.
+    /// Returns whether `remover` may have taken effect after `put` and removed the key.
     fn explains_absence(
         &self,
         remover: &KeyRequest<'_>,
@@ -246,7 +256,7 @@ impl KeyRequest<'_> {
         self.change() == Some(KeyChange::Delete)
     }
 
-    /// The logical time of the response, if the request was applied.
+    /// Returns the logical time of the response if the request was applied.
     pub(super) fn completed(&self) -> Option<u64> {
         match self.op.outcome {
             RequestOutcome::Applied { completed, .. } => Some(completed),
@@ -254,7 +264,8 @@ impl KeyRequest<'_> {
         }
     }
 
-    /// Whether the request may have left the key absent by this time: a delete, or a put that may have expired.
+    /// Returns whether the request may have removed the key by the given time. This is true for a
+    /// delete and for a put that may have expired.
     fn may_remove(&self, by: Instant) -> bool {
         let expired = |ttl: Duration| {
             ttl < SHORT_TTL_MAX && by.saturating_duration_since(self.op.invoked_at) >= ttl

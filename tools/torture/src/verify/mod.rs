@@ -1,9 +1,13 @@
-//! The durability and atomicity check after a crash: a pure function from the state before, the journal of requests, and the current state
-//! to violations such as lost writes, resurrected values and partial batches.
+//! Checks durability and atomicity after a crash. The check is a pure function that takes the
+//! previous state, the journal of requests and the current state, and returns violations such as
+//! lost writes, resurrected values and partial batches.
 //!
-//! Revisions order the puts of a key. Responses to deletes have no revision, so real time orders them: a request that was sent after the
-//! response to another one comes after it. A request without a response may have taken effect at any time up to the crash. Each check
-//! settles whether it did: the next one starts from the state that was read, so nothing may change by itself.
+//! Puts to a key are ordered by revision. Delete responses have no revision, so deletes are ordered
+//! by real time: a request that was sent after another one's response comes after it.
+//!
+//! A request without a response may have taken effect at any time before the crash. Each check
+//! resolves that uncertainty, because the next check starts from the state that was read and allows
+//! no change without a new request.
 
 mod key;
 mod order;
@@ -21,7 +25,7 @@ use types::{KeyRequest, Revisions};
 use crate::journal::{self, Op, RequestOutcome};
 use crate::value;
 
-/// Compares the current state with the state before and all requests since.
+/// Checks that the current state is consistent with the baseline and all requests since then.
 pub(crate) fn verify(
     baseline: &Baseline,
     ops: &[Op],
@@ -77,7 +81,8 @@ fn known_revisions(
         let known = *revisions.entry(op).or_insert(entry.revision);
         if known != entry.revision {
             let detail = format!(
-                "operation {op} has revision {} here and revision {known} elsewhere or in its answer",
+                "operation {op} has revision {} on this key, but revision {known} on another key \
+                 or in its response",
                 entry.revision
             );
             violations.push(DurabilityViolation {

@@ -1,5 +1,6 @@
-//! Verifies the order of the acknowledged puts of one key: revisions are unique and increase in real time, and conditional writes saw the
-//! revision that they expected (no lost updates).
+//! Verifies the order of the acknowledged puts to one key. Revisions must be unique and increase in
+//! real time, and each conditional write must have seen the revision that it expected (no lost
+//! updates).
 
 use super::{
     key::KeyVerifier,
@@ -33,7 +34,8 @@ struct AcknowledgedPut {
     completed: u64,
 }
 
-/// `puts` are sorted by revision: none may have been acknowledged before one with a smaller revision was sent.
+/// Checks that revisions increase. No put may have been acknowledged before a put with a smaller
+/// revision was sent. `puts` must be sorted by revision.
 fn check_revisions_increase(
     key: &KeyVerifier<'_>,
     puts: &[AcknowledgedPut],
@@ -43,14 +45,19 @@ fn check_revisions_increase(
     if let Some(put) = puts.first().filter(|put| put.revision <= highest) {
         violations.push(key.violation(
             ViolationKind::WrongRevision,
-            format!("operation {} was answered revision {}, after {highest}", put.op, put.revision),
+            format!(
+                "operation {} got revision {}, which is not greater than the earlier revision \
+                 {highest}",
+                put.op, put.revision
+            ),
         ));
     }
     let mut earliest_end = u64::MAX;
     for put in puts.iter().rev() {
         if earliest_end < put.invoked {
             let detail = format!(
-                "operation {} has revision {}, less than that of one answered before it began",
+                "operation {} has revision {}, which is lower than that of an operation \
+                 acknowledged before it began",
                 put.op, put.revision
             );
             violations.push(key.violation(ViolationKind::WrongRevision, detail));
@@ -72,7 +79,8 @@ fn check_revisions_increase(
     }
 }
 
-/// No other revision may be between the one that a put expected and its own.
+/// Checks that no other write came between the revision that a conditional put expected and the
+/// revision that it created.
 fn check_conditions(
     key: &KeyVerifier<'_>,
     puts: &[AcknowledgedPut],
@@ -84,7 +92,8 @@ fn check_conditions(
             && between > expected
         {
             let detail = format!(
-                "operation {} asked for revision {expected}, and was applied after {between}",
+                "operation {} required revision {expected}, but was applied after revision \
+                 {between}",
                 put.op
             );
             violations.push(key.violation(ViolationKind::LostUpdate, detail));

@@ -1,5 +1,5 @@
-//! Tests of the verifier with hand-written histories: it must accept the correct ones, and report the right kind of violation for the
-//! others.
+//! Tests the verifier with fixed histories. It must accept the correct ones and report the right
+//! kind of violation for the others.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use crate::value;
 
 const PUT: KeyChange = KeyChange::Put { length: 50, ttl: None };
 
-/// A builder for histories. Time is the number of the step.
+/// A builder for histories. Logical time advances with each added operation.
 struct VerifierFixture {
     baseline: Baseline,
     ops: Vec<Op>,
@@ -76,7 +76,7 @@ impl VerifierFixture {
         );
     }
 
-    /// Completes a check: the next one starts from the current contents.
+    /// Completes a check, so that the next one uses the current contents as its baseline.
     fn advance_baseline(&mut self) {
         self.baseline = self.baseline.after(&self.ops, &self.current);
         self.ops.clear();
@@ -107,7 +107,7 @@ impl VerifierFixture {
         let violations = self.violations(Duration::ZERO);
         assert!(
             violations.iter().any(|violation| violation.kind == kind),
-            "{kind:?} was not found, only {violations:?}"
+            "expected a {kind:?} violation, but found {violations:?}"
         );
     }
 }
@@ -281,18 +281,18 @@ fn key_must_expire_neither_early_nor_late() {
         KeyChange::Put { length: 50, ttl: Some(Duration::from_secs(1)) },
         Some(Some(10)),
     );
-    assert!(!history.violations(Duration::ZERO).is_empty(), "gone before its time");
+    assert!(!history.violations(Duration::ZERO).is_empty(), "the key expired before its TTL");
     assert_eq!(history.violations(Duration::from_secs(1)), []);
     history.observe("a", 1, 0, 10);
     assert_eq!(history.violations(Duration::from_secs(1)), []);
     let violations = history.violations(Duration::from_secs(4));
     assert!(
         violations.iter().any(|violation| violation.kind == ViolationKind::Resurrected),
-        "there after its time: {violations:?}"
+        "the key outlived its TTL: {violations:?}"
     );
 }
 
-/// On a busy machine, reading the store takes long enough for keys to expire meanwhile.
+/// On a busy machine, reading the store takes long enough for keys to expire during the scan.
 #[test]
 fn key_expiring_during_the_scan_is_not_lost() {
     let mut history = VerifierFixture::new();
@@ -308,6 +308,6 @@ fn key_expiring_during_the_scan_is_not_lost() {
     let violations = history.violations_when_read_between(before, before);
     assert!(
         violations.iter().any(|violation| violation.kind == ViolationKind::Lost),
-        "it was read before it could expire: {violations:?}"
+        "the key was read before it could expire: {violations:?}"
     );
 }

@@ -1,4 +1,4 @@
-//! The data types of the verifier: contents of the store, requests, and the kinds of violations.
+//! The verifier's data types: store contents, requests, and violations.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -8,19 +8,20 @@ use bytes::Bytes;
 
 use crate::journal::{Op, RequestOutcome};
 
-/// An entry as it was read.
+/// An entry as it was read from the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReadEntry {
     pub(crate) revision: u64,
     pub(crate) value: Bytes,
-    /// Whether it has a TTL.
+    /// Whether the entry has a TTL.
     pub(crate) has_ttl: bool,
 }
 
 /// All entries of the store.
 pub(crate) type StoreContents = BTreeMap<String, ReadEntry>;
 
-/// The time in which the store was read, page by page. Each key was read at an unknown time in between.
+/// The interval during which the store was read page by page. Each key was read at some unknown
+/// time within it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReadInterval {
     pub(crate) began: Instant,
@@ -31,7 +32,7 @@ pub(crate) struct ReadInterval {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Baseline {
     pub(crate) contents: StoreContents,
-    /// The greatest revision of each key so far, deleted keys included.
+    /// The highest revision of each key so far, including deleted keys.
     pub(crate) highest_revisions: BTreeMap<String, u64>,
 }
 
@@ -47,19 +48,19 @@ pub(crate) struct DurabilityViolation {
 pub(crate) enum ViolationKind {
     /// An acknowledged write was lost.
     Lost,
-    /// A deleted, replaced or expired value is back.
+    /// A deleted, overwritten or expired value reappeared.
     Resurrected,
-    /// A batch was applied partially.
+    /// A batch was only partially applied.
     PartialBatch,
     /// The retry of an idempotent request was applied again.
     AppliedTwice,
-    /// A write was applied, though its response said "not applied".
+    /// A write was applied although its response reported that it was not.
     RejectedWriteApplied,
     /// The value differs from what was written.
     Corrupt,
     /// A revision did not increase, or differs from the one in the response.
     WrongRevision,
-    /// A conditional write succeeded, though another write came in between (lost update).
+    /// A conditional write succeeded despite an intervening write (lost update).
     LostUpdate,
 }
 
@@ -70,7 +71,7 @@ impl fmt::Display for DurabilityViolation {
 }
 
 impl Baseline {
-    /// The state for the next check.
+    /// Returns the baseline for the next check.
     pub(crate) fn after(&self, ops: &[Op], current: &StoreContents) -> Baseline {
         let mut highest_revisions = self.highest_revisions.clone();
         let mut raise = |key: &str, revision: u64| {
@@ -89,11 +90,12 @@ impl Baseline {
     }
 }
 
-/// The part of a request that concerns one key.
+/// The part of a request that affects one key.
 pub(crate) struct KeyRequest<'a> {
     pub(crate) op: &'a Op,
     pub(crate) item: usize,
 }
 
-/// The revisions of all puts that are known to have taken effect, from their responses or because their values are there.
+/// Maps the ID of each put that is known to have taken effect to its revision. The revision comes
+/// from the response or from the stored value.
 pub(crate) type Revisions = HashMap<u64, u64>;

@@ -1,5 +1,5 @@
-//! Chooses the next request of a task at random: puts, deletes, batches, conditional and idempotent writes. All tasks share a small set of
-//! keys, so that requests conflict.
+//! Generates a task's random requests: puts, deletes, batches, conditional writes and idempotent
+//! writes. All tasks share a small set of keys so that their requests conflict.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::counts::RequestKind;
 use super::request::Ack;
 use crate::journal::{KeyChange, KeyWrite, Op};
 
-/// A request before it is recorded in the journal.
+/// A request that has not been recorded in the journal yet.
 pub(crate) struct PlannedRequest {
     pub(crate) kind: RequestKind,
     pub(crate) writes: Vec<KeyWrite>,
@@ -19,24 +19,24 @@ pub(crate) struct PlannedRequest {
     pub(crate) idempotency_key: Option<String>,
 }
 
-/// Chooses the requests of one task.
+/// Generates the requests of one task.
 pub(crate) struct RequestGenerator {
     rng: SmallRng,
     keys: u32,
-    /// The last revisions in responses to this task.
+    /// The latest revision of each key that this task has seen in a response.
     revisions: HashMap<String, u64>,
 }
 
-/// The prefix of all keys of the load. Other keys are never read or changed.
+/// The prefix of all keys in the workload. Other keys are never read or changed.
 pub(crate) const PREFIX: &str = "torture/";
 
-/// A batch writes up to this many keys.
+/// The maximum number of keys in a batch.
 const BATCH_MAX: u32 = 24;
 
-/// A TTL that ends during a cycle.
+/// A TTL that expires during a cycle.
 const SHORT_TTL: Duration = Duration::from_secs(1);
 
-/// A TTL that does not.
+/// A TTL that outlasts a cycle.
 const LONG_TTL: Duration = Duration::from_secs(3_600);
 
 impl RequestGenerator {
@@ -56,7 +56,7 @@ impl RequestGenerator {
             },
             52..66 => self.batch(None),
             66..76 => self.idempotent(),
-            // Values of more than 4 KiB are stored apart from their keys.
+            // Values larger than 4 KiB are stored separately from their keys.
             76..88 => self.single_put(RequestKind::Large, 4_097..100_000, None),
             _ => {
                 let ttl = if self.rng.random_bool(0.5) { SHORT_TTL } else { LONG_TTL };
@@ -65,7 +65,7 @@ impl RequestGenerator {
         }
     }
 
-    /// Stores the revisions of a response, for conditional writes.
+    /// Remembers the revisions in a response for later conditional writes.
     pub(crate) fn observe(&mut self, op: &Op, ack: &Ack) {
         for write in &op.writes {
             match write.change {
@@ -86,13 +86,13 @@ impl RequestGenerator {
         PlannedRequest { kind, writes, if_match: None, idempotency_key: None }
     }
 
-    /// A conditional put (compare-and-swap) of a key that this task wrote.
+    /// Returns a conditional put (compare-and-swap) for a key that this task has written.
     fn conditional(&mut self) -> PlannedRequest {
         let newest = self.revisions.iter().max_by_key(|(_, revision)| **revision);
         let Some((key, revision)) = newest.map(|(key, revision)| (key.clone(), *revision)) else {
             return self.single_put(RequestKind::Put, 20..2_000, None);
         };
-        // If it fails, the next conditional put is for another key.
+        // Forget the revision so that the next conditional put uses another key if this one fails.
         self.revisions.remove(&key);
         let mut planned = self.single_put(RequestKind::Conditional, 20..6_000, None);
         if let Some(write) = planned.writes.first_mut() {

@@ -1,10 +1,10 @@
-//! Coverage counters: the number of acknowledged requests of each kind. A run in which some kind never succeeded is not meaningful.
+//! Counts the acknowledged requests of each kind. A run is not meaningful unless every kind
+//! succeeded at least once.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::request::Ack;
 
-/// The kind of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RequestKind {
     Put,
@@ -30,16 +30,16 @@ const KINDS: [(RequestKind, &str); 9] = [
     (RequestKind::Expiring, "expiring"),
 ];
 
-/// Acknowledged requests by kind.
+/// The number of acknowledged requests of each kind.
 #[derive(Debug, Default)]
 pub(crate) struct AckCounts([AtomicU64; KINDS.len()]);
 
 impl AckCounts {
-    /// Counts one acknowledgement.
+    /// Counts one acknowledgment.
     pub(crate) fn add(&self, kind: RequestKind, ack: &Ack) {
         let kind = match kind {
             RequestKind::Put if !ack.created => RequestKind::Overwrite,
-            // A delete of an absent key is no write.
+            // A delete of a missing key does not count as a write.
             RequestKind::Delete if !ack.created => return,
             kind => kind,
         };
@@ -57,7 +57,7 @@ impl AckCounts {
         self.0.get(kind as usize).map_or(0, |count| count.load(Ordering::Relaxed))
     }
 
-    /// The kinds without a new acknowledgement since `before`.
+    /// Returns the kinds that have had no acknowledgment since the snapshot `before`.
     pub(crate) fn missing_since(&self, before: &AckCounts) -> Vec<&'static str> {
         KINDS
             .iter()
@@ -66,14 +66,14 @@ impl AckCounts {
             .collect()
     }
 
-    /// A snapshot of the counts.
+    /// Returns a snapshot of the counts.
     pub(crate) fn snapshot(&self) -> AckCounts {
         let snapshot = AckCounts::default();
         snapshot.add_all(self);
         snapshot
     }
 
-    /// What was acknowledged since `before`, a copy of these counts.
+    /// Returns the increase since `before`, which must be an earlier snapshot of these counts.
     pub(crate) fn since(&self, before: &AckCounts) -> AckCounts {
         let since = AckCounts::default();
         for (kind, _) in KINDS {
@@ -82,12 +82,12 @@ impl AckCounts {
         since
     }
 
-    /// The sum over all kinds.
+    /// Returns the sum over all kinds.
     pub(crate) fn total(&self) -> u64 {
         KINDS.iter().map(|(kind, _)| self.get(*kind)).sum()
     }
 
-    /// "12 creations, 7 overwrites, ..."
+    /// Formats the counts for the report, for example "12 creations, 7 overwrites, ...".
     pub(crate) fn summary(&self) -> String {
         KINDS.map(|(kind, name)| format!("{} {name}", self.get(kind))).join(", ")
     }

@@ -1,5 +1,6 @@
-//! The workload of the crash tests: concurrent tasks send random writes to a shared set of keys, and record requests and outcomes in the
-//! journal. It reports only responses that are wrong by themselves; `verify` checks the rest.
+//! The workload for the crash tests. Concurrent tasks send random writes to a shared set of keys
+//! and record each request and outcome in the journal. The workload reports only responses that are
+//! invalid in isolation, and `verify` checks everything else.
 
 mod choose;
 mod counts;
@@ -23,17 +24,18 @@ pub(crate) use counts::{AckCounts, RequestKind};
 /// The number of concurrent tasks.
 pub(crate) const TASKS: u32 = 16;
 
-/// The time-out for requests in flight when a load is stopped. It exceeds the client's own time-outs and retries.
+/// How long to wait for in-flight requests when a load is stopped. It exceeds the client's own
+/// timeouts and retries.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Back-off after a transient error, so that a failing server is not flooded.
+/// The backoff after a transient error, so that a failing server is not flooded.
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
-/// The size of a load.
+/// The number of keys and the pacing of a load.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LoadConfig {
     pub(crate) keys: u32,
-    /// The longest pause of a task between two requests.
+    /// The maximum pause between two requests of one task.
     pub(crate) pause_max: Duration,
 }
 
@@ -45,26 +47,25 @@ impl Default for LoadConfig {
 
 /// The state that the tasks share.
 pub(crate) struct LoadState {
-    /// One client per node of the store. Each request goes to a random node.
+    /// One client per node. Each request goes to a random node.
     clients: Vec<Client>,
     config: LoadConfig,
     stopped: AtomicBool,
     pub(crate) journal: Arc<Journal>,
     pub(crate) counts: AckCounts,
-    /// Responses that are wrong by themselves.
+    /// Responses that are invalid in isolation.
     pub(crate) violations: Mutex<Vec<String>>,
-    /// Failed requests: the id and the status of the response, which is 0 for a broken connection.
+    /// The ID and HTTP status of each failed request. The status is 0 if the connection broke.
     pub(crate) failures: Mutex<Vec<(u64, u16)>>,
 }
 
-/// A running load, aborted when it is dropped.
+/// A running load. Dropping it aborts its tasks.
 pub(crate) struct RunningLoad {
     pub(crate) shared: Arc<LoadState>,
     tasks: JoinSet<()>,
 }
 
 impl RunningLoad {
-    /// Starts the tasks.
     pub(crate) fn start(
         clients: &[Client],
         journal: &Arc<Journal>,
@@ -87,19 +88,20 @@ impl RunningLoad {
         RunningLoad { shared, tasks }
     }
 
-    /// Aborts the tasks. Requests in flight have an unknown outcome.
+    /// Aborts the tasks. In-flight requests have an unknown outcome.
     pub(crate) async fn abort(mut self) -> Arc<LoadState> {
         self.tasks.shutdown().await;
         self.shared
     }
 
-    /// Stops the tasks once their requests are answered. Needed if the servers keep running, which might still apply an aborted request.
+    /// Stops the tasks after their in-flight requests have completed. Use this if the servers keep
+    /// running, because they might still apply an aborted request.
     pub(crate) async fn drain(mut self) -> anyhow::Result<Arc<LoadState>> {
         self.shared.stopped.store(true, Ordering::Relaxed);
         let all = async { while self.tasks.join_next().await.is_some() {} };
-        tokio::time::timeout(DRAIN_TIMEOUT, all)
-            .await
-            .with_context(|| format!("requests without a response after {DRAIN_TIMEOUT:?}"))?;
+        tokio::time::timeout(DRAIN_TIMEOUT, all).await.with_context(|| {
+            format!("some requests still had no response after {DRAIN_TIMEOUT:?}")
+        })?;
         Ok(self.shared)
     }
 }
@@ -108,7 +110,7 @@ impl LoadState {
     fn client(&self) -> anyhow::Result<&Client> {
         self.clients
             .get(rand::rng().random_range(0..self.clients.len().max(1)))
-            .context("a load without nodes")
+            .context("the load has no nodes")
     }
 }
 
@@ -131,7 +133,7 @@ async fn write_until_stopped(shared: &LoadState) {
             Ok(ack) => {
                 let deleted = op.writes.iter().all(|write| write.change == KeyChange::Delete);
                 match (deleted, ack.created) {
-                    // A delete that found nothing changed nothing.
+                    // A delete of a missing key has no effect.
                     (true, false) => shared.journal.not_applied(handle),
                     (true, true) => shared.journal.applied(handle, None),
                     (false, _) => shared.journal.applied(handle, Some(ack.revision)),
@@ -143,7 +145,8 @@ async fn write_until_stopped(shared: &LoadState) {
                 }
             }
             Err(error) => {
-                // The client retries idempotent requests by itself, so its last error says nothing about the attempts before.
+                // The client retries idempotent requests automatically, so the last error does not
+                // reveal the outcome of earlier attempts.
                 if error.outcome() == WriteOutcome::NotApplied && op.idempotency_key.is_none() {
                     shared.journal.not_applied(handle);
                 }
@@ -153,7 +156,7 @@ async fn write_until_stopped(shared: &LoadState) {
     }
 }
 
-/// Retries an acknowledged idempotent request at once: its response must be replayed.
+/// Immediately retries an acknowledged idempotent request and checks that the response is replayed.
 async fn check_replay(shared: &LoadState, op: &Op, revision: u64) {
     let Ok(client) = shared.client() else {
         return;
@@ -163,7 +166,8 @@ async fn check_replay(shared: &LoadState, op: &Op, revision: u64) {
             shared.counts.add(RequestKind::Retry, &retry);
         } else {
             let violation = format!(
-                "operation {}: answered revision {revision}, its repeat {} (replayed: {})",
+                "operation {}: got revision {revision}, but its retry got revision {} (replayed: \
+                 {})",
                 op.id, retry.revision, retry.replayed
             );
             shared.violations.lock().push(violation);
@@ -175,7 +179,7 @@ async fn record_failure(shared: &LoadState, op: &Op, error: &ClientError) {
     match error {
         ClientError::ConditionFailed { .. } => return,
         ClientError::Refused { .. } | ClientError::Untrusted { .. } | ClientError::Address(_) => {
-            shared.violations.lock().push(format!("operation {} was refused: {error}", op.id));
+            shared.violations.lock().push(format!("operation {} was rejected: {error}", op.id));
         }
         ClientError::Connect { .. }
         | ClientError::Interrupted { .. }
@@ -187,7 +191,7 @@ async fn record_failure(shared: &LoadState, op: &Op, error: &ClientError) {
     tokio::time::sleep(ERROR_BACKOFF).await;
 }
 
-/// Whether a request was answered as applied.
+/// Returns whether a request was acknowledged as applied.
 pub(crate) fn is_applied(op: &Op) -> bool {
     matches!(op.outcome, RequestOutcome::Applied { .. })
 }

@@ -1,4 +1,5 @@
-//! Sends a request from the journal as a put, a delete or a batch; and helpers for requests outside of the journal.
+//! Sends a journaled request as a put, a delete or a batch. Also provides helpers for requests that
+//! are not recorded in the journal.
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -7,17 +8,17 @@ use kvstore_types::{Condition, IdempotencyKey, Key, Revision, Ttl};
 
 use crate::journal::{KeyChange, Op};
 
-/// The content of an acknowledgement.
+/// The contents of an acknowledgment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ack {
-    /// 0 for a delete.
+    /// The revision of the write, or 0 for a delete.
     pub(crate) revision: u64,
-    /// A put created the key, or a delete found it.
+    /// For a put, whether it created the key. For a delete, whether the key existed.
     pub(crate) created: bool,
     pub(crate) replayed: bool,
 }
 
-/// Sends a request and returns its acknowledgement.
+/// Sends a request and returns its acknowledgment.
 pub(crate) async fn send(client: &Client, op: &Op) -> Result<Ack, ClientError> {
     let idempotency = op.idempotency_key.as_deref().and_then(|name| IdempotencyKey::new(name).ok());
     let condition = op.if_match.map(|revision| Condition::Revision(Revision(revision)));
@@ -64,12 +65,12 @@ pub(crate) async fn send(client: &Client, op: &Op) -> Result<Ack, ClientError> {
     }
 }
 
-/// Puts one value, without the journal.
+/// Writes one value without recording it in the journal.
 pub(crate) async fn put(client: &Client, name: &str, value: Bytes) -> Result<(), ClientError> {
     client.put(&key(name)?, value, &PutOptions::default()).await.map(|_| ())
 }
 
-/// Puts a batch of short values, without the journal.
+/// Writes a batch of short values without recording it in the journal.
 pub(crate) async fn batch(client: &Client, names: &[String]) -> Result<(), ClientError> {
     let item = |name: &String| {
         Ok(BatchItem {
@@ -89,14 +90,15 @@ pub(crate) async fn get(client: &Client, name: &str) -> anyhow::Result<Option<By
     Ok(entry.map(|entry| entry.value))
 }
 
-/// Deletes one key. Returns `false` if it was absent.
+/// Deletes one key. Returns `false` if it did not exist.
 pub(crate) async fn delete(client: &Client, name: &str) -> Result<bool, ClientError> {
     client.delete(&key(name)?, &DeleteOptions::default()).await
 }
 
 fn key(name: &str) -> Result<Key, ClientError> {
-    Key::new(name)
-        .map_err(|error| ClientError::BadAnswer(format!("the load made a bad key: {error}")))
+    Key::new(name).map_err(|error| {
+        ClientError::BadAnswer(format!("the workload generated an invalid key: {error}"))
+    })
 }
 
 fn ttl(change: KeyChange) -> Option<Ttl> {

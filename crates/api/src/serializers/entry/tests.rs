@@ -1,4 +1,4 @@
-//! The writer of entries against the wire contract.
+//! Tests that serialized entries match the wire format.
 
 use http_body_util::BodyExt;
 use kvstore_service::Budget;
@@ -44,7 +44,7 @@ fn serialized_fields_match_the_wire_type() {
         let mut out = Vec::new();
         write_entry(&mut out, &entry);
         let read = WireEntry::parse(str::from_utf8(&out).unwrap(), |name, _| {
-            Err(format!("{name} is not in the list"))
+            Err(format!("unknown field {name}"))
         })
         .unwrap();
         assert_eq!(read.members().map(|(name, _)| name).collect::<Vec<_>>(), names);

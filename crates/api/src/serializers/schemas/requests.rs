@@ -1,4 +1,4 @@
-//! The shapes of request bodies.
+//! The OpenAPI schemas of request bodies.
 
 use std::collections::HashMap;
 
@@ -11,11 +11,11 @@ use super::{Encoding, Entry};
 #[derive(Serialize, ToSchema)]
 pub(crate) struct AnyObject(HashMap<String, serde_json::Value>);
 
-/// The members to change, each with its new value; null removes one.
+/// The fields to change and their new values. A null value removes the field.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct MergePatch(HashMap<String, serde_json::Value>);
 
-/// What a patch changes.
+/// A patch, which merges fields, increments a number, or changes the TTL.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 pub(crate) enum PatchBody {
@@ -24,56 +24,59 @@ pub(crate) enum PatchBody {
     Ttl(TtlBody),
 }
 
-/// Changes members of a JSON value.
+/// A patch that changes fields of a JSON value.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct MergeBody {
     merge: MergePatch,
-    /// Seconds to live; null for no end. Without it the expiry stays.
+    /// The new TTL in seconds, or null to remove the expiry. If omitted, the expiry is unchanged.
     #[schema(minimum = 1, maximum = 315_360_000, required = false)]
     ttl: Option<u64>,
 }
 
-/// Adds to a number.
+/// A patch that increments an integer value.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct IncrementBody {
-    /// Added to a whole number.
+    /// The amount to add to the integer value.
     increment: i64,
-    /// Seconds to live; null for no end. Without it the expiry stays.
+    /// The new TTL in seconds, or null to remove the expiry. If omitted, the expiry is unchanged.
     #[schema(minimum = 1, maximum = 315_360_000, required = false)]
     ttl: Option<u64>,
-    /// Seconds to live, where the key is absent. It goes without `ttl`.
+    /// The TTL in seconds to set if the increment creates the key. It cannot be combined with
+    /// `ttl`.
     #[schema(minimum = 1, maximum = 315_360_000, required = false, nullable = false)]
     initial_ttl: Option<u64>,
 }
 
-/// Sets when the entry expires.
+/// A patch that only changes the entry's TTL.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TtlBody {
-    /// Seconds to live; null for no end.
+    /// The new TTL in seconds, or null to remove the expiry.
     #[schema(minimum = 1, maximum = 315_360_000, required = true)]
     ttl: Option<u64>,
 }
 
-/// The body of a put.
+/// The JSON body of a PUT request.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PutBody {
-    /// A string is text. Any other JSON is kept digit by digit.
+    /// The value. A string is stored as text. Any other JSON value is stored as JSON, and its
+    /// numbers keep their full precision.
     value: serde_json::Value,
     #[schema(required = false, nullable = false)]
     encoding: Option<Encoding>,
-    /// What the value is.
+    /// The media type of the value.
     #[schema(example = "image/png", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
-    /// Seconds to live, or `keep`. Without it the entry does not expire.
+    /// The TTL in seconds, or `keep` to retain the current expiry. If omitted, the entry does not
+    /// expire.
     #[schema(required = false, nullable = false)]
     ttl: Option<TtlOrKeep>,
 }
 
-/// How long an entry lives.
+/// A TTL in seconds, or `keep` to retain the current expiry.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 pub(crate) enum TtlOrKeep {
@@ -81,60 +84,63 @@ pub(crate) enum TtlOrKeep {
     Keep(KeepExpiry),
 }
 
-/// Seconds to live.
+/// A TTL in seconds.
 #[derive(Serialize, ToSchema)]
 #[schema(minimum = 1, maximum = 315_360_000)]
 pub(crate) struct TtlSeconds(u64);
 
-/// The expiry stays as it is.
+/// Retains the entry's current expiry.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum KeepExpiry {
     Keep,
 }
 
-/// One item of a batch: a value, a merge, an increment, `"delete": true`, or `"check": true` with a condition.
+/// One operation in a batch. It must have exactly one of `value`, `merge`, `increment`,
+/// `"delete": true`, or `"check": true`. A check requires a condition.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BatchItem {
     #[schema(min_length = 1, max_length = 255, pattern = r"^[^\x00]+$")]
     key: String,
-    /// A string is text. Any other JSON is kept digit by digit.
+    /// The value. A string is stored as text. Any other JSON value is stored as JSON, and its
+    /// numbers keep their full precision.
     #[schema(required = false)]
     value: Option<serde_json::Value>,
-    /// Members of a JSON value to change; null removes one.
+    /// The fields to change in a JSON value. A null value removes the field.
     #[schema(required = false, nullable = false)]
     merge: Option<MergePatch>,
-    /// Added to a whole number; an absent key counts as 0.
+    /// The amount to add to the integer value. A missing key counts as 0.
     #[schema(required = false, nullable = false)]
     increment: Option<i64>,
-    /// Seconds to live, where an increment makes the entry.
+    /// The TTL in seconds to set if the increment creates the key.
     #[schema(minimum = 1, maximum = 315_360_000, required = false, nullable = false)]
     initial_ttl: Option<u64>,
-    /// Only true: delete the key.
+    /// Set to true to delete the key.
     #[schema(required = false, nullable = false)]
     delete: Option<bool>,
-    /// Only true: leave the key as it is; the item is there for its condition.
+    /// Set to true to check the item's condition without changing the key.
     #[schema(required = false, nullable = false)]
     check: Option<bool>,
     #[schema(required = false, nullable = false)]
     encoding: Option<Encoding>,
-    /// What the value is.
+    /// The media type of the value.
     #[schema(example = "image/png", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
-    /// Seconds to live, or `keep`. Without it a value does not expire. With a merge or an increment as in a patch: seconds, or null for no end,
-    /// and without it the expiry stays.
+    /// With `value`, the TTL in seconds or `keep`. If it is omitted, the value does not expire.
+    /// With `merge` or `increment`, the TTL in seconds or null to remove the expiry. If it is
+    /// omitted, the expiry is unchanged.
     #[schema(required = false)]
     ttl: Option<TtlOrKeep>,
-    /// A revision, or an ETag; `*` asks that the key exists.
+    /// Requires the key to have this revision or ETag. `*` only requires the key to exist.
     #[schema(required = false, nullable = false)]
     if_match: Option<RevisionOrTag>,
-    /// Only `*`: the key must be absent.
+    /// Requires that the key does not exist. The value must be `*`.
     #[schema(required = false, nullable = false, pattern = r"^\*$")]
     if_none_match: Option<String>,
 }
 
-/// A revision as a number, or an ETag.
+/// A revision number or an ETag.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 pub(crate) enum RevisionOrTag {
@@ -142,7 +148,7 @@ pub(crate) enum RevisionOrTag {
     Tag(String),
 }
 
-/// A batch.
+/// A list of operations that are applied atomically.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BatchBody {
@@ -150,18 +156,19 @@ pub(crate) struct BatchBody {
     items: Vec<BatchItem>,
 }
 
-/// Entries to restore.
+/// The entries to restore.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RestoreBody {
-    /// The store's last applied revision: 0 in an empty store, then what the last answer said.
+    /// The revision that the store must have last applied. Use 0 for an empty store, and then
+    /// `applied_revision` from the previous response.
     #[schema(maximum = 9_007_199_254_740_992_i64)]
     if_applied_revision: u64,
     #[schema(min_items = 1, max_items = 10_000)]
     items: Vec<Entry>,
 }
 
-/// Keys to read.
+/// The keys to read.
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ReadBody {

@@ -1,4 +1,4 @@
-//! The encoding of introductions across message versions.
+//! Tests for the encoding of `NodeStatus` across message versions.
 
 use super::*;
 use crate::raft::raft_types::log_id;

@@ -1,4 +1,4 @@
-//! The limit of each holder of the log.
+//! Tests the limit of each reason for retaining the log.
 
 use super::*;
 
@@ -18,7 +18,8 @@ fn default_inputs() -> RetentionInputs {
     }
 }
 
-/// The MiB that stay of a log with files of 64 MiB and ten entries, one for each minute.
+/// Returns how many MiB are retained of a log whose files each have 64 MiB and ten entries and were
+/// written one minute apart.
 fn retained_mib(inputs: &RetentionInputs) -> u64 {
     let file = |number: u64| {
         let later = FILES - 1 - number;
@@ -52,29 +53,37 @@ fn each_retention_reason_has_its_own_limit() {
     let short =
         ChangeRetention { age: Duration::from_secs(90), ..default_inputs().change_retention };
     for (case, inputs, mib) in [
-        ("listeners, by size", default_inputs(), 256),
-        ("listeners, by age", RetentionInputs { change_retention: short, ..default_inputs() }, 128),
-        ("a restart", RetentionInputs { persisted: 905, ..default_inputs() }, 640),
-        ("a follower, what it lacks", with_node(CatchUpMode::Entries, 950, 0), 320),
-        ("a follower that is slow for good", with_node(CatchUpMode::Entries, 0, 0), 384),
-        ("a follower that takes nothing", with_node(CatchUpMode::Entries, 0, 6), 256),
-        ("a copy of a small store", with_node(CatchUpMode::Snapshot, 0, 6), 1_280),
+        ("watchers, limited by size", default_inputs(), 256),
         (
-            "a copy of a large store",
+            "watchers, limited by age",
+            RetentionInputs { change_retention: short, ..default_inputs() },
+            128,
+        ),
+        ("a restart", RetentionInputs { persisted: 905, ..default_inputs() }, 640),
+        ("the entries that a follower lacks", with_node(CatchUpMode::Entries, 950, 0), 320),
+        ("a follower that is permanently slow", with_node(CatchUpMode::Entries, 0, 0), 384),
+        ("an idle follower", with_node(CatchUpMode::Entries, 0, 6), 256),
+        ("a snapshot of a small store", with_node(CatchUpMode::Snapshot, 0, 6), 1_280),
+        (
+            "a snapshot of a large store",
             RetentionInputs { data_bytes: 4_096 * MIB, ..with_node(CatchUpMode::Snapshot, 0, 0) },
             4_352,
         ),
         (
-            "a copy on a small disk",
+            "a snapshot on a small disk",
             RetentionInputs {
                 capacity_bytes: 1_024 * MIB,
                 ..with_node(CatchUpMode::Snapshot, 0, 0)
             },
             512,
         ),
-        ("a node that is gone after its copy", with_node(CatchUpMode::Snapshot, 0, 61), 256),
-        ("the archive, what it lacks", with_archive(900), 640),
-        ("an archive that is away for long", with_archive(0), 4_096),
+        (
+            "a node that is unreachable after its snapshot",
+            with_node(CatchUpMode::Snapshot, 0, 61),
+            256,
+        ),
+        ("the entries that the archive lacks", with_archive(900), 640),
+        ("an archive that has been unavailable for a long time", with_archive(0), 4_096),
         (
             "the archive on a small disk",
             RetentionInputs { capacity_bytes: 1_024 * MIB, ..with_archive(0) },
@@ -86,7 +95,7 @@ fn each_retention_reason_has_its_own_limit() {
             0,
         ),
         (
-            "a disk that misses some room",
+            "a disk that is slightly short of space",
             RetentionInputs { shortfall_bytes: 97 * 64 * MIB + 1, ..default_inputs() },
             128,
         ),

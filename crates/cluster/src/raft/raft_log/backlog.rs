@@ -1,6 +1,7 @@
-//! Backpressure of the log: when it takes no more entries, because its disk or the state machine is behind.
+//! Backpressure for the Raft log. The log stops accepting entries if the disk or the state machine
+//! falls behind.
 //!
-//! Raft appends whatever it is given, so entries have to wait before they get there.
+//! Raft appends every entry that it receives, so entries must be held back before they reach Raft.
 
 use kvstore_embedded::replication::mutant;
 use openraft::LogIdOptionExt as _;
@@ -8,24 +9,26 @@ use tokio::sync::watch;
 
 use super::RaftLog;
 
-/// Memory of entries that are not on disk yet. One more append may come on top.
+/// The maximum memory used by unsynced entries. A single append may exceed this limit.
 const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
-/// Committed entries that wait to be applied. Each may be a command in the library's queue of 1,024, and Raft stands still once that is full.
+/// The maximum number of committed entries waiting to be applied. Each one may occupy one of the
+/// 1,024 slots in openraft's command queue, and Raft stalls once that queue is full.
 const UNAPPLIED_ENTRIES_MAX: u64 = 512;
 
-/// Why a follower takes no entries.
+/// The reason why a follower is not accepting entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Backlog {
-    #[error("its disk has no room for the log")]
+    #[error("the follower has no disk space for the log")]
     Full,
-    #[error("earlier entries are not on its disk yet")]
+    #[error("the follower has not synced earlier entries yet")]
     Unsynced,
-    #[error("earlier entries are not applied yet")]
+    #[error("the follower has not applied earlier entries yet")]
     Unapplied,
 }
 
 impl RaftLog {
-    /// What keeps a follower that has applied so many entries from taking more.
+    /// Returns the reason why a follower that has applied `applied` entries cannot accept more, if
+    /// there is one.
     pub(crate) fn backlog(&self, applied: u64) -> Option<Backlog> {
         let contents = self.contents();
         let unapplied = contents.committed.min(contents.last).next_index().saturating_sub(applied);
@@ -34,18 +37,21 @@ impl RaftLog {
         } else if contents.unsynced_bytes > UNSYNCED_BYTES_MAX {
             Some(Backlog::Unsynced)
         } else {
-            // What is in memory bounds their bytes: a node that catches up would fill its disk with log that it may not delete.
+            // Requiring unapplied entries to be in memory limits their total size. Otherwise, a
+            // node that is catching up would fill its disk with entries that it cannot delete yet.
             (unapplied >= UNAPPLIED_ENTRIES_MAX || unapplied > 0 && !contents.is_recent(applied))
                 .then_some(Backlog::Unapplied)
         }
     }
 
-    /// Changes when a record was written or could not be, and with the vote.
+    /// Returns a receiver that is notified when a record is written, a write fails or the vote
+    /// changes.
     pub(crate) fn progress(&self) -> watch::Receiver<()> {
         self.0.state.progress.subscribe()
     }
 
-    /// Waits until the leader of this term may append. `false` where it never may: its term is over, or its log has failed.
+    /// Waits until the leader of `term` may append. Returns `false` if it never can, because its
+    /// term has ended or its log has failed.
     pub(crate) async fn wait_for_capacity(&self, term: u64) -> bool {
         let mut progress = self.progress();
         while self.contents().unsynced_bytes > UNSYNCED_BYTES_MAX

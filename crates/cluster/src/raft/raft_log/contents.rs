@@ -1,4 +1,5 @@
-//! What is in the log: the newest entries themselves, and where the others are in the files.
+//! The in-memory state of the Raft log: a cache of the newest entries and a sparse index of the
+//! entries in the files.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,51 +18,53 @@ use super::{
 };
 use crate::raft::raft_types::{Entry, LogId, Types, Vote};
 
-/// Between two places that are known there is about so much log.
+/// The approximate distance between two locations in the sparse index.
 const INDEX_INTERVAL_BYTES: u64 = 64 << 10;
-/// A piece of the log that is read or sent at once ends with the entry that makes it this large. A leader has one in memory for each follower.
+/// The target size of a chunk of entries that is read or sent at once. A chunk ends with the entry
+/// that reaches this size. A leader holds one chunk in memory per follower.
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// A closed file of the log.
+/// A closed log file.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LogFile {
-    /// The index after the last entry that goes with it.
+    /// The index after the last entry that is purged when this file is deleted.
     pub(crate) end: u64,
-    /// The size of the files before it.
+    /// The total size of the older files.
     pub(crate) earlier_bytes: u64,
-    /// The size of the log after it.
+    /// The total size of the newer files.
     pub(crate) later_bytes: u64,
-    /// The time since it was closed.
+    /// The time since the file was closed.
     pub(crate) age: Duration,
 }
 
 #[derive(Default)]
 pub(super) struct LogContents {
-    /// The last entry that is not in the log any more.
+    /// The last entry that was purged from the log.
     pub(super) purged: Option<LogId>,
     pub(super) last: Option<LogId>,
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
-    /// The newest entries, without a gap up to the last one.
+    /// The newest entries, contiguous up to the end of the log.
     recent: VecDeque<Entry>,
     recent_bytes: u64,
-    /// Entries that are on disk stay in `recent` up to so many bytes, for nodes that are a moment behind.
+    /// The size limit up to which synced entries stay in `recent`, for followers that lag slightly.
     recent_bytes_max: u64,
-    /// Where records begin, by the index of their first entry.
+    /// The sparse index, which maps the index of a record's first entry to the location of the
+    /// record.
     locations: BTreeMap<u64, RecordLocation>,
     /// The index after the last entry that is on disk.
     written: u64,
     pub(super) queue: Vec<LogUpdate>,
-    /// Memory of the entries that are queued or being written.
+    /// The memory used by entries that are queued or being written.
     pub(super) unsynced_bytes: u64,
     pub(super) syncs: SyncTimes,
-    /// The record up to which files may be deleted.
+    /// Files that end at or before this record number may be deleted.
     pub(super) deletable: u64,
-    /// The files but the last one, oldest first.
+    /// All files except the last one, oldest first.
     pub(super) closed: Vec<ClosedSegment>,
     /// The size of the last file.
     pub(super) open_bytes: u64,
-    /// Why nothing is written any more.
+    /// The error that made the log unwritable.
     pub(super) failure: Option<String>,
     pub(super) is_full: bool,
     pub(super) is_stopping: bool,
@@ -72,7 +75,7 @@ fn entry_bytes(entry: &Entry) -> u64 {
 }
 
 impl LogContents {
-    /// Reads the files. Entries after `applied` come into memory.
+    /// Reads the log files and loads the entries after `applied` into memory.
     pub(super) fn read(
         files: &LogFiles,
         applied: Option<&LogId>,
@@ -122,14 +125,15 @@ impl LogContents {
         }
     }
 
-    /// Has the log end with an entry that it has, or go on after one that it lacks.
+    /// Makes `previous` the end of the log. This truncates the log if it contains that entry, and
+    /// skips ahead otherwise.
     pub(super) fn continue_after(&mut self, previous: Option<LogId>) {
         if previous == self.last {
             return;
         }
         let next = previous.next_index();
         if next > self.last.next_index() {
-            // What lies between came by a snapshot.
+            // A snapshot covers the skipped entries.
             self.recent.clear();
             self.clear_locations();
             self.purged = previous;
@@ -146,7 +150,7 @@ impl LogContents {
         self.last = previous;
     }
 
-    /// Appends entries, and queues them to be written.
+    /// Appends entries and queues them for writing.
     pub(super) fn append(&mut self, entries: Vec<Entry>, flushed: Option<IOFlushed<Types>>) {
         let previous = self.last;
         for entry in &entries {
@@ -157,7 +161,8 @@ impl LogContents {
         self.queue.push(LogUpdate { previous, entries, flushed });
     }
 
-    /// Whether an entry is in memory, and not another one in its place.
+    /// Returns whether this exact entry is in memory, as opposed to a different entry with the same
+    /// index.
     fn has_recent(&self, id: &LogId) -> bool {
         let first = self.recent.front().map_or(u64::MAX, |entry| entry.log_id.index);
         let position =
@@ -167,12 +172,12 @@ impl LogContents {
             .is_some_and(|entry| entry.log_id == *id)
     }
 
-    /// Whether the entry of this index, if there is one, is in memory.
+    /// Returns whether the entry at `index` is in memory or beyond the end of the log.
     pub(super) fn is_recent(&self, index: u64) -> bool {
         index >= self.recent.front().map_or(self.last.next_index(), |entry| entry.log_id.index)
     }
 
-    /// Notes that steps are on disk.
+    /// Records that these updates are on disk.
     pub(super) fn written(&mut self, updates: &[LogUpdate], offset: LogOffset, number: u64) {
         self.is_full = false;
         for update in updates {
@@ -191,10 +196,10 @@ impl LogContents {
         }
     }
 
-    /// Forgets entries up to this one. Says whether the log is empty now.
+    /// Purges the entries up to and including `upto`. Returns whether the log is now empty.
     pub(super) fn purge(&mut self, upto: LogId) -> bool {
         self.purged = self.purged.max(Some(upto));
-        // What comes after it may begin within that record.
+        // Keep the record that may contain the first remaining entry.
         if let Some((first, location)) = self
             .locations
             .range(..=upto.index + 1)
@@ -215,19 +220,20 @@ impl LogContents {
         is_empty
     }
 
-    /// Has all files deleted that end before what comes next. A place that stayed would be taken for the first file's for ever.
+    /// Clears the sparse index and marks all indexed records as deletable. A leftover location
+    /// would permanently be mistaken for the location of the first file.
     fn clear_locations(&mut self) {
         if let Some((_, last)) = std::mem::take(&mut self.locations).pop_last() {
             self.deletable = self.deletable.max(last.number);
         }
     }
 
-    /// The indexes of the first entry, and after the last one.
+    /// Returns the index of the first entry and the index after the last entry.
     pub(super) fn range(&self) -> (u64, u64) {
         (self.first(), self.last.next_index())
     }
 
-    /// The index of the first entry. A log that nothing was purged from may begin after 0.
+    /// Returns the index of the first entry. It may be greater than 0 even if nothing was purged.
     pub(super) fn first(&self) -> u64 {
         let found = self
             .locations
@@ -238,7 +244,8 @@ impl LogContents {
         if self.purged.is_some() { self.purged.next_index() } else { found.min().unwrap_or(0) }
     }
 
-    /// Entries of this range that are in memory, and the range of those that are in the files alone. The range begins within the log.
+    /// Splits `range` into the subrange that is only in the files and the entries that are in
+    /// memory. `range` must start within the log.
     pub(super) fn read_recent(&self, range: &Range<u64>) -> (Range<u64>, Vec<Entry>) {
         let range = range.start..range.end.min(self.last.next_index());
         let first = self.recent.front().map_or(range.end, |entry| entry.log_id.index);
@@ -250,14 +257,15 @@ impl LogContents {
         (range.start..first.min(range.end), recent)
     }
 
-    /// Where to look for entries of this range: from a record on, up to before another one, if there is one.
+    /// Returns where to find the entries of `range`: the offset of the first record to read, and
+    /// the number of the record at which to stop, if any.
     pub(super) fn locate(&self, range: &Range<u64>) -> Option<(LogOffset, Option<u64>)> {
         let from =
             self.locations.range(..=range.start).next_back().map(|(_, location)| location.start)?;
         Some((from, self.locations.range(range.end..).next().map(|(_, location)| location.number)))
     }
 
-    /// The closed files that entries follow, oldest first.
+    /// Returns the closed files that are followed by more entries, oldest first.
     pub(super) fn files(&self) -> impl Iterator<Item = LogFile> {
         let all_bytes = self.open_bytes + self.closed.iter().map(|file| file.bytes).sum::<u64>();
         let (mut locations, mut bytes) = (self.locations.iter().peekable(), 0);
@@ -274,7 +282,8 @@ impl LogContents {
         })
     }
 
-    /// Where a piece ends that begins with this entry: a read must not take all of the log into memory.
+    /// Returns the end of the chunk that starts at entry `from`. Reading in chunks avoids loading
+    /// the whole log into memory.
     pub(super) fn chunk_end(&self, from: u64) -> u64 {
         if self.is_recent(from) {
             let mut bytes = 0;

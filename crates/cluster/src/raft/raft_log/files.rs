@@ -1,4 +1,4 @@
-//! Reading the log's files, at any place and beside the thread that appends to them.
+//! Reads the log files at any offset, concurrently with the thread that appends to them.
 
 use std::{io, ops::Range};
 
@@ -14,7 +14,7 @@ use crate::raft::{
 
 pub(super) struct LogFiles(LogReader);
 
-/// A record of the write-ahead log, with the entries that were asked for.
+/// A decoded write-ahead log record. Only the requested entries are decoded in full.
 pub(super) struct LogRecord {
     pub(super) vote: Option<Vote>,
     pub(super) committed: Option<LogId>,
@@ -23,9 +23,9 @@ pub(super) struct LogRecord {
 
 pub(super) struct StoredUpdate {
     pub(super) previous: Option<LogId>,
-    /// All entries.
+    /// The IDs of all entries in the update.
     pub(super) ids: Vec<LogId>,
-    /// Those that were asked for.
+    /// The requested entries.
     pub(super) entries: Vec<Entry>,
 }
 
@@ -38,7 +38,8 @@ impl LogFiles {
         Self(reader)
     }
 
-    /// Gives all records with their places, and of the entries those from this index on.
+    /// Passes every record and its location to `visit`. Only the entries at or after index `from`
+    /// are decoded.
     pub(super) fn read_all(
         &self,
         from: u64,
@@ -59,7 +60,8 @@ impl LogFiles {
         Ok(())
     }
 
-    /// The entries of a range, between two records. Where one was written several times, since it was truncated in between, the last one counts.
+    /// Reads the entries of `range` from the records between `offset` and record number `before`.
+    /// If an index was written more than once because the log was truncated, the last entry wins.
     pub(super) fn read(
         &self,
         range: &Range<u64>,
@@ -83,7 +85,8 @@ impl LogFiles {
     }
 }
 
-/// Whether a record has values of entries of this range. Decoding it without its values fails exactly in that case, or if it is corrupt.
+/// Returns whether a record contains values for entries in `range`. Decoding a record without its
+/// values fails only in that case or if the record is corrupt.
 fn has_values_of(record: &Record, range: &Range<u64>) -> bool {
     decode(record, range).is_err()
 }

@@ -1,4 +1,4 @@
-//! `LogState`: what the handles of a log and its thread have in common.
+//! The state shared between the log's handles and its writer thread.
 
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
@@ -8,14 +8,15 @@ use crate::raft::raft_types::Vote;
 
 #[derive(Default)]
 pub(super) struct LogState {
-    /// Never held during I/O.
+    /// This lock is never held during I/O.
     pub(super) contents: Mutex<LogContents>,
-    /// Wakes the log's thread.
+    /// Wakes the writer thread.
     pub(super) changed: Condvar,
-    /// Wakes tasks: a record was written or could not be, or the vote changed.
+    /// Wakes async tasks when a record is written, a write fails or the vote changes.
     pub(super) progress: watch::Sender<()>,
     pub(super) vote: watch::Sender<Option<Vote>>,
-    /// Writes wait while a test holds it, and fail with the error in it.
+    /// Writes block while a test holds this lock. If it contains an error, writes fail with that
+    /// error.
     #[cfg(test)]
     pub(super) disk_fault: tokio::sync::Mutex<Option<std::io::ErrorKind>>,
 }

@@ -1,4 +1,4 @@
-//! The log as the Raft library uses it.
+//! Implements openraft's log storage traits for [`RaftLog`].
 
 use std::{
     fmt::Debug,
@@ -34,13 +34,13 @@ fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
     start..end.max(start)
 }
 
-/// Whether a read failed since it began before the log's first entry.
+/// Returns whether a read failed because it started before the first entry of the log.
 pub(crate) fn is_purged(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|error| error.is::<Purged>())
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the log begins with entry {first}, and entry {wanted} is needed")]
+#[error("entry {wanted} is needed, but the log starts at entry {first}")]
 struct Purged {
     first: u64,
     wanted: u64,
@@ -56,10 +56,11 @@ fn check_start(contents: &LogContents, range: &Range<u64>) -> io::Result<()> {
 }
 
 impl RaftLog {
-    /// Entries of a range, as far as the log goes, from memory and from the files. Blocks where they are needed.
+    /// Reads the entries of `range` that exist, from memory and from the files. Blocks if it has to
+    /// read the files.
     ///
     /// # Errors
-    /// The range begins before the log ([`is_purged`]), or the files can't be read.
+    /// Fails if the range starts before the log ([`is_purged`]) or the files cannot be read.
     fn read(&self, range: &Range<u64>) -> io::Result<Vec<Entry>> {
         let contents = self.contents();
         check_start(&contents, range)?;
@@ -74,10 +75,10 @@ impl RaftLog {
             .transpose()?
             .unwrap_or_default();
         if entries.len() as u64 != in_files.end - in_files.start {
-            // A file may have been deleted meanwhile.
+            // A file may have been deleted while the lock was released.
             check_start(&self.contents(), range)?;
             return Err(io::Error::other(format!(
-                "entries {} to {} are not in the log's files",
+                "entries {} to {} are missing from the log files",
                 in_files.start,
                 in_files.end - 1
             )));
@@ -86,10 +87,10 @@ impl RaftLog {
         Ok(entries)
     }
 
-    /// Entries from the first of a range on, as many as are read at once.
+    /// Reads one chunk of entries from the start of `range`.
     ///
     /// # Errors
-    /// The range begins before the log ([`is_purged`]), or the files can't be read.
+    /// Fails if the range starts before the log ([`is_purged`]) or the files cannot be read.
     pub(crate) fn read_chunk(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         let contents = self.contents();
         let start = if mutant::is("starts-with-a-hole") {
@@ -102,7 +103,7 @@ impl RaftLog {
         self.read(&(start..end))
     }
 
-    /// Changes what is in the log, and has its thread do what follows from that.
+    /// Modifies the log's contents and wakes the writer thread to persist the change.
     fn change(&self, change: impl FnOnce(&mut LogContents)) -> io::Result<()> {
         let mut contents = self.contents();
         if let Some(failure) = &contents.failure {
@@ -115,7 +116,7 @@ impl RaftLog {
 }
 
 impl RaftLogReader<Types> for RaftLog {
-    /// The library asks for those of a range that are there, and only while it starts.
+    /// Returns the entries of the range that exist. openraft only calls this during startup.
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
@@ -124,7 +125,8 @@ impl RaftLogReader<Types> for RaftLog {
         tokio::task::block_in_place(|| self.read(&(range.start.max(first)..range.end)))
     }
 
-    /// For senders. One that is ending may ask for what was purged meanwhile: it gets nothing, since an error would end the node.
+    /// Reads entries for a replication task. A task that is shutting down may request entries that
+    /// have been purged. It receives an empty result, because an error would stop the node.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         match tokio::task::block_in_place(|| self.read_chunk(start..end)) {
             Err(error) if is_purged(&error) => Ok(Vec::new()),
@@ -132,7 +134,7 @@ impl RaftLogReader<Types> for RaftLog {
         }
     }
 
-    /// Piece by piece: all that is committed and not applied may be much.
+    /// Streams the entries in chunks, because many committed entries may be waiting to be applied.
     async fn entries_stream<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
@@ -181,7 +183,7 @@ impl RaftLogStorage<Types> for RaftLog {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // It is written with the next record, and costs no sync of its own.
+        // The commit index is written with the next record, so it needs no extra sync.
         self.contents().committed = committed;
         Ok(())
     }

@@ -1,16 +1,17 @@
-//! `SyncTimes`: how long the log's disk takes, for health and for the choice of a successor. It is given the time.
+//! Tracks the sync latency of the log's disk, for health checks and for choosing the next leader.
+//! The caller supplies the current time.
 
 use std::time::{Duration, Instant};
 
-/// The typical sync is the median of so many: one slow sync says nothing.
+/// The number of syncs from which the median is taken, so that a single slow sync has no effect.
 const SAMPLES: usize = 5;
-/// A sync that ended longer ago counts as a fast one.
+/// A sync that finished longer ago than this counts as instantaneous.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct SyncTimes {
     running_since: Option<Instant>,
-    /// The end and the length of the last syncs, newest first.
+    /// The finish time and duration of the most recent syncs, newest first.
     samples: [Option<(Instant, Duration)>; SAMPLES],
 }
 
@@ -24,7 +25,8 @@ impl SyncTimes {
         self.samples[0] = self.running_since.take().map(|started| (now, now - started));
     }
 
-    /// The longer of the running sync's age and a typical recent sync.
+    /// Returns the age of the sync in progress or the median duration of recent syncs, whichever is
+    /// longer.
     pub(super) fn delay(&self, now: Instant) -> Duration {
         let recent = |sample: Option<(Instant, Duration)>| {
             sample.filter(|(ended, _)| now - *ended <= SAMPLE_AGE_MAX)

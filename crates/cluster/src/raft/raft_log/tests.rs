@@ -1,4 +1,4 @@
-//! The log as the Raft library expects it, and what comes back after a restart.
+//! Tests that the log meets openraft's requirements and recovers correctly after a restart.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -56,13 +56,14 @@ async fn truncated_entries_stay_deleted_after_restart() {
     assert_eq!(terms(&mut log).await, expected[4..], "after entries were purged");
 }
 
-/// The last record was cut off as one that nobody had been answered for, and with it a write that two of three nodes had acknowledged.
+/// A corrupt last record must not be discarded as a torn write, because it may contain a write that
+/// a majority acknowledged.
 #[tokio::test(flavor = "multi_thread")]
 async fn open_rejects_corrupt_last_record_or_missing_high_water_mark() {
     let open_error = |dir: &Path| match RaftLog::open(dir, IDENTITY, None, MemoryPlan::from_mb(256))
     {
         Err(error) => error.to_string(),
-        Ok(_) => panic!("it was opened"),
+        Ok(_) => panic!("opening the log should have failed"),
     };
     let dir = TempDir::new().expect("a directory");
     let mut log = open(dir.path());
@@ -89,13 +90,15 @@ async fn open_rejects_corrupt_last_record_or_missing_high_water_mark() {
     assert!(open_error(dir.path()).contains("is missing"));
 }
 
-/// The log's thread ends a moment after its last handle.
+/// Reopens the log after a short wait, because the writer thread exits slightly after the last
+/// handle is dropped.
 async fn reopen(dir: &Path) -> RaftLog {
     tokio::time::sleep(Duration::from_millis(50)).await;
     open(dir)
 }
 
-/// Waits until the purged files are deleted: a thread does that, also after the log's last handle.
+/// Waits until the purged files are deleted. The writer thread deletes them, possibly after the
+/// last handle is dropped.
 fn wait_for_single_file(dir: &Path) {
     let is_log = |file: &std::fs::DirEntry| {
         file.path().extension().is_some_and(|extension| extension == "log")
@@ -122,7 +125,7 @@ impl StoreBuilder<Types, RaftLog, StateMachine> for Builder {
             log = Some((opened.clone(), Arc::clone(&feed)));
             Ok(Arc::new(QuorumLog::new(feed, opened, Arc::default())))
         });
-        let (log, feed) = log.expect("it was opened");
+        let (log, feed) = log.expect("the log was opened");
         let state = StateMachine::new(Arc::new(engine.expect("an engine")), feed, Arc::default())
             .expect("a state machine");
         Ok(((), log, state))
@@ -140,16 +143,17 @@ fn openraft_storage_suite_passes() {
     runtime
         .block_on(async { tokio::spawn(async move { Suite::test_store(&builder).await }).await })
         .expect("no panic")
-        .expect("it passes");
+        .expect("the suite passes");
 }
 
-/// Files from before a snapshot were taken for the oldest ones that are needed, and the log grew until the disk was full.
+/// If files from before a snapshot counted as still needed, no file would be deleted and the log
+/// would fill the disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn files_from_before_a_snapshot_do_not_block_purging() {
     use openraft::storage::RaftLogStorage as _;
 
     let dir = TempDir::new().expect("a directory");
-    // Each start begins a file.
+    // Each startup creates a new file.
     open(dir.path()).blocking_append(blank_entries(1, 0..3)).await.expect("written");
     let mut log = reopen(dir.path()).await;
     log.purge(log_id(1, 100)).await.expect("purged");
@@ -163,11 +167,11 @@ async fn files_from_before_a_snapshot_do_not_block_purging() {
         let mut log = reopen(dir.path()).await;
         log.blocking_append(blank_entries(1, 104 + restart..105 + restart)).await.expect("written");
         let first_end = log.contents().files().map(|file| file.end).find(|end| *end > 101);
-        assert_eq!(first_end, Some(104), "what can be purged next, after restart {restart}");
+        assert_eq!(first_end, Some(104), "the next purge boundary after restart {restart}");
     }
 }
 
-/// The thread ended without a word, and the next vote waited for it for ever.
+/// If the writer thread exited without recording the failure, the next vote would wait forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn unawaited_write_error_fails_all_later_updates() {
     use openraft::storage::RaftLogStorage as _;
@@ -178,12 +182,12 @@ async fn unawaited_write_error_fails_all_later_updates() {
     let mut progress = log.progress();
     *log.disk_fault().await = Some(io::ErrorKind::Other);
     log.truncate_after(Some(log_id(1, 1))).await.expect("queued");
-    progress.changed().await.expect("the record is tried");
+    progress.changed().await.expect("the write is attempted");
     *log.disk_fault().await = None;
     let voted =
         tokio::time::timeout(Duration::from_secs(30), log.save_vote(&Vote::new(2, 1))).await;
     assert!(
-        voted.expect("an answer").is_err()
+        voted.expect("save_vote returns").is_err()
             && log.blocking_append(blank_entries(2, 2..3)).await.is_err()
     );
     assert!(
@@ -193,7 +197,8 @@ async fn unawaited_write_error_fails_all_later_updates() {
     );
 }
 
-/// Files went after an append, and that waited for room.
+/// Deletion must not wait for a successful append, because the append is itself waiting for disk
+/// space.
 #[tokio::test(flavor = "multi_thread")]
 async fn purged_files_are_deleted_while_disk_is_full() {
     use openraft::storage::RaftLogStorage as _;
@@ -216,12 +221,15 @@ async fn purged_files_are_deleted_while_disk_is_full() {
     })
     .expect("in time");
     *log.disk_fault().await = None;
-    log.blocking_append(blank_entries(1, 7..8)).await.expect("written once there is room");
+    log.blocking_append(blank_entries(1, 7..8))
+        .await
+        .expect("the append succeeds once there is disk space");
     drop(log);
     assert_eq!(terms(&mut reopen(dir.path()).await).await, [3, 4, 5, 6, 7].map(|index| (1, index)));
 }
 
-/// It began with the first entry that there was, and messages number entries by their place.
+/// Messages number entries by their position, so silently starting at a later entry would give the
+/// entries the wrong indexes.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_before_log_start_does_not_return_later_entries() {
     use futures_util::TryStreamExt as _;
@@ -239,14 +247,15 @@ async fn read_before_log_start_does_not_return_later_entries() {
     assert!(
         log.limited_get_log_entries(4, 10)
             .await
-            .expect("no error, which would end the node")
+            .expect("no error, because an error would stop the node")
             .is_empty(),
-        "for a sender"
+        "for a replication task"
     );
     assert_eq!(log.read_chunk(5..10).expect("readable").len(), 5);
 }
 
-/// The log was taken to begin after the truncated entries, which left a hole before it.
+/// Recovery must not assume that the log starts after the truncated entries, because that would
+/// leave a gap.
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_keeps_entries_that_replace_truncated_start_of_oldest_file() {
     use openraft::storage::RaftLogStorage as _;
@@ -267,7 +276,8 @@ async fn recovery_keeps_entries_that_replace_truncated_start_of_oldest_file() {
     );
 }
 
-/// The others committed, and each write stayed in the leader's memory.
+/// The followers can commit without the leader's disk, so without a limit every write would
+/// accumulate in the leader's memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_stalled_sync_limits_unsynced_entries() {
     use futures_util::FutureExt as _;
@@ -286,17 +296,21 @@ async fn leader_with_stalled_sync_limits_unsynced_entries() {
         );
         log.0.state.changed.notify_all();
         appended += 1;
-        assert!(appended * proposal.bytes() < 32 << 20, "{appended} entries wait for the disk");
+        assert!(
+            appended * proposal.bytes() < 32 << 20,
+            "{appended} entries are waiting for the disk"
+        );
     }
     drop(stalled);
     assert!(
         tokio::time::timeout(Duration::from_secs(30), log.wait_for_capacity(1))
             .await
-            .expect("room, once they are written")
+            .expect("capacity is available once the entries are written")
     );
 }
 
-/// A piece had nine records however large, and a leader held one for each follower, twice.
+/// A leader holds a chunk in memory for each follower, so chunks must be limited by size and not by
+/// the number of records.
 #[tokio::test(flavor = "multi_thread")]
 async fn chunk_size_limit_applies_to_entries_in_files_and_in_memory() {
     let dir = TempDir::new().expect("a directory");

@@ -1,21 +1,21 @@
-//! `LogUpdate`: a change of the log, as its records hold it, and where they are.
+//! Updates to the Raft log, and the locations of the records that store them.
 
 use kvstore_embedded::replication::LogOffset;
 use openraft::storage::IOFlushed;
 
 use crate::raft::raft_types::{Entry, LogId, Types};
 
-/// The first byte of a record's heads.
+/// The format version, which is the first byte of a record's headers.
 pub(super) const FORMAT: u8 = 3;
 
-/// What one append, truncation or vote asks to be written.
+/// A pending write for one append, truncation or vote.
 pub(super) struct LogUpdate {
     pub(super) previous: Option<LogId>,
     pub(super) entries: Vec<Entry>,
     pub(super) flushed: Option<IOFlushed<Types>>,
 }
 
-/// Where a record of the write-ahead log begins.
+/// The location and number of a write-ahead log record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RecordLocation {
     pub(super) start: LogOffset,

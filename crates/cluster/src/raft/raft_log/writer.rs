@@ -1,6 +1,7 @@
-//! `LogWriter`: the log's thread. It writes what was queued with one sync, and deletes purged files, also while the disk is full.
+//! The writer thread of the Raft log. It writes all queued updates with a single sync and deletes
+//! purged files, even while the disk is full.
 //!
-//! It does not know what is purged, nor why.
+//! It does not decide which entries are purged.
 
 use std::{
     io,
@@ -21,18 +22,18 @@ use super::{
 };
 use crate::raft::codec;
 
-/// While the disk is full, an append is tried again after so long.
+/// The delay before an append is retried while the disk is full.
 const FULL_DISK_RETRY_DELAY: Duration = Duration::from_millis(250);
-/// What is kept was decided before the entries were purged.
+/// Retention was already applied when the entries were purged, so nothing more is retained here.
 const NO_RETENTION: ChangeRetention = ChangeRetention { bytes: 0, age: Duration::ZERO };
 
 pub(super) struct LogWriter {
     state: Arc<LogState>,
     wal: WriteAheadLog,
     high_water_mark: HighWaterMark,
-    /// The record up to which files were deleted.
+    /// The record number up to which files have been deleted.
     deleted: u64,
-    /// The heads of the record that is written next.
+    /// The encoded headers of the next record.
     headers: Vec<u8>,
 }
 
@@ -45,7 +46,7 @@ impl LogWriter {
         Self { state, wal, high_water_mark, deleted: 0, headers: Vec::new() }
     }
 
-    /// Works until the log is closed, or can't be written.
+    /// Runs until the log is closed or a write fails.
     pub(super) fn run(mut self) {
         while let Some(updates) = self.next_updates() {
             if !updates.is_empty() && !self.write(updates) {
@@ -55,7 +56,7 @@ impl LogWriter {
         }
     }
 
-    /// Waits for something to write or to delete, and encodes the record.
+    /// Waits until there are updates to write or files to delete, and encodes the record headers.
     fn next_updates(&mut self) -> Option<Vec<LogUpdate>> {
         let mut contents = self.state.contents.lock();
         while contents.queue.is_empty() && self.deletable(contents.deletable) <= self.deleted {
@@ -79,7 +80,7 @@ impl LogWriter {
         Some(updates)
     }
 
-    /// `false` where nothing can be written any more.
+    /// Writes the updates as one record. Returns `false` if the log has become unwritable.
     fn write(&mut self, mut updates: Vec<LogUpdate>) -> bool {
         let start = self.wal.end();
         if mutant::is("acknowledges-before-sync") {
@@ -102,10 +103,11 @@ impl LogWriter {
                 }
             }
             Err(error) => {
-                tracing::error!(%error, "the cluster's log can't be written");
-                // No step may wait for a thread that has ended: those that are queued fail with these, and later ones at once.
+                tracing::error!(%error, "cannot write to the Raft log");
+                // This thread is about to exit, so no update may keep waiting for it. Queued
+                // updates fail together with this batch, and later updates fail immediately.
                 let mut contents = self.state.contents.lock();
-                contents.failure = Some(format!("the cluster's log can't be written: {error}"));
+                contents.failure = Some(format!("cannot write to the Raft log: {error}"));
                 updates.append(&mut contents.queue);
             }
         }
@@ -125,7 +127,8 @@ impl LogWriter {
             let appended = self.append_once(updates);
             self.state.contents.lock().syncs.end(Instant::now());
             match appended {
-                // An error would end this node's part in the cluster for good; and deletes need the log too.
+                // Wait instead of failing, because an error would permanently stop Raft on this
+                // node. The deletes that free up space also need the log.
                 Err(AppendError::NoSpace(error)) if self.wait_for_space(&error) => {
                     self.delete_files()
                 }
@@ -149,11 +152,12 @@ impl LogWriter {
         )
     }
 
-    /// `false` once the log is closed.
+    /// Pauses before retrying an append on a full disk. Returns `false` if the log was closed.
     fn wait_for_space(&self, error: &io::Error) -> bool {
         let mut contents = self.state.contents.lock();
         if !contents.is_stopping && !std::mem::replace(&mut contents.is_full, true) {
-            tracing::error!(%error, "the disk has no room for the cluster's log: this node takes nothing until there is some");
+            tracing::error!(%error, "no disk space for the Raft log; this node accepts no entries \
+                until space is freed");
             self.state.progress.send_replace(());
         }
         if !contents.is_stopping {
@@ -162,7 +166,8 @@ impl LogWriter {
         !contents.is_stopping
     }
 
-    /// The last record stays, whatever was purged: it has the vote.
+    /// Returns the record number up to which files may be deleted. The last record is always kept,
+    /// because it contains the vote.
     fn deletable(&self, purged: u64) -> u64 {
         purged.min(self.wal.last().number.saturating_sub(1))
     }

@@ -1,4 +1,5 @@
-//! A follower's real Raft, log and state, with the test as its leader: backpressure, and the guards against faults of the library.
+//! Tests backpressure and the workarounds for openraft bugs. Each test acts as the leader of a
+//! follower that has a real Raft instance, log and state machine.
 
 use std::{future::Future, path::Path, pin::pin, sync::Arc};
 
@@ -27,7 +28,8 @@ use crate::{
 };
 
 const DEADLINE: Duration = Duration::from_secs(60);
-/// What must not happen is given so long. A loaded machine can hide a fault by that, and fail no sound run.
+/// How long a test waits to confirm that something does not happen. On a loaded machine this can
+/// hide a bug, but it cannot cause a false failure.
 const OBSERVATION_PERIOD: Duration = Duration::from_millis(300);
 
 struct Follower {
@@ -65,11 +67,13 @@ impl Follower {
             opened = Some((log.clone(), Arc::clone(&feed)));
             Ok(Arc::new(QuorumLog::new(feed, log, Arc::default())))
         });
-        let (engine, (log, feed)) =
-            (Arc::new(engine.expect("an engine")), opened.expect("it was opened"));
+        let (engine, (log, feed)) = (
+            Arc::new(engine.expect("an engine")),
+            opened.expect("the log should have been opened"),
+        );
         let state = StateMachine::new(Arc::clone(&engine) as _, Arc::clone(&feed), Arc::default())
             .expect("a state");
-        // A call that is sent never ends.
+        // Outgoing requests never complete.
         let peers = Arc::new(Peers::new(
             1,
             Secrets::new("unused", None),
@@ -94,7 +98,7 @@ impl Follower {
         }
     }
 
-    /// Gives it entries that are committed, and waits until they are applied.
+    /// Appends committed entries and waits until they are applied.
     async fn commit(&self, term: u64, entries: Vec<Entry>) {
         let last = entries.last().map(|entry| entry.log_id);
         self.receiver
@@ -112,7 +116,7 @@ impl Follower {
         Snapshot { meta, snapshot: SnapshotData::Live(self.network.snapshots.clone()) }
     }
 
-    /// The keys of all changes, as a listener reads them from the log.
+    /// Returns the keys of all changes, as a watcher would read them from the log.
     fn changed_keys(&self) -> Vec<String> {
         let mut query = FeedQuery {
             after: FeedCursor::default(),
@@ -151,7 +155,7 @@ fn blank(term: u64, index: u64) -> Entry {
     Entry::new(log_id(term, index), EntryPayload::Blank)
 }
 
-/// An entry that deletes a key, decided at a revision.
+/// Creates an entry that deletes `key` and was evaluated at `revision`.
 fn delete(term: u64, index: u64, key: &str, revision: u64) -> Entry {
     let at = |revision| Position { revision: Revision(revision), ..Position::default() };
     let change = KeyChange {
@@ -165,10 +169,11 @@ fn delete(term: u64, index: u64, key: &str, revision: u64) -> Entry {
 }
 
 async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
-    timeout(DEADLINE, work).await.expect("in time")
+    timeout(DEADLINE, work).await.expect("timed out")
 }
 
-/// Raft stood still, and neither voted nor answered until the disk had room.
+/// Raft must keep voting and replying while the state machine is blocked, for example by a full
+/// disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn blocked_state_machine_does_not_stall_raft() {
     let dir = TempDir::new().expect("a directory");
@@ -197,12 +202,13 @@ async fn blocked_state_machine_does_not_stall_raft() {
     assert!(rejection.contains("not applied yet"), "after {accepted} entries: {rejection}");
     with_timeout(node.receiver.raft.vote(openraft::raft::VoteRequest::new(Vote::new(1, 3), None)))
         .await
-        .expect("an answer");
+        .expect("Raft should reply to the vote request");
     drop(unblock);
     with_timeout(async { while node.receiver.append(next(accepted)).await.is_err() {} }).await;
 }
 
-/// The leader kept its log for the answer, until its own disk was full.
+/// Without a rejection, the leader would retain its log while waiting for a reply, until its own
+/// disk was full.
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_with_full_disk_rejects_appends() {
     let dir = TempDir::new().expect("a directory");
@@ -215,7 +221,8 @@ async fn follower_with_full_disk_rejects_appends() {
     with_timeout(async { while append().await.is_err() {} }).await;
 }
 
-/// The leader counted the node for entries that a power cut would have taken.
+/// Otherwise the leader would count this node toward the quorum for entries that a power failure
+/// could destroy.
 #[tokio::test(flavor = "multi_thread")]
 async fn redundant_snapshot_is_acknowledged_only_after_log_sync() {
     let dir = TempDir::new().expect("a directory");
@@ -223,18 +230,19 @@ async fn redundant_snapshot_is_acknowledged_only_after_log_sync() {
     node.commit(1, vec![blank(1, 0)]).await;
     let stalled = node.receiver.log.disk_fault().await;
     let mut applied = node.receiver.applied.clone();
-    // Its link ends before the answer.
+    // Drop the request before the reply, as if its connection had closed.
     tokio::select! {
         reply = node.receiver.append(request(1, Some(log_id(1, 0)), vec![blank(1, 1)], Some(log_id(1, 1)))) => panic!("{reply:?}"),
         _ = applied.wait_for(|applied| *applied == 2) => {}
     }
     let mut install = pin!(node.receiver.install(leader(1), node.snapshot(log_id(1, 1))));
-    assert!(timeout(OBSERVATION_PERIOD, &mut install).await.is_err(), "entry 1 is in memory alone");
+    assert!(timeout(OBSERVATION_PERIOD, &mut install).await.is_err(), "entry 1 is only in memory");
     drop(stalled);
     assert_eq!(with_timeout(install).await, Ok(leader(1)));
 }
 
-/// Raft applies what its log has where a copy is queued behind a write of the log. So it gets no copy while one is under way.
+/// If a snapshot is queued behind a log write, openraft applies the entries in its log. Raft must
+/// therefore not receive a snapshot while a log write is in progress.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_entries_are_not_applied_before_a_snapshot() {
     let dirs = [0; 2].map(|_| TempDir::new().expect("a directory"));
@@ -245,26 +253,32 @@ async fn pending_entries_are_not_applied_before_a_snapshot() {
     let stalled = node.receiver.log.disk_fault().await;
     let pending =
         node.receiver.append(request(1, Some(log_id(1, 0)), vec![blank(1, 1), blank(1, 2)], None));
-    assert!(timeout(OBSERVATION_PERIOD, pending).await.is_err(), "the entries wait for the disk");
+    assert!(
+        timeout(OBSERVATION_PERIOD, pending).await.is_err(),
+        "the entries must wait for the disk"
+    );
     let mut install = pin!(node.receiver.install(leader(1), other.snapshot(log_id(1, 9))));
-    assert!(timeout(OBSERVATION_PERIOD, &mut install).await.is_err(), "the copy waits for them");
+    assert!(
+        timeout(OBSERVATION_PERIOD, &mut install).await.is_err(),
+        "the snapshot must wait for the entries"
+    );
     let accepted = node
         .receiver
         .raft
         .with_raft_state(|state| state.snapshot_meta.last_log_id)
         .await
-        .expect("Raft runs");
+        .expect("Raft should be running");
     assert_eq!(
         (accepted, node.engine.applied().number),
         (None, 1),
-        "Raft has no copy yet, and has not applied the entries"
+        "Raft must have neither received the snapshot nor applied the entries"
     );
     drop(stalled);
     assert_eq!(with_timeout(install).await, Ok(leader(1)));
     node.commit(1, vec![blank(1, 10)]).await;
 }
 
-/// A follower would have applied an entry that the later term has overwritten.
+/// Otherwise a follower would apply an entry that the later term has overwritten.
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_term_with_later_commit_index_commits_nothing() {
     let dir = TempDir::new().expect("a directory");
@@ -279,7 +293,7 @@ async fn stale_term_with_later_commit_index_commits_nothing() {
     let sent = connection.append_entries(stale(), RPCOption::new(DEADLINE)).await;
     assert!(
         sent.as_ref().is_err_and(|error| error.to_string().contains("term is over")),
-        "a node in term 3 sent it: {sent:?}"
+        "a node in term 3 must not send this request: {sent:?}"
     );
 }
 
@@ -303,7 +317,7 @@ async fn applying_stops_at_entry_evaluated_on_different_state() {
         .wait(Some(DEADLINE))
         .applied_index(Some(3), "all entries reached the state machine")
         .await
-        .expect("in time");
+        .expect("timed out");
     assert_eq!((node.state.diverged_at(), node.engine.applied().number), (Some(1), 1));
     assert_eq!(node.changed_keys(), ["first"]);
 }
@@ -314,7 +328,7 @@ async fn watchers_cannot_read_an_entry_that_an_earlier_version_skipped() {
     let node = Follower::start(dir.path()).await;
     node.commit(1, vec![delete(1, 0, "first", 0)]).await;
     let cursor = node.feed.end();
-    // The stored list begins with the index from which it is complete.
+    // The stored list of skipped entries starts with the index from which it is complete.
     let record = CommitRecord {
         meta: vec![("passed-over".into(), vec![0, 1])],
         ..node.engine.noop_record()

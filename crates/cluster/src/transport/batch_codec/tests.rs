@@ -1,4 +1,4 @@
-//! The encoding of errors between nodes.
+//! Tests for the encoding of errors between nodes.
 
 use super::*;
 

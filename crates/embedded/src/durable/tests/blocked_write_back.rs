@@ -1,4 +1,5 @@
-//! The tables do not take what is in the log, as on a full disk: reads are complete all the same, and the committer does not wait.
+//! Tests the engine while write-back is blocked, as on a full disk. Reads must still see all
+//! writes, and the committer must not wait.
 
 use kvstore_storage::Budget;
 use kvstore_types::{
@@ -20,18 +21,18 @@ fn scans_and_multi_key_reads_include_dirty_data() {
         for _ in 0..groups {
             let batch = rng.batch(model.position().revision);
             let group = [Proposal { batch, headers: None }];
-            let found = engine.apply(&group, START).expect("it is in the log");
-            let expected = model.apply(&group, START).expect("the specification writes");
+            let found = engine.apply(&group, START).expect("the write should be logged");
+            let expected = model.apply(&group, START).expect("the model should accept the write");
             assert_eq!(format!("{found:?}"), format!("{expected:?}"));
         }
     };
     write(20);
-    engine.flush().expect("all is in tables");
+    engine.flush().expect("the flush should succeed");
     let database = engine.database.load_full();
     let write_back_guard = database.write_back_lock.lock();
     write(20);
     let now = model.position().stamp;
-    engine.set_stamp(now, &[("name", b"value")]).expect("it is in the log");
+    engine.set_stamp(now, &[("name", b"value")]).expect("the write should be logged");
     let all = RangeQuery { limit: 2, ..RangeQuery::of(KeyRange::all()) };
     let after = Some(test_key(1));
     for scan in [
@@ -42,7 +43,7 @@ fn scans_and_multi_key_reads_include_dirty_data() {
     ] {
         assert!(
             matches!(engine.read_range(&scan, now, ReadTier::Memory), Err(EngineError::WouldBlock)),
-            "an async worker does not wait"
+            "an async worker must not block"
         );
         let found = engine.read_range(&scan, now, ReadTier::Disk).expect("a page").value;
         let expected = model.read_range(&scan, now, ReadTier::Disk).expect("a page").value;
@@ -54,7 +55,7 @@ fn scans_and_multi_key_reads_include_dirty_data() {
     assert_eq!(found, model.get_many(&keys, now).expect("entries").value);
     assert_eq!(engine.meta("name").expect("readable").as_deref(), Some(&b"value"[..]));
     drop(write_back_guard);
-    engine.flush().expect("it is written now");
+    engine.flush().expect("the flush should succeed now");
     assert!(database.dirty.lock().overlay().is_empty());
 }
 
@@ -70,20 +71,24 @@ fn put(value: Value, request: Option<&str>) -> Proposal {
     }
 }
 
-/// Applies batches one by one while the write-back waits, and says which were repeats. Fails where the committer waits too.
+/// Applies batches one by one while write-back is blocked, and returns which of them were
+/// idempotent replays. Panics if the committer blocks too.
 fn apply_with_blocked_write_back(engine: &RocksEngine, proposals: Vec<Proposal>) -> Vec<bool> {
     let (database, (reply, receiver)) = (engine.database.load_full(), channel());
-    let apply =
-        |proposal| match engine.apply(&[proposal], START).expect("it is in the log").as_slice() {
-            [Ok(Outcome::Applied(applied))] => applied.replayed,
-            outcomes => panic!("{outcomes:?}"),
-        };
+    let apply = |proposal| match engine
+        .apply(&[proposal], START)
+        .expect("the write should be logged")
+        .as_slice()
+    {
+        [Ok(Outcome::Applied(applied))] => applied.replayed,
+        outcomes => panic!("{outcomes:?}"),
+    };
     let replayed = std::thread::scope(|scope| {
         let _write_back_guard = database.write_back_lock.lock();
         scope.spawn(move || reply.send(proposals.into_iter().map(apply).collect()));
         receiver.recv_timeout(Duration::from_secs(30))
     });
-    replayed.expect("the committer does not wait")
+    replayed.expect("the committer should not block")
 }
 
 #[test]
@@ -95,11 +100,11 @@ fn large_dirty_value_does_not_hold_request_budget() {
     for size in [100 << 10, 300 << 10] {
         let bytes =
             budget.reserve(2 * size as u64).expect("enough budget").attach(vec![7; size].into());
-        engine.apply(&[put(Value::from(bytes), None)], START).expect("it is in the log");
+        engine.apply(&[put(Value::from(bytes), None)], START).expect("the write should be logged");
         assert_eq!(budget.used(), 0, "after a put of {size} bytes");
         let entry = engine
             .get(&test_key(0), Projection::Full, START, ReadTier::Cache)
-            .expect("it is pinned in the cache");
+            .expect("the entry should be pinned in the cache");
         assert_eq!(entry.and_then(|entry| entry.value).as_deref(), Some(&vec![7; size][..]));
     }
 }
@@ -108,7 +113,7 @@ fn large_dirty_value_does_not_hold_request_budget() {
 fn committer_does_not_wait_for_write_back_during_scans() {
     let dir = tempfile::TempDir::new().expect("a directory");
     let engine = open(dir.path());
-    // As if pages were read all the time, however slow this machine is.
+    // Simulate continuous range scans, however slow this machine is.
     *engine.database.load().last_scan_at.lock() =
         Some(std::time::Instant::now() + Duration::from_secs(3_600));
     assert_eq!(apply_with_blocked_write_back(&engine, vec![put("1".into(), None)]), [false]);
@@ -118,8 +123,8 @@ fn committer_does_not_wait_for_write_back_during_scans() {
 fn idempotency_lookup_does_not_wait_for_write_back() {
     let dir = tempfile::TempDir::new().expect("a directory");
     let engine = open(dir.path());
-    engine.apply(&[put("1".into(), Some("written"))], START).expect("it is in the log");
-    engine.flush().expect("it is written");
+    engine.apply(&[put("1".into(), Some("written"))], START).expect("the write should be logged");
+    engine.flush().expect("the flush should succeed");
     let proposals =
         ["new", "written", "new", "another"].map(|request| put("1".into(), Some(request)));
     assert_eq!(
@@ -133,8 +138,8 @@ fn expired_idempotency_records_are_found_until_deletion_commits() {
     let dir = tempfile::TempDir::new().expect("a directory");
     let engine = open(dir.path());
     let group = ["first", "second", "third"].map(|request| put("1".into(), Some(request)));
-    engine.apply(&group, START).expect("it is in the log");
-    engine.flush().expect("it is written");
+    engine.apply(&group, START).expect("the write should be logged");
+    engine.flush().expect("the flush should succeed");
     let (database, later) =
         (engine.database.load_full(), START.plus_seconds(IDEMPOTENCY_KEPT_SECONDS + 1));
     for search in 0..2 {
@@ -144,7 +149,7 @@ fn expired_idempotency_records_are_found_until_deletion_commits() {
             "search {search}, without a commit"
         );
     }
-    assert_eq!(engine.reclaim(&[], later, later).expect("it is in the log").requests, 3);
+    assert_eq!(engine.reclaim(&[], later, later).expect("the write should be logged").requests, 3);
     assert_eq!(
         (
             database.request_bytes(),
@@ -155,6 +160,6 @@ fn expired_idempotency_records_are_found_until_deletion_commits() {
     assert_eq!(
         database.requests_deleted_until.load(std::sync::atomic::Ordering::Relaxed),
         START.as_micros() + 2,
-        "where the next search begins"
+        "the next search should start after the deleted records"
     );
 }

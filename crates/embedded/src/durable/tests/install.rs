@@ -1,4 +1,4 @@
-//! Installing a snapshot: the contents are swapped as a whole, cache included.
+//! Tests that installing a Raft snapshot replaces the contents and the cache atomically.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,8 +17,9 @@ fn item(key: u64, value: Option<u8>) -> Item {
 
 fn write(engine: &RocksEngine, items: Vec<Item>) {
     let batch = Arc::new(WriteBatch::new(items, None).expect("a batch"));
-    let outcomes =
-        engine.apply(&[Proposal { batch, headers: None }], START).expect("it is in the log");
+    let outcomes = engine
+        .apply(&[Proposal { batch, headers: None }], START)
+        .expect("the write should be logged");
     assert!(matches!(outcomes[..], [Ok(Outcome::Applied(_))]), "{outcomes:?}");
 }
 
@@ -52,19 +53,19 @@ fn install_invalidates_cache_and_prefetched_headers() {
                 batch,
             }
         });
-    engine.install(&snapshot).expect("it is installed");
+    engine.install(&snapshot).expect("the snapshot should install");
     assert_eq!(
         (value(&engine, 0), value(&engine, 1), engine.position()),
         (Some(1), None, position)
     );
-    let outcomes = engine.apply(&group, START).expect("it is in the log");
+    let outcomes = engine.apply(&group, START).expect("the write should be logged");
     assert!(
         matches!(&outcomes[0], Ok(Outcome::Applied(applied)) if applied.items[0].kind == Kind::Created),
         "{outcomes:?}"
     );
     assert_eq!(value(&engine, 0), Some(1), "the key is in the snapshot, so the condition fails");
     drop(engine);
-    assert!(!dir.path().join("db-000001").exists(), "the replaced database is removed");
+    assert!(!dir.path().join("db-000001").exists(), "the replaced database should be deleted");
 }
 
 #[test]
@@ -76,7 +77,7 @@ fn invalid_snapshot_leaves_the_store_unchanged() {
     std::fs::remove_file(snapshot.join("CURRENT")).expect("removed");
     assert!(
         matches!(engine.install(&snapshot), Err(EngineError::Corrupt(_))),
-        "it must not be taken for an empty one"
+        "the snapshot must not be mistaken for an empty database"
     );
     write(&engine, vec![item(1, Some(2))]);
     drop(engine);
@@ -95,17 +96,19 @@ fn readers_see_either_old_or_new_contents() {
             for round in 2..6 {
                 let snapshot = checkpoint(&engine, dir.path());
                 write_all(round);
-                engine.install(&snapshot).expect("it is installed");
+                engine.install(&snapshot).expect("the snapshot should install");
                 assert_eq!(value(&engine, 0), Some(1), "after install {round}");
             }
         });
         while !is_done.swap(installs.is_finished(), Ordering::Relaxed) {
             let found = engine.get_many(&[0, 1, 2].map(test_key), START).expect("entries").value;
-            let values: Vec<_> =
-                found.into_iter().map(|entry| entry.expect("each key is there").value).collect();
+            let values: Vec<_> = found
+                .into_iter()
+                .map(|entry| entry.expect("every key should exist").value)
+                .collect();
             assert!(
                 values.windows(2).all(|pair| pair[0] == pair[1]),
-                "one state of all keys: {values:?}"
+                "all keys should come from the same state: {values:?}"
             );
         }
     });

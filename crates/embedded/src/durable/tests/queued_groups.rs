@@ -1,4 +1,5 @@
-//! Groups whose headers were loaded before the group ahead of them was applied, as those of requests that queue.
+//! Tests groups whose headers were prefetched before the previous group was applied, as happens
+//! when requests are queued.
 
 use kvstore_types::{Condition, IdempotencyKey, Item, KeyRange, Mutation, Revision, Ttl};
 
@@ -7,7 +8,7 @@ use crate::memory::MemoryEngine;
 
 pub(super) const START: Timestamp = Timestamp::from_micros(1_795_000_000_000_000);
 
-/// Numbers that are the same in each run.
+/// A deterministic pseudorandom number generator.
 pub(super) struct TestRng(pub(super) u64);
 
 impl TestRng {
@@ -17,7 +18,7 @@ impl TestRng {
         (self.0 >> 33) % limit
     }
 
-    /// A batch on few keys, so that groups meet.
+    /// Returns a random batch over a small set of keys, so that groups conflict.
     pub(super) fn batch(&mut self, last: Revision) -> Arc<WriteBatch> {
         let mut items = Vec::new();
         for key in 0..5 {
@@ -25,8 +26,8 @@ impl TestRng {
                 continue;
             }
             let size = if self.below(8) == 0 { 5_000 } else { 10 };
-            let ttl = (self.below(4) == 0)
-                .then(|| Ttl::from_seconds(1 + self.below(3)).expect("a time to live"));
+            let ttl =
+                (self.below(4) == 0).then(|| Ttl::from_seconds(1 + self.below(3)).expect("a TTL"));
             let mutation = match self.below(4) {
                 0 => Mutation::Delete,
                 _ => Mutation::Put { value: vec![b'0' + self.below(10) as u8; size].into(), ttl },
@@ -63,15 +64,16 @@ fn contents(engine: &dyn Engine) -> Page {
         .value
 }
 
-/// What a request says of the headers that it loaded.
+/// The revision at which a request claims to have read its headers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum HeaderClaim {
     AsOfPrefetch,
-    /// That they are as of the moment at which the group is applied, which is wrong.
+    /// Falsely claims that the headers were read just before the group is applied.
     AsOfApply,
 }
 
-/// Applies groups to an engine and to the specification. The first step whose outcomes differ is the error.
+/// Applies the same groups to an engine and to the reference model. Returns an error for the first
+/// step whose outcomes differ.
 fn compare(engine: &RocksEngine, model: &MemoryEngine, claim: HeaderClaim) -> Result<(), String> {
     let (mut rng, mut now) = (TestRng(7), START);
     let mut waiting = Vec::new();
@@ -90,12 +92,14 @@ fn compare(engine: &RocksEngine, model: &MemoryEngine, claim: HeaderClaim) -> Re
                 .filter_map(|proposal| proposal.headers.as_mut())
                 .for_each(|headers| headers.as_of = last);
         }
-        let expected = model.apply(&group, now).expect("the specification writes");
-        let found = engine.apply(&group, now).expect("the engine writes");
+        let expected = model.apply(&group, now).expect("the model should accept the write");
+        let found = engine.apply(&group, now).expect("the engine should accept the write");
         for (found, expected) in found.into_iter().zip(expected) {
             let (found, expected) = (found.expect("an outcome"), expected.expect("an outcome"));
             if found != expected {
-                return Err(format!("step {step}: {found:?} and not {expected:?} of {group:?}"));
+                return Err(format!(
+                    "step {step}: got {found:?} but expected {expected:?} for {group:?}"
+                ));
             }
         }
     }
@@ -110,7 +114,7 @@ fn stale_prefetched_headers_do_not_change_outcomes() {
     assert_eq!(engine.position(), model.position());
     assert_eq!(contents(&engine), contents(&model));
     drop(engine);
-    assert_eq!(contents(&open(dir.path())), contents(&model), "after a start");
+    assert_eq!(contents(&open(dir.path())), contents(&model), "after a restart");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! `AppliedRecord`: a record of the log as listeners read it. One that is kept in memory has an
-//! index by key, which all listeners share.
+//! An applied log record in the form that watchers read. A record that is cached in memory also has
+//! a key index, which all watchers share.
 
 use std::sync::OnceLock;
 
@@ -11,26 +11,27 @@ use crate::log::{
     wal::{LogOffset, RecordId},
 };
 
-/// Going through so many changes takes no longer than a search.
+/// Below this number of changes, a linear scan is as fast as an index search.
 const INDEXED_CHANGES_MIN: usize = 16;
-/// A change without its value, about.
+/// The approximate size of a change without its value.
 const CHANGE_BYTES: usize = 256;
 
-/// A record that is applied.
+/// A log record that has been applied.
 pub(super) struct AppliedRecord {
     pub(super) id: RecordId,
     pub(super) predecessor_run: u64,
     pub(super) keys: Vec<KeyChange>,
-    /// Whether it has the values that those who read it want. They are empty otherwise.
+    /// Whether the values that readers need are present. If not, all values are empty.
     pub(super) has_values: bool,
-    /// Where the record after it begins.
+    /// The offset at which the next record starts.
     pub(super) next: LogOffset,
-    /// The places of all changes, in the order of their keys. Made by the first search, and only where others will follow.
+    /// The indexes of all changes, sorted by key. Built on the first search, and only for shared
+    /// records.
     by_key: Option<OnceLock<Box<[u32]>>>,
 }
 
 impl AppliedRecord {
-    /// A record that one listener reads.
+    /// Creates a record for a single watcher, without a key index.
     pub(super) const fn new(
         id: RecordId,
         predecessor_run: u64,
@@ -40,12 +41,13 @@ impl AppliedRecord {
         Self { id, predecessor_run, keys, has_values: true, next, by_key: None }
     }
 
-    /// The place after it, in the history of this store.
+    /// Returns the cursor after this record in the history of `store`.
     pub(super) const fn end(&self, store: u32) -> FeedCursor {
         cursor_after(store, self.id, self.next)
     }
 
-    /// A copy for all listeners, as large as this allows: with all values, without, or none at all.
+    /// Copies a record for sharing between watchers. Omits the values if they would exceed
+    /// `bytes_max`, and returns `None` if the record is still too large.
     pub(super) fn shared_copy(
         id: RecordId,
         predecessor_run: u64,
@@ -64,7 +66,7 @@ impl AppliedRecord {
         if header_bytes as u64 > bytes_max {
             return None;
         }
-        // A value may be a slice of a large request body, which it would keep alive.
+        // Copy each value, because it may be a slice that would keep a large request body alive.
         let shared_copy = |value: &Value| {
             Value::from_stored(
                 if has_values { Bytes::copy_from_slice(&value.bytes) } else { Bytes::new() },
@@ -86,7 +88,7 @@ impl AppliedRecord {
         })
     }
 
-    /// What it takes in memory, about.
+    /// Returns the approximate memory size.
     pub(super) fn bytes(&self) -> u64 {
         let value = |after: &NewState| {
             if let NewState::Put(_, value) = after { value.bytes.len() } else { 0 }
@@ -96,7 +98,8 @@ impl AppliedRecord {
         (CHANGE_BYTES + self.keys.iter().map(change).sum::<usize>()) as u64
     }
 
-    /// The places of the changes from one on whose keys begin so, in the order of commits.
+    /// Returns the indexes of the changes whose keys start with `prefix`, in commit order and
+    /// starting at index `from`.
     pub(super) fn matching_indexes(&self, prefix: &str, from: usize) -> Vec<usize> {
         let is_match = |position: &usize| {
             self.keys.get(*position).is_some_and(|change| change.key.as_str().starts_with(prefix))
@@ -119,7 +122,8 @@ impl AppliedRecord {
     }
 
     fn sorted(&self) -> Box<[u32]> {
-        // A record has far fewer changes: each takes more than a byte of a group.
+        // Indexes fit in `u32`, because the size of a group is limited and each change takes more
+        // than a byte.
         let mut indexes: Vec<u32> = (0..).take(self.keys.len()).collect();
         indexes.sort_unstable_by_key(|position| {
             self.keys.get(*position as usize).map(|change| &change.key)
@@ -128,7 +132,7 @@ impl AppliedRecord {
     }
 }
 
-/// The place after a record of the log.
+/// Returns the cursor after the record `id`.
 pub(super) const fn cursor_after(store: u32, id: RecordId, next: LogOffset) -> FeedCursor {
     FeedCursor {
         store,

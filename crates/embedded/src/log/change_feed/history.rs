@@ -1,4 +1,4 @@
-//! `History`: where the feed reads records that are not in memory.
+//! The source from which the change feed reads records that are not cached in memory.
 
 use std::io;
 
@@ -6,27 +6,29 @@ use kvstore_types::FeedCursor;
 
 use crate::log::wal::{LogOffset, LogReader, Record, RecordReader};
 
-/// A log that can be read at any place, beside whoever appends to it.
+/// A log that can be read at any position while it is being appended to.
 pub trait History: Send + Sync {
-    /// Begins to read.
+    /// Returns a new reader.
     fn records(&self) -> Box<dyn HistoryReader + '_>;
 
-    /// Where the successor of a record begins, if the log has it. A log that is read by numbers needs no offset.
+    /// Returns the offset of the record after `record`, if the log contains it. A log that is
+    /// addressed by record number does not need offsets.
     ///
     /// # Errors
-    /// The log can't be read.
+    /// Fails if the log cannot be read.
     fn offset_after(&self, _record: u64) -> io::Result<Option<LogOffset>> {
         Ok(Some(LogOffset::default()))
     }
 }
 
-/// Reads records, mostly one after the other.
+/// Reads records, and is optimized for sequential access.
 pub trait HistoryReader {
-    /// The record after a place, and the place after it. It has its values only if they are wanted by who sees the rest of it. `None` where there
-    /// is no such record, or not any more.
+    /// Returns the record after a cursor and the offset that follows it, or `None` if the log does
+    /// not contain that record. The values are loaded only if `wants_values` returns `true` for the
+    /// record.
     ///
     /// # Errors
-    /// The log can't be read, or is damaged.
+    /// Fails if the log cannot be read or is corrupt.
     fn record_after(
         &mut self,
         from: &FeedCursor,

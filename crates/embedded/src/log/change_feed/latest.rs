@@ -1,4 +1,4 @@
-//! `LatestRecords`: the last changes, in memory as long as somebody follows them.
+//! Caches the most recent records in memory for as long as watchers are reading them.
 
 use std::{
     collections::VecDeque,
@@ -10,9 +10,10 @@ use kvstore_storage::{Budget, Reservation};
 
 use super::applied::AppliedRecord;
 
-/// What they take of the feed's budget at most: this, or a quarter.
+/// The maximum size of the cache. It is also limited to a quarter of the feed's budget.
 const BYTES_MAX: u64 = 16 << 20;
-/// They are kept on for so long: a client that polls is away between its requests.
+/// How long caching continues after the last read, which covers the gaps between a polling client's
+/// requests.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 pub(super) struct LatestRecords {
@@ -35,12 +36,14 @@ impl LatestRecords {
         }
     }
 
-    /// What one record may take, so that it is kept until those who follow have read it.
+    /// Returns the maximum size of one record, which is small enough that the record stays cached
+    /// until watchers have read it.
     pub(super) const fn record_bytes_max(&self) -> u64 {
         self.bytes_max / 4
     }
 
-    /// Whether somebody reads them. `soon` asks whether that must be said again.
+    /// Returns whether a watcher has read from the cache recently. With `with_margin`, returns
+    /// `false` early, so that the caller renews its interest in time.
     pub(super) fn are_wanted(&self, with_margin: bool) -> bool {
         let margin = if with_margin { KEEP_ALIVE / 2 } else { Duration::ZERO };
         self.wanted_until.is_some_and(|until| Instant::now() + margin < until)
@@ -50,7 +53,7 @@ impl LatestRecords {
         self.wanted_until = Some(Instant::now() + KEEP_ALIVE);
     }
 
-    /// Keeps a record, and lets go of the oldest for it.
+    /// Adds a record and evicts the oldest ones as needed.
     pub(super) fn push(&mut self, record: AppliedRecord) {
         let bytes = record.bytes();
         self.bytes += bytes;
@@ -63,7 +66,7 @@ impl LatestRecords {
 
     pub(super) fn clear(&mut self) {
         (self.records, self.bytes) = (VecDeque::new(), 0);
-        // Less is always there.
+        // Shrinking a reservation always succeeds.
         let _ = self.reservation.resize(0);
     }
 

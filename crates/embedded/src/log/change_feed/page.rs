@@ -1,5 +1,4 @@
-//! `FeedPageBuilder`: a page of changes while it is read, from memory or from the log's files, with
-//! its share of the budget.
+//! Builds a page of changes from memory or from the log files, and reserves memory for it.
 
 use std::sync::Arc;
 
@@ -23,7 +22,7 @@ use crate::{
 
 pub(super) struct FeedPageBuilder<'a> {
     history: &'a dyn History,
-    /// Once something is read from there.
+    /// Created on the first read from the log files.
     records: Option<Box<dyn HistoryReader + 'a>>,
     budget_bytes: u64,
     query: &'a FeedQuery,
@@ -55,8 +54,9 @@ impl<'a> FeedPageBuilder<'a> {
             || self.reservation.bytes() >= (PAGE_BYTES_MAX as u64).min(self.budget_bytes / 8)
     }
 
-    /// Takes what there is for the listener in the record after a place, which is read from the log's files unless it is in memory. Gives
-    /// the place after it, or in it where the page is full.
+    /// Adds the matching changes of the record after `from`, reading the record from the log files
+    /// unless it is in memory. Returns the cursor after the record, or a cursor within it if the
+    /// page filled up.
     pub(super) fn add_record(
         &mut self,
         from: &FeedCursor,
@@ -96,14 +96,15 @@ impl<'a> FeedPageBuilder<'a> {
         })
     }
 
-    /// The record after a place from the log's files, and what is in it for the listener.
+    /// Reads the record after `from` from the log files. Returns it with the indexes of its
+    /// matching changes.
     fn read(&mut self, from: &FeedCursor) -> Result<(Arc<AppliedRecord>, Vec<usize>), EngineError> {
         if self.tier != ReadTier::Disk {
             return Err(EngineError::WouldBlock);
         }
         let (mut changes, mut indexes, mut scan_result) = (Vec::new(), Vec::new(), Ok(()));
         let (query, reservation, limit) = (self.query, &mut self.reservation, self.budget_bytes);
-        // Values are read once there is room for them.
+        // Read the values only after memory has been reserved for them.
         let mut wants_values = |record: &Record| {
             if !is_next(from, record.id, record.predecessor_run) {
                 return false;
@@ -153,7 +154,8 @@ impl<'a> FeedPageBuilder<'a> {
         needs_value(self.query, change)
     }
 
-    /// Adds what became of the keys at these places. Where the page is full, says with which change the next batch begins.
+    /// Adds the changes at `indexes` to the page. If the page fills up, returns the index at which
+    /// the next batch starts.
     fn add_changes(&mut self, changes: &[KeyChange], indexes: &[usize]) -> Option<usize> {
         let mut indexes = indexes.iter().copied().peekable();
         while let Some(index) = indexes.next() {
@@ -174,7 +176,7 @@ impl<'a> FeedPageBuilder<'a> {
 
     fn add(&mut self, KeyChange { key, before, after }: &KeyChange) {
         if let (Some(before), NewState::Put(Header { version: 1, .. }, _)) = (before, after) {
-            // The key was written anew before its expired entry was removed.
+            // The key was recreated before its expired entry had been deleted.
             self.events.push(ChangeEvent::Expired { key: key.clone(), revision: before.revision });
         }
         self.events.push(match after {
@@ -195,7 +197,8 @@ impl<'a> FeedPageBuilder<'a> {
     }
 }
 
-/// The revision of the batch that a change is of. An expiry is one by itself.
+/// Returns the revision of the batch that made a change, or `None` for an expiry, which belongs to
+/// no batch.
 const fn batch(change: &KeyChange) -> Option<Revision> {
     match &change.after {
         NewState::Put(header, _) => Some(header.revision),
@@ -204,13 +207,15 @@ const fn batch(change: &KeyChange) -> Option<Revision> {
     }
 }
 
-/// Whether a record follows a place. One within a record names its run, any other that of the record before.
+/// Returns whether a record directly follows a cursor. A cursor within a record carries that
+/// record's incarnation (`run`), and any other cursor carries the incarnation of the previous
+/// record.
 const fn is_next(from: &FeedCursor, id: RecordId, predecessor_run: u64) -> bool {
     id.number == from.record + 1
         && from.run == if from.changes > 0 { id.incarnation } else { predecessor_run }
 }
 
-/// How many changes of the record after a place were read before.
+/// Returns how many changes of the record after the cursor have already been read.
 fn changes_already_read(from: &FeedCursor) -> usize {
     usize::try_from(from.changes).unwrap_or(usize::MAX)
 }
@@ -223,8 +228,8 @@ const fn value_len(change: &KeyChange) -> u64 {
     if let NewState::Put(header, _) = &change.after { header.value_len } else { 0 }
 }
 
-/// Takes what changes hold in memory out of the budget. However large a record is, a budget that is never quite free must not keep it from
-/// being read.
+/// Reserves memory for changes. The reservation is capped at three quarters of the budget, so that
+/// even a very large record can be read while some of the budget is in use.
 fn reserve_memory<'c>(
     reservation: &mut Reservation,
     limit: u64,

@@ -1,4 +1,4 @@
-//! What a listener reads, and how much is read for it.
+//! Tests what watchers read and how much I/O that takes.
 
 use std::sync::atomic::Ordering;
 
@@ -14,14 +14,15 @@ use crate::log::{
 const STORE: &str = "0123456789abcdef0123456789abcdef";
 const MIB: u64 = 1 << 20;
 
-/// A log, and the feed of it.
+/// A write-ahead log and its change feed.
 struct FeedHarness {
     dir: TempDir,
     log: WriteAheadLog,
     feed: ChangeFeed,
 }
 
-/// The change of a key by a batch. Every seventh is a delete, and every eleventh an expiry.
+/// Returns a change made by `batch`. Every seventh change is a delete, and every eleventh is an
+/// expiry.
 fn change(number: u64, batch: u64, value_bytes: usize) -> KeyChange {
     let (revision, at) = (Revision(batch), Timestamp::from_micros(1));
     let value = vec![number as u8; value_bytes];
@@ -38,7 +39,7 @@ fn change(number: u64, batch: u64, value_bytes: usize) -> KeyChange {
         _ if number % 7 == 5 => NewState::Deleted(revision),
         _ => NewState::Put(header, value.into()),
     };
-    // Not in the order of the keys.
+    // Commit order deliberately differs from key order.
     KeyChange {
         key: Key::new(&format!("{:02}/{number}", number * 37 % 100)).expect("a key"),
         before: None,
@@ -66,7 +67,7 @@ impl FeedHarness {
         self.commit((0..changes).map(|number| change(number, number / 10, value_bytes)).collect());
     }
 
-    /// The feed as after a restart: it has nothing in memory.
+    /// Returns a feed with an empty cache, as after a restart.
     fn restarted(&self) -> ChangeFeed {
         ChangeFeed::from_wal(STORE, self.dir.path(), &self.log, Budget::default())
     }
@@ -77,7 +78,7 @@ fn after(after: FeedCursor, prefix: &str) -> FeedQuery {
 }
 
 fn read(feed: &ChangeFeed, query: &FeedQuery, tier: ReadTier) -> Result<FeedPage, EngineError> {
-    // A turn that ends by the clock would make pages of any length.
+    // Use a distant deadline, because a time limit would make the page length nondeterministic.
     feed.read_until(
         query,
         &MatchingRecords::default(),
@@ -87,7 +88,7 @@ fn read(feed: &ChangeFeed, query: &FeedQuery, tier: ReadTier) -> Result<FeedPage
     .map(|page| page.value)
 }
 
-/// Each record cost an opening and a buffer of 256 KiB.
+/// Opening the file for each record would cost a system call and a 256 KiB buffer every time.
 #[test]
 fn lagging_watcher_opens_log_file_once_per_page() {
     let mut harness = FeedHarness::new(Budget::default());
@@ -97,20 +98,20 @@ fn lagging_watcher_opens_log_file_once_per_page() {
     let feed = ChangeFeed::new(Arc::clone(&log) as _, harness.feed.end(), Budget::default());
     let page = read(&feed, &after(start, "none"), ReadTier::Disk).expect("readable");
     assert_eq!((page.events.len(), page.next), (0, harness.feed.end()));
-    assert_eq!(log.opened.load(Ordering::Relaxed), 1, "files were opened");
+    assert_eq!(log.opened.load(Ordering::Relaxed), 1, "number of files opened");
 }
 
-/// Each listener read and decoded all of a group with more than some 240 changes.
+/// Otherwise every watcher would have to read and decode the entire group.
 #[test]
 fn large_group_is_read_from_memory() {
     let mut harness = FeedHarness::new(Budget::new(64 * MIB));
     let start = harness.feed.end();
-    // Somebody listens.
-    read(&harness.feed, &after(start, ""), ReadTier::Memory).expect("it is up to date");
+    // Simulate an active watcher, which enables the cache.
+    read(&harness.feed, &after(start, ""), ReadTier::Memory).expect("an empty page");
     harness.feed.latest(1);
     harness.commit_group(5_000, 100);
-    let page =
-        read(&harness.feed, &after(start, "42/"), ReadTier::Memory).expect("it is in memory");
+    let page = read(&harness.feed, &after(start, "42/"), ReadTier::Memory)
+        .expect("the group should be cached");
     assert_eq!(page.events.len(), 50);
     assert_eq!(
         page,
@@ -139,7 +140,7 @@ fn oversized_group_is_cached_without_values() {
     assert_eq!((none.events.len(), none.next), (0, harness.feed.end()));
 }
 
-/// However they are read, pages end between the same batches.
+/// Pages end at the same batch boundaries regardless of their source.
 #[test]
 fn pages_from_memory_and_from_files_are_the_same() {
     let mut harness = FeedHarness::new(Budget::default());
@@ -161,7 +162,7 @@ fn pages_from_memory_and_from_files_are_the_same() {
                 );
                 query.after = page.next;
                 pages += 1;
-                assert!(pages < 400, "{prefix:?} by {limit} does not end");
+                assert!(pages < 400, "paging {prefix:?} with limit {limit} does not terminate");
             }
         }
     }
@@ -174,14 +175,14 @@ fn record_cache_leaves_budget_for_pages() {
     for _ in 0..50 {
         harness.feed.latest(1);
         harness.commit_group(200, 100);
-        assert!(budget.used() <= MIB, "{} bytes are taken", budget.used());
+        assert!(budget.used() <= MIB, "{} bytes are reserved", budget.used());
     }
-    assert!(budget.used() > MIB / 2, "{} bytes are taken", budget.used());
-    let reserved = budget.reserve(4 * MIB - budget.used()).expect("it is there");
+    assert!(budget.used() > MIB / 2, "{} bytes are reserved", budget.used());
+    let reserved = budget.reserve(4 * MIB - budget.used()).expect("the rest of the budget");
     harness.commit_group(200, 100);
     assert!(
         reserved.bytes() + MIB >= budget.used() && budget.used() <= 4 * MIB + MIB / 2,
-        "{} bytes are taken",
+        "{} bytes are reserved",
         budget.used()
     );
     drop(reserved);
@@ -191,13 +192,13 @@ fn record_cache_leaves_budget_for_pages() {
     }
 }
 
-/// A feed at record 5, and a listener that waits there.
+/// Returns a feed at record 5 and a watcher that is waiting there.
 fn waiting_at_five() -> (FeedHarness, Arc<ChangeFeed>, FeedQuery, WatchRegistration) {
     let mut harness = FeedHarness::new(Budget::default());
     (0..5).for_each(|number| harness.commit(vec![change(number, number, 10)]));
     let feed = Arc::new(harness.restarted());
     let query = after(feed.end(), "");
-    let waiting = feed.wait(&query).expect("it has read everything");
+    let waiting = feed.wait(&query).expect("the watcher should be caught up");
     (harness, feed, query, waiting)
 }
 
@@ -206,7 +207,8 @@ fn publish(feed: &ChangeFeed, number: u64) {
     feed.publish(RecordId { number, incarnation: feed.end().run }, &record, LogOffset::default());
 }
 
-/// The next record woke it with the place before that record, and a time-out gave it the new end.
+/// Neither a later record nor a timeout may move the cursor past the changes that the snapshot
+/// covers.
 #[tokio::test]
 async fn snapshot_install_invalidates_cursor_of_waiting_watcher() {
     for (before, later) in [(None, None), (None, Some(10)), (Some(6), Some(10))] {
@@ -214,17 +216,20 @@ async fn snapshot_install_invalidates_cursor_of_waiting_watcher() {
         before.into_iter().for_each(|number| publish(&feed, number));
         feed.restart(RecordId { number: 9, incarnation: query.after.run });
         later.into_iter().for_each(|number| publish(&feed, number));
-        query.after =
-            waiting.wait_until(tokio::time::Instant::now()).await.expect("the copy wakes it").after;
+        query.after = waiting
+            .wait_until(tokio::time::Instant::now())
+            .await
+            .expect("the snapshot should wake the watcher")
+            .after;
         let read = feed.read(&query, &waiting.matches(), ReadTier::Disk).map(|page| page.value);
         assert!(
             matches!(read, Err(EngineError::Purged)),
-            "records {before:?} and {later:?} around the copy: {read:?}"
+            "records {before:?} and {later:?} around the snapshot: {read:?}"
         );
     }
 }
 
-/// A stopping node closes its feed before it applies its last entries.
+/// A node that is shutting down closes its feed before it applies its last entries.
 #[tokio::test]
 async fn watcher_released_by_shutdown_keeps_its_cursor() {
     let (_files, feed, query, mut waiting) = waiting_at_five();

@@ -1,8 +1,8 @@
-//! `FeedWaiters`: listeners that have read everything, found by the keys that they wait for. Nobody
-//! is woken for a change that is for others.
+//! Tracks the watchers that have read everything, indexed by key prefix, so that a change wakes
+//! only the watchers that it matches.
 //!
-//! They are woken at a limited rate: however many there are, writes keep the processor. Those who
-//! wait longer get more changes at once.
+//! Wakeups are rate limited, so that a large number of watchers cannot starve writes of CPU time. A
+//! watcher that waits longer receives more changes at once.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,31 +13,31 @@ use foldhash::HashMap;
 use kvstore_types::FeedCursor;
 use tokio::sync::oneshot;
 
-/// The time between the turns of two listeners.
+/// The minimum interval between the scheduled reads of two watchers.
 const WAKEUP_INTERVAL: Duration = Duration::from_micros(500);
-/// So many records are named to a listener at once.
+/// The maximum number of matching records reported to a watcher at once.
 const MATCHES_MAX: usize = 64;
 
-/// There is something for a listener.
+/// Notifies a watcher that a matching change exists.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wakeup {
-    /// Up to here there was nothing.
+    /// Nothing matched up to this cursor.
     pub(crate) after: FeedCursor,
-    /// When it is its turn to read.
+    /// The time at which the watcher may start reading.
     pub(crate) read_at: Instant,
 }
 
-/// Where there is something for a listener that was woken: it need not look through what is for others.
+/// The positions of the records that match a woken watcher, which let it skip all other records.
 #[derive(Debug, Clone, Default)]
 pub struct MatchingRecords {
-    /// Each before a record with keys that it waits for.
+    /// The cursor before each matching record.
     cursors: Vec<FeedCursor>,
-    /// Up to here there is nothing else.
+    /// No other records match up to this cursor.
     end: FeedCursor,
 }
 
 impl MatchingRecords {
-    /// The place before the next record for the listener, where others lie between.
+    /// Returns the cursor before the next matching record, or `None` if there is nothing to skip.
     pub(super) fn skip(&self, from: &FeedCursor) -> Option<FeedCursor> {
         if from.changes > 0 || from.record >= self.end.record {
             return None;
@@ -48,23 +48,25 @@ impl MatchingRecords {
     }
 }
 
-/// Those who wait for keys that begin alike.
+/// The watchers of one prefix.
 #[derive(Default)]
 struct PrefixWatchers {
     asleep: BTreeMap<u64, oneshot::Sender<Wakeup>>,
-    /// Those who were woken and have not read yet, each with the record after which it was. Who waited first was woken first.
+    /// Maps each watcher that was woken but has not read yet to the record after which it was
+    /// woken. Lower IDs were woken earlier.
     woken: BTreeMap<u64, u64>,
-    /// Each before a record with such keys, from the first that one of those was woken for.
+    /// The cursor before each matching record, starting at the earliest record that a woken watcher
+    /// still needs.
     cursors: VecDeque<FeedCursor>,
 }
 
 #[derive(Default)]
 pub(super) struct FeedWaiters {
-    /// By the length of their prefix, then by the prefix.
+    /// Indexed by prefix length and then by prefix.
     by_length: BTreeMap<usize, HashMap<Box<str>, PrefixWatchers>>,
     last_id: u64,
     next_read_at: Option<Instant>,
-    /// So many, of all prefixes, were woken and have not read yet.
+    /// The number of watchers, across all prefixes, that were woken but have not read yet.
     woken: u32,
     closed: bool,
 }
@@ -74,7 +76,8 @@ impl FeedWaiters {
         self.by_length.is_empty()
     }
 
-    /// Lets somebody wait for keys that begin with `prefix`, under a number. Once closed, nobody has to wait.
+    /// Registers a watcher for `prefix` and returns its ID and wakeup channel. After `close`, the
+    /// returned channel is already closed.
     pub(super) fn add(&mut self, prefix: &str) -> (u64, oneshot::Receiver<Wakeup>) {
         let (wake, woken) = oneshot::channel();
         self.last_id += 1;
@@ -90,7 +93,8 @@ impl FeedWaiters {
         (self.last_id, woken)
     }
 
-    /// What there is for somebody who was woken, up to the end. `None` once all were let go.
+    /// Returns the matching records up to `end` for a woken watcher, or `None` if all watchers have
+    /// been released.
     pub(super) fn matches(
         &self,
         prefix: &str,
@@ -106,7 +110,7 @@ impl FeedWaiters {
         Some(MatchingRecords { cursors, end })
     }
 
-    /// Forgets somebody who waited, woken or not.
+    /// Unregisters a watcher, whether or not it was woken.
     pub(super) fn remove(&mut self, prefix: &str, id: u64) {
         let Some(prefixes) = self.by_length.get_mut(&prefix.len()) else { return };
         let Some(PrefixWatchers { asleep, woken, cursors }) = prefixes.get_mut(prefix) else {
@@ -127,7 +131,8 @@ impl FeedWaiters {
         }
     }
 
-    /// Wakes those who wait for one of the keys of the record after this place.
+    /// Wakes the watchers that match any of `keys`, which belong to the record that follows
+    /// `after`.
     pub(super) fn wake<'a>(&mut self, keys: impl Iterator<Item = &'a str>, after: FeedCursor) {
         if self.is_empty() {
             return;
@@ -142,33 +147,35 @@ impl FeedWaiters {
                     cursors.push_back(after);
                 }
                 while let Some((id, wake)) = asleep.pop_first() {
-                    // Those who left before their turn delay nobody.
+                    // Cap the delay by the number of pending watchers, so that watchers who left
+                    // early do not delay others.
                     self.woken += 1;
                     let read_at = self
                         .next_read_at
                         .map_or(now, |next| next.clamp(now, now + WAKEUP_INTERVAL * self.woken));
                     self.next_read_at = Some(read_at + WAKEUP_INTERVAL);
                     woken.insert(id, after.record);
-                    // One that is leaving needs nothing.
+                    // Sending fails only if the watcher is no longer waiting.
                     let _ = wake.send(Wakeup { after, read_at });
                 }
             }
         }
     }
 
-    /// Wakes all listeners at this place, and forgets which records are for them: each has to read on by itself.
+    /// Wakes all watchers at `after` and discards their matches, so that each one must read the log
+    /// itself.
     pub(super) fn interrupt(&mut self, after: FeedCursor) {
         let read_at = Instant::now();
         let prefixes =
             std::mem::take(&mut self.by_length).into_values().flat_map(HashMap::into_values);
         for wake in prefixes.flat_map(|watchers| watchers.asleep.into_values()) {
-            // One that is leaving needs nothing.
+            // Sending fails only if the watcher is no longer waiting.
             let _ = wake.send(Wakeup { after, read_at });
         }
         self.woken = 0;
     }
 
-    /// Lets all go, now and from now on.
+    /// Releases all current and future watchers.
     pub(super) fn close(&mut self) {
         self.by_length.clear();
         self.closed = true;
@@ -203,9 +210,9 @@ mod tests {
         };
         assert_eq!(woken(&mut waiters, &["ab"]), ["", "a", "ab", "ab"]);
         assert!(woken(&mut waiters, &["ab", "x"]).is_empty());
-        // A prefix ends between two characters, also where its length falls into one.
+        // A prefix length may fall inside a multibyte character of the key.
         assert_eq!(woken(&mut waiters, &["äb", "ö"]), ["ä"]);
-        assert_eq!(read_times.len(), 5, "one after the other");
+        assert_eq!(read_times.len(), 5, "each watcher should get its own time slot");
         let (id, _) = waiters.add("gone");
         waiters.remove("gone", id);
         assert_eq!(waiters.by_length.keys().copied().collect::<Vec<_>>(), [1, 3]);
@@ -236,12 +243,19 @@ mod tests {
         waiters.remove("a", first);
         let matches = waiters.matches("a", second, cursor(7)).expect("woken");
         assert_eq!(matches.cursors, [cursor(5)]);
-        assert!(matches.skip(&FeedCursor { changes: 1, ..cursor(6) }).is_none(), "within a record");
+        assert!(
+            matches.skip(&FeedCursor { changes: 1, ..cursor(6) }).is_none(),
+            "a cursor within a record must not skip"
+        );
         waiters.close();
-        assert!(waiters.matches("a", second, cursor(7)).is_none(), "it looks for itself");
+        assert!(
+            waiters.matches("a", second, cursor(7)).is_none(),
+            "the watcher must scan the log itself after close"
+        );
     }
 
-    /// Of several who wait for the same, there is always one that was woken and has not read.
+    /// With several watchers on one prefix, there is always one that was woken but has not read
+    /// yet.
     #[test]
     fn matches_are_dropped_once_all_watchers_have_read_them() {
         let mut waiters = FeedWaiters::default();

@@ -1,13 +1,19 @@
-//! The stored form of `CommitRecord`: the *heads*, which tell everything but the values, and the values one after the other.
+//! The binary encoding of a `CommitRecord`. It consists of the *headers*, which hold everything
+//! except the values, followed by the concatenated values.
 //!
-//! Whoever follows the log by a prefix, or without values, reads the heads alone. Integers are LEB128, times eight bytes, names and keys
-//! are preceded by their length.
+//! This layout lets a watcher filter by prefix or omit values by reading only the headers. Integers
+//! use LEB128, times take eight bytes, and names and keys have a length prefix.
 //!
 //! ```text
-//! heads     format (1), revision, stamp, bytes of idempotency records; then three lists, each preceded by its count
-//! key       tag, key; where bit 2 is set, what was stored: revision, expiry (0: none), whether its value lay apart;
-//!           then of a put its header and its media type (empty: none), of a delete its revision
-//! request   tag (0 kept, 1 forgotten), idempotency key, stamp of the one that had ended (0: none), record; or stamp
+//! headers   format (1), revision, timestamp, total size of idempotency records,
+//!           then the key, request and meta lists, each preceded by its count
+//! key       tag, key
+//!           if bit 2 of the tag is set: previous revision, expiry (0: none), out-of-line flag
+//!           put: header, media type (empty: none)
+//!           delete: revision
+//! request   tag, idempotency key
+//!           inserted (tag 0): timestamp of the replaced record (0: none), record
+//!           evicted (tag 1): timestamp
 //! meta      name, value
 //! ```
 
@@ -25,13 +31,13 @@ const FORMAT: u8 = 1;
 const PUT: u8 = 0;
 const DELETED: u8 = 1;
 const EXPIRED: u8 = 2;
-/// Set in the tag of a key that held an entry.
+/// Set in the tag if the key had a previous entry.
 const REPLACES: u8 = 4;
 const INSERTED: u8 = 0;
 const EVICTED: u8 = 1;
 
 impl CommitRecord {
-    /// Appends the heads.
+    /// Appends the encoded headers to `out`.
     pub fn encode_headers(&self, out: &mut Vec<u8>) {
         out.push(FORMAT);
         out.put_varint(self.position.revision.0);
@@ -48,35 +54,36 @@ impl CommitRecord {
         }
     }
 
-    /// The values, in the order of their heads.
+    /// Returns the values in the order of their headers.
     pub fn values(&self) -> impl Iterator<Item = &Bytes> + Clone {
         self.keys.iter().filter_map(|change| {
             if let NewState::Put(_, value) = &change.after { Some(&value.bytes) } else { None }
         })
     }
 
-    /// The position alone, with which the heads begin.
+    /// Decodes only the position, which is at the start of the headers.
     ///
     /// # Errors
-    /// As for [`Self::decode`].
+    /// Fails like [`Self::decode`].
     pub(crate) fn position_from_headers(mut headers: &[u8]) -> Result<Position, DecodeError> {
         decode_position(&mut headers)
     }
 
-    /// Reads both. The values are slices of `values`, and keep all of it.
+    /// Decodes a complete record. The decoded values are slices of `values` and keep the entire
+    /// buffer alive.
     ///
     /// # Errors
-    /// The bytes are not what this version writes.
+    /// Fails if the bytes are not a valid encoding for this version.
     pub fn decode(headers: &[u8], values: Bytes) -> Result<Self, DecodeError> {
         let mut decoded = Self::decode_headers(headers)?;
         add_values(&mut decoded.keys, values)?;
         Ok(decoded)
     }
 
-    /// Reads the heads alone. Every value is empty.
+    /// Decodes only the headers and leaves every value empty.
     ///
     /// # Errors
-    /// As for [`Self::decode`].
+    /// Fails like [`Self::decode`].
     pub(crate) fn decode_headers(mut headers: &[u8]) -> Result<Self, DecodeError> {
         let headers = &mut headers;
         let position = decode_position(headers)?;
@@ -94,10 +101,11 @@ impl CommitRecord {
     }
 }
 
-/// Gives changes that were read from heads alone their values, which are slices of these bytes, and keep all of them.
+/// Attaches values to changes that were decoded from headers only. The values are slices of
+/// `values` and keep the entire buffer alive.
 ///
 /// # Errors
-/// There are more bytes or fewer than the heads say.
+/// Fails if the length of `values` does not match the headers.
 pub(crate) fn add_values(changes: &mut [KeyChange], mut values: Bytes) -> Result<(), DecodeError> {
     for change in changes {
         if let NewState::Put(header, value) = &mut change.after {
@@ -212,7 +220,8 @@ impl RequestChange {
     }
 }
 
-/// No entry expires at the epoch, and no record was made then.
+/// Zero encodes `None`, which is safe because no entry expires and no record is created at the
+/// epoch.
 fn take_optional_time(headers: &mut &[u8]) -> Result<Option<Timestamp>, DecodeError> {
     Ok(Some(headers.take_time()?).filter(|time| *time != Timestamp::ZERO))
 }

@@ -1,4 +1,4 @@
-//! The stored form of changes.
+//! Tests the encoding of commit records.
 
 use kvstore_types::{Applied, Item, Mutation, RequestHash, WriteBatch};
 
@@ -10,7 +10,7 @@ fn key(text: &str) -> Key {
     Key::new(text).expect("a key")
 }
 
-/// One of each kind.
+/// Returns a record that contains every kind of change.
 pub(crate) fn sample() -> CommitRecord {
     let header = |value_len| Header {
         version: 3,
@@ -93,19 +93,19 @@ fn truncated_or_padded_records_are_rejected() {
     for end in 0..headers.len() {
         assert!(
             CommitRecord::decode(&headers[..end], values.clone().into()).is_err(),
-            "heads cut to {end} bytes were read"
+            "headers truncated to {end} bytes were accepted"
         );
     }
     assert!(
         CommitRecord::decode(&headers, values[1..].to_vec().into()).is_err(),
-        "a value ends early"
+        "a truncated value was accepted"
     );
     assert!(
         CommitRecord::decode(&headers, [&values[..], &[0]].concat().into()).is_err(),
-        "a byte belongs to no value"
+        "a trailing byte after the values was accepted"
     );
     assert!(
         CommitRecord::decode(&[&headers[..], &[0]].concat(), values.into()).is_err(),
-        "a byte belongs to no list"
+        "a trailing byte after the headers was accepted"
     );
 }

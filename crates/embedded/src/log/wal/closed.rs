@@ -1,7 +1,8 @@
-//! Closed segments: the disk space that they take, and which of them may be deleted.
+//! Tracks closed segments, their total size, and which of them may be deleted.
 //!
-//! How long one is kept is counted from when it was closed, or from the opening of the log, by a clock that nobody can set: a wrong date must not
-//! delete the history.
+//! A segment's age is measured from when it was closed or when the log was opened, whichever is
+//! later. It uses the monotonic clock, so that a wrong system date cannot cause retained changes to
+//! be deleted.
 
 use std::{
     collections::VecDeque,
@@ -20,7 +21,7 @@ use crate::config::ChangeRetention;
 #[derive(Clone)]
 pub struct ClosedSegment {
     path: PathBuf,
-    /// Its last record.
+    /// The number of its last record.
     pub last: u64,
     pub bytes: u64,
     pub closed_at: Instant,
@@ -30,15 +31,15 @@ pub struct ClosedSegment {
 pub(super) struct ClosedSegments {
     segments: VecDeque<ClosedSegment>,
     bytes: u64,
-    /// When the last record before the oldest segment was written, or a later time, where that is known.
+    /// The time from which all records are known to be retained, if known.
     oldest: Option<SystemTime>,
 }
 
 impl ClosedSegments {
-    /// All segments in a directory, of a log that ends with record `last`.
+    /// Lists all segments in `dir`, for a log that ends with record `last`.
     pub(super) fn read(dir: &Path, store: &str, mut last: u64) -> io::Result<Self> {
         let mut closed = Self { segments: VecDeque::new(), bytes: 0, oldest: None };
-        // From the end: a segment goes up to the first record of the one after it.
+        // Iterate backward, because each segment ends just before the first record of the next one.
         for name in segment::list(dir, store)?.into_iter().rev() {
             let file = fs::metadata(&name.path)?;
             let first = first_number(&name)?;
@@ -55,7 +56,7 @@ impl ClosedSegments {
         Ok(closed)
     }
 
-    /// Notes that a segment was closed that ends with record `last`.
+    /// Adds a newly closed segment that ends with record `last`.
     pub(super) fn push(&mut self, name: &SegmentName, last: u64, bytes: u64) {
         self.segments.push_back(ClosedSegment {
             path: name.path.clone(),
@@ -74,13 +75,14 @@ impl ClosedSegments {
         self.bytes
     }
 
-    /// When the last record was written that may be missing.
+    /// Returns the time from which all records are known to be retained.
     pub(super) const fn oldest(&self) -> Option<SystemTime> {
         self.oldest
     }
 
-    /// Takes out the oldest segments with nothing but records up to this one, until those that are left of them are within the limits, and as
-    /// many bytes as the disk is missing are free.
+    /// Selects segments for deletion, oldest first, and returns their paths. Only segments that end
+    /// at or before record `number` are eligible. They are removed until the remaining eligible
+    /// segments satisfy `retention` and `missing_bytes` have been freed.
     pub(super) fn purge(
         &mut self,
         number: u64,

@@ -1,4 +1,4 @@
-//! `LogReader`: reads the log at any place, beside whoever appends to it.
+//! Reads the log at any position, concurrently with appends.
 
 use std::{
     io::{self, ErrorKind},
@@ -10,10 +10,10 @@ use super::{
     segment::{self, FIRST_RECORD, SegmentName},
 };
 
-/// Where a record begins, or would.
+/// A position in the log at which a record starts or would start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogOffset {
-    /// The number of its segment.
+    /// The segment number.
     pub segment: u64,
     pub offset: u64,
 }
@@ -36,16 +36,17 @@ impl LogReader {
         }
     }
 
-    /// Reads records that are in the log by now.
+    /// Returns a reader for the records that are currently in the log.
     pub const fn records(&self) -> RecordReader<'_> {
         RecordReader { log: self, segment: None }
     }
 
-    /// Where the successor of a record begins, if the log has it. The heads of one segment are read.
+    /// Returns the offset of the record after `record`, if the log contains it. This scans the
+    /// headers of one segment.
     pub(crate) fn offset_after(&self, record: u64) -> io::Result<Option<LogOffset>> {
         for name in segment::list(&self.dir, &self.store)?.into_iter().rev() {
             let first = match first_number(&name) {
-                // It was purged meanwhile.
+                // The segment was purged concurrently.
                 Err(error) if error.kind() == ErrorKind::NotFound => None,
                 first => first?,
             };
@@ -73,15 +74,16 @@ impl LogReader {
     }
 }
 
-/// Records, mostly one after the other: the file stays open between them.
+/// Reads records and keeps the current segment open, which makes sequential reads cheap.
 pub struct RecordReader<'a> {
     log: &'a LogReader,
     segment: Option<(SegmentName, SegmentReader)>,
 }
 
 impl RecordReader<'_> {
-    /// The record at a place, and the place after it. Where a segment ends there, that is the first one of the next. It has its values only
-    /// if they are wanted by who sees the rest of it. `None` where there is no such record, or not any more.
+    /// Returns the record at `position` and the offset after it, or `None` if there is no such
+    /// record. If the segment ends at `position`, returns the first record of the next segment. The
+    /// values are loaded only if `wants_values` returns `true` for the record.
     pub fn read(
         &mut self,
         position: LogOffset,
@@ -120,7 +122,7 @@ impl RecordReader<'_> {
                 self.segment = Some((name, reader));
                 Ok(Some((record, next)))
             }
-            // A place that never was looks like this too.
+            // An offset that was never valid also produces these errors.
             Err(RecordError::NoRecord | RecordError::CorruptHeader) => Ok(None),
             Err(error) => Err(io::Error::new(
                 ErrorKind::InvalidData,

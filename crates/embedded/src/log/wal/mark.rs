@@ -1,10 +1,11 @@
-//! The mark: how far acknowledged writes go, in a small file beside the database.
+//! The high-water mark, a small file next to the database that records the last acknowledged write.
 //!
-//! A log that was deleted or emptied looks like one in which nothing has to be replayed. So each record is noted here before its writes are
-//! answered, and data that end before the mark are refused. The file is never synced for a write: it can't be ahead of what is durable,
-//! and after a power loss it may be behind.
+//! A log that was deleted or emptied looks like a log with nothing to replay. To detect this, the
+//! file is updated for each record before its writes are acknowledged, and startup fails if the
+//! data ends before the recorded position. The file is not synced on each write. It is never ahead
+//! of the durable data, but it may lag after a power loss.
 //!
-//! Its length never changes and is less than a sector's, so that it is overwritten as a whole.
+//! The file has a fixed length that is smaller than a sector, so each update is atomic.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -20,29 +21,30 @@ use kvstore_types::{Revision, Timestamp};
 use crate::disk::small_files::{remove_if_exists, write_atomically};
 
 pub(crate) const FILE: &str = "MARK";
-/// Made by the operator: the next start serves what is there, whatever is missing.
+/// If the operator creates this file, the next startup proceeds even if acknowledged writes are
+/// missing.
 pub const ACCEPT_LOSS_FILE: &str = "ACCEPT_LOSS";
 const FORMAT: &str = "kvstore mark 2";
 const BYTES_MAX: usize = 512;
 
-/// Where the data of a database end.
+/// The position at which a database's data ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct AppliedPosition {
-    /// The number of the last record. Unlike the position it moves with every one.
+    /// The number of the last record. Unlike `position`, it advances with every record.
     pub record: u64,
     pub position: Position,
 }
 
-/// The mark of the database that is served.
+/// The writable high-water mark of the active database.
 pub struct HighWaterMark {
     file: File,
-    /// What stays: the store and its database.
+    /// The constant start of the file, which identifies the store and the database.
     prefix: String,
     failed: AtomicBool,
 }
 
 impl HighWaterMark {
-    /// Begins to mark a database that ends there.
+    /// Creates the high-water mark for a database whose data ends at `end`.
     pub fn create(
         root: &Path,
         store: &str,
@@ -51,7 +53,8 @@ impl HighWaterMark {
     ) -> io::Result<Self> {
         let (path, prefix) =
             (root.join(FILE), format!("{FORMAT}\nstore {store}\ndatabase {}\n", name_of(database)));
-        // Once, and synced: later a power loss leaves an older mark, and never half of one.
+        // Sync the first version, so that a later power loss can leave an outdated mark but never a
+        // partial one.
         write_atomically(
             &path,
             std::str::from_utf8(text(&prefix, end, &mut [0; BYTES_MAX])?)
@@ -64,7 +67,8 @@ impl HighWaterMark {
         })
     }
 
-    /// Notes a record that is on disk, before anybody is told of it.
+    /// Advances the high-water mark to a durable record. Call this before the record's writes are
+    /// acknowledged.
     pub fn advance(&self, end: AppliedPosition) {
         let written = text(&self.prefix, end, &mut [0; BYTES_MAX])
             .and_then(|text| self.file.write_all_at(text, 0));
@@ -76,12 +80,14 @@ impl HighWaterMark {
     }
 }
 
-/// What an error means that keeps the mark from being written: the store can be served without it.
+/// Logs a failure to write the high-water mark. This is not fatal, because the store can run
+/// without it.
 pub(crate) fn log_write_failure(error: &io::Error) {
-    tracing::warn!(%error, "the mark can't be written: if log files are lost, the next start may not notice it");
+    tracing::warn!(%error, "could not write the high-water mark, so the next startup may not \
+        notice lost log files");
 }
 
-/// The file's contents. All numbers have the same length, whatever they are.
+/// Formats the file's contents. All numbers are padded to a fixed width.
 fn text<'a>(
     prefix: &str,
     AppliedPosition { record, position }: AppliedPosition,
@@ -101,7 +107,7 @@ fn name_of(database: &Path) -> String {
     database.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// What a mark says that was found.
+/// A high-water mark that was read from disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredHighWaterMark {
     root: PathBuf,
@@ -109,7 +115,7 @@ pub struct StoredHighWaterMark {
 }
 
 impl StoredHighWaterMark {
-    /// Reads the mark of a database; the reason where there is none that can be used.
+    /// Reads the high-water mark of a database, or returns the reason why there is no usable one.
     pub fn read(root: &Path, store: &str, database: &Path) -> Result<Self, String> {
         let file = root.join(FILE);
         let text = match fs::read(&file) {
@@ -117,27 +123,30 @@ impl StoredHighWaterMark {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(format!("{} is missing", file.display()));
             }
-            Err(error) => return Err(format!("{} can't be read: {error}", file.display())),
+            Err(error) => return Err(format!("{} cannot be read: {error}", file.display())),
         };
-        let (prefix, end) = parse(&text).ok_or_else(|| format!("{} is garbled", file.display()))?;
+        let (prefix, end) =
+            parse(&text).ok_or_else(|| format!("{} is malformed", file.display()))?;
         if prefix != format!("{FORMAT}\nstore {store}\ndatabase {}\n", name_of(database)) {
-            return Err(format!("{} is of another store or database", file.display()));
+            return Err(format!("{} belongs to another store or database", file.display()));
         }
         Ok(Self { root: root.to_owned(), end })
     }
 
-    /// Says what is missing where data end before the mark.
+    /// Describes the missing writes if the data ends before the high-water mark.
     pub(crate) fn describe_missing(&self, found: AppliedPosition) -> Option<String> {
         let AppliedPosition { record, position } = self.end;
         (found.record < record).then(|| {
             format!(
-                "writes up to revision {} (record {record}) were acknowledged, and the data end at revision {} (record {})",
+                "writes up to revision {} (record {record}) were acknowledged, but the data ends \
+                 at revision {} (record {})",
                 position.revision, found.position.revision, found.record
             )
         })
     }
 
-    /// Refuses data that end before the mark. `damage` is what is known of the log's end.
+    /// Fails if the data ends before the high-water mark. `corruption` describes any problem at the
+    /// end of the log.
     pub(crate) fn check_no_loss(
         &self,
         database: &Path,
@@ -145,7 +154,7 @@ impl StoredHighWaterMark {
         corruption: Option<&str>,
     ) -> Result<(), OpenError> {
         let corruption = corruption
-            .map_or(String::new(), |corruption| format!(", and its log is damaged ({corruption})"));
+            .map_or(String::new(), |corruption| format!(", and its log is corrupt ({corruption})"));
         self.describe_missing(found).map_or(Ok(()), |describe_missing| {
             Err(missing_writes_error(
                 &self.root,
@@ -155,17 +164,18 @@ impl StoredHighWaterMark {
         })
     }
 
-    /// Where the missing writes ended, if any are missing.
+    /// Returns the position of the last missing write, if any writes are missing.
     pub fn lost_until(&self, found: AppliedPosition) -> Option<Position> {
         (found.record < self.end.record).then_some(self.end.position)
     }
 }
 
-/// What to say of data that are not all there.
+/// Returns the startup error for a database that lacks acknowledged writes.
 pub(crate) fn missing_writes_error(root: &Path, database: &Path, detail: &str) -> OpenError {
     OpenError::Incomplete(format!(
-        "acknowledged writes are missing from {}: {detail}. If files in its folder wal/ were deleted, emptied or replaced, put them back; else \
-         restore a backup. To serve without the missing writes, make an empty file {} and start again",
+        "acknowledged writes are missing from {}: {detail}. If files in its wal/ directory were \
+         deleted, emptied or replaced, put the originals back. Otherwise, restore a backup. To \
+         start without the missing writes, create the empty file {} and restart",
         database.display(),
         root.join(ACCEPT_LOSS_FILE).display()
     ))
@@ -186,12 +196,13 @@ fn parse(text: &str) -> Option<(&str, AppliedPosition)> {
     Some((prefix, AppliedPosition { record: field("record ")?.parse().ok()?, position }))
 }
 
-/// Whether the operator accepted that writes are missing.
+/// Returns whether the operator has accepted the loss of writes.
 pub(crate) fn accepts_loss(root: &Path) -> bool {
     root.join(ACCEPT_LOSS_FILE).exists()
 }
 
-/// Removes the acceptance, and the mark that is ahead of the data: where no new one can be written, it would have the next start refused.
+/// Deletes the `ACCEPT_LOSS` file and the old high-water mark. The old mark is ahead of the data,
+/// so it would block the next startup if a new one could not be written.
 pub(crate) fn clear_accepted_loss(root: &Path) -> io::Result<()> {
     remove_if_exists(&root.join(ACCEPT_LOSS_FILE))?;
     remove_if_exists(&root.join(FILE))
@@ -215,14 +226,14 @@ mod tests {
         let (root, database) = (root.path(), Path::new("/data/db-000001"));
         let mark = HighWaterMark::create(root, "1f", database, AppliedPosition::default())
             .expect("a mark");
-        let length = fs::metadata(root.join(FILE)).expect("it is there").len();
+        let length = fs::metadata(root.join(FILE)).expect("the file should exist").len();
         for end in [FAR, AppliedPosition::default()] {
             mark.advance(end);
             assert_eq!(
                 StoredHighWaterMark::read(root, "1f", database),
                 Ok(StoredHighWaterMark { root: root.to_owned(), end })
             );
-            assert_eq!(fs::metadata(root.join(FILE)).expect("it is there").len(), length);
+            assert_eq!(fs::metadata(root.join(FILE)).expect("the file should exist").len(), length);
         }
         assert!(
             StoredHighWaterMark::read(root, "1e", database)

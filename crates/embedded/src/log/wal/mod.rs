@@ -1,18 +1,25 @@
-//! `WriteAheadLog`: what each group of writes did, on disk before anybody is told of it, and before a state shows it.
+//! The write-ahead log, which makes each commit group durable before it is acknowledged or becomes
+//! visible.
 //!
-//! One record is one group (group commit): it is appended and synced, then applied. A state remembers the last record that it has, and after a
-//! crash it takes the later ones from here (*replay*). The log owns its files, their form and their recovery. It must not know what its records
-//! hold, nor what a state is.
+//! Each group is one record, which is appended, synced and then applied. The state remembers the
+//! last record that it contains, and later records are replayed after a crash. This module owns the
+//! log's files, their format and their recovery. It must not depend on the contents of records or
+//! on the state.
 //!
-//! # Form
+//! # Format
 //!
-//! A directory of segments (`segment.rs`) with records one after the other: a header (`record.rs`), the *heads*, the values, zeros up to the next
-//! multiple of 8. Numbers are little-endian; checksums are CRC-32C (Castagnoli). What heads and values are is told in `../commit_record/codec.rs`.
+//! The log is a directory of segments (`segment.rs`), each containing a sequence of records. A
+//! record consists of a record header (`record.rs`), the entry headers, the values, and zero
+//! padding to a multiple of 8 bytes. Numbers are little-endian, and checksums use CRC-32C
+//! (Castagnoli). `../commit_record/codec.rs` defines the entry headers and the values.
 //!
-//! - A record names its predecessor by number and run, so that a log with a file that is missing, or of another store, is not taken for whole.
-//! - Where a record is damaged and others follow, nothing is guessed: the start is refused, with file and offset (`recovery.rs`).
-//! - The mark (`mark.rs`) says how far acknowledged writes went. So a log that was deleted or emptied is missed.
-//! - Nothing is appended unless there is room for it on the disk.
+//! - Each record identifies its predecessor by number and by `run`, a random incarnation ID that
+//!   changes whenever the log is opened. This detects a missing file or a file from another store.
+//! - If a corrupt record is followed by other records, startup fails and reports the file and
+//!   offset (`recovery.rs`).
+//! - The high-water mark (`mark.rs`) records the last acknowledged write, which detects a log that
+//!   was deleted or emptied.
+//! - A record is appended only after disk space has been allocated for it.
 
 mod closed;
 mod log_reader;
@@ -54,39 +61,40 @@ use crate::{
     disk::{file_system::overwrites_in_place, full_disk::is_disk_full},
 };
 
-/// Records up to this size are written over zeros. Larger ones wait for the disk's rate, and their bytes would be written twice.
+/// Records up to this size are written over pre-zeroed space. Larger records are limited by disk
+/// throughput, so zeroing would only double the bytes written.
 const SMALL_RECORD_BYTES: u64 = 64 << 10;
-/// Larger parts of a record go to the file from where they are.
+/// Larger parts of a record are written directly instead of being copied into the buffer.
 const COPIED_BYTES_MAX: usize = 64 << 10;
-/// A buffer that grew beyond this is not kept.
+/// The buffer shrinks back to this size after each record.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 const SYNC_METRIC: &str = "kvstore_log_sync_seconds";
 
-/// A record was not appended, or may not have been.
+/// An error from appending a record.
 #[derive(Debug, thiserror::Error)]
 pub enum AppendError {
-    /// There is no room. Nothing was appended: it can be tried again.
-    #[error("the log can't grow: {0}")]
+    /// The disk is full. Nothing was appended, so the append can be retried.
+    #[error("the log cannot grow: {0}")]
     NoSpace(io::Error),
-    /// Whether the record will be found is unknown. Nothing may be appended after it.
+    /// It is unknown whether the record was appended. Nothing more may be appended.
     #[error("{0}")]
     Failed(io::Error),
 }
 
-/// The log of one database, open for appending. One thread at a time.
+/// The write-ahead log of one database, open for appending by one thread at a time.
 pub struct WriteAheadLog {
     store: String,
     last: RecordId,
-    /// The run of this opening.
+    /// The random incarnation ID that was chosen when the log was opened.
     run: u64,
     current: PreparedSegment,
-    /// Where the next record goes.
+    /// The offset of the next record in the current segment.
     offset: u64,
-    /// How much of the current segment is large records.
+    /// The bytes in the current segment that belong to large records.
     large_bytes: u64,
     closed: ClosedSegments,
     preallocator: Preallocator,
-    /// Whether the next segment was asked for.
+    /// Whether preallocation of the next segment has been requested.
     is_next_requested: bool,
     zero_fills: bool,
     buffer: Vec<u8>,
@@ -95,7 +103,7 @@ pub struct WriteAheadLog {
 }
 
 impl WriteAheadLog {
-    /// Goes on after what was recovered, in a new segment.
+    /// Opens the log for appending after the recovered records, in a new segment.
     pub fn open(dir: &Path, store: &str, recovered: &Recovery) -> io::Result<Self> {
         create_private_dir(dir)?;
         segment::sync_parent(dir)?;
@@ -126,17 +134,17 @@ impl WriteAheadLog {
         Ok(log)
     }
 
-    /// The last record.
+    /// Returns the ID of the last record.
     pub const fn last(&self) -> RecordId {
         self.last
     }
 
-    /// The record that the next append will write.
+    /// Returns the ID that the next record will get.
     pub(crate) const fn next(&self) -> RecordId {
         RecordId { number: self.last.number + 1, incarnation: self.run }
     }
 
-    /// Appends a record and waits until it is on disk.
+    /// Appends a record and waits until it is durable.
     pub fn append<'a>(
         &mut self,
         entry_headers: &[u8],
@@ -159,7 +167,7 @@ impl WriteAheadLog {
         }
         self.allocate(bytes).map_err(no_space)?;
         if let Err(error) = self.write(&header, entry_headers, values) {
-            // Not every file system keeps the room that it gave.
+            // On some file systems, a write can run out of space despite preallocation.
             return Err(if is_disk_full(&error) && self.erase_partial_record().is_ok() {
                 no_space(error)
             } else {
@@ -186,12 +194,12 @@ impl WriteAheadLog {
         Ok(header.id)
     }
 
-    /// Where the next record begins, unless it begins the next segment.
+    /// Returns the offset of the next record, unless that record starts a new segment.
     pub const fn end(&self) -> LogOffset {
         LogOffset { segment: self.current.name.number, offset: self.offset }
     }
 
-    /// For reading beside this.
+    /// Returns a reader that can be used concurrently with appends.
     pub fn reader(&self) -> LogReader {
         LogReader::new(self.current.name.path.parent().unwrap_or(Path::new("")), &self.store)
     }
@@ -212,13 +220,14 @@ impl WriteAheadLog {
         Ok(())
     }
 
-    /// Makes sure that the disk has room for the next record before a byte of it is written.
+    /// Allocates disk space for the next record before any of it is written.
     fn allocate(&mut self, bytes: u64) -> io::Result<()> {
         let end = self.offset + bytes;
         if end <= self.current.zeros_until {
             return Ok(());
         }
-        // Not every file system can tell. On a broken disk the write itself will fail.
+        // Ignore other errors. Some file systems do not support `fallocate`, and on a broken disk
+        // the write itself will fail.
         if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) =
             fallocate(&self.current.file, FallocateFlags::empty(), self.offset, bytes)
         {
@@ -228,18 +237,19 @@ impl WriteAheadLog {
             self.current.zeros_until = self.current.zeros_until.max(end);
             return Ok(());
         }
-        // Nothing depends on zeros. Where there was no room for them, the record goes behind their end, and later ones must not be written over it.
+        // Zeroing is only an optimization. If it fails, the record is written past the zeroed
+        // region, so advance `zeros_until` to keep later zeroing from overwriting the record.
         while self.current.zeros_until < end && self.current.add_zeros().is_ok() {}
         self.current.zeros_until = self.current.zeros_until.max(end);
         Ok(())
     }
 
-    /// Whether the disk has room for a small record.
+    /// Returns whether the disk has space for a small record.
     pub(crate) fn has_space(&mut self) -> bool {
         self.allocate(SMALL_RECORD_BYTES).is_ok()
     }
 
-    /// Makes sure that a record is not found of which only a part could be written.
+    /// Erases the header of a partially written record, so that recovery does not find it.
     fn erase_partial_record(&self) -> io::Result<()> {
         self.current.file.write_all_at(&[0; HEADER_BYTES], self.offset)?;
         self.current.file.sync_data()
@@ -278,19 +288,19 @@ impl WriteAheadLog {
         Ok(())
     }
 
-    /// Deletes segments with nothing but records up to this one, unless they are kept for those who follow the changes.
-    /// These give way where the disk is missing room.
+    /// Deletes segments that contain only records up to `number`, unless they are retained for
+    /// watchers. Retained segments are also deleted as needed to free `missing_bytes`.
     pub fn purge(&mut self, number: u64, retention: &ChangeRetention, missing_bytes: u64) {
         self.preallocator.delete(self.closed.purge(number, retention, missing_bytes));
         self.update_size_stats();
     }
 
-    /// Its closed segments, oldest first.
+    /// Returns the closed segments, oldest first.
     pub fn closed_segments(&self) -> Vec<ClosedSegment> {
         self.closed.to_vec()
     }
 
-    /// Its figures, which can be read while it is held.
+    /// Returns the log's statistics, which can be read without locking the log.
     pub fn stats(&self) -> Arc<LogStats> {
         Arc::clone(&self.stats)
     }
@@ -300,5 +310,7 @@ impl WriteAheadLog {
     }
 }
 
-const _: () =
-    assert!(FIRST_RECORD.is_multiple_of(ALIGNMENT), "records begin at multiples of the alignment");
+const _: () = assert!(
+    FIRST_RECORD.is_multiple_of(ALIGNMENT),
+    "records must start at a multiple of the alignment"
+);

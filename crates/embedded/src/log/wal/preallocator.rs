@@ -1,8 +1,10 @@
-//! Preallocation: a thread makes the next segment while the current one is written to, full of zeros, and deletes segments that nobody needs.
+//! A background thread that creates and zero-fills the next segment while the current one is in
+//! use. It also deletes obsolete segments.
 //!
-//! When a file grows, or a block of it is written for the first time, the file system notes that in its journal, and a sync waits for the
-//! note too. Over zeros that are on disk already, a sync is the write of its bytes. PostgreSQL does the same with its segments
-//! (`wal_init_zero`). File systems that never write a block again where it is gain nothing by it, and get no zeros.
+//! When a file grows or one of its blocks is written for the first time, the file system updates
+//! its journal, and a sync must wait for that update too. Overwriting zeros that are already on
+//! disk avoids this cost. PostgreSQL uses the same technique (`wal_init_zero`). Copy-on-write file
+//! systems do not benefit, so segments are not zero-filled on them.
 
 use std::{
     fs::{self, File},
@@ -18,17 +20,18 @@ use parking_lot::{Condvar, Mutex};
 
 use super::segment::{FIRST_RECORD, SEGMENT_BYTES, SegmentName};
 
-/// Written and synced at once. A sync of the log waits for the piece that is under way.
+/// Zeros are written and synced in chunks of this size. A log sync may have to wait for one chunk.
 const CHUNK_BYTES: u64 = 1 << 20;
 static ZEROS: [u8; CHUNK_BYTES as usize] = [0; CHUNK_BYTES as usize];
-/// Between two pieces, and at least as long as a piece takes: the disk is for others at least half of the time.
+/// The minimum pause between chunks. Each pause also lasts at least as long as the previous chunk
+/// took, so zero-filling uses the disk at most half of the time.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
 
-/// A file that records can be appended to.
+/// A segment file that is ready for appending.
 pub(super) struct PreparedSegment {
     pub(super) name: SegmentName,
     pub(super) file: File,
-    /// Up to where it holds zeros.
+    /// The end of the zero-filled region.
     pub(super) zeros_until: u64,
 }
 
@@ -36,7 +39,7 @@ pub(super) struct PreparedSegment {
 struct PreallocationState {
     requested: Option<(SegmentName, ZeroFill)>,
     ready: Option<io::Result<PreparedSegment>>,
-    /// Somebody waits for the segment: it is handed over as it is.
+    /// The writer is waiting for the segment, so zero-filling should stop early.
     is_urgent: bool,
     deletable: Vec<PathBuf>,
     is_stopping: bool,
@@ -46,7 +49,8 @@ struct PreallocationState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ZeroFill {
     Zeros,
-    /// Large groups wait for the disk's rate and not for its answers, and would only be written twice.
+    /// Used for large groups, which are limited by disk throughput instead of sync latency.
+    /// Zero-filling would only double the bytes written.
     None,
 }
 
@@ -58,7 +62,7 @@ impl PreallocationState {
     }
 }
 
-/// The thread's handle.
+/// The handle of the preallocation thread.
 pub(super) struct Preallocator {
     shared: Arc<(Mutex<PreallocationState>, Condvar)>,
     thread: Option<JoinHandle<()>>,
@@ -77,17 +81,17 @@ impl Preallocator {
         })
     }
 
-    /// Has a segment made, unless one is made already.
+    /// Requests a segment, unless one is already requested or ready.
     pub(super) fn request(&self, name: SegmentName, zero_fill: ZeroFill) {
         self.shared.0.lock().request(name, zero_fill);
         self.shared.1.notify_all();
     }
 
-    /// Waits for the next segment. One that is not full of zeros yet will do.
+    /// Waits for the next segment, which may be only partly zero-filled.
     pub(super) fn take(&self, name: SegmentName) -> io::Result<PreparedSegment> {
         let (shared, changed) = &*self.shared;
         let mut work = shared.lock();
-        // A failure of some time ago says nothing.
+        // Discard an earlier failure and try again, because its cause may be gone.
         work.ready = work.ready.take().filter(io::Result::is_ok);
         work.request(name, ZeroFill::None);
         work.is_urgent = true;
@@ -110,16 +114,16 @@ impl Drop for Preallocator {
         self.shared.0.lock().is_stopping = true;
         self.shared.1.notify_all();
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the thread that makes log files panicked");
+            tracing::error!("the log preallocation thread panicked");
         }
-        // It holds nothing, and the next start would remove it.
+        // Best effort, because the segment is empty and the next startup would delete it anyway.
         if let Some(Ok(PreparedSegment { name, .. })) = self.shared.0.lock().ready.take() {
             let _ = fs::remove_file(name.path);
         }
     }
 }
 
-/// Does one piece of work. `false` once there will be none.
+/// Waits for work and performs it. Returns `false` when the thread should exit.
 fn work((shared, changed): &(Mutex<PreallocationState>, Condvar), store: &str) -> bool {
     let mut work = shared.lock();
     changed.wait_while(&mut work, |work| {
@@ -145,7 +149,7 @@ fn work((shared, changed): &(Mutex<PreallocationState>, Condvar), store: &str) -
     }
     for path in deletable {
         if let Err(error) = fs::remove_file(&path) {
-            tracing::warn!(path = %path.display(), %error, "a log file that is not needed could not be removed");
+            tracing::warn!(path = %path.display(), %error, "could not delete an obsolete log file");
         }
     }
     keep_running
@@ -156,7 +160,7 @@ impl PreparedSegment {
         while self.zeros_until < SEGMENT_BYTES {
             let started = Instant::now();
             if self.add_zeros().and_then(|()| self.file.sync_data()).is_err() {
-                // Nothing depends on zeros. If the disk is full, the next record will meet it.
+                // Zeroing is only an optimization. If the disk is full, the next append reports it.
                 return;
             }
             let mut work = shared.lock();
@@ -167,7 +171,7 @@ impl PreparedSegment {
         }
     }
 
-    /// Writes a piece of zeros behind those that are there.
+    /// Extends the zero-filled region to the next chunk boundary.
     pub(super) fn add_zeros(&mut self) -> io::Result<()> {
         let until = (self.zeros_until + CHUNK_BYTES) / CHUNK_BYTES * CHUNK_BYTES;
         let zeros = usize::try_from(until - self.zeros_until)

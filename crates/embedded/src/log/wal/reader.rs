@@ -1,4 +1,4 @@
-//! `SegmentReader`: the records of one segment, one after the other.
+//! Reads the records of one segment sequentially.
 
 use std::{
     fs::File,
@@ -15,28 +15,28 @@ use crate::mapped;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// A record as it was written.
+/// A raw log record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     pub id: RecordId,
     pub predecessor_run: u64,
     pub entry_headers: Bytes,
-    /// Empty where they were left out.
+    /// Empty if the values were not requested.
     pub values: Bytes,
     pub values_len: u64,
 }
 
-/// Why there is no record at a place.
+/// The reason why no record could be read at an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RecordError {
-    /// The file ends, or has zeros for a header.
+    /// The file ends here, or the header consists of zeros.
     #[error("there is no record")]
     NoRecord,
-    #[error("the header of a record is damaged")]
+    #[error("a record header is corrupt")]
     CorruptHeader,
-    #[error("a record goes on past the end of the file")]
+    #[error("a record extends past the end of the file")]
     Truncated,
-    #[error("a record does not have the checksum that it was written with")]
+    #[error("a record does not match its checksum")]
     ChecksumMismatch,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct SegmentReader {
     name: SegmentName,
     file: BufReader<File>,
     length: u64,
-    /// Where the next record begins, if there is one.
+    /// The offset of the next record.
     offset: u64,
 }
 
@@ -56,7 +56,7 @@ impl SegmentReader {
     pub(super) fn open_at(name: &SegmentName, offset: u64) -> io::Result<Self> {
         let mut file = File::open(&name.path)?;
         let length = file.metadata()?.len();
-        // Whoever names a place behind the end finds nothing there.
+        // An offset past the end of the file yields no record.
         let offset = offset.min(length);
         file.seek(SeekFrom::Start(offset))?;
         Ok(Self {
@@ -67,17 +67,18 @@ impl SegmentReader {
         })
     }
 
-    /// Where the record that comes next begins.
+    /// Returns the offset of the next record.
     pub(super) const fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// The next record. After a fault there is none that this reader finds.
+    /// Reads the next record. After a `RecordError`, the reader cannot be used again.
     pub(super) fn next(&mut self) -> io::Result<Result<Record, RecordError>> {
         self.next_with(&mut |_| true)
     }
 
-    /// Goes to a place where a record begins, or would, unless there was a fault. What is in memory is not read again.
+    /// Moves to the given offset and keeps any buffered data. Must not be called after a
+    /// `RecordError`.
     pub(super) fn seek(&mut self, offset: u64) -> io::Result<()> {
         let offset = offset.min(self.length);
         self.file.seek_relative(
@@ -88,7 +89,7 @@ impl SegmentReader {
         Ok(())
     }
 
-    /// The next record, with its values only where they are wanted by who sees the rest of it.
+    /// Reads the next record. The values are loaded only if `wants_values` returns `true` for it.
     pub(super) fn next_with(
         &mut self,
         wants_values: &mut dyn FnMut(&Record) -> bool,
@@ -138,12 +139,12 @@ impl SegmentReader {
     }
 }
 
-/// The number of a segment's first record, if it has one that can be read.
+/// Returns the number of a segment's first record, if its header is readable.
 pub(super) fn first_number(name: &SegmentName) -> io::Result<Option<u64>> {
     Ok(first_header(name)?.map(|header| header.id.number))
 }
 
-/// The header of a segment's first record, if it has one that can be read.
+/// Returns the header of a segment's first record, if it is readable.
 pub(super) fn first_header(name: &SegmentName) -> io::Result<Option<RecordHeader>> {
     Ok(SegmentReader::open(name)?.header()?.ok())
 }

@@ -1,20 +1,21 @@
-//! A record's header: its number, its predecessor, the lengths and checksums of its two parts.
+//! The header of a log record, which identifies the record and its predecessor and holds the length
+//! and checksum of each of its two parts.
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 0 to 4 | checksum of the rest of the header, seeded with the place of the record |
-//! | 4 to 8 | length of the heads |
+//! | 0 to 4 | checksum of the rest of the header, seeded with the record's location |
+//! | 4 to 8 | length of the entry headers |
 //! | 8 to 16 | length of the values |
-//! | 16 to 24 | number |
-//! | 24 to 32 | run |
-//! | 32 to 40 | run of the predecessor |
-//! | 40 to 44 | checksum of the heads |
+//! | 16 to 24 | record number |
+//! | 24 to 32 | incarnation ID (`run`) |
+//! | 32 to 40 | incarnation ID of the predecessor |
+//! | 40 to 44 | checksum of the entry headers |
 //! | 44 to 48 | checksum of the values |
 
 pub(crate) use kvstore_storage::RecordId;
 
 pub(super) const HEADER_BYTES: usize = 48;
-/// Records begin at multiples of it.
+/// Each record starts at a multiple of this many bytes.
 pub(super) const ALIGNMENT: u64 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +46,7 @@ impl RecordHeader {
         out
     }
 
-    /// `None` where the bytes are not a header that was written for this place.
+    /// Returns `None` unless the bytes are a valid header for the location that `seed` identifies.
     pub(super) fn decode(bytes: &[u8; HEADER_BYTES], seed: u32) -> Option<Self> {
         let (sum, mut rest) = bytes.split_first_chunk::<4>()?;
         if u32::from_le_bytes(*sum) != crc32c::crc32c_append(seed, rest) {
@@ -65,7 +66,7 @@ impl RecordHeader {
         })
     }
 
-    /// What the record takes in a segment.
+    /// Returns the size of the record in a segment, including padding.
     pub(super) const fn record_bytes(&self) -> u64 {
         (HEADER_BYTES as u64 + self.entry_headers_len as u64)
             .saturating_add(self.values_len)
@@ -98,7 +99,11 @@ mod tests {
         };
         let bytes = header.encode(77);
         assert_eq!(RecordHeader::decode(&bytes, 77), Some(header));
-        assert_eq!(RecordHeader::decode(&bytes, 78), None, "a copy elsewhere, such as in a value");
+        assert_eq!(
+            RecordHeader::decode(&bytes, 78),
+            None,
+            "a header copied to another location, such as into a value, must be invalid"
+        );
         assert_eq!(header.record_bytes(), 72);
         for index in 0..HEADER_BYTES {
             let mut bytes = bytes;

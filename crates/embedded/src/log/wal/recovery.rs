@@ -1,10 +1,13 @@
-//! Recovery: finds out, before anything is changed, how far the log goes, and whether what ends it is a write that was cut off or damage.
+//! Log recovery. Before anything is modified, this module determines where the log ends and whether
+//! it ends in a torn write or in corruption.
 //!
-//! A group is on disk before the next one is appended. So where a record can't be read and a later one can, acknowledged writes are
-//! damaged; where none follows, it is the last group, which a crash cut off before anybody was told of it. Damage to a last record that was
-//! acknowledged looks the same here: the mark tells (`mark.rs`).
+//! Each group is durable before the next one is appended. If an unreadable record is followed by a
+//! readable one, acknowledged writes are therefore corrupt. If no record follows, the unreadable
+//! record is assumed to be a torn write that was never acknowledged. Corruption of an acknowledged
+//! final record looks the same, and only the high-water mark (`mark.rs`) can detect it.
 //!
-//! Records that the state has are read on the way to the others. Damage to them is passed over: no start needs them.
+//! Recovery also reads past records that the state already contains. Corruption in those records is
+//! skipped, because they are not replayed.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -23,60 +26,61 @@ use super::{
     segment::{self, FIRST_RECORD, SegmentName},
 };
 
-/// What the log holds beyond a state.
+/// The result of scanning the log for records that the state does not contain yet.
 #[derive(Debug)]
 pub struct Recovery {
-    /// The last record that the state has.
+    /// The last record that the state contains.
     applied: RecordId,
-    /// The last whole record in its order; that of the state where the log has no later one.
+    /// The last complete record in sequence, or `applied` if the log has no later record.
     last: RecordId,
     last_entry_headers: Option<Bytes>,
-    /// Segments with records in their order, oldest first.
+    /// The segments that contain valid records, oldest first.
     segments: Vec<RecoveredSegment>,
-    /// Segments that hold nothing.
+    /// The segments that contain no records.
     unused: Vec<SegmentName>,
     corruption: Option<CorruptTail>,
-    /// The number that a new segment gets.
+    /// The number for the next new segment.
     next_segment: u64,
 }
 
 #[derive(Debug)]
 struct RecoveredSegment {
     name: SegmentName,
-    /// Where the first record begins that the state does not have, if there is one.
+    /// The offset of the first record that must be replayed, if any.
     replayed_from: Option<u64>,
-    /// Where its last record begins and ends.
+    /// The start offset of the last record. `end` is its end offset.
     last: u64,
     end: u64,
 }
 
-/// The place from which on nothing was read.
+/// The unreadable tail of a log.
 #[derive(Debug, Clone)]
 pub struct CorruptTail {
     pub(crate) file: PathBuf,
     pub(crate) offset: u64,
-    /// Up to the last byte that is not zero.
+    /// The length of the tail, up to its last nonzero byte.
     pub(crate) bytes: u64,
     pub(crate) reason: String,
-    /// Whether records follow, so that what is damaged was acknowledged.
+    /// Whether valid records follow, which means that the corrupt data had been acknowledged.
     pub has_later_records: bool,
-    /// Segments after it.
+    /// The segments after the corrupt one.
     later: Vec<SegmentName>,
 }
 
 impl std::fmt::Display for CorruptTail {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let after = if self.has_later_records { ", and records follow it" } else { "" };
-        write!(f, "{} from offset {} on: {}{after}", self.file.display(), self.offset, self.reason)
+        let after = if self.has_later_records { ", and valid records follow" } else { "" };
+        write!(f, "{} from offset {}: {}{after}", self.file.display(), self.offset, self.reason)
     }
 }
 
 impl Recovery {
-    /// Reads the log from the record after `applied` on. No file is changed.
+    /// Scans the log from the record after `applied`, without modifying any file.
     pub(crate) fn read(dir: &Path, store: &str, applied: RecordId) -> io::Result<Self> {
         let mut names = segment::list(dir, store)?;
         let next_segment = names.last().map_or(1, |last| last.number + 1);
-        // Those before the one that goes on from the state are there for readers alone.
+        // Find the segment that contains the first record to replay. Earlier segments are retained
+        // only for readers.
         let mut from = names.len();
         while let Some(before) = from.checked_sub(1) {
             from = before;
@@ -107,7 +111,7 @@ impl Recovery {
         Ok(recovery)
     }
 
-    /// Reads all records that are there, for a log whose state does not name the record that it has.
+    /// Scans all existing records, for a log whose state does not record its last applied record.
     pub fn read_all(dir: &Path, store: &str) -> io::Result<Self> {
         let mut headers = segment::list(dir, store)?
             .into_iter()
@@ -138,7 +142,8 @@ impl Recovery {
                 },
             }
         };
-        // What is not a header passes for one by chance; then its number is anything.
+        // Random data can pass the header checksum by chance, so accept only plausible record
+        // numbers.
         let scan = TailScan::search(
             &name,
             offset,
@@ -168,7 +173,9 @@ impl Recovery {
         Ok(())
     }
 
-    /// Where a record begins behind damage that the state has, or that is the first one that it lacks. `seen`: the last record before the damage.
+    /// Skips corruption among records that the state already contains. Returns the offset of the
+    /// next valid record, which must be no later than the first one to replay. `seen` is the last
+    /// record before the corruption.
     fn skip_applied_corruption(
         &self,
         name: &SegmentName,
@@ -182,7 +189,7 @@ impl Recovery {
             .next_record)
     }
 
-    /// Takes the next record, if it is the successor of the last one.
+    /// Accepts the next record if it is the successor of the previous one.
     fn accept_record(&mut self, record: Record) -> Result<(), String> {
         let Record { id, predecessor_run, entry_headers: heads, .. } = record;
         if id.number < self.applied.number || id == self.applied {
@@ -190,13 +197,13 @@ impl Recovery {
         }
         if id.number != self.last.number + 1 {
             return Err(format!(
-                "record {} follows record {}: a log file is missing, or was replaced",
+                "record {} follows record {}, so a log file is missing or was replaced",
                 id.number, self.last.number
             ));
         }
         if predecessor_run != self.last.incarnation {
             return Err(format!(
-                "record {} does not go on from the record before it: a log file was replaced",
+                "record {} does not continue from the previous record, so a log file was replaced",
                 id.number
             ));
         }
@@ -204,12 +211,12 @@ impl Recovery {
         Ok(())
     }
 
-    /// The last record, and its heads if the state does not have it.
+    /// Returns the ID of the last record, and its entry headers if the state does not contain it.
     pub fn last(&self) -> (RecordId, Option<&Bytes>) {
         (self.last, self.last_entry_headers.as_ref())
     }
 
-    /// From where on nothing could be read, if there is such a place.
+    /// Returns the unreadable tail of the log, if there is one.
     pub const fn corruption(&self) -> Option<&CorruptTail> {
         self.corruption.as_ref()
     }
@@ -218,7 +225,7 @@ impl Recovery {
         self.next_segment
     }
 
-    /// Gives every record that the state does not have, in order.
+    /// Calls `apply` for each record that the state does not contain, in order.
     pub(crate) fn replay<E: From<io::Error>>(
         &self,
         mut apply: impl FnMut(Record) -> Result<(), E>,
@@ -237,7 +244,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// Makes the log end with its last whole record, on disk. What lies behind it is set aside; says where.
+    /// Durably truncates the log after its last complete record. Any remainder is moved to
+    /// `quarantine_dir`, and its new path is returned.
     pub fn truncate(&self, quarantine_dir: &Path) -> io::Result<Option<PathBuf>> {
         let quarantined = self
             .corruption
@@ -252,8 +260,8 @@ impl Recovery {
         };
         let file = OpenOptions::new().read(true).write(true).open(&name.path)?;
         file.set_len(*end)?;
-        // What a killed process had not synced is in the page cache alone, and after a sync that failed another one proves nothing: the record
-        // is written again.
+        // Rewrite the last record before syncing. If the process was killed, the record may exist
+        // only in the page cache, and after a failed sync, another sync would not write it.
         let mut record = vec![0; usize::try_from(end - last).map_err(io::Error::other)?];
         file.read_exact_at(&mut record, *last)?;
         file.write_all_at(&record, *last)?;
@@ -263,7 +271,7 @@ impl Recovery {
     }
 }
 
-/// Copies what can't be read, and moves the segments after it.
+/// Copies the unreadable tail to `quarantine_dir` and moves the later segments there.
 fn quarantine(corruption: &CorruptTail, quarantine_dir: &Path) -> io::Result<PathBuf> {
     create_private_dir(quarantine_dir)?;
     let target = |path: &Path, offset| {
@@ -282,7 +290,7 @@ fn quarantine(corruption: &CorruptTail, quarantine_dir: &Path) -> io::Result<Pat
     to.sync_all()?;
     for name in &corruption.later {
         let path = &name.path;
-        // One that was prepared and never used holds nothing but zeros.
+        // A preallocated segment that was never used contains only zeros.
         let is_empty = TailScan::search(name, FIRST_RECORD, 0..0)?.written_until == FIRST_RECORD;
         if is_empty { fs::remove_file(path)? } else { fs::rename(path, target(path, 0))? }
     }
@@ -291,14 +299,16 @@ fn quarantine(corruption: &CorruptTail, quarantine_dir: &Path) -> io::Result<Pat
     Ok(quarantined)
 }
 
-/// Why a segment without a first record is not this store's, if it is another's.
+/// Checks the file header of a segment whose first record is unreadable. Returns the problem if the
+/// header is corrupt or belongs to another segment or store.
 fn segment_header_problem(name: &SegmentName) -> io::Result<Option<String>> {
     let mut header = Vec::new();
     File::open(&name.path)?.take(FIRST_RECORD).read_to_end(&mut header)?;
     Ok(name.header_problem(&header).filter(|_| header.iter().any(|byte| *byte != 0)))
 }
 
-/// The length without the zeros at the end. They are compared in pieces, since a start waits for it.
+/// Returns the length without trailing zeros. Compares 4 KiB at a time, because this affects
+/// startup time.
 pub(super) fn written_len(bytes: &[u8]) -> usize {
     let mut written = bytes;
     while let Some((rest, last)) = written.split_last_chunk()
@@ -309,15 +319,15 @@ pub(super) fn written_len(bytes: &[u8]) -> usize {
     written.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
-/// What lies behind a place at which no record could be read.
+/// The result of scanning past an offset at which no record could be read.
 struct TailScan {
     written_until: u64,
-    /// Where the next header of a record begins.
+    /// The offset of the next valid record header.
     next_record: Option<u64>,
 }
 
 impl TailScan {
-    /// Looks for the header of a record with one of these numbers.
+    /// Searches for the header of a record whose number is in `numbers`.
     fn search(name: &SegmentName, from: u64, numbers: Range<u64>) -> io::Result<Self> {
         const CHUNK_BYTES: u64 = 1 << 20;
         let mut file = File::open(&name.path)?;
@@ -326,7 +336,7 @@ impl TailScan {
         for at in (from..file.metadata()?.len()).step_by(CHUNK_BYTES as usize) {
             chunk.clear();
             file.seek(SeekFrom::Start(at))?;
-            // Pieces overlap by a header.
+            // Chunks overlap by the size of a header.
             file.by_ref().take(CHUNK_BYTES + HEADER_BYTES as u64).read_to_end(&mut chunk)?;
             let written = written_len(&chunk);
             if written == 0 {
@@ -340,7 +350,8 @@ impl TailScan {
                 )
             };
             if scan.next_record.is_none() && !numbers.is_empty() {
-                // The header that was tried already may be sound, and the rest of its record damaged.
+                // Skip the header at `from`, because it may be valid although the rest of its
+                // record is corrupt.
                 let mut indexes = (0..chunk.len())
                     .step_by(ALIGNMENT as usize)
                     .filter(|index| at + *index as u64 > from);

@@ -1,15 +1,15 @@
-//! Segments: the files of the log, `0000000001.log` and on.
+//! Segments are the files of the log, numbered from `0000000001.log`. Each starts with this header:
 //!
 //! | bytes | field |
 //! |---|---|
-//! | 0 to 8 | `kvslog 1`: the format |
+//! | 0 to 8 | the format, `kvslog 1` |
 //! | 8 to 40 | the identity of the store, as text |
-//! | 40 to 48 | the number of the segment |
-//! | 48 to 52 | checksum of the bytes before |
+//! | 40 to 48 | the segment number |
+//! | 48 to 52 | checksum of the preceding bytes |
 //! | 52 to 64 | zeros |
 //!
-//! Records follow, from the first one on. Files end with their last record or with zeros. Numbers grow; one that is missing means nothing,
-//! since records have numbers of their own.
+//! The records follow the header, and the file may end with zeros. Segment numbers increase but may
+//! have gaps. A gap does not imply data loss, because records are numbered separately.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -18,21 +18,22 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A new segment is begun where a record would go past this. A larger record has one of its own.
+/// A record that would extend a segment past this size starts a new segment. A larger record gets a
+/// segment to itself.
 pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
-/// Where the first record begins.
+/// The offset of the first record.
 pub(super) const FIRST_RECORD: u64 = 64;
 const FORMAT: &[u8; 8] = b"kvslog 1";
 const HEADER_BYTES: usize = 64;
 const CHECKSUMMED_BYTES: usize = 48;
 const IDENTITY_BYTES: usize = 32;
 
-/// What a segment is called, and whose it is.
+/// Identifies a segment file and the store that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SegmentName {
     pub(super) path: PathBuf,
     pub(super) number: u64,
-    /// The checksum of the file's header, by which a record knows its file.
+    /// The checksum of the file header, which ties each record to this file.
     checksum: u32,
 }
 
@@ -42,12 +43,13 @@ impl SegmentName {
         Self { path: dir.join(format!("{number:010}.log")), number, checksum }
     }
 
-    /// What checksums of a record at this offset begin with: a copy of the record anywhere else, such as in a value, is not taken for one.
+    /// Returns the checksum seed for a record at `offset`. It ensures that a copy of the record
+    /// elsewhere, such as inside a value, is not mistaken for a record.
     pub(super) fn seed(&self, offset: u64) -> u32 {
         crc32c::crc32c_append(self.checksum, &offset.to_le_bytes())
     }
 
-    /// Makes the file, which must not exist. It is there after a power loss too.
+    /// Creates the file, which must not exist, and makes it durable.
     pub(super) fn create(&self, store: &str) -> io::Result<File> {
         let file = OpenOptions::new().create_new(true).write(true).open(&self.path)?;
         let mut header = checksummed_header(store, self.number).to_vec();
@@ -58,14 +60,15 @@ impl SegmentName {
             .and_then(|()| file.sync_all())
             .and_then(|()| sync_parent(&self.path));
         if let Err(error) = written {
-            // Nothing was written to it yet.
+            // The file contains no records yet, so it is safe to delete.
             let _ = fs::remove_file(&self.path);
             return Err(error);
         }
         Ok(file)
     }
 
-    /// Why the file is not this segment, if it is not. One without any header was never used.
+    /// Returns the problem if `header` is not the header of this segment. A file without a complete
+    /// header was never used, which is not an error.
     pub(super) fn header_problem(&self, header: &[u8]) -> Option<String> {
         let (checksummed_header, checksum) = header.split_at_checked(CHECKSUMMED_BYTES)?;
         if checksum.starts_with(&self.checksum.to_le_bytes())
@@ -83,11 +86,11 @@ impl SegmentName {
                 {
                     let store = String::from_utf8_lossy(store);
                     format!(
-                        "it is a log file of the store {}, or had another name",
+                        "it is a log file of the store {}, or it was renamed",
                         store.trim_end_matches('\0').escape_debug()
                     )
                 }
-                _ => "its header is damaged".to_owned(),
+                _ => "its header is corrupt".to_owned(),
             },
         )
     }

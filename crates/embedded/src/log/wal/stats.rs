@@ -1,38 +1,38 @@
-//! `LogStats`: what can be asked of a log while an append holds it, which may wait for the disk for
-//! long.
+//! Log statistics that can be read without the log's lock, which an append may hold during a slow
+//! sync.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, SystemTime},
 };
 
-/// Figures of a log.
 #[derive(Default)]
 pub struct LogStats {
     bytes: AtomicU64,
     written_bytes: AtomicU64,
     syncs: AtomicU64,
-    /// In milliseconds since the epoch; 0 where it is not known.
+    /// The time from which all records are retained, in milliseconds since the epoch, or 0 if
+    /// unknown.
     oldest: AtomicU64,
 }
 
 impl LogStats {
-    /// What its files take, about.
+    /// Returns the approximate total size of the log files.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// What was appended since it was opened.
+    /// Returns the bytes appended since the log was opened.
     pub(crate) fn written_bytes(&self) -> u64 {
         self.written_bytes.load(Ordering::Relaxed)
     }
 
-    /// How many records that was: each is synced by itself.
+    /// Returns the number of syncs since the log was opened, which is one per record.
     pub(crate) fn syncs(&self) -> u64 {
         self.syncs.load(Ordering::Relaxed)
     }
 
-    /// The records of this time are there still, and perhaps earlier ones.
+    /// Returns how far back in time the log is known to be complete. Older records may also exist.
     pub(crate) fn retained_duration(&self) -> Duration {
         match self.oldest.load(Ordering::Relaxed) {
             0 => Duration::ZERO,

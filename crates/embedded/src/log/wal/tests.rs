@@ -1,4 +1,5 @@
-//! The log by itself: records come back, and whatever is done to its files is met by a start, or harmless.
+//! Tests the log in isolation. Records must be replayed intact, and any corruption of the files
+//! must be either detected or harmless.
 
 use std::{
     fs,
@@ -18,7 +19,7 @@ struct TestLog {
     dir: TempDir,
 }
 
-/// What a record holds, by its number.
+/// Returns the contents of the test record with this number.
 fn contents(number: u64) -> (Vec<u8>, Vec<Bytes>) {
     let entry_headers = format!("heads of record {number}").into_bytes();
     (
@@ -42,14 +43,14 @@ impl TestLog {
         Recovery::read(&self.path(), STORE, RecordId::default()).expect("readable")
     }
 
-    /// Opens the log as a start does.
+    /// Opens the log the way startup does.
     fn open(&self) -> WriteAheadLog {
         let recovery = self.read();
         recovery.truncate(&self.dir.path().join("damaged")).expect("cut");
         WriteAheadLog::open(&self.path(), STORE, &recovery).expect("a log")
     }
 
-    /// Opens the log, appends records, and leaves it as a killed process does.
+    /// Opens the log, appends records, and leaves it as a killed process would.
     fn append(&self, count: u64) -> &Self {
         let mut log = self.open();
         for _ in 0..count {
@@ -59,7 +60,7 @@ impl TestLog {
         self
     }
 
-    /// The file with the newest records, and up to where it holds any.
+    /// Returns the newest segment and the length of its written part.
     fn newest(&self) -> (PathBuf, usize) {
         let names = segment::list(&self.path(), STORE).expect("a directory");
         let path = names.into_iter().next_back().expect("a segment").path;
@@ -68,7 +69,8 @@ impl TestLog {
     }
 }
 
-/// The records that a start would replay. What comes is what was written.
+/// Replays the log, checks that each record matches what was written, and returns the number of
+/// records.
 fn replayed(recovery: &Recovery) -> u64 {
     let mut last = 0;
     let read = recovery.replay(|record| {
@@ -89,7 +91,7 @@ fn replayed(recovery: &Recovery) -> u64 {
 #[test]
 fn records_replay_in_order_across_restarts() {
     let test_log = TestLog::new();
-    assert_eq!(replayed(&test_log.read()), 0, "there is no directory yet");
+    assert_eq!(replayed(&test_log.read()), 0, "the directory does not exist yet");
     for round in 1..=5 {
         test_log.append(3);
         let recovery = test_log.read();
@@ -98,7 +100,7 @@ fn records_replay_in_order_across_restarts() {
     }
     let later =
         Recovery::read(&test_log.path(), STORE, test_log.read().last().0).expect("readable");
-    assert_eq!(replayed(&later), 0, "the state has all of it");
+    assert_eq!(replayed(&later), 0, "the state already contains every record");
 }
 
 #[test]
@@ -125,7 +127,7 @@ fn full_segment_is_rotated_and_deleted_when_obsolete() {
     assert_eq!(
         segment::list(&test_log.path(), STORE).expect("a directory").len(),
         before,
-        "they are kept for those who follow"
+        "the segments should be retained for watchers"
     );
     log.purge(4, &ChangeRetention { bytes: 0, ..everything }, 0);
     drop(log);
@@ -141,7 +143,7 @@ fn full_segment_is_rotated_and_deleted_when_obsolete() {
 }
 
 impl TestLog {
-    /// The run of the record before the first one that is left.
+    /// Returns the incarnation ID of record `number`, as stored in its successor.
     fn run_of(&self, number: u64) -> u64 {
         for name in segment::list(&self.path(), STORE).expect("a directory") {
             let mut reader = reader::SegmentReader::open(&name).expect("readable");
@@ -155,27 +157,28 @@ impl TestLog {
     }
 }
 
-/// Zeros that were due while the disk was full were written once it had room: over the records that had come meanwhile.
+/// If zero-filling fails on a full disk, it must not later resume over records that were appended
+/// in between.
 #[test]
 fn failed_zero_fill_does_not_overwrite_later_records() {
     let test_log = TestLog::new();
     let mut log = test_log.open();
     log.zero_fills = true;
     let path = log.current.name.path.clone();
-    // No zeros can be written to such a file, as on a full disk.
+    // A read-only file makes zero-filling fail, as a full disk would.
     let writable =
         std::mem::replace(&mut log.current.file, fs::File::open(path).expect("readable"));
-    log.allocate(4096).expect("room for the record alone");
+    log.allocate(4096).expect("space for just the record");
     log.current.file = writable;
     assert!(
         log.current.zeros_until >= log.offset + 4096,
-        "zeros go on from {} on",
+        "zero-filling would resume at {}",
         log.current.zeros_until
     );
 }
 
-/// What a start may make of a log with `total` acknowledged records that somebody has harmed: all is there, or it is known that something is
-/// missing. The mark knows how many there were.
+/// Asserts that recovery of a corrupted log either finds all `total` acknowledged records or can
+/// detect the loss. The high-water mark would supply `total`.
 fn assert_complete_or_detected(recovery: &Recovery, total: u64, context: &str) {
     let last = replayed(recovery);
     assert_eq!(last, recovery.last().0.number, "{context}");
@@ -183,11 +186,7 @@ fn assert_complete_or_detected(recovery: &Recovery, total: u64, context: &str) {
         || recovery.corruption().is_some_and(|corruption| corruption.has_later_records);
     assert!(is_detected || last == total, "{context}: {last} records");
     if recovery.corruption().is_some_and(|corruption| !corruption.has_later_records) {
-        assert_eq!(
-            last,
-            total - 1,
-            "{context}: only the last record can look like one that was cut off"
-        );
+        assert_eq!(last, total - 1, "{context}: only the last record may look like a torn write");
     }
 }
 
@@ -226,7 +225,7 @@ fn truncated_log_recovers_to_last_complete_record() {
     assert_eq!(last, 5);
 }
 
-/// After a power loss any sectors of a write that was not synced may be missing.
+/// After a power loss, any subset of the sectors of an unsynced write may be missing.
 #[test]
 fn torn_last_record_is_truncated_and_quarantined() {
     const SECTOR: usize = 512;
@@ -237,7 +236,7 @@ fn torn_last_record_is_truncated_and_quarantined() {
         log.append(&entry_headers, values.iter()).expect("appended");
     }
     let start = log.offset as usize;
-    // Among its bytes are records of this very log, as in a value that is a copy of it.
+    // The value contains records of this same log, as a stored copy of the log would.
     let copy = Bytes::from(fs::read(&log.current.name.path).expect("readable")[..start].repeat(20));
     log.append(b"torn", [copy.clone(), Bytes::from(vec![1; 900])].iter()).expect("appended");
     drop(log);
@@ -268,13 +267,13 @@ fn torn_last_record_is_truncated_and_quarantined() {
     assert_eq!(
         test_log.append(1).read().last().0.number,
         3,
-        "the log goes on after the last whole record"
+        "the log should continue after the last complete record"
     );
     assert_eq!(replayed(&test_log.read()), 3);
     assert_eq!(
         fs::read_dir(quarantine_dir).expect("a directory").count(),
         1,
-        "what was cut off is kept"
+        "the torn write should be quarantined"
     );
 }
 
@@ -315,7 +314,7 @@ fn missing_or_foreign_segments_are_detected() {
     assert_detected(&last.path, Some(&foreign), "the store another");
 }
 
-/// Something that is done to files, at places that are taken modulo what there is.
+/// A corruption of the log files. Indexes and offsets wrap around to fit the actual files.
 #[derive(Debug, Clone)]
 enum Corruption {
     Flip { file: usize, place: usize, mask: u8 },
@@ -384,7 +383,7 @@ impl Corruption {
     }
 }
 
-/// The files of a sound log with twelve records, without zeros at their ends.
+/// Returns the files of an intact log with twelve records, without the zero fill at their ends.
 fn intact_files() -> &'static [(PathBuf, Vec<u8>)] {
     static FILES: std::sync::OnceLock<Vec<(PathBuf, Vec<u8>)>> = std::sync::OnceLock::new();
     FILES.get_or_init(|| {
@@ -400,7 +399,7 @@ fn intact_files() -> &'static [(PathBuf, Vec<u8>)] {
 }
 
 proptest! {
-    /// `PROPTEST_CASES=1000000` tries as many.
+    /// Set `PROPTEST_CASES=1000000` for a more thorough run.
     #[test]
     fn corrupted_log_replays_only_what_was_written(harms in proptest::collection::vec(harm(), 1..5)) {
         let (names, mut files): (Vec<_>, Vec<_>) = intact_files().iter().cloned().unzip();

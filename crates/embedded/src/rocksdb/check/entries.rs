@@ -1,4 +1,5 @@
-//! Entries: their keys, their records, and that no state is one that the store could not have written.
+//! Checks that each entry has a valid key and record, and is in a state that the store could have
+//! written.
 
 use kvstore_types::Key;
 
@@ -45,7 +46,8 @@ impl IntegrityCheck<'_> {
                 .expires_at
                 .map_or(String::new(), |at| format!(", expires at {}", at.as_micros()));
             let message = format!(
-                "its times can't be: created at {created}, updated at {updated}{expires}, and the store's last stamp is {last}"
+                "its times can't be: created at {created}, updated at {updated}{expires}, and the \
+                 store's last stamp is {last}"
             );
             self.finding(ENTRIES, Some(key), message);
         }

@@ -1,4 +1,5 @@
-//! The index by expiry: each of its records names an entry as it is, and no entry that expires is missing from it.
+//! Checks the expiry index. Each index record must match a current entry, and each entry with a TTL
+//! must be indexed.
 
 use kvstore_types::Key;
 
@@ -19,7 +20,7 @@ impl IntegrityCheck<'_> {
         }
     }
 
-    /// Whether the record names an entry as it is.
+    /// Checks one index record, and returns whether it matches a current entry.
     fn check_index_record(&mut self, stored_key: &[u8], value: &[u8]) -> bool {
         let (at, revision, key) = match parse_expiry_key(stored_key) {
             Ok(parsed) => parsed,
@@ -54,7 +55,8 @@ impl IntegrityCheck<'_> {
             }
             OwningEntry::Found(header) => {
                 let message = format!(
-                    "the index has revision {revision}, expiring at {}; the entry has revision {} and {}",
+                    "the index has revision {revision}, expiring at {}; the entry has revision {} \
+                     and {}",
                     at.as_micros(),
                     header.revision,
                     header.expires_at.map_or("does not expire".to_owned(), |at| format!(

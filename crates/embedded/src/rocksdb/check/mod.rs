@@ -1,10 +1,13 @@
-//! The check of all that is stored: every record of every family is read and held against the rules of `layout.rs` and against what
-//! other families say of it. Nothing is changed, and nothing that is damaged ends it.
+//! The integrity check. It reads every record of every column family and validates it against the
+//! rules in `layout.rs` and against related records in other column families. It modifies nothing
+//! and continues after finding corruption.
 //!
-//! What must be found both ways, such as an entry and its value, is counted one way and looked up the other. Only where the counts
-//! differ is it looked up both ways, so that a sound store is read once.
+//! For a two-way relationship, such as an entry and its value, the check counts one side and looks
+//! up from the other. It does lookups in both directions only if the counts differ, so an intact
+//! store is read just once.
 //!
-//! Filters of tables are not read: damage there costs time and loses nothing.
+//! The filter blocks of SST files are not checked, because corruption there affects only
+//! performance.
 
 mod entries;
 mod index;
@@ -41,14 +44,16 @@ use crate::{
     },
 };
 
-/// Checks the Raft log of a cluster node and returns the number of its entries. The arguments are the log's directory, the identity of the
-/// store, and the last record that the storage engine has persisted.
+/// Checks the Raft log of a cluster node and returns the number of its entries. The arguments are
+/// the log's directory, the identity of the store, and the last record that the storage engine has
+/// persisted.
 pub type CheckLog = fn(&Path, &str, RecordId) -> std::io::Result<u64>;
 
-/// Reads everything in a data directory that no process uses, and changes nothing. Damage is a finding, not an error. Blocks.
+/// Checks a data directory that is not in use, without modifying it. Corruption is reported to
+/// `observer` instead of being returned as an error. Blocks.
 ///
 /// # Errors
-/// The directory is in use, not ours, or of a newer version.
+/// Fails if the directory is in use, is not a data directory, or has a newer format.
 pub fn check_embedded(
     root: &Path,
     check_log: CheckLog,
@@ -82,7 +87,7 @@ pub fn check_embedded(
     Ok(CheckSummary::default())
 }
 
-/// Checks the log that a node shares with the others of its cluster.
+/// Checks the Raft log of a cluster node.
 fn check_cluster_log(
     root: &Path,
     identity: &str,
@@ -91,7 +96,7 @@ fn check_cluster_log(
     checked: &mut CheckSummary,
     observer: &mut dyn CheckObserver,
 ) {
-    // A database that can't be opened is a finding already.
+    // A database that cannot be opened has already been reported.
     let Ok(Ok(tip)) =
         RocksStorage::open_read_only(database, CHECK_MEMORY_MB).map(|storage| stored_tip(&storage))
     else {
@@ -110,7 +115,8 @@ fn check_cluster_log(
     }
 }
 
-/// The same for a database that lies in this directory, such as a checkpoint, with this much memory in MiB.
+/// Like [`check_embedded`], but checks a single database, such as a checkpoint, using `memory_mb`
+/// MiB of memory.
 pub fn check_database(
     path: &Path,
     memory_mb: u64,
@@ -119,7 +125,7 @@ pub fn check_database(
     check_until(path, "", None, memory_mb, observer)
 }
 
-/// Checks a database that must go as far as its mark says.
+/// Checks a database, including that it reaches its high-water mark if it has one.
 fn check_until(
     path: &Path,
     identity: &str,
@@ -156,7 +162,7 @@ fn check_until(
         limit: Position { revision: Revision(u64::MAX), stamp: Timestamp::from_micros(i64::MAX) },
         out_of_line: 0,
         expiring: 0,
-        // Without a position that can be read, that is the finding.
+        // If this read fails, the position check reports the problem.
         is_format_1: format_1::is_format_1(&opened.storage.db).unwrap_or_default(),
     };
     check.families(&families);
@@ -171,7 +177,7 @@ fn check_until(
     check.checked
 }
 
-/// What is wrong, without advice for those who want to serve.
+/// Returns the cause of an error without the advice that is meant for server startup.
 fn reason(error: OpenError) -> String {
     match error {
         OpenError::Corrupt(reason) | OpenError::Other(reason) => reason,
@@ -184,20 +190,20 @@ struct IntegrityCheck<'a> {
     observer: &'a mut dyn CheckObserver,
     checked: CheckSummary,
     progress: CheckProgress,
-    /// Nothing stored may be later than this.
+    /// No stored revision or timestamp may exceed this position.
     limit: Position,
-    /// Entries whose value lies apart, and entries that expire.
+    /// The number of entries with an out-of-line value. `expiring` counts the entries with a TTL.
     out_of_line: u64,
     expiring: u64,
-    /// Then records of indexes may be empty.
+    /// In format 1, index records may have empty values.
     is_format_1: bool,
 }
 
-/// What is known of the entry that another record belongs to.
+/// The result of looking up the entry that a value or index record belongs to.
 enum OwningEntry {
     Found(Header),
     Missing,
-    /// It can't be read, which was reported with the entries.
+    /// The entry is unreadable, which the entry check has already reported.
     Unreadable,
 }
 
@@ -215,20 +221,31 @@ impl<'a> IntegrityCheck<'a> {
         self.db.cf_handle(name)
     }
 
-    /// The log that a start would replay: whether it is whole, and goes as far as acknowledged writes did.
+    /// Checks that the log that startup would replay is intact and contains all acknowledged
+    /// writes.
     fn log(
         &mut self,
         opened: &ReadOnlyDatabase<RocksStorage>,
         high_water_mark: Option<&StoredHighWaterMark>,
     ) {
-        // A position that can't be read is a finding of its own.
+        // An unreadable position is reported separately.
         let Ok(end) = opened.applied_position() else { return };
-        match (high_water_mark.and_then(|high_water_mark| high_water_mark.describe_missing(end)), opened.log.corruption()) {
-            (Some(missing), None) => self.finding("the end", None, format!("acknowledged writes are missing: {missing}")),
-            (Some(missing), Some(corruption)) => self.finding("the log", None, format!("it is damaged: {corruption}; {missing}")),
-            (None, Some(corruption)) if corruption.has_later_records => self.finding("the log", None, format!("it is damaged: {corruption}")),
+        match (
+            high_water_mark.and_then(|high_water_mark| high_water_mark.describe_missing(end)),
+            opened.log.corruption(),
+        ) {
+            (Some(missing), None) => {
+                self.finding("the end", None, format!("acknowledged writes are missing: {missing}"))
+            }
+            (Some(missing), Some(corruption)) => {
+                self.finding("the log", None, format!("it is damaged: {corruption}; {missing}"))
+            }
+            (None, Some(corruption)) if corruption.has_later_records => {
+                self.finding("the log", None, format!("it is damaged: {corruption}"))
+            }
             (None, Some(corruption)) => self.observer.note(format!(
-                "the log ends in a write that was cut off, as a crash leaves it before it is acknowledged; the next start sets it aside: {corruption}"
+                "the log ends in a write that was cut off, as a crash leaves it before it is \
+                 acknowledged; the next start sets it aside: {corruption}"
             )),
             (None, None) => {}
         }
@@ -248,16 +265,20 @@ impl<'a> IntegrityCheck<'a> {
         }
     }
 
-    /// RocksDB's log in a database of format 1.
+    /// Checks RocksDB's own log in a format 1 database.
     fn format_1_log(&mut self, database: &Path, store: &str) {
         match format_1::inspect_logs(database, store, self.db.latest_sequence_number()) {
             Ok(format_1::LogRemainder { missing: Some(missing), .. }) => {
-                self.finding("the log", None, format!("acknowledged writes are missing: {missing}"));
+                self.finding(
+                    "the log",
+                    None,
+                    format!("acknowledged writes are missing: {missing}"),
+                );
             }
             Ok(format_1::LogRemainder { missing: None, torn }) => torn.iter().for_each(|torn| {
                 self.observer.note(format!(
-                    "the log ends in a write that was cut off, as a crash leaves it before it is acknowledged; the next start sets it aside: \
-                     {} from offset {} on",
+                    "the log ends in a write that was cut off, as a crash leaves it before it is \
+                     acknowledged; the next start sets it aside: {} from offset {} on",
                     torn.file.display(),
                     torn.from
                 ));
@@ -266,7 +287,8 @@ impl<'a> IntegrityCheck<'a> {
         }
     }
 
-    /// Families that are missing keep the database from opening; here are the unknown ones.
+    /// Reports unknown column families. A missing one would have prevented the database from
+    /// opening.
     fn families(&mut self, found: &[String]) {
         for name in found.iter().filter(|name| !COLUMN_FAMILIES.contains(&name.as_str())) {
             self.finding(name, None, "this version knows no such column family");
@@ -327,7 +349,8 @@ impl<'a> IntegrityCheck<'a> {
     }
 }
 
-/// The latest stamp that was given before store time went back, if it ever did.
+/// Returns the latest timestamp that was assigned before the store clock moved back, if it ever
+/// did.
 fn latest_stamp(storage: &RocksStorage) -> Timestamp {
     stored_meta(storage, CLOCK_METADATA_KEY)
         .ok()

@@ -1,4 +1,5 @@
-//! Idempotency records and their queue: each record is queued for its end, and what is queued has a record.
+//! Checks idempotency records and their eviction queue. Each record must be queued, and each queue
+//! entry must have a record.
 
 use kvstore_types::{IdempotencyKey, IdempotencyRecord};
 
@@ -59,14 +60,14 @@ impl IntegrityCheck<'_> {
             );
         }
         let Some(requests) = self.column_family(REQUESTS) else { return };
-        // One that can't be read was reported.
+        // An unreadable record has already been reported.
         let Ok(stored) = self.db.get_pinned_cf_opt(requests, record_key(name), &read_options())
         else {
             return;
         };
         match stored.map(|stored| IdempotencyRecord::decode(&stored)) {
             None => self.finding(REQUESTS, Some(key), "the queue names a record that is not there"),
-            // A key that was used again after its record had ended has a later one.
+            // A later record is valid, because a key can be reused after its record has expired.
             Some(Ok(record)) if record.stamp < stamp => {
                 self.finding(
                     REQUESTS,

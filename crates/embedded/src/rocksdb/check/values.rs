@@ -1,4 +1,5 @@
-//! Values that lie apart: each belongs to an entry of its revision and has the length that the entry says, and no entry's is missing.
+//! Checks out-of-line values. Each value must belong to an entry with the same revision and length,
+//! and no entry's value may be missing.
 
 use kvstore_types::Key;
 
@@ -12,7 +13,7 @@ impl IntegrityCheck<'_> {
     pub(super) fn values(&mut self) {
         let mut matched = 0;
         self.walk(VALUES, &mut |check, key, value| matched += u64::from(check.value(key, value)));
-        // Each has one entry and each entry one value: equal counts mean that none is missing.
+        // Values and entries correspond one to one, so equal counts mean that no value is missing.
         if matched < self.out_of_line {
             self.walk_again(ENTRIES, &mut |check, key, stored| {
                 check.check_value_exists(key, stored)
@@ -20,7 +21,7 @@ impl IntegrityCheck<'_> {
         }
     }
 
-    /// Whether the value belongs to an entry.
+    /// Checks one value, and returns whether it belongs to an entry.
     fn value(&mut self, stored_key: &[u8], value: &[u8]) -> bool {
         let (key, revision) = match parse_value_key(stored_key) {
             Ok(parsed) => parsed,
@@ -76,7 +77,7 @@ impl IntegrityCheck<'_> {
             return;
         };
         let Some(values) = self.column_family(VALUES) else { return };
-        // A value that can't be read was reported.
+        // An unreadable value has already been reported.
         if let Ok(None) =
             self.db.get_pinned_cf_opt(values, value_key(&name, header.revision), &read_options())
         {

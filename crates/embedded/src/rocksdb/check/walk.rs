@@ -1,5 +1,6 @@
-//! Reading every record of a family. Where a table is damaged, reading goes on with the next one that starts later: what lies beside
-//! the damage in other tables is passed over with it.
+//! Iterates over every record of a column family. After a corrupt SST file, iteration resumes at
+//! the start key of the next file. This also skips any records of other files in the same key
+//! range.
 
 use rocksdb::DBRawIterator;
 
@@ -8,7 +9,7 @@ use super::{IntegrityCheck, read_options};
 type Visit<'v, 'a> = &'v mut dyn FnMut(&mut IntegrityCheck<'a>, &[u8], &[u8]);
 
 impl<'a> IntegrityCheck<'a> {
-    /// Visits each record in order, counts it, and reports what can't be read.
+    /// Visits and counts each record in order, and reports unreadable ranges.
     pub(super) fn walk(&mut self, column_family: &'static str, visit: Visit<'_, 'a>) {
         let mut read_errors = Vec::new();
         self.for_each_record(column_family, &mut read_errors, &mut |check, key, value| {
@@ -30,7 +31,7 @@ impl<'a> IntegrityCheck<'a> {
         }
     }
 
-    /// Visits each record again: it was counted, and what can't be read was reported.
+    /// Visits each record again, without counting it or reporting unreadable ranges a second time.
     pub(super) fn walk_again(&mut self, column_family: &'static str, visit: Visit<'_, 'a>) {
         self.for_each_record(column_family, &mut Vec::new(), visit);
     }
@@ -58,7 +59,7 @@ impl<'a> IntegrityCheck<'a> {
             }
             let Err(error) = records.status() else { return };
             read_errors.push((last.clone(), error.to_string()));
-            // A table that starts later holds records that can be read still.
+            // Resume at an SST file that starts later, because its records may still be readable.
             let Some(next) =
                 file_start_keys.iter().find(|start| last.as_ref().is_none_or(|last| *start > last))
             else {
@@ -74,13 +75,13 @@ impl<'a> IntegrityCheck<'a> {
 
     pub(super) fn iterator(&self, column_family: &'static str) -> Option<DBRawIterator<'a>> {
         let mut options = read_options();
-        // Each record is met once: what look-ups need should stay in memory.
+        // Each record is visited only once, so keep the cache for lookups.
         options.fill_cache(false);
         options.set_readahead_size(2 << 20);
         Some(self.db.raw_iterator_cf_opt(self.column_family(column_family)?, options))
     }
 
-    /// The first keys of the family's tables, in order, each once.
+    /// Returns the distinct start keys of the column family's SST files, in order.
     fn file_start_keys(&self, column_family: &str) -> Vec<Vec<u8>> {
         let files = self.db.live_files().unwrap_or_default().into_iter();
         let mut file_start_keys: Vec<_> = files

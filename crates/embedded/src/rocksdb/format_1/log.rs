@@ -1,11 +1,14 @@
-//! Reader of RocksDB's own write-ahead log, which databases of format 1 have: the sequence numbers in a file, and where its records end.
+//! Parses the RocksDB write-ahead log of a format 1 database, to find the highest sequence number
+//! in a file and the end of its records.
 //!
-//! A file consists of blocks, and those of fragments with checksums; a record is a fragment or several (`db/log_format.h` of RocksDB).
-//! It begins with the sequence number of its first change and their count. Files were never recycled, so what lies behind the last record
-//! is zeros, or a write that a crash cut off.
+//! A file consists of blocks, which contain checksummed fragments. A record consists of one or more
+//! fragments (see `db/log_format.h` in RocksDB) and starts with the sequence number of its first
+//! change and the number of changes. Log files were never recycled, so the last record can be
+//! followed only by zeros or a torn write.
 //!
-//! A damaged length tells nothing of where the next record begins, so behind damage each byte of the block is tried. There a value that
-//! is itself such a log can pass for records; their numbers give them away.
+//! A corrupt length hides the start of the next record, so after corruption the parser tries every
+//! remaining offset in the block. A stored value that itself contains such a log could then be
+//! mistaken for records, so the parser ignores records with implausible sequence numbers.
 
 use std::{
     fs::{self, File},
@@ -14,17 +17,17 @@ use std::{
 };
 
 const BLOCK_BYTES: u64 = 32 << 10;
-/// Checksum, length, kind.
+/// The size of a fragment header: checksum, length and type.
 const HEADER_BYTES: u64 = 7;
-/// The sequence number and the count that a record begins with.
+/// The size of the sequence number and count at the start of a record.
 const BATCH_HEADER_BYTES: usize = 12;
 
-/// Kinds of fragments: a whole record, or a part of one.
+/// Fragment types, for a complete record and for the first and last part of one.
 const FULL: u8 = 1;
 const FIRST: u8 = 2;
 const LAST: u8 = 4;
 
-/// The log files of a database that hold anything, in their order. Those of format 2 are empty.
+/// Returns the non-empty log files of a database in order. In format 2, all of them are empty.
 pub(super) fn files(database: &Path) -> io::Result<Vec<PathBuf>> {
     let found = match fs::read_dir(database) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -45,18 +48,19 @@ pub(super) fn files(database: &Path) -> io::Result<Vec<PathBuf>> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct LogFileSummary {
-    /// The highest sequence number of a whole record; 0 without one.
+    /// The highest sequence number in a complete record, or 0 if there is none.
     pub(super) last: u64,
-    /// Where the last whole record ends.
+    /// The end offset of the last complete record.
     pub(super) end: u64,
-    /// Behind the last byte that is not zero.
+    /// The offset after the last nonzero byte.
     pub(super) written_until: u64,
 }
 
-/// Reads a log file. `recovered` is the last sequence number that the database has without what lies behind damage.
+/// Reads a log file. `recovered` is the last sequence number that RocksDB recovers before any
+/// corruption.
 pub(super) fn read(file: &Path, recovered: u64) -> io::Result<LogFileSummary> {
     let mut file = File::open(file)?;
-    // Each change takes more than a byte.
+    // Each change takes more than one byte, which bounds the plausible sequence numbers.
     let max_plausible_sequence = recovered.saturating_add(file.metadata()?.len());
     let mut scan = LogScanner {
         contents: LogFileSummary::default(),
@@ -77,9 +81,9 @@ pub(super) fn read(file: &Path, recovered: u64) -> io::Result<LogFileSummary> {
 struct LogScanner {
     contents: LogFileSummary,
     offset: u64,
-    /// What the record under way begins with.
+    /// The first bytes of the record that is being parsed.
     batch_header: Option<Vec<u8>>,
-    /// From damage to the end of its block.
+    /// Set from a corrupt byte until the end of its block.
     is_after_corruption: bool,
     recovered: u64,
     max_plausible_sequence: u64,
@@ -123,18 +127,19 @@ impl LogScanner {
     }
 }
 
-/// The kind and the data of the fragment that a block begins with, and what follows it.
+/// Parses the fragment at the start of `block`. Returns its type, its data and the remaining bytes.
 fn fragment(block: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (sum, rest) = block.split_first_chunk::<4>()?;
     let (length, rest) = rest.split_first_chunk::<2>()?;
-    // The checksum covers the kind too.
+    // The checksum also covers the type byte.
     let (covered, after) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length)) + 1)?;
     let (kind, data) = covered.split_first().filter(|(kind, _)| (FULL..=LAST).contains(*kind))?;
     let masked = crc32c::crc32c(covered).rotate_right(15).wrapping_add(0xa282_ead8);
     (masked == u32::from_le_bytes(*sum)).then_some((*kind, data, after))
 }
 
-/// The sequence number of a record's last change. One without changes has that of the change before it.
+/// Returns the sequence number of a record's last change. An empty record has the sequence number
+/// of the preceding change.
 fn last_sequence(batch_header: &[u8]) -> Option<u64> {
     let (first, rest) = batch_header.split_first_chunk::<8>()?;
     let count = u32::from_le_bytes(*rest.first_chunk::<4>()?);

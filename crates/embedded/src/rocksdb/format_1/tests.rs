@@ -1,4 +1,4 @@
-//! Databases of format 1, written here as earlier versions wrote them, and opened by the engine.
+//! Writes format 1 databases the way older versions did, and tests that the engine opens them.
 
 use std::{
     fs::{self, OpenOptions},
@@ -39,7 +39,7 @@ fn key(number: u64) -> kvstore_types::Key {
     kvstore_types::Key::new(&format!("key-{number:04}")).expect("a key")
 }
 
-/// Every third one lies apart.
+/// Every third value is large enough to be stored out of line.
 fn value(number: u64) -> Vec<u8> {
     number.to_string().into_bytes().repeat(if number.is_multiple_of(3) { 5_000 } else { 10 })
 }
@@ -57,7 +57,7 @@ fn header(number: u64) -> Header {
     }
 }
 
-/// A store of format 1 that is being written.
+/// A format 1 store that is open for writing.
 struct Format1Writer {
     dir: TempDir,
     db: DB,
@@ -84,12 +84,13 @@ impl Format1Writer {
         store
     }
 
-    /// An entry with its place in the index, an idempotency record with its own, and the position.
+    /// Writes an entry with its expiry index record, an idempotency record with its queue entry,
+    /// and the position.
     fn write(&mut self) {
         self.writes += 1;
         let (number, mut write, mut record) = (self.writes, WriteBatch::default(), Vec::new());
         let (key, header, value) = (key(number), header(number), value(number));
-        let family = |name| column_family(&self.db, name).expect("a family");
+        let family = |name| column_family(&self.db, name).expect("a column family");
         EntryRecord::encode(&header, &Value::from(value.clone()), &mut record);
         write.put_cf(family(ENTRIES), &key, &record);
         if number.is_multiple_of(3) {
@@ -100,7 +101,7 @@ impl Format1Writer {
         }
         let request = request(number);
         write.put_cf(family(REQUESTS), record_key("once"), request.encode());
-        // Those of earlier uses of the key stay.
+        // Queue entries from earlier uses of the key are not deleted.
         write.put_cf(family(REQUESTS), queue_key(request.stamp, "once"), "");
         let mut position = vec![1];
         position.extend(number.to_le_bytes());
@@ -112,12 +113,13 @@ impl Format1Writer {
         self.db.write_opt(write, &synced).expect("written");
     }
 
-    /// Puts one family into tables, and begins a new log file.
+    /// Flushes one column family, which starts a new log file.
     fn flush(&self, name: &'static str) {
-        self.db.flush_cf(column_family(&self.db, name).expect("a family")).expect("flushed");
+        self.db.flush_cf(column_family(&self.db, name).expect("a column family")).expect("flushed");
     }
 
-    /// What a killed process leaves, with the zeros that it had written ahead of the log.
+    /// Returns a copy of the directory as a killed process would leave it, including the zero fill
+    /// at the end of the log.
     fn crashed(&self) -> CrashedStore {
         let crashed =
             CrashedStore { dir: TempDir::new().expect("a directory"), writes: self.writes };
@@ -129,7 +131,10 @@ impl Format1Writer {
                 if file.is_file() {
                     fs::copy(
                         &file,
-                        crashed.dir.path().join(file.strip_prefix(self.dir.path()).expect("in it")),
+                        crashed.dir.path().join(
+                            file.strip_prefix(self.dir.path())
+                                .expect("a path inside the directory"),
+                        ),
                     )
                     .expect("copied");
                 }
@@ -142,11 +147,12 @@ impl Format1Writer {
         crashed
     }
 
-    /// The mark as it was noted with each write.
+    /// Writes the high-water mark that format 1 maintained after each write.
     fn mark(&self, crashed: &CrashedStore) {
         let sequence = self.db.latest_sequence_number();
         let text = format!(
-            "kvstore mark 1\nstore 1f\ndatabase db-000001\nrevision {:020}\nstamp 1\nsequence {sequence:020}\nin log 1\n",
+            "kvstore mark 1\nstore 1f\ndatabase db-000001\nrevision {:020}\nstamp 1\n\
+             sequence {sequence:020}\nin log 1\n",
             1
         );
         fs::write(
@@ -168,10 +174,10 @@ fn request(number: u64) -> IdempotencyRecord {
     }
 }
 
-/// CommitRecord a log file, of which the end of what was written is given.
+/// Corrupts a log file, given the length of its written part.
 type CorruptLog = fn(&mut Vec<u8>, usize);
 
-/// The data directory of a store of format 1 that no process has.
+/// The data directory of a format 1 store that is not in use.
 struct CrashedStore {
     dir: TempDir,
     writes: u64,
@@ -206,11 +212,12 @@ impl CrashedStore {
         fs::read_to_string(self.dir.path().join("IDENTITY")).expect("an identity")
     }
 
-    /// Opens it and finds exactly the first writes, and after that a sound store of format 2.
+    /// Asserts that the store opens with exactly the first `writes` writes, and is then an intact
+    /// format 2 store.
     fn assert_opens_with(&self, writes: u64, case: &str) {
         for start in ["first", "second"] {
             let engine =
-                self.open().unwrap_or_else(|error| panic!("{case}, {start} start: {error}"));
+                self.open().unwrap_or_else(|error| panic!("{case}, {start} startup: {error}"));
             for number in 1..=self.writes {
                 let found = engine
                     .get(&key(number), Projection::Full, START, ReadTier::Disk)
@@ -218,7 +225,7 @@ impl CrashedStore {
                 let expected = (number <= writes).then(|| (header(number), value(number)));
                 let found =
                     found.map(|entry| (entry.header, entry.value.expect("a value").to_vec()));
-                assert!(found == expected, "{case}, {start} start: entry {number}");
+                assert!(found == expected, "{case}, {start} startup: entry {number}");
             }
             let request = engine
                 .database
@@ -228,19 +235,22 @@ impl CrashedStore {
             assert_eq!(
                 request,
                 (writes > 0).then(|| self::request(writes)),
-                "{case}, {start} start"
+                "{case}, {start} startup"
             );
             drop(engine);
             assert_eq!(self.identity(), format!("kvstore format 2\n{ID}"), "{case}");
-            assert_eq!(check(self.dir.path()), Vec::<String>::new(), "{case}, {start} start");
+            assert_eq!(check(self.dir.path()), Vec::<String>::new(), "{case}, {start} startup");
         }
     }
 
-    /// Refuses to open it, whatever the number of tries, and changes none of its files.
+    /// Asserts that opening the store fails repeatedly and changes none of its files.
     fn assert_is_rejected(&self, case: &str) {
         let before = self.contents();
         for _ in 0..2 {
-            let error = self.open().err().unwrap_or_else(|| panic!("{case}: it was opened"));
+            let error = self
+                .open()
+                .err()
+                .unwrap_or_else(|| panic!("{case}: the store opened unexpectedly"));
             let OpenError::Incomplete(reason) = error else { panic!("{case}: {error}") };
             assert!(
                 reason.contains("ACCEPT_LOSS")
@@ -265,12 +275,13 @@ impl CrashedStore {
         files.into_iter().map(|path| (path.clone(), fs::read(path).expect("readable"))).collect()
     }
 
-    /// Accepts the loss, and finds the first writes and revisions that were never given.
+    /// Accepts the data loss, and asserts that the store has the first `writes` writes and does not
+    /// reuse revisions.
     fn assert_accepts_loss(&self, writes: u64, case: &str) {
         fs::write(self.dir.path().join("ACCEPT_LOSS"), "").expect("written");
         self.assert_opens_with(writes, case);
-        let revision = self.open().expect("it was opened before").position().revision.0;
-        assert!(revision >= RESTORED_REVISIONS_SKIPPED, "{case}: revisions go on at {revision}");
+        let revision = self.open().expect("the store should open again").position().revision.0;
+        assert!(revision >= RESTORED_REVISIONS_SKIPPED, "{case}: revisions continue at {revision}");
     }
 }
 
@@ -290,7 +301,7 @@ impl CheckObserver for Findings {
 fn check(root: &Path) -> Vec<String> {
     let mut findings = Findings::default();
     check_embedded(root, |_, _, _| unreachable!("a single node has no Raft log"), &mut findings)
-        .expect("nobody uses it");
+        .expect("the directory should be unused");
     findings.0
 }
 
@@ -298,9 +309,9 @@ fn check(root: &Path) -> Vec<String> {
 fn format_1_store_passes_check_and_opens_with_all_data() {
     let mut writer = Format1Writer::new(20);
     for (flushed, case) in [
-        (None, "all in the log"),
-        (Some(EXPIRY), "one family in tables"),
-        (Some(ENTRIES), "two in tables"),
+        (None, "nothing flushed"),
+        (Some(EXPIRY), "one column family flushed"),
+        (Some(ENTRIES), "two column families flushed"),
     ] {
         if let Some(name) = flushed {
             writer.flush(name);
@@ -311,7 +322,7 @@ fn format_1_store_passes_check_and_opens_with_all_data() {
         crashed.assert_opens_with(crashed.writes, case);
     }
     COLUMN_FAMILIES.iter().for_each(|name| writer.flush(name));
-    writer.crashed().assert_opens_with(writer.writes, "all in tables");
+    writer.crashed().assert_opens_with(writer.writes, "everything flushed");
 }
 
 #[test]
@@ -331,13 +342,13 @@ fn interrupted_migration_is_completed() {
         crashed.database(),
         resources.column_family_descriptors(),
     )
-    .expect("it can be opened");
-    let expiry = column_family(&db, EXPIRY).expect("a family");
+    .expect("the database should open");
+    let expiry = column_family(&db, EXPIRY).expect("a column family");
     for number in [2, 4, 6] {
         let indexed = expiry_key(
             &key(number),
             Revision(number),
-            header(number).expires_at.expect("it expires"),
+            header(number).expires_at.expect("an expiry time"),
         );
         db.put_cf_opt(expiry, indexed, [u8::from(number == 6)], &super::without_wal())
             .expect("written");
@@ -350,10 +361,10 @@ fn interrupted_migration_is_completed() {
 #[test]
 fn torn_last_write_is_quarantined() {
     let writer = Format1Writer::new(12);
-    // From within the last record to its end, or a sector in its middle: it has more than 25,000 bytes.
+    // Each case corrupts only the last record, which is over 25,000 bytes long.
     let torn: [(&str, CorruptLog); 3] = [
-        ("the file ends in it", |log, end| log.truncate(end - 10)),
-        ("zeros follow", |log, end| log[end - 8_000..].fill(0)),
+        ("the file ends inside the record", |log, end| log.truncate(end - 10)),
+        ("the end of the record is zeroed", |log, end| log[end - 8_000..].fill(0)),
         ("a sector was not written", |log, end| log[end - 8_192..end - 7_680].fill(0)),
     ];
     for (case, tear) in torn {
@@ -361,16 +372,20 @@ fn torn_last_write_is_quarantined() {
         crashed.corrupt_log(0, tear);
         crashed.assert_opens_with(11, case);
         let quarantine_dir = crashed.dir.path().join("damaged/db-000001");
-        assert_eq!(fs::read_dir(&quarantine_dir).expect("a copy").count(), 1, "{case}");
+        assert_eq!(
+            fs::read_dir(&quarantine_dir).expect("a quarantine directory").count(),
+            1,
+            "{case}"
+        );
     }
 }
 
-/// RocksDB leaves out what follows damage, and says nothing.
+/// RocksDB silently drops everything after corruption.
 #[test]
 fn log_with_records_after_corruption_is_rejected() {
     let writer = Format1Writer::new(31);
     let corruptions: [(&str, CorruptLog); 3] = [
-        ("a flipped bit in the last write but one", |log, end| log[end - 2_000] ^= 1),
+        ("a flipped bit in the second to last write", |log, end| log[end - 2_000] ^= 1),
         ("a flipped bit in the middle", |log, end| log[end / 2] ^= 1),
         ("a block of zeros", |log, _| log[32_768..65_536].fill(0)),
     ];
@@ -392,10 +407,12 @@ fn log_with_records_after_corruption_is_rejected() {
             (1..=31).filter(|number| db.get(key(*number)).expect("readable").is_some()).count()
                 as u64
         };
-        assert!(recovered < 31, "{case}: nothing is lost");
+        assert!(recovered < 31, "{case}: the corruption should lose writes");
         crashed.assert_accepts_loss(recovered, case);
         assert_eq!(
-            fs::read_dir(crashed.dir.path().join("damaged/db-000001")).expect("a copy").count(),
+            fs::read_dir(crashed.dir.path().join("damaged/db-000001"))
+                .expect("a quarantine directory")
+                .count(),
             1,
             "{case}"
         );
@@ -417,7 +434,7 @@ fn deleted_or_emptied_log_file_is_detected() {
         assert_eq!(logs.len(), 2, "{logs:?}");
         lose(&logs[0]);
         crashed.assert_is_rejected(&format!("the first log file was {case}"));
-        // RocksDB has no note of the last one.
+        // RocksDB's manifest does not track the last log file.
         let crashed = writer.crashed();
         writer.mark(&crashed);
         lose(&crashed.logs()[1]);
@@ -426,7 +443,7 @@ fn deleted_or_emptied_log_file_is_detected() {
     }
 }
 
-/// Whatever can be read is served, as from a database of format 2.
+/// All readable data is served, as it would be from a format 2 database.
 #[test]
 fn corrupt_sst_file_is_reported_and_other_data_is_readable() {
     let mut writer = Format1Writer::new(20);
@@ -442,33 +459,34 @@ fn corrupt_sst_file_is_reported_and_other_data_is_readable() {
     let largest = sst_files
         .iter()
         .max_by_key(|path| fs::metadata(path).expect("a size").len())
-        .expect("a table");
+        .expect("an SST file");
     let mut bytes = fs::read(largest).expect("readable");
     bytes[100] ^= 1;
     fs::write(largest, bytes).expect("writable");
     for _ in 0..2 {
-        let engine = crashed.open().expect("it is served");
-        assert!(engine.corruption().is_some(), "nobody was told of the damage");
+        let engine = crashed.open().expect("the store should open");
+        assert!(engine.corruption().is_some(), "the corruption should be reported");
         let found = engine
             .get(&key(21), Projection::Full, START, ReadTier::Disk)
-            .expect("it lies in another table");
+            .expect("the entry is in an intact file");
         assert_eq!(found.map(|entry| entry.header), Some(header(21)));
     }
 }
 
-/// The first fragment of a record can be too short for its sequence number, or empty.
+/// The first fragment of a record can be empty or too short to hold the sequence number.
 #[test]
 fn parses_records_that_start_at_the_end_of_a_block() {
     let writer = Format1Writer::new(1);
     let (path, entries) = (
         writer.dir.path().join("db-000001"),
-        column_family(&writer.db, ENTRIES).expect("a family"),
+        column_family(&writer.db, ENTRIES).expect("a column family"),
     );
     let mut synced = WriteOptions::default();
     synced.set_sync(true);
     for left in 0..30 {
         let end = log::read(&log::files(&path).expect("readable")[0], 0).expect("readable").end;
-        // A header of 7 bytes, 12 of the batch, and 8 that a put in the first family takes with this key and length.
+        // The overhead is 7 bytes per fragment header, 12 for the batch header, and 8 for a put
+        // with this key and length in the default column family.
         let filler = 2 * (32 << 10) - end % (32 << 10) - left - 7 - 7 - 12 - 8;
         for bytes in [filler, 100] {
             writer
@@ -485,14 +503,14 @@ fn parses_records_that_start_at_the_end_of_a_block() {
             assert_eq!(
                 contents.last,
                 writer.db.latest_sequence_number(),
-                "{left} bytes are left of the block"
+                "{left} bytes remain in the block"
             );
-            assert_eq!(contents.end, contents.written_until, "{left} bytes are left of the block");
+            assert_eq!(contents.end, contents.written_until, "{left} bytes remain in the block");
             if bytes == filler {
                 assert_eq!(
                     (contents.end + left) % (32 << 10),
                     0,
-                    "the record ends where it should"
+                    "the record should end at the intended offset"
                 );
             }
         }

@@ -1,4 +1,5 @@
-//! The gate under loom: every interleaving of fills, a write, its way to the engine, evictions and a swap of generations. And what stays in the cache.
+//! Tests the eviction policy, and uses loom to check the fill gate against interleavings of fills,
+//! writes, write-back, evictions and generation swaps.
 
 use kvstore_types::{Revision, Timestamp};
 use loom::{
@@ -12,7 +13,7 @@ use loom::{
 
 use super::*;
 
-/// Every interleaving with up to three preemptions; without a bound the search takes hours.
+/// Checks every interleaving with up to three preemptions. An unbounded search would take hours.
 fn model(run: impl Fn() + Sync + Send + 'static) {
     let mut builder = Builder::new();
     builder.preemption_bound = Some(3);
@@ -29,12 +30,12 @@ impl StripeLock for LoomMutex<u64> {
     }
 }
 
-/// One key: its value in the engine, and in the cache with the write that put it there.
+/// A model of one key, with its value in the storage engine and its cached value and write number.
 struct Model {
     gate: FillGate<LoomMutex<u64>>,
     engine: AtomicUsize,
     cache: LoomMutex<Option<(usize, usize)>>,
-    /// The last write that the engine has.
+    /// The last write that was written back.
     written: AtomicUsize,
 }
 
@@ -105,10 +106,10 @@ fn reads_are_monotonic_during_fill_write_and_write_back() {
         let first = state.read();
         let second = state.read();
         assert!(second >= first, "read {second} after {first}");
-        writer.join().expect("the writer ends");
+        writer.join().expect("the writer should finish");
         assert_eq!(state.read(), 2, "a read after the acknowledgement missed the write");
-        filler.join().expect("the filler ends");
-        assert_eq!(state.read(), 2, "a slow fill put an old value in");
+        filler.join().expect("the filler should finish");
+        assert_eq!(state.read(), 2, "a slow fill cached a stale value");
     });
 }
 
@@ -124,10 +125,10 @@ fn dirty_entry_is_not_evicted() {
             })
         };
         state.write(2);
-        assert_eq!(state.read(), 2, "it was written, and is only in the cache");
+        assert_eq!(state.read(), 2, "the write exists only in the cache and must not be evicted");
         state.write_back(2);
         assert_eq!(state.read(), 2);
-        evicter.join().expect("the evicter ends");
+        evicter.join().expect("the evicter should finish");
         assert_eq!(state.read(), 2);
     });
 }
@@ -147,14 +148,15 @@ fn fill_of_old_generation_does_not_affect_new_one() {
             5,
             "a reader after the swap saw the old contents"
         );
-        filler.join().expect("the filler ends");
+        filler.join().expect("the filler should finish");
         assert_eq!(generations[current.load(Ordering::SeqCst)].read(), 5);
     });
 }
 
-/// The deliberate fault: with a ticket of after the look, as if there were no second one, loom finds the stale value. So the tests above can fail.
+/// Omits the second cache check on purpose. Loom finds the resulting stale value, which shows that
+/// the tests above can fail.
 #[test]
-#[should_panic(expected = "a slow fill put an old value in")]
+#[should_panic(expected = "a slow fill cached a stale value")]
 fn loom_detects_stale_fill_without_second_check() {
     model(|| {
         let state = Arc::new(Model::new(1));
@@ -167,8 +169,8 @@ fn loom_detects_stale_fill_without_second_check() {
             let value = state.engine.load(Ordering::SeqCst);
             state.gate.fill(&ticket, || state.set(value, 0));
         }
-        writer.join().expect("the writer ends");
-        assert_eq!(state.read(), 2, "a slow fill put an old value in");
+        writer.join().expect("the writer should finish");
+        assert_eq!(state.read(), 2, "a slow fill cached a stale value");
     });
 }
 
@@ -197,8 +199,8 @@ fn keys(prefix: &str) -> impl Iterator<Item = Key> {
     (0..).map(move |n| Key::new(&format!("{prefix}/{n}")).unwrap())
 }
 
-/// Each write removed the key and put it in as a new one. Beside a stream of keys that were written once, PUT to keys that it wrote every
-/// few seconds found ever fewer of them, and read their records from disk.
+/// If a write removed and reinserted its key, a stream of one-off writes would evict frequently
+/// written keys, and their next writes would have to read from disk.
 #[test]
 fn one_off_writes_do_not_evict_frequently_written_keys() {
     let (cache, written) = cache(4 << 20);
@@ -210,14 +212,14 @@ fn one_off_writes_do_not_evict_frequently_written_keys() {
             missing += usize::from(round > 2 && cache.peek_header(key).is_none());
             record += 1;
             write(&cache, key, record, &small);
-            // The stream brings twenty times the capacity in all.
+            // In total, the stream writes twenty times the cache capacity.
             if index % 2 == 0 {
                 write(&cache, &once.next().unwrap(), record, &large);
             }
             written.store(record, Ordering::Release);
         }
     }
-    assert_eq!(missing, 0, "of {} writes", 17 * often.len());
+    assert_eq!(missing, 0, "misses in {} writes", 17 * often.len());
     assert!(cache.weight() <= 4 << 20);
 }
 
@@ -225,14 +227,14 @@ fn one_off_writes_do_not_evict_frequently_written_keys() {
 fn dirty_entries_stay_pinned_beyond_capacity() {
     let (cache, written) = cache(1 << 20);
     let value = Value::from(vec![1; 1_000]);
-    // Three times what it holds.
+    // Three times the cache capacity.
     let unwritten: Vec<Key> = keys("unwritten").take(2_500).collect();
     for (number, key) in (1..).zip(&unwritten) {
         write(&cache, key, number, &value);
     }
     for key in keys("read").take(5_000) {
         let Ok(Lookup::Miss(ticket)) = cache.find(&key, ReadTier::Disk) else {
-            panic!("nobody wrote it")
+            panic!("the key should not be cached")
         };
         cache.fill(&ticket, &key, header(0), &value);
     }
@@ -245,7 +247,7 @@ fn dirty_entries_stay_pinned_beyond_capacity() {
     for key in keys("more").take(5_000) {
         write(&cache, &key, 1, &value);
     }
-    assert!(cache.weight() <= 1 << 20, "{} bytes stay", cache.weight());
+    assert!(cache.weight() <= 1 << 20, "{} bytes remain cached", cache.weight());
 }
 
 #[test]
@@ -257,7 +259,7 @@ fn changes_of_one_record_become_visible_atomically() {
     pending_write.put(&one, Some((header(1), &value)));
     assert!(
         matches!(cache.find(&one, ReadTier::Memory), Err(EngineError::WouldBlock)),
-        "the other key is not there yet"
+        "the other key of the record is not cached yet"
     );
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
@@ -265,7 +267,7 @@ fn changes_of_one_record_become_visible_atomically() {
         });
         pending_write.put(&other, Some((header(1), &value)));
         drop(pending_write);
-        assert!(reader.join().unwrap(), "it is read once the write has ended");
+        assert!(reader.join().unwrap(), "the read should succeed once the write has finished");
     });
     assert!(matches!(cache.find(&other, ReadTier::Cache), Ok(Lookup::Hit(_))));
 }
@@ -278,12 +280,12 @@ fn multi_key_read_is_discarded_if_a_write_overlaps() {
     assert_eq!(
         cache.between_writes(|| write(&cache, &key, 1, &value)),
         None,
-        "a write came and went"
+        "a write ran during the read"
     );
     let pending_write = cache.between_writes(|| cache.begin_write(2));
-    assert!(pending_write.is_none(), "a write began");
+    assert!(pending_write.is_none(), "a write started during the read");
     let pending_write = cache.begin_write(3);
-    assert_eq!(cache.between_writes(|| ()), None, "a write is under way");
+    assert_eq!(cache.between_writes(|| ()), None, "a write is in progress");
     drop(pending_write);
     assert_eq!(cache.between_writes(|| ()), Some(()));
 }

@@ -1,6 +1,10 @@
-//! What a history is made of. Keys, values and marks are few, so that operations meet.
+//! The operations of a random history. They use few keys, values and idempotency keys, so that they
+//! often conflict.
 
-#![expect(clippy::indexing_slicing, reason = "indices are drawn from the lengths of the tables")]
+#![expect(
+    clippy::indexing_slicing,
+    reason = "indexes are generated from the lengths of the arrays"
+)]
 
 use std::sync::Arc;
 
@@ -10,19 +14,19 @@ use kvstore_types::{
 };
 use proptest::prelude::*;
 
-/// One step.
+/// One step of a history.
 #[derive(Debug, Clone)]
 pub(super) enum Op {
     Batch(WriteSpec),
     Read(usize, Projection),
     ReadMany(Vec<usize>),
     RangeQuery(ScanSpec),
-    /// Moves the clocks by microseconds, also back.
+    /// Moves the clocks forward or backward by this many microseconds.
     Clock(i64),
     Reopen,
 }
 
-/// A batch to be.
+/// A description of a write batch.
 #[derive(Debug, Clone)]
 pub(super) struct WriteSpec {
     items: Vec<(usize, MutationSpec, ConditionSpec)>,
@@ -41,7 +45,7 @@ enum MutationSpec {
         fill: u8,
     },
     Increment(i64),
-    /// A new time to live alone.
+    /// Changes only the TTL.
     Expire(Option<u64>),
     Delete,
     Check,
@@ -52,11 +56,11 @@ enum ConditionSpec {
     None,
     Absent,
     Present,
-    /// One of the revisions that the history has seen, counted from the last.
+    /// A revision that the history has seen, counting back from the latest.
     Revision(usize),
 }
 
-/// A scan to be.
+/// A description of a range scan.
 #[derive(Debug, Clone)]
 pub(super) struct ScanSpec {
     start: Option<usize>,
@@ -93,7 +97,7 @@ pub(super) fn key(index: usize) -> Key {
     Key::new(KEYS[index]).expect("a valid key")
 }
 
-/// A value of one byte again and again; every fourth has a media type.
+/// Returns a value that repeats one byte. Every fourth fill byte gets a media type.
 fn value(size: usize, fill: u8) -> Value {
     let media_type =
         fill.is_multiple_of(4).then(|| MediaType::new(&format!("a/{fill}")).expect("a media type"));
@@ -101,7 +105,7 @@ fn value(size: usize, fill: u8) -> Value {
 }
 
 fn to_ttl(seconds: Option<u64>) -> Option<Ttl> {
-    seconds.map(|seconds| Ttl::from_seconds(seconds).expect("a valid time to live"))
+    seconds.map(|seconds| Ttl::from_seconds(seconds).expect("a valid TTL"))
 }
 
 fn patch(edit: Edit, expiry: Expiry) -> Mutation {
@@ -174,7 +178,7 @@ pub(super) fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Makes requests out of steps, with the revisions that earlier answers gave.
+/// Builds requests from steps, using the revisions that earlier writes returned.
 #[derive(Default)]
 pub(super) struct RequestBuilder {
     revisions: Vec<Revision>,
@@ -224,7 +228,7 @@ impl RequestBuilder {
         }
     }
 
-    /// A put of a key that nothing else writes.
+    /// Returns a put to a key that no other step writes.
     pub(super) fn marker(&self) -> Arc<WriteBatch> {
         let mutation = Mutation::Put { value: Value::default(), ttl: None };
         Arc::new(WriteBatch::one(

@@ -19,8 +19,9 @@ use crate::{
 
 /// Permanently delete an abandoned history from an archive
 ///
-/// Writes that exist only in this history are lost, so restore it first if you may need them. Objects that other histories need are kept.
-/// A running server stops reporting the history within a minute.
+/// Writes that exist only in this history are lost, so restore it first if you may need them.
+/// Objects that other histories need are kept. A running server stops reporting the history within
+/// a minute.
 #[derive(Debug, Args)]
 pub(super) struct Discard {
     /// Archive location: `s3://BUCKET/PATH` or a directory
@@ -58,7 +59,8 @@ impl Discard {
             let check = "Check that the server's health reports this history as missing_writes";
             writeln!(
                 io::stderr(),
-                "warning: history {history} was written last, so it may belong to the running server. {check}"
+                "warning: history {history} was written last, so it may belong to the running \
+                 server. {check}"
             )?;
         }
         if !self.yes

@@ -1,4 +1,5 @@
-//! `kvstore archive snapshot`: asks a running server for a snapshot and waits until it is in the archive.
+//! `kvstore archive snapshot`: asks a running server for a snapshot and waits until it is in the
+//! archive.
 
 use std::{
     io::{self, Write as _},
@@ -23,8 +24,9 @@ const BLOCKING_PROBLEMS: [&str; 2] = ["snapshot", "upload"];
 
 /// Take a snapshot now and wait until it is in the archive
 ///
-/// The snapshot contains every write acknowledged before the command started. If uploads keep failing for `--timeout` seconds, the command
-/// fails, but the server continues to retry. In a cluster, set `--url` to the leader.
+/// The snapshot contains every write acknowledged before the command started. If uploads keep
+/// failing for `--timeout` seconds, the command fails, but the server continues to retry. In a
+/// cluster, set `--url` to the leader.
 #[derive(Debug, Args)]
 pub(super) struct Snapshot {
     #[command(flatten)]
@@ -66,7 +68,8 @@ impl Snapshot {
         let Some(taken) = health.last_snapshot_at.filter(|taken| Some(taken) != previous.as_ref())
         else {
             bail!(
-                "the server restarted or lost its leadership before the snapshot was complete; run the command again"
+                "the server restarted or lost its leadership before the snapshot was complete; \
+                 run the command again"
             );
         };
         if self.output.is_json() {

@@ -17,7 +17,8 @@ use crate::{
 
 /// List the histories (timelines) of an archive and their restorable time ranges
 ///
-/// This command reads only listings and manifests, and does not need a running server. To detect corrupt objects, use `kvstore check`.
+/// This command reads only listings and manifests, and does not need a running server. To detect
+/// corrupt objects, use `kvstore check`.
 #[derive(Debug, Args)]
 pub(super) struct Status {
     /// Archive location: `s3://BUCKET/PATH` or a directory
@@ -82,7 +83,8 @@ fn print(history: &HistoryOverview) -> io::Result<()> {
     if !history.is_end_restorable {
         writeln!(
             out,
-            "  problem: the latest state cannot be restored. If the server is running, run `kvstore archive snapshot`"
+            "  problem: the latest state cannot be restored. If the server is running, run \
+             `kvstore archive snapshot`"
         )?;
     }
     Ok(())

@@ -1,11 +1,11 @@
-//! Pieces from an async task, read as one stream on a blocking thread.
+//! Adapts a channel of chunks from an async task to a blocking reader.
 
 use std::io::{self, Read};
 
 use bytes::{Buf, Bytes};
 use tokio::sync::mpsc::Receiver;
 
-/// The stream. It ends when the task drops its side.
+/// A blocking reader that reaches the end of the file when the sender is dropped.
 pub(super) struct ChunkReader {
     chunks: Receiver<Bytes>,
     chunk: Bytes,

@@ -1,4 +1,5 @@
-//! Unpacking a backup's archive: exactly the entries that its list names, each on disk before the next, each with its checksum.
+//! Unpacks the tar stream of a backup. The stream must contain exactly the files listed in its
+//! manifest. Each file is synced before the next one is written, and every checksum is verified.
 
 use std::{
     fs::{self, File},
@@ -14,27 +15,30 @@ use tar::{Archive, Entries, Entry};
 
 use crate::{error::Fatal, exit::Exit};
 
-/// What becomes known on the way.
+/// A progress update, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum UnpackProgress {
     Total(u64),
     Received(u64),
 }
 
-/// Unpacks an archive into a directory that is there and empty.
+/// Unpacks a tar stream into an existing, empty directory.
 pub(super) fn unpack(
     archive: impl Read,
     dir: &Path,
     on_progress: &mut dyn FnMut(UnpackProgress),
 ) -> Result<Manifest, Fatal> {
     let mut archive = Archive::new(archive);
-    // Without extended headers, whose length only the sender bounds: no backup has one.
+    // Do not parse extended headers, because their length is unbounded and backups never contain
+    // them.
     let entries = archive.entries().map_err(interrupted)?.raw(true);
     let mut unpacker = Unpacker { entries, dir, sums: Sums::default() };
     let list = unpacker.metadata_file(MANIFEST)?;
     let manifest = Manifest::parse(&list).map_err(|error| match error {
         BackupFormatError::Damaged(_) => corrupt(error.to_string()),
-        error => Fatal::new(Exit::DataDir, format!("what the server sends can't be used: {error}")),
+        error => {
+            Fatal::new(Exit::DataDir, format!("cannot use the backup sent by the server: {error}"))
+        }
     })?;
     on_progress(UnpackProgress::Total(manifest.bytes()));
     let database_dir = dir.join(FOLDER);
@@ -48,13 +52,13 @@ pub(super) fn unpack(
     for path in manifest.files.iter().map(|file| file.path()).chain([MANIFEST.to_owned()]) {
         if sent.get(&path).is_none() || sent.get(&path) != received.get(&path) {
             return Err(corrupt(format!(
-                "{path} does not have the checksum that it was sent with"
+                "the checksum of {path} does not match the one sent by the server"
             )));
         }
     }
     match unpacker.entries.next() {
         None => Ok(manifest),
-        Some(_) => Err(corrupt("more follows its last entry".into())),
+        Some(_) => Err(corrupt("there is unexpected data after the last entry".into())),
     }
 }
 
@@ -65,7 +69,7 @@ struct Unpacker<'a, R: Read> {
 }
 
 impl<'a, R: Read> Unpacker<'a, R> {
-    /// The next entry, which must have this name.
+    /// Returns the next entry, which must be a regular file named `path`.
     fn next(&mut self, path: &str) -> Result<Entry<'a, R>, Fatal> {
         let entry = match self.entries.next() {
             Some(entry) => entry.map_err(interrupted)?,
@@ -73,12 +77,13 @@ impl<'a, R: Read> Unpacker<'a, R> {
         };
         let found = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         if found != path || !entry.header().entry_type().is_file() {
-            return Err(corrupt(format!("{found:?} came where {path} should")));
+            return Err(corrupt(format!("expected {path} but found {found:?}")));
         }
         Ok(entry)
     }
 
-    /// Takes an entry that says something of the others, and keeps it.
+    /// Reads a metadata file (the manifest or the checksums), writes it to disk and returns its
+    /// contents.
     fn metadata_file(&mut self, path: &str) -> Result<Vec<u8>, Fatal> {
         let mut entry = self.next(path)?;
         if entry.size() > BACKUP_LIST_BYTES_MAX {
@@ -107,7 +112,10 @@ impl<'a, R: Read> Unpacker<'a, R> {
     ) -> Result<(), Fatal> {
         let mut entry = self.next(path)?;
         if entry.size() != bytes {
-            return Err(corrupt(format!("{path} comes with {} bytes, not {bytes}", entry.size())));
+            return Err(corrupt(format!(
+                "{path} has {} bytes, but the manifest lists {bytes}",
+                entry.size()
+            )));
         }
         let target = self.dir.join(path);
         let failed = |error: io::Error| write_error(&target, &error);
@@ -125,7 +133,8 @@ impl<'a, R: Read> Unpacker<'a, R> {
             on_progress(UnpackProgress::Received(length as u64));
         }
         self.sums.add(path, hasher.finish());
-        // One file after the other: a sync of all at the end would keep the disk from everybody else.
+        // Sync each file separately, because one large sync at the end would starve other users of
+        // the disk.
         file.sync_all().map_err(failed)
     }
 }
@@ -134,7 +143,8 @@ fn interrupted(error: io::Error) -> Fatal {
     Fatal::new(
         Exit::Error,
         format!(
-            "the backup broke off ({error}); what had come was removed. Look into the server's log, and try again"
+            "the backup was interrupted ({error}); the partial backup was removed. Check the \
+             server's log and try again"
         ),
     )
 }
@@ -142,14 +152,17 @@ fn interrupted(error: io::Error) -> Fatal {
 fn corrupt(reason: String) -> Fatal {
     Fatal::new(
         Exit::Corrupt,
-        format!("the backup arrived damaged: {reason}; what had come was removed. Try again"),
+        format!(
+            "the downloaded backup is corrupt: {reason}; the partial backup was removed. Try \
+             again"
+        ),
     )
 }
 
 fn write_error(path: &Path, error: &io::Error) -> Fatal {
     Fatal::new(
         Exit::DataDir,
-        format!("{} can't be written: {error}; what had come was removed", path.display()),
+        format!("cannot write {}: {error}; the partial backup was removed", path.display()),
     )
 }
 

@@ -1,18 +1,20 @@
-//! Key distributions: uniform, zipfian, latest.
+//! The uniform, zipfian and latest key distributions.
 //!
-//! The zipfian is drawn in constant time after Gray et al., "Quickly Generating Billion-Record Synthetic Databases" (SIGMOD 1994). As in
-//! YCSB, ranks are drawn from ten billion items and scattered over the records, so that popular records lie anywhere in the order of keys
-//! and the most popular one has the same share whatever their number.
+//! Zipfian samples are drawn in constant time with the method from Gray et al., "Quickly Generating
+//! Billion-Record Synthetic Databases" (SIGMOD 1994). As in YCSB, ranks are drawn from ten billion
+//! items and then hashed onto the records. This spreads the popular records across the key space
+//! and gives the most popular record the same share of requests for any number of records.
 
 use clap::ValueEnum;
 use rand::Rng;
 use serde::Serialize;
 
-/// YCSB's constant: the larger, the more of the load goes to few records.
+/// The zipfian skew used by YCSB. A larger value concentrates the load on fewer records.
 const THETA: f64 = 0.99;
-/// Items that ranks of the scattered zipfian are drawn from.
+/// The number of items from which the scrambled zipfian distribution draws its ranks.
 const SCRAMBLED_ITEMS: u64 = 10_000_000_000;
-/// Terms of the zeta function that are added one by one; the rest follows from an integral.
+/// The number of zeta function terms that are summed exactly. The rest are approximated by an
+/// integral.
 const EXACT_TERMS: u64 = 10_000;
 
 /// How the benchmark chooses which record to access.
@@ -51,7 +53,7 @@ enum Sampler {
 }
 
 impl KeyChooser {
-    /// Chooses among so many records, at least one.
+    /// Creates a chooser for the given number of records. Zero is treated as one.
     pub(super) fn new(distribution: Distribution, records: u64) -> Self {
         let records = records.max(1);
         let sampler = match distribution {
@@ -62,7 +64,8 @@ impl KeyChooser {
         Self { records, sampler }
     }
 
-    /// The number of a record. `count` is how many there are now, those inserted since included.
+    /// Returns a random record number. `count` is the current number of records, including those
+    /// inserted during the benchmark.
     pub(super) fn draw(&self, count: u64, random: &mut impl Rng) -> u64 {
         match &self.sampler {
             Sampler::Scrambled(zipfian) => scramble(zipfian.draw(random)) % self.records,
@@ -72,7 +75,8 @@ impl KeyChooser {
     }
 }
 
-/// Ranks from 0 on, of which the n-th is drawn in proportion to 1/n^THETA.
+/// A distribution of zero-based ranks in which the probability of the n-th rank is proportional to
+/// 1/n^THETA.
 #[derive(Debug, Clone)]
 struct Zipfian {
     items: u64,
@@ -106,7 +110,8 @@ fn zeta_of_two() -> f64 {
     1.0 + 0.5_f64.powf(THETA)
 }
 
-/// The sum of 1/i^THETA up to `items`. Past the first terms it is the Euler-Maclaurin formula, off by less than a billionth.
+/// Returns the sum of 1/i^THETA for i up to `items`. Terms after `EXACT_TERMS` are approximated
+/// with the Euler-Maclaurin formula, with an error below 1e-9.
 fn zeta(items: u64) -> f64 {
     let exact = items.min(EXACT_TERMS);
     let sum: f64 = (1..=exact).map(|item| (item as f64).powf(-THETA)).sum();
@@ -115,7 +120,8 @@ fn zeta(items: u64) -> f64 {
     sum + integral + (to.powf(-THETA) - from.powf(-THETA)) / 2.0
 }
 
-/// Puts numbers in another order, no two at one place, as SplitMix64 does (Steele, Lea, Flood, OOPSLA 2014).
+/// Permutes the integers with the bijective SplitMix64 mixing function (Steele, Lea, Flood, OOPSLA
+/// 2014).
 pub(super) const fn scramble(number: u64) -> u64 {
     let number = number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mixed = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -140,7 +146,7 @@ mod tests {
         (0..DRAWS).map(|_| chooser.draw(count, &mut random)).collect()
     }
 
-    /// How often each was drawn, as shares, the most frequent first.
+    /// Returns the relative frequency of each number, in descending order.
     fn shares(drawn: &[u64]) -> Vec<(u64, f64)> {
         let mut counts = BTreeMap::new();
         for number in drawn {
@@ -186,13 +192,18 @@ mod tests {
     #[test]
     fn hottest_records_are_scrambled_and_have_zipfian_shares() {
         let shares = shares(&drawn(Distribution::Zipfian, RECORDS, 5));
-        // The first rank's own, and its part of what the many low ranks scatter over all records.
+        // The expected share is that of the rank itself. The tolerance covers the many rare ranks
+        // that hash to the same record.
         let (first, second) =
             (1.0 / zeta(SCRAMBLED_ITEMS), 1.0 / zeta(SCRAMBLED_ITEMS) / 2.0_f64.powf(THETA));
-        assert!((shares[0].1 - first).abs() < 0.004, "{:?}, where {first} was expected", shares[0]);
+        assert!(
+            (shares[0].1 - first).abs() < 0.004,
+            "got {:?}, expected a share of {first}",
+            shares[0]
+        );
         assert!(
             (shares[1].1 - second).abs() < 0.004,
-            "{:?}, where {second} was expected",
+            "got {:?}, expected a share of {second}",
             shares[1]
         );
         assert_eq!((shares[0].0, shares[1].0), (scramble(0) % RECORDS, scramble(1) % RECORDS));

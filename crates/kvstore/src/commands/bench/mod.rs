@@ -1,8 +1,10 @@
-//! `kvstore bench`: YCSB's core workloads against a running server, through the client alone.
+//! `kvstore bench`: runs the YCSB core workloads against a running server, using only the client
+//! API.
 //!
-//! `records.rs` loads and deletes, `run.rs` does the operations at the `pace.rs`, each of a kind
-//! (`workload.rs`) on a record (`distribution.rs`); `stats.rs` counts and `report.rs` tells.
-//! Nothing but records under the prefix is ever written or deleted.
+//! `records.rs` loads and deletes the data set. `run.rs` issues operations on the schedule from
+//! `pacer.rs`. For each operation, `workload.rs` chooses its type and `distribution.rs` chooses its
+//! record. `stats.rs` collects the results and `report.rs` prints them. The benchmark only writes
+//! and deletes its own records under the prefix.
 
 mod distribution;
 mod operation;
@@ -46,17 +48,18 @@ use crate::{
     },
 };
 
-/// Characters of a prefix: the rest of a key is the run's own.
+/// The maximum length of the prefix in characters, which leaves space for the generated part of the
+/// key.
 const PREFIX_CHARS_MAX: usize = 200;
 
 /// Benchmark a server with the YCSB workloads
 ///
-/// The benchmark loads records under a prefix, runs the workload, and deletes the records, even after Ctrl-C. It does not touch other keys,
-/// but its load slows down other clients.
+/// The benchmark loads records under a prefix, runs the workload, and deletes the records, even
+/// after Ctrl-C. It does not touch other keys, but its load slows down other clients.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit codes: 0 success; 2 invalid usage, or no operation succeeded; 7 the server is unreachable; 130 \
-interrupted by a signal."
+    after_help = "Exit codes: 0 success; 2 invalid usage, or no operation succeeded; 7 the server \
+        is unreachable; 130 interrupted by a signal."
 )]
 pub(super) struct Bench {
     /// YCSB workload to run
@@ -101,7 +104,8 @@ pub(super) struct Bench {
 
     /// Fixed rate in operations per second (open loop)
     ///
-    /// Without this option, each connection sends its next request as soon as it receives a response.
+    /// Without this option, each connection sends its next request as soon as it receives a
+    /// response.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Workload options")]
     rate: Option<u32>,
 
@@ -134,18 +138,23 @@ pub(super) struct Bench {
 
 fn parse_prefix(text: &str) -> Result<String, String> {
     match text.chars().count() {
-        0 => Err("it is empty, and all keys of the store would lie under it".into()),
+        0 => {
+            Err("the prefix must not be empty, because it would match every key in the store"
+                .into())
+        }
         1..=PREFIX_CHARS_MAX if !text.contains('\0') => Ok(text.to_owned()),
-        1..=PREFIX_CHARS_MAX => Err("it holds U+0000, which no key may hold".into()),
-        chars => Err(format!("it has {chars} characters; the limit is {PREFIX_CHARS_MAX}")),
+        1..=PREFIX_CHARS_MAX => {
+            Err("the prefix contains U+0000, which is not allowed in keys".into())
+        }
+        chars => Err(format!("the prefix has {chars} characters; the limit is {PREFIX_CHARS_MAX}")),
     }
 }
 
 struct BenchSession {
     signals: Signals,
-    /// By a first signal.
+    /// Canceled by the first signal.
     stop: CancellationToken,
-    /// A second signal came: nothing more is done.
+    /// Set by the second signal, which skips all remaining work, including the cleanup.
     aborted: bool,
     client: Client,
     clients: Vec<Client>,
@@ -163,13 +172,13 @@ impl Bench {
             self.seed,
         ));
         self.prepare(&client, &records).await?;
-        // Each connection has a client of its own, whose pool then holds one connection.
-        // A repeat would hide a failure in a latency.
+        // Give each connection a separate client, so that each pool has exactly one connection.
+        // Disable retries, because a retry would report a failure as high latency.
         let client_without_retries =
             |_| Ok(self.server.client()?.with_retries(kvstore_client::Retries::AtMost(0)));
         let clients =
             (0..self.connections).map(client_without_retries).collect::<anyhow::Result<_>>()?;
-        let signals = Signals::register().context("signals can't be caught")?;
+        let signals = Signals::register().context("failed to register signal handlers")?;
         let mut session = BenchSession {
             signals,
             stop: CancellationToken::new(),
@@ -182,7 +191,8 @@ impl Bench {
         let deleted = if self.keep || self.no_load { Ok(()) } else { session.delete().await };
         let deleted = deleted.with_context(|| {
             format!(
-                "records are left under {:?}; delete them by a short run with --replace",
+                "benchmark records remain under {:?}; to delete them, run a short benchmark with \
+                 --replace",
                 self.prefix
             )
         });
@@ -204,7 +214,7 @@ impl Bench {
         }
     }
 
-    /// Makes sure that nothing of the user's is in the way.
+    /// Checks that the benchmark will not overwrite any of the user's data.
     async fn prepare(&self, client: &Client, records: &Records) -> anyhow::Result<()> {
         if self.no_load {
             return records.expect_loaded(client).await;
@@ -213,13 +223,15 @@ impl Bench {
             PrefixContents::Nothing => Ok(()),
             PrefixContents::Records if self.replace => Ok(()),
             PrefixContents::Records => bail!(
-                "an earlier run left records under {:?}; use them with --no-load, load over them with --replace (and delete them at \
-                the end), or name another --prefix",
+                "an earlier benchmark left records under {:?}; reuse them with --no-load, \
+                 overwrite them with --replace (which deletes them at the end), or choose another \
+                 --prefix",
                 self.prefix
             ),
             PrefixContents::Foreign(key) => {
                 bail!(
-                    "there are keys under {:?} that this did not load ({:?}); name another --prefix",
+                    "the prefix {:?} contains keys that the benchmark did not create, such as \
+                     {:?}; choose another --prefix",
                     self.prefix,
                     key.as_str()
                 )
@@ -227,7 +239,8 @@ impl Bench {
         }
     }
 
-    /// Loads and runs. `None` where it was stopped before the run.
+    /// Loads the records and runs the workload. Returns `None` if a signal arrived before the
+    /// workload started.
     async fn measure(
         &self,
         session: &mut BenchSession,
@@ -306,10 +319,11 @@ impl BenchSession {
         outcome
     }
 
-    /// Deletes what was loaded and inserted. A signal ends this too; then some of it is left.
+    /// Deletes the loaded and inserted records. A signal interrupts the cleanup and leaves some
+    /// records behind.
     async fn delete(&mut self) -> anyhow::Result<()> {
         if self.aborted {
-            bail!("they were not deleted");
+            bail!("the cleanup was skipped");
         }
         let bar = bar::counted(self.records.count(), "deleting");
         let (records, client) = (Arc::clone(&self.records), self.client.clone());
@@ -327,7 +341,8 @@ impl BenchSession {
         Ok(())
     }
 
-    /// Waits for a piece of work. The first signal asks it to stop, the second one leaves it.
+    /// Awaits `work` while handling signals. The first signal requests a graceful stop, and the
+    /// second one aborts the work.
     async fn await_with_signals<T>(
         &mut self,
         work: impl Future<Output = anyhow::Result<T>>,
@@ -339,7 +354,7 @@ impl BenchSession {
                 _ = self.signals.next() => {
                     if self.stop.is_cancelled() {
                         self.aborted = true;
-                        return Err(Fatal::new(Exit::Interrupted, "a second signal ended it at once").into());
+                        return Err(Fatal::new(Exit::Interrupted, "aborted by a second signal").into());
                     }
                     self.stop.cancel();
                 }

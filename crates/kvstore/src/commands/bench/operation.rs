@@ -1,4 +1,4 @@
-//! One operation, as calls of the client.
+//! Executes a single benchmark operation through the client.
 
 use bytes::Bytes;
 use kvstore_client::{Client, ClientError, PageQuery, PutOptions};
@@ -7,12 +7,12 @@ use rand::Rng;
 
 use super::{distribution::KeyChooser, records::Records, workload::OperationKind};
 
-/// Entries that a scan asks for, at most.
+/// The maximum number of entries that a scan requests.
 const SCAN_ENTRIES_MAX: usize = 100;
-/// Times that a read-modify-write begins, at most.
+/// The maximum number of attempts for a read-modify-write.
 const ATTEMPTS_MAX: u64 = 100;
 
-/// What an operation did, beside its time.
+/// The counters of a successful operation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct OperationCounts {
     pub(super) retries: u64,
@@ -21,13 +21,13 @@ pub(super) struct OperationCounts {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct OperationFailure {
-    /// What such failures are counted under.
+    /// The label under which this failure is counted.
     pub(super) kind: String,
     pub(super) text: String,
     pub(super) retries: u64,
 }
 
-/// Does an operation on a record of its choice.
+/// Chooses a record and performs one operation on it.
 pub(super) async fn perform(
     kind: OperationKind,
     client: &Client,
@@ -65,7 +65,7 @@ pub(super) async fn perform(
     }
 }
 
-/// Reads a record and writes it if nobody else did meanwhile; otherwise begins again.
+/// Reads a record and writes it conditionally, retrying after a conflicting write.
 async fn read_modify_write(
     client: &Client,
     key: &Key,
@@ -81,7 +81,7 @@ async fn read_modify_write(
     }
 }
 
-/// How one attempt of a read-modify-write ended.
+/// The outcome of one read-modify-write attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Attempt {
     Succeeded,
@@ -99,11 +99,11 @@ async fn attempt(client: &Client, key: &Key, value: Bytes) -> Result<Attempt, Op
     }
 }
 
-/// How often another write came between.
+/// Counts the retries caused by conflicting writes.
 struct RetryCounter(u64);
 
 impl RetryCounter {
-    /// What an attempt makes of the operation; `None` where it is to begin again.
+    /// Returns the result of the operation after an attempt, or `None` if it should be retried.
     fn resolve(
         &mut self,
         attempt: Result<Attempt, OperationFailure>,
@@ -116,7 +116,8 @@ impl RetryCounter {
             }
             Ok(Attempt::Conflict) => {
                 let text = format!(
-                    "another write came between {ATTEMPTS_MAX} times; use fewer connections or more records"
+                    "gave up after {ATTEMPTS_MAX} write conflicts; use fewer connections or more \
+                     records"
                 );
                 Some(Err(OperationFailure {
                     kind: "condition failed".into(),
@@ -132,7 +133,8 @@ impl RetryCounter {
 impl OperationFailure {
     fn not_found(key: &Key) -> Self {
         let text = format!(
-            "the record {:?} is not there; was it deleted meanwhile, or are there fewer --records?",
+            "the record {:?} does not exist; it was deleted, or fewer records were loaded than \
+             --records specifies",
             key.as_str()
         );
         Self { kind: "absent".into(), text, retries: 0 }
@@ -159,7 +161,7 @@ mod tests {
         mut outcomes: impl FnMut(u64) -> Result<Attempt, OperationFailure>,
     ) -> Result<OperationCounts, OperationFailure> {
         let mut retries = RetryCounter(0);
-        (1..).find_map(|attempt| retries.resolve(outcomes(attempt))).expect("an end")
+        (1..).find_map(|attempt| retries.resolve(outcomes(attempt))).expect("the retries terminate")
     }
 
     #[test]
@@ -169,7 +171,7 @@ mod tests {
         };
         assert_eq!(run(conflict_until(1)), Ok(OperationCounts { retries: 0, entries: 0 }));
         assert_eq!(run(conflict_until(4)), Ok(OperationCounts { retries: 3, entries: 0 }));
-        let exhausted = run(conflict_until(u64::MAX)).expect_err("nobody gets through");
+        let exhausted = run(conflict_until(u64::MAX)).expect_err("every attempt conflicts");
         assert_eq!(
             (exhausted.kind.as_str(), exhausted.retries),
             ("condition failed", ATTEMPTS_MAX - 1)
@@ -182,7 +184,7 @@ mod tests {
         let failed = run(|attempt| {
             if attempt < 3 { Ok(Attempt::Conflict) } else { Err(OperationFailure::not_found(&key)) }
         });
-        let failed = failed.expect_err("the key is absent");
+        let failed = failed.expect_err("the key does not exist");
         assert_eq!((failed.kind.as_str(), failed.retries), ("absent", 2));
     }
 }

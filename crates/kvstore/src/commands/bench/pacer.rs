@@ -1,8 +1,10 @@
-//! Closed-loop and open-loop load: when the next operation begins, and when the run ends.
+//! Schedules operations for closed-loop and open-loop load, and decides when the benchmark ends.
 //!
-//! In a closed loop each connection begins an operation when its last one ended: a server that stalls is asked less, so a stall is seen
-//! by few operations. In an open loop operations are due at a fixed rate whatever the server does, and one that had to wait for a free
-//! connection has waited since it was due (Gil Tene, "How NOT to Measure Latency").
+//! In a closed loop, each connection starts an operation when its previous one completes. A stalled
+//! server therefore receives fewer requests, and few operations observe the stall. In an open loop,
+//! operations are scheduled at a fixed rate regardless of the server's speed. Latency is measured
+//! from the scheduled time, so it includes the wait for a free connection. This avoids coordinated
+//! omission (Gil Tene, "How NOT to Measure Latency").
 
 use std::{
     sync::{
@@ -16,7 +18,7 @@ use std::{
 use anyhow::Context;
 use tokio::sync::Semaphore;
 
-/// How long operations that were due in time may be sent after the end.
+/// How long after the time limit overdue operations may still be sent.
 const GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +27,7 @@ pub(super) enum RunLimit {
     Time(Duration),
 }
 
-/// The pace of a run that began with it.
+/// The operation schedule of one benchmark run.
 #[derive(Debug)]
 pub(super) struct Pacer {
     start: Instant,
@@ -33,16 +35,17 @@ pub(super) struct Pacer {
     /// Operations per second in an open loop.
     rate: Option<f64>,
     next: AtomicU64,
-    /// In an open loop a permit for each operation that is due and not begun.
+    /// In an open loop, has one permit for each operation that is due but has not started.
     due: Semaphore,
-    /// How many were due.
+    /// The number of operations that have become due.
     released: AtomicU64,
-    /// How many of those began.
+    /// The number of due operations that have started.
     started: AtomicU64,
 }
 
 impl Pacer {
-    /// Starts now. In an open loop a thread lets the operations go, since the runtime's timer is no finer than a millisecond.
+    /// Starts the schedule. In an open loop, a dedicated thread releases the operations, because
+    /// Tokio's timer has only millisecond resolution.
     pub(super) fn start(
         limit: RunLimit,
         rate: Option<f64>,
@@ -57,12 +60,13 @@ impl Pacer {
             thread::Builder::new()
                 .name("pace".into())
                 .spawn(release)
-                .context("a thread can't be started")?;
+                .context("failed to start the pacing thread")?;
         }
         Ok(pacer)
     }
 
-    /// Waits for the next operation, and gives the time from which it counts; `None` at the end.
+    /// Waits for the next operation and returns the time from which its latency is measured.
+    /// Returns `None` when the run is over.
     pub(super) async fn next(&self) -> Option<Instant> {
         let Some(rate) = self.rate else {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
@@ -78,12 +82,12 @@ impl Pacer {
         Some(self.start + due)
     }
 
-    /// Nothing begins from now on.
+    /// Prevents any further operations from starting.
     pub(super) fn stop(&self) {
         self.due.close();
     }
 
-    /// Operations that were due and never sent.
+    /// Returns the number of operations that were due but never sent.
     pub(super) fn unsent(&self) -> u64 {
         self.released.load(Ordering::Relaxed).saturating_sub(self.started.load(Ordering::Relaxed))
     }
@@ -104,7 +108,7 @@ impl Pacer {
         matches!(self.limit, RunLimit::Time(time) if self.start.elapsed() > time + GRACE)
     }
 
-    /// Lets operations go when they are due, and in the end the workers too.
+    /// Releases each operation when it is due. At the end, wakes all workers so that they can exit.
     fn release(&self, rate: f64, workers: usize) {
         let mut number = 0;
         while !self.is_over(number, due_time(number, rate)) {
@@ -114,7 +118,8 @@ impl Pacer {
                 self.due.add_permits(1);
                 number += 1;
             } else {
-                // It may wake early; then the loop comes by again. A run that is stopped is seen within this time.
+                // The loop handles spurious wakeups. The cap on the sleep ensures that a stop is
+                // noticed promptly.
                 thread::park_timeout(remaining.min(Duration::from_millis(100)));
             }
         }

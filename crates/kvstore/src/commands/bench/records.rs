@@ -1,4 +1,4 @@
-//! The data set of the benchmark: loading and deleting it, its keys and values.
+//! Generates, loads and deletes the benchmark's data set.
 
 use std::{
     sync::{
@@ -21,37 +21,37 @@ use tokio_util::sync::CancellationToken;
 use super::distribution::scramble;
 use crate::client_args::server::explain;
 
-/// What follows the prefix in a key.
+/// The fixed string that follows the prefix in every key.
 const KEY_STEM: &str = "user";
-/// Digits after it.
+/// The number of hexadecimal digits at the end of every key.
 const KEY_DIGITS: usize = 16;
-/// Random bytes beyond a value's, so that values differ.
+/// The extra length of the random buffer, so that values can start at different offsets.
 const EXTRA_RANDOM_BYTES: usize = 64 << 10;
 const ALPHABET: &[u8; 64] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-_";
-/// Batches that are loaded at one time, at most.
+/// The maximum number of concurrent batches while loading.
 const BATCHES_IN_FLIGHT_MAX: usize = 16;
-/// Deletes that are under way at one time.
+/// The number of concurrent deletes during the cleanup.
 const DELETES_IN_FLIGHT: usize = 64;
-/// Times that a request of loading or deleting is sent.
+/// The maximum number of attempts for a load or delete request.
 const ATTEMPTS_MAX: u32 = 5;
 
 #[derive(Debug)]
 pub(super) struct Records {
     prefix: String,
     loaded: u64,
-    /// How many there are now, those included whose insert is under way.
+    /// The current number of records, including inserts that are still in flight.
     count: AtomicU64,
     value_bytes: usize,
     random: Bytes,
 }
 
-/// What lies under the prefix before a run.
+/// The contents of the prefix before the benchmark starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PrefixContents {
     Nothing,
-    /// Only records, as a run writes them.
+    /// Only benchmark records.
     Records,
-    /// A key that no run writes.
+    /// A key that the benchmark did not create.
     Foreign(Key),
 }
 
@@ -82,18 +82,19 @@ impl Records {
         &self.prefix
     }
 
-    /// The number of a record that is to be inserted.
+    /// Allocates the number of the next record to insert.
     pub(super) fn next(&self) -> u64 {
         self.count.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The key of a record. Neighbours by number are no neighbours by key, as in YCSB.
+    /// Returns the key of a record. As in YCSB, consecutive record numbers do not produce adjacent
+    /// keys.
     pub(super) fn key(&self, number: u64) -> Result<Key, ClientError> {
         let text = format!("{}{KEY_STEM}{:0KEY_DIGITS$x}", self.prefix, scramble(number));
         Key::new(&text).map_err(|error| ClientError::BadAnswer(error.to_string()))
     }
 
-    /// A value: text that is hard to compress, and each time another one.
+    /// Returns a random string value that compresses poorly.
     pub(super) fn value(&self, random: &mut impl Rng) -> Bytes {
         let from = random.random_range(0..=EXTRA_RANDOM_BYTES);
         self.random.slice(from..from + self.value_bytes)
@@ -117,7 +118,8 @@ impl Records {
         }
     }
 
-    /// Looks at every key under the prefix, up to the first one that is foreign.
+    /// Scans the keys under the prefix, stopping at the first one that the benchmark did not
+    /// create.
     pub(super) async fn inspect_prefix(&self, client: &Client) -> anyhow::Result<PrefixContents> {
         let mut pages = client.pages(&self.query());
         let mut found = PrefixContents::Nothing;
@@ -132,13 +134,14 @@ impl Records {
         Ok(found)
     }
 
-    /// Looks whether the first and the last record are there.
+    /// Checks that the first and last records exist.
     pub(super) async fn expect_loaded(&self, client: &Client) -> anyhow::Result<()> {
         let keys = [self.key(0)?, self.key(self.loaded.saturating_sub(1))?];
         let entries = client.read_many(&keys).await.map_err(explain)?;
         if entries.iter().any(Option::is_none) {
             bail!(
-                "there are no {} records under {:?}; leave out --no-load, or give the --records of the run that loaded them",
+                "could not find {} records under {:?}; omit --no-load, or set --records to the \
+                 number that was loaded",
                 self.loaded,
                 self.prefix
             );
@@ -146,7 +149,7 @@ impl Records {
         Ok(())
     }
 
-    /// Stores all records, and gives how many were stored: fewer where it was stopped.
+    /// Writes all records and returns the number written, which is lower if the load was stopped.
     pub(super) async fn load(
         self: &Arc<Self>,
         clients: &[Client],
@@ -189,14 +192,13 @@ impl Records {
             })
         };
         let items: Vec<_> = (from..to).map(item).collect::<Result<_, ClientError>>()?;
-        // To store the same records twice does no harm.
+        // Retrying is safe, because writing the same records twice is harmless.
         let stored = with_retries(|| client.batch(&items, None)).await;
-        stored
-            .map(drop)
-            .map_err(|error| anyhow!("the records can't be loaded: {:#}", explain(error)))
+        stored.map(drop).map_err(|error| anyhow!("cannot load the records: {:#}", explain(error)))
     }
 
-    /// Deletes all records under the prefix, whichever run they are of, and gives how many. Foreign keys stay.
+    /// Deletes all benchmark records under the prefix, including those of earlier runs, and returns
+    /// their number. Other keys are left untouched.
     pub(super) async fn delete(
         self: &Arc<Self>,
         client: &Client,
@@ -259,7 +261,7 @@ async fn next_page_with_retries(
     }
 }
 
-/// Sends a request that may be sent again, until it is answered or was sent a few times.
+/// Sends an idempotent request, making up to `ATTEMPTS_MAX` attempts.
 async fn with_retries<T, F: Future<Output = Result<T, ClientError>>>(
     request: impl Fn() -> F,
 ) -> Result<T, ClientError> {
@@ -275,7 +277,7 @@ async fn with_retries<T, F: Future<Output = Result<T, ClientError>>>(
     }
 }
 
-/// 100 ms, doubled at each attempt.
+/// Returns the retry delay, which starts at 100 ms and doubles with each attempt.
 fn backoff(attempt: u32) -> Duration {
     Duration::from_millis(100) * 2_u32.saturating_pow(attempt.saturating_sub(1))
 }
@@ -283,7 +285,7 @@ fn backoff(attempt: u32) -> Duration {
 async fn sum(mut workers: JoinSet<anyhow::Result<u64>>) -> anyhow::Result<u64> {
     let mut total = 0;
     while let Some(done) = workers.join_next().await {
-        total += done.context("a worker ended")??;
+        total += done.context("a worker task failed")??;
     }
     Ok(total)
 }

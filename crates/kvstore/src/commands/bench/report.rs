@@ -1,4 +1,4 @@
-//! The report: what was measured, as a table for a person or as JSON.
+//! Formats the benchmark results as a table or as JSON.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,7 +13,7 @@ use super::{
     workload::Workload,
 };
 
-/// Columns of the longest bar of the histogram.
+/// The width of the longest histogram bar, in columns.
 const BAR_COLUMNS: u64 = 40;
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
@@ -23,14 +23,14 @@ pub(super) struct Report {
     operations: u64,
     per_second: f64,
     errors: u64,
-    /// Operations that were due and never sent.
+    /// The number of operations that were due but never sent.
     unsent: u64,
     kinds: BTreeMap<&'static str, KindReport>,
     #[serde(skip)]
     first_errors: Vec<String>,
 }
 
-/// What was asked for, and how it began.
+/// The benchmark parameters and the results of the load phase.
 #[derive(Debug, Serialize)]
 pub(super) struct ReportHeader {
     pub(super) url: String,
@@ -42,11 +42,11 @@ pub(super) struct ReportHeader {
     pub(super) seed: u64,
     #[serde(rename = "loop")]
     pub(super) pacing: Pacing,
-    /// What an open loop was to do per second.
+    /// The target number of operations per second in an open loop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) rate: Option<u32>,
     pub(super) interrupted: bool,
-    /// How loading went, where it was done.
+    /// The results of the load phase, unless it was skipped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) load: Option<LoadReport>,
 }
@@ -117,7 +117,8 @@ impl Report {
             .collect();
         let first_errors = by_kind().flat_map(|(kind, stats)| {
             stats.errors.iter().map(move |(error, errors)| {
-                // What a server says, and so what others stored.
+                // Escape the message, because it comes from the server and may contain data written
+                // by other users.
                 let first = escape_for_terminal(&errors.first);
                 format!("{} × {error} ({}), first: {first}", HumanCount(errors.count), kind.name())
             })
@@ -134,7 +135,7 @@ impl Report {
         }
     }
 
-    /// Whether nothing succeeded of what was tried.
+    /// Returns whether at least one operation was attempted and none succeeded.
     pub(super) const fn all_failed(&self) -> bool {
         self.operations == 0 && self.errors > 0
     }
@@ -162,9 +163,13 @@ impl Report {
         lines.extend(self.kinds.iter().filter_map(|(name, kind)| kind.histogram(name)));
         lines.push(match self.head.pacing {
             Pacing::Closed => {
-                "closed loop: a connection waits for its answer before it asks again, which hides queueing; --rate shows it".to_owned()
+                "closed loop: a connection waits for its answer before it asks again, which hides \
+                 queueing; --rate shows it"
+                    .to_owned()
             }
-            Pacing::Open => "open loop: latency counts from the time at which an operation was due".to_owned(),
+            Pacing::Open => {
+                "open loop: latency counts from the time at which an operation was due".to_owned()
+            }
         });
         lines.join("\n") + "\n"
     }
@@ -188,7 +193,7 @@ impl Report {
 
     fn table(&self) -> String {
         let mut table = Table::new();
-        // Columns of numbers are never broken into lines.
+        // Never wrap numeric columns.
         table
             .load_style(presets::UTF8_HORIZONTAL_ONLY)
             .set_content_arrangement(ContentArrangement::Disabled);
@@ -225,7 +230,8 @@ impl Report {
         }
         if self.unsent > 0 {
             notes.push(format!(
-                "{} operations were due and never sent: the rate is more than the server, or {} connections, can do",
+                "{} operations were due and never sent: the rate is more than the server, or {} \
+                 connections, can do",
                 HumanCount(self.unsent),
                 self.head.connections
             ));
@@ -265,7 +271,7 @@ impl KindReport {
         }
     }
 
-    /// A bar for each bucket; nothing where nothing succeeded.
+    /// Draws one bar per bucket. Returns `None` if no operation succeeded.
     fn histogram(&self, name: &str) -> Option<String> {
         let max_count = self
             .buckets
@@ -300,7 +306,7 @@ impl KindReport {
     }
 }
 
-/// A time in the unit that suits it.
+/// Formats a duration in microseconds with a suitable unit.
 pub(super) fn micros(micros: u64) -> String {
     match micros {
         0..1_000 => format!("{micros} µs"),
@@ -379,7 +385,7 @@ mod tests {
             serde_json::json!([{"from_us": 2048, "to_us": 4096, "count": 1}]),
             "{json}"
         );
-        assert!(!report(Vec::new()).all_failed(), "nothing was tried");
+        assert!(!report(Vec::new()).all_failed(), "no operation was attempted");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Running a workload: each connection does one operation after the other until the pace says that it is over.
+//! Runs a workload. Each connection performs operations sequentially until the pacer ends the run.
 
 use std::{
     sync::Arc,
@@ -23,9 +23,9 @@ use super::{
     workload::Workload,
 };
 
-/// How often progress is shown.
+/// The interval between progress updates.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a connection stays away after a request that can't be answered now.
+/// How long a connection backs off after a failed operation.
 const ERROR_BACKOFF: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone)]
@@ -39,7 +39,7 @@ pub(super) struct BenchPlan {
 }
 
 impl BenchPlan {
-    /// Runs to the end, or until it is stopped; operations under way are waited for.
+    /// Runs the workload until it finishes or is stopped, then waits for in-flight operations.
     pub(super) async fn run(
         &self,
         clients: &[Client],
@@ -68,7 +68,7 @@ impl BenchPlan {
             tokio::select! {
                 () = stop.cancelled(), if !stop.is_cancelled() => pacer.stop(),
                 done = workers.join_next() => match done {
-                    Some(done) => done.context("a connection's task ended")?,
+                    Some(done) => done.context("a connection task failed")?,
                     None => break,
                 },
                 _ = ticks.tick() => {
@@ -112,7 +112,8 @@ async fn work(
         let result = perform(kind, &client, &plan.records, &plan.chooser, &mut random).await;
         let failed = result.is_err();
         stats.lock().add(kind, started.elapsed(), result);
-        // A server that is gone or overloaded is not asked as fast as it refuses. In an open loop the rate sees to that.
+        // Back off, so that an unavailable or overloaded server is not flooded with requests that
+        // fail quickly. In an open loop, the rate already limits the requests.
         if failed && plan.rate.is_none() {
             tokio::time::sleep(ERROR_BACKOFF).await;
         }

@@ -1,4 +1,4 @@
-//! Latency histograms and error counts, by kind of operation.
+//! Collects latency histograms and error counts for each type of operation.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,32 +10,32 @@ use super::{
     workload::OperationKind,
 };
 
-/// The longest latency that is told apart, in microseconds.
+/// The highest latency that the histograms can record, in microseconds. Higher values are clamped.
 const LATENCY_US_MAX: u64 = 600_000_000;
 const SIGNIFICANT_DIGITS: u8 = 3;
 
 #[derive(Debug, Clone)]
 pub(super) struct BenchStats {
     kinds: BTreeMap<OperationKind, OperationStats>,
-    /// Since the last look.
+    /// The latencies recorded since the last call to `take_recent`.
     recent: Histogram<u64>,
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct OperationStats {
-    /// Latencies of those that succeeded, in microseconds.
+    /// The latencies of successful operations, in microseconds.
     pub(super) latencies: Histogram<u64>,
     pub(super) errors: BTreeMap<String, ErrorSummary>,
-    /// Read-modify-writes that were done again as another write came between.
+    /// The number of read-modify-write retries caused by conflicting writes.
     pub(super) retries: u64,
-    /// Entries that scans read.
+    /// The number of entries that scans returned.
     pub(super) entries: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ErrorSummary {
     pub(super) count: u64,
-    /// What the first one said.
+    /// The message of the first error of this kind.
     pub(super) first: String,
 }
 
@@ -43,14 +43,14 @@ pub(super) struct ErrorSummary {
 pub(super) struct BenchOutcome {
     pub(super) stats: BenchStats,
     pub(super) elapsed: Duration,
-    /// In an open loop: operations that were due and never sent.
+    /// The number of operations that were due but never sent, in an open loop.
     pub(super) unsent: u64,
 }
 
 impl BenchStats {
     pub(super) fn new(mix: &[(OperationKind, u32)]) -> anyhow::Result<Self> {
         let empty = Histogram::new_with_bounds(1, LATENCY_US_MAX, SIGNIFICANT_DIGITS)
-            .context("no room for latencies")?;
+            .context("failed to create the latency histogram")?;
         let kind_stats = OperationStats {
             latencies: empty.clone(),
             errors: BTreeMap::new(),
@@ -101,7 +101,8 @@ impl BenchStats {
         self.kinds.values().map(OperationStats::failed).sum()
     }
 
-    /// How many succeeded since the last call, and their 99th percentile in microseconds.
+    /// Returns the number of successful operations since the last call, and their p99 latency in
+    /// microseconds.
     pub(super) fn take_recent(&mut self) -> (u64, u64) {
         let recent = (self.recent.len(), self.recent.value_at_quantile(0.99));
         self.recent.reset();
@@ -110,7 +111,8 @@ impl BenchStats {
 }
 
 impl OperationStats {
-    /// How many latencies lie at or above each power of two of microseconds and below the next, from the shortest on.
+    /// Groups the latencies into power-of-two buckets. Returns the lower bound in microseconds and
+    /// the count of each bucket, in ascending order.
     pub(super) fn log2_buckets(&self) -> Vec<(u64, u64)> {
         let mut log2_buckets = BTreeMap::new();
         for value in self.latencies.iter_recorded() {
@@ -155,7 +157,7 @@ mod tests {
         stats.add(OperationKind::Read, Duration::from_secs(9), Err(failure("first")));
         stats.add(OperationKind::Read, Duration::from_secs(9), Err(failure("second")));
         assert_eq!((stats.succeeded(), stats.failed()), (2, 2));
-        let (_, kind_stats) = stats.by_kind().next().expect("a lane");
+        let (_, kind_stats) = stats.by_kind().next().expect("statistics for reads");
         assert_eq!(kind_stats.errors["HTTP 503"], ErrorSummary { count: 2, first: "first".into() });
         assert_eq!((kind_stats.latencies.max(), kind_stats.retries), (300, 5));
         assert_eq!(kind_stats.log2_buckets(), [(64, 1), (128, 0), (256, 1)]);

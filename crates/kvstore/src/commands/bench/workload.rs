@@ -1,5 +1,6 @@
-//! The workloads: which kinds of operation, and how often each. They are YCSB's core workloads (Cooper et al., "Benchmarking Cloud
-//! Serving Systems with YCSB", SoCC 2010), without D, whose reads are A's with another distribution.
+//! The operation mixes of the YCSB core workloads (Cooper et al., "Benchmarking Cloud Serving
+//! Systems with YCSB", SoCC 2010). Workload D is omitted, because its reads are those of workload A
+//! with a different key distribution.
 
 use clap::ValueEnum;
 use rand::Rng;
@@ -31,7 +32,7 @@ pub(super) enum OperationKind {
 }
 
 impl Workload {
-    /// The kinds of operation, each with its percentage.
+    /// Returns the operation types and their percentages.
     pub(super) const fn mix(self) -> &'static [(OperationKind, u32)] {
         match self {
             Self::A => &[(OperationKind::Read, 50), (OperationKind::Update, 50)],
@@ -53,7 +54,7 @@ impl Workload {
         OperationKind::Read
     }
 
-    /// Its letter, as YCSB names it.
+    /// Returns the YCSB name of the workload.
     pub(super) const fn letter(self) -> &'static str {
         match self {
             Self::A => "A",

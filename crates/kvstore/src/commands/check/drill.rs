@@ -1,4 +1,5 @@
-//! `kvstore check --restore`: proves that an archive can be restored by restoring it into a temporary directory.
+//! `kvstore check --restore`: proves that an archive can be restored by restoring it into a
+//! temporary directory.
 
 use std::{
     io::{self, Write as _},
@@ -74,7 +75,8 @@ pub(super) async fn run(
     } else {
         writeln!(
             io::stdout(),
-            "restored and opened revision {revision}; the last write was at {last_write}, {age} seconds ago"
+            "restored and opened revision {revision}; the last write was at {last_write}, {age} \
+             seconds ago"
         )?;
         print_summary(
             location,

@@ -10,13 +10,13 @@ use kvstore_transfer::{ProgressAmount, ProgressTotal, escape};
 
 use crate::terminal::progress::Progress;
 
-/// Prints what is found when it is found.
+/// Prints each finding as soon as it is reported.
 pub(super) struct FindingPrinter {
     pub(super) progress: Progress,
     pub(super) is_json: bool,
     pub(super) findings: u64,
     pub(super) processed: ProgressAmount,
-    /// Nobody takes what is printed.
+    /// The first error that occurred while writing to stdout.
     pub(super) output_error: Option<io::Error>,
 }
 
@@ -61,7 +61,7 @@ impl CheckObserver for FindingPrinter {
     }
 }
 
-/// The last line for people.
+/// Prints the human-readable summary line.
 pub(super) fn print_summary(checked: &impl Display, findings: u64, read: &str) -> io::Result<()> {
     match findings {
         0 => writeln!(io::stdout(), "sound: {checked} ({read})"),

@@ -1,10 +1,10 @@
-//! Network access and authentication.
+//! Checks network exposure and authentication.
 
 use super::diagnosis::Diagnosis;
 use crate::settings::Settings;
 
 const CHECK: &str = "access";
-/// A token of fewer characters can be guessed.
+/// The minimum length of a token that is not considered guessable.
 const TOKEN_CHARS_MIN: usize = 16;
 
 pub(super) fn diagnose(settings: &Settings) -> Diagnosis {
@@ -28,10 +28,12 @@ pub(super) fn diagnose(settings: &Settings) -> Diagnosis {
         Some(_) => Diagnosis::warning(
             CHECK,
             format!(
-                "other machines can reach {}, with the token; what they send and get can be read on the way",
+                "other machines can reach {}, with the token; what they send and get can be read \
+                 on the way",
                 settings.listen
             ),
-            "where the network is not yours, give the server a certificate with --tls-cert, or put a proxy with TLS in front",
+            "where the network is not yours, give the server a certificate with --tls-cert, or \
+             put a proxy with TLS in front",
         ),
         None if is_local => {
             Diagnosis::ok(CHECK, "only this machine can reach it, and every program on it may")

@@ -1,4 +1,5 @@
-//! The archive's place: whether a small object can be written, listed, read and deleted there, and whether it holds another store.
+//! Checks that a small object can be written, listed, read and deleted at the archive location, and
+//! that the location does not contain the archive of a different store.
 
 use std::time::Instant;
 
@@ -43,7 +44,8 @@ pub(super) async fn diagnose(settings: &Settings) -> Option<Diagnosis> {
     })
 }
 
-/// The error of a first start with this place. Not checked for a cluster, whose id is not in the identity file.
+/// Returns the error that the first startup with this location would report. Clusters are not
+/// checked, because the cluster ID is not in the identity file.
 async fn store_conflict(settings: &Settings) -> Option<String> {
     let archive = crate::serve::archive::from_settings(settings)
         .ok()?
@@ -52,7 +54,8 @@ async fn store_conflict(settings: &Settings) -> Option<String> {
     kvstore_archive::validate_location(&archive, &names).await.err().map(|error| error.to_string())
 }
 
-/// Whether the place shows an object as it was written. The object is deleted also after a failure.
+/// Writes a test object and returns whether it can be listed and read back unchanged. The object is
+/// deleted even after a failure.
 async fn probe_object(store: &dyn ObjectStore) -> object_store::Result<bool> {
     let name = Path::from(format!("kvstore-doctor-{:016x}", rand::random::<u64>()));
     store.put(&name, CONTENT.into()).await?;
@@ -82,7 +85,8 @@ async fn try_multipart_upload(store: &dyn ObjectStore, name: &Path) -> object_st
     upload.complete().await.map(drop)
 }
 
-/// A message has its advice after a semicolon, where it has any.
+/// Builds a diagnosis from an error message. Any text after the first semicolon is used as the
+/// advice.
 fn problem(message: &str, fault: StorageErrorKind) -> Diagnosis {
     let (detail, advice) = message.split_once("; ").unwrap_or(match fault {
         StorageErrorKind::Misconfigured => {

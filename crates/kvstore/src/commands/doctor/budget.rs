@@ -1,4 +1,5 @@
-//! Memory: whether the budget fits what the machine has, and what this process may take of it.
+//! Checks that the memory budget fits within the machine's memory and the cgroup limit of this
+//! process.
 
 use std::{fs, path::Path};
 
@@ -8,7 +9,7 @@ use super::diagnosis::Diagnosis;
 
 const MEMORY: &str = "memory";
 const SWAP: &str = "swap";
-/// More in use than this, in bytes, and something was moved out that is needed again.
+/// Swap usage above this number of bytes suggests that memory in active use has been swapped out.
 const SWAPPED_MAX: u64 = 256 << 20;
 
 pub(super) fn diagnose(budget_mb: u64) -> Vec<Diagnosis> {
@@ -59,20 +60,22 @@ fn swap(total: Option<u64>, free: Option<u64>) -> Option<Diagnosis> {
         Diagnosis::warning(
             SWAP,
             detail,
-            "give --memory-mb less, or the machine more: a cache that was swapped out is slower than none",
+            "give --memory-mb less, or the machine more: a cache that was swapped out is slower \
+             than none",
         )
     } else {
         Diagnosis::ok(SWAP, "hardly anything is swapped out")
     })
 }
 
-/// A line of /proc/meminfo, in bytes.
+/// Returns a field of `/proc/meminfo`, converted to bytes.
 fn meminfo_bytes(meminfo: &str, name: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse::<u64>().ok().map(|size_kib| size_kib << 10)
 }
 
-/// The lowest limit of the groups that hold this process, of both versions of cgroups. `groups` is /proc/self/cgroup.
+/// Returns the lowest memory limit among the cgroups (v1 or v2) that contain this process. `groups`
+/// is the content of `/proc/self/cgroup`.
 fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     let limits = groups.lines().flat_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
@@ -85,7 +88,8 @@ fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
             }
             _ => return Vec::new(),
         };
-        // A group is held to the limits of those above it too. In a container, the path may be one of outside.
+        // The limits of ancestor cgroups apply too. In a container, the path may refer to the
+        // host's hierarchy and not exist.
         let inner = base.join(path.trim_start_matches('/'));
         inner
             .ancestors()
@@ -96,7 +100,8 @@ fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     limits.min()
 }
 
-/// `max`, and what version 1 writes for it, are no limit.
+/// Reads a limit file. Returns `None` for `max` and for the very large number that cgroup v1 uses
+/// to mean unlimited.
 fn limit(path: &Path) -> Option<u64> {
     fs::read_to_string(path).ok()?.trim().parse::<u64>().ok().filter(|limit| *limit < 1 << 62)
 }

@@ -1,4 +1,4 @@
-//! The clock: stamps and expiry follow it. Safety does not.
+//! Checks the system clock. Timestamps and expiry depend on it, but data safety does not.
 
 use std::process::Command;
 
@@ -8,12 +8,12 @@ use kvstore_types::{Timestamp, limits::CLOCK_DOUBT_SECONDS};
 use super::diagnosis::Diagnosis;
 
 const CHECK: &str = "clock";
-/// 2026-01-01: this program did not exist before.
+/// 2026-01-01. Any earlier time predates this program and must be wrong.
 const EARLIEST_MICROS: i64 = 1_767_225_600_000_000;
 /// 2100-01-01.
 const LATEST_MICROS: i64 = 4_102_444_800_000_000;
 
-/// `last_write` is when the store was last written, where that can be told.
+/// `last_write` is the time of the last write to the store, if it is known.
 pub(super) fn diagnose(last_write: Option<Timestamp>) -> Diagnosis {
     let now = SystemClock::default().now().as_micros();
     evaluate(now, synchronized(), last_write.map(Timestamp::as_micros))
@@ -34,7 +34,8 @@ fn evaluate(now_micros: i64, synchronized: Option<bool>, written_micros: Option<
     let behind = written_micros.map_or(0, |written| (written - now_micros) / 1_000_000);
     if behind > CLOCK_DOUBT_SECONDS.cast_signed() {
         let detail = format!(
-            "it is {behind} seconds behind the last write to the store: it is wrong, or was wrong then"
+            "it is {behind} seconds behind the last write to the store: it is wrong, or was wrong \
+             then"
         );
         return Diagnosis::warning(
             CHECK,
@@ -47,7 +48,8 @@ fn evaluate(now_micros: i64, synchronized: Option<bool>, written_micros: Option<
         Some(false) => Diagnosis::warning(
             CHECK,
             "it is plausible, and nothing keeps it right",
-            "switch on time synchronisation (`timedatectl set-ntp true`, or chrony): expiry follows this clock",
+            "switch on time synchronisation (`timedatectl set-ntp true`, or chrony): expiry \
+             follows this clock",
         ),
         None => Diagnosis::ok(
             CHECK,
@@ -56,7 +58,8 @@ fn evaluate(now_micros: i64, synchronized: Option<bool>, written_micros: Option<
     }
 }
 
-/// What the system's time service says; `None` where there is none to ask.
+/// Asks `timedatectl` whether the clock is synchronized. Returns `None` if that cannot be
+/// determined.
 fn synchronized() -> Option<bool> {
     let output = Command::new("timedatectl")
         .args(["show", "--property=NTPSynchronized", "--value"])
@@ -87,6 +90,10 @@ mod tests {
             Level::Warning,
             "behind the last write"
         );
-        assert_ne!(diagnose(None).level, Level::Problem, "the clock of this machine");
+        assert_ne!(
+            diagnose(None).level,
+            Level::Problem,
+            "this machine's clock should be plausible"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The data directory: whose it is, whether it can be written, and whether it is a store's that this version reads.
+//! Checks the data directory's owner, that it is writable, and that it contains a store that this
+//! version can read.
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
@@ -13,7 +14,8 @@ use super::{diagnosis::Diagnosis, proc};
 
 const CHECK: &str = "data";
 
-/// `is_serving` says that a kvstore answers at the address: then it may well hold the directory.
+/// `is_serving` means that a kvstore server responds at the configured address, in which case the
+/// directory is expected to be locked.
 pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
     let path = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let path = path.display();
@@ -113,7 +115,7 @@ fn diagnose_missing(dir: &Path) -> Diagnosis {
     }
 }
 
-/// What is there of a path: it, or the nearest above it.
+/// Returns the path if it exists, or else its nearest existing ancestor.
 pub(super) fn nearest_existing(path: &Path) -> &Path {
     path.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("/"))
 }
@@ -125,8 +127,9 @@ fn writable(dir: &Path) -> io::Result<()> {
     Ok(accessat(CWD, dir, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS)?)
 }
 
-/// File systems in which the kernel shows what it knows: root may write there, and still no directory can be made for a store. The
-/// magic numbers are those of `statfs(2)`: proc, sysfs, cgroup, cgroup2, debugfs, tracefs, securityfs, configfs, devpts and bpf.
+/// The `statfs(2)` magic numbers of kernel pseudo file systems: proc, sysfs, cgroup, cgroup2,
+/// debugfs, tracefs, securityfs, configfs, devpts and bpf. They may appear writable to root, but
+/// they cannot contain a data directory.
 const PSEUDO_FILE_SYSTEMS: &[u64] = &[
     0x9fa0,
     0x6265_6572,

@@ -1,4 +1,5 @@
-//! The database of `--storage postgres`: whether it can be reached and used, and whether it keeps what it acknowledges.
+//! Checks that the database for `--storage postgres` is reachable and usable, and that its commits
+//! are durable.
 
 use std::time::Duration;
 
@@ -17,18 +18,20 @@ const PERMISSIONS: &str = "rights";
 const COMMITS: &str = "commits";
 const POOL: &str = "pool";
 const CLOCK: &str = "db clock";
-/// Older servers get no more fixes from those who make them.
+/// The oldest PostgreSQL version that still receives upstream fixes.
 const SERVER_VERSION_MIN: i64 = 140_000;
-/// A question to a database in the same building takes less.
+/// A query to a database in the same data center is faster than this.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(10);
-/// Apart by more, and people are misled by what they read in logs.
+/// A larger clock skew makes it hard to correlate timestamps with logs.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 
 pub(super) async fn diagnose(settings: &Settings) -> Vec<Diagnosis> {
     match database::examine(settings).await {
         Ok((address, facts)) => evaluate(&address, &facts, settings),
         Err(error) => {
-            let advice = "see that it runs, and that host, port, role, password, database and sslmode are right, and that it is the primary; `psql` with the same URL tells more";
+            let advice = "see that it runs, and that host, port, role, password, database and \
+                sslmode are right, and that it is the primary; `psql` with the same URL tells \
+                more";
             vec![Diagnosis::problem(DATABASE, format!("{error:#}"), advice)]
         }
     }
@@ -36,7 +39,7 @@ pub(super) async fn diagnose(settings: &Settings) -> Vec<Diagnosis> {
 
 fn evaluate(address: &str, facts: &DatabaseFacts, settings: &Settings) -> Vec<Diagnosis> {
     let skew = (SystemClock::default().now().as_micros() - facts.now_micros).unsigned_abs();
-    // It was read a moment ago.
+    // Allow for the time that has passed since the database clock was read.
     let skew = Duration::from_micros(skew).saturating_sub(facts.age);
     vec![
         server(address, facts),
@@ -93,7 +96,8 @@ fn tables(facts: &DatabaseFacts, migrate: Migrate) -> Diagnosis {
                 "the sequence kv_revision is {} behind the entries: they were copied without it",
                 facts.revisions_behind
             );
-            let advice = "nothing to do for this version, whose first write moves it on; earlier ones refuse writes until then";
+            let advice = "nothing to do for this version, whose first write moves it on; earlier \
+                ones refuse writes until then";
             Diagnosis::warning(TABLES, detail, advice)
         }
         Ok(found) if *found == known => {
@@ -116,7 +120,8 @@ fn tables(facts: &DatabaseFacts, migrate: Migrate) -> Diagnosis {
                     "run `kvstore migrate`: with --migrate check a start does not",
                 ),
                 (Migrate::Run, false) => {
-                    let advice = "let a role that may create tables run `kvstore migrate`, or grant CREATE on the schema";
+                    let advice = "let a role that may create tables run `kvstore migrate`, or \
+                        grant CREATE on the schema";
                     Diagnosis::problem(
                         TABLES,
                         format!("{detail}, and the role may create none"),
@@ -148,8 +153,8 @@ fn permissions(facts: &DatabaseFacts) -> Diagnosis {
 
 fn commits(facts: &DatabaseFacts) -> Diagnosis {
     if facts.fsync == "off" {
-        let advice =
-            "set fsync = on: a crash of its machine can lose what was acknowledged, or everything";
+        let advice = "set fsync = on: a crash of its machine can lose what was acknowledged, or \
+            everything";
         return Diagnosis::warning(
             COMMITS,
             "the server does not wait for its disk (fsync is off)",
@@ -166,8 +171,8 @@ fn commits(facts: &DatabaseFacts) -> Diagnosis {
     }
     match facts.synchronous_commit.as_str() {
         "off" => {
-            let advice =
-                "set synchronous_commit = on, so that other programs that write here are safe too";
+            let advice = "set synchronous_commit = on, so that other programs that write here are \
+                safe too";
             Diagnosis::warning(
                 COMMITS,
                 "synchronous_commit is off; kvstore turns it on for its own writes",
@@ -186,13 +191,15 @@ fn pool(facts: &DatabaseFacts, connections: usize) -> Diagnosis {
     if let Some(limit) = facts.role_connections_max.filter(|limit| *limit < server_limit) {
         let (role, used) = (&facts.role, facts.role_connections_used);
         let detail = format!(
-            "this node takes up to {wanted} of the {limit} connections that the role {role} may have, of which {used} are used"
+            "this node takes up to {wanted} of the {limit} connections that the role {role} may \
+             have, of which {used} are used"
         );
         let raise = format!("raise the limit of the role (ALTER ROLE {role} CONNECTION LIMIT ...)");
         return evaluate_pool(wanted, limit, limit - used, detail, &raise);
     }
     let detail = format!(
-        "this node takes up to {wanted} of {} connections, of which {} are used and {} kept for superusers",
+        "this node takes up to {wanted} of {} connections, of which {} are used and {} kept for \
+         superusers",
         facts.connections_max, facts.connections_used, facts.connections_reserved
     );
     evaluate_pool(
@@ -209,7 +216,8 @@ fn evaluate_pool(wanted: i64, limit: i64, free: i64, detail: String, raise: &str
         Diagnosis::problem(POOL, detail, format!("lower --database-connections, or {raise}"))
     } else if wanted > free {
         let advice = format!(
-            "lower --database-connections, or {raise}, unless it is this node that uses them now; each node takes as many"
+            "lower --database-connections, or {raise}, unless it is this node that uses them now; \
+             each node takes as many"
         );
         Diagnosis::warning(POOL, detail, advice)
     } else {
@@ -221,7 +229,8 @@ fn clock(skew: Duration) -> Diagnosis {
     if skew > CLOCK_SKEW_MAX {
         let detail =
             format!("it is {:.1} s apart from the clock of this machine", skew.as_secs_f64());
-        let advice = "switch on time synchronisation on both: stamps and expiry follow the database's clock, logs this machine's";
+        let advice = "switch on time synchronisation on both: stamps and expiry follow the \
+            database's clock, logs this machine's";
         return Diagnosis::warning(CLOCK, detail, advice);
     }
     Diagnosis::ok(CLOCK, "it agrees with the clock of this machine")
@@ -232,7 +241,8 @@ mod tests {
     use super::*;
     use crate::commands::doctor::Level;
 
-    /// A fault, the place of the check that tells of it, and how.
+    /// A function that introduces a problem, the index of the check that should report it, and the
+    /// expected level.
     type Case = (fn(&mut DatabaseFacts), usize, Level);
 
     fn healthy_facts() -> DatabaseFacts {
@@ -294,7 +304,7 @@ mod tests {
             introduce_problem(&mut facts);
             let expected: Vec<_> =
                 (0..6).map(|at| if at == check { level } else { Level::Ok }).collect();
-            assert_eq!(levels(&facts), expected, "fault {number}");
+            assert_eq!(levels(&facts), expected, "case {number}");
         }
         let empty = DatabaseFacts { schema: Ok(0), may_create: true, ..healthy_facts() };
         assert_eq!(tables(&empty, Migrate::Run).level, Level::Ok);

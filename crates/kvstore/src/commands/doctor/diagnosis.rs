@@ -1,4 +1,4 @@
-//! `Diagnosis`: one thing that was looked at, how it is, and what to do.
+//! The result of one check, with its severity, a description and optional advice.
 
 use serde::Serialize;
 

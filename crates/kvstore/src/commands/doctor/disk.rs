@@ -1,4 +1,5 @@
-//! The disk that holds the data, or would: its room, its file system, and how long a sync takes on it.
+//! Checks the free space, file system type and sync latency of the disk that contains, or will
+//! contain, the data directory.
 
 use std::{
     fs::OpenOptions,
@@ -22,9 +23,9 @@ const SPACE: &str = "space";
 const FILE_SYSTEM: &str = "filesystem";
 const SYNC: &str = "sync";
 const SYNCS: usize = 32;
-/// A durable write waits for a sync: one that takes longer is felt.
+/// Every durable write waits for a sync, so a higher sync latency is noticeable.
 const SLOW: Duration = Duration::from_millis(20);
-/// No disk takes less; something before it says "done" too early.
+/// No disk syncs this fast, so a lower latency means that some layer acknowledges syncs early.
 const TOO_FAST: Duration = Duration::from_micros(15);
 
 pub(super) fn diagnose(settings: &Settings) -> Vec<Diagnosis> {
@@ -66,14 +67,14 @@ fn space(dir: &Path, threshold: u64) -> Diagnosis {
     }
 }
 
-/// What a file system keeps.
+/// How suitable a file system is for the data directory.
 enum FileSystemClass {
     Local,
-    /// It forgets everything with the machine.
+    /// All data is lost on reboot.
     InMemory,
-    /// Syncs and locks go over a network, or through another program.
+    /// Syncs and locks depend on a network or a user-space program.
     Remote,
-    /// It has no hard links, which a backup of a running server is made with.
+    /// Lacks hard links, which online backups require.
     NoHardLinks,
 }
 
@@ -92,7 +93,8 @@ fn file_system(dir: &Path) -> Diagnosis {
     match class {
         FileSystemClass::Local if trims_synchronously(dir) => {
             let detail = format!(
-                "{name}, mounted with `discard`: while large files are deleted, syncs wait for the disk to trim"
+                "{name}, mounted with `discard`: while large files are deleted, syncs wait for \
+                 the disk to trim"
             );
             Diagnosis::warning(
                 FILE_SYSTEM,
@@ -117,14 +119,15 @@ fn file_system(dir: &Path) -> Diagnosis {
         }
         FileSystemClass::Remote => {
             let detail = format!(
-                "{name} is not on a disk of this machine: whether a sync keeps its promise, and a lock holds, is up to others"
+                "{name} is not on a disk of this machine: whether a sync keeps its promise, and a \
+                 lock holds, is up to others"
             );
             Diagnosis::warning(FILE_SYSTEM, detail, "put the data on a disk of this machine")
         }
     }
 }
 
-/// The magic numbers are those of `statfs(2)`.
+/// Returns the name and class of a file system from its `statfs(2)` magic number.
 fn name(kind: u64) -> (String, FileSystemClass) {
     let (name, class) = match kind {
         0xef53 => ("ext4", FileSystemClass::Local),
@@ -176,8 +179,8 @@ fn evaluate_sync(median: Duration, slowest: Duration) -> Diagnosis {
         format_millis(slowest)
     );
     if median > SLOW {
-        let advice =
-            "each durable write takes at least that; a disk with a protected write cache is faster";
+        let advice = "each durable write takes at least that; a disk with a protected write cache \
+            is faster";
         return Diagnosis::warning(SYNC, detail, advice);
     }
     if median < TOO_FAST {
@@ -195,7 +198,8 @@ fn format_millis(time: Duration) -> String {
     format!("{:.2} ms", time.as_secs_f64() * 1_000.0)
 }
 
-/// The median and the slowest of some syncs, each of one block more. The file has no name: nothing of it stays.
+/// Appends and syncs one block repeatedly, and returns the median and maximum latency. Uses an
+/// unnamed temporary file, so nothing is left behind.
 fn measure(dir: &Path) -> io::Result<(Duration, Duration)> {
     let flags = i32::try_from(OFlags::TMPFILE.bits()).map_err(io::Error::other)?;
     let mut file = OpenOptions::new().write(true).custom_flags(flags).mode(0o600).open(dir)?;
@@ -228,7 +232,7 @@ mod tests {
         );
     }
 
-    /// All seemed well there, and a backup ended with "see the server's log".
+    /// Backups fail on these file systems, so the check must warn about them.
     #[test]
     fn file_systems_without_hard_links_are_recognized() {
         for magic in [0x4d44, 0x2011_bab0] {

@@ -1,4 +1,4 @@
-//! Open files: each connection is one, and so is each table.
+//! Checks the open file limit. Each connection and each SST file needs one file descriptor.
 
 use rustix::process::{Resource, getrlimit};
 
@@ -8,7 +8,7 @@ use crate::resources::STORE_FILES;
 const CHECK: &str = "files";
 
 pub(super) fn diagnose(connections: usize) -> Diagnosis {
-    // `serve` raises its limit to the hard one.
+    // Check the hard limit, because `serve` raises the soft limit to match it.
     evaluate(getrlimit(Resource::Nofile).maximum, connections as u64)
 }
 
@@ -17,10 +17,12 @@ fn evaluate(limit: Option<u64>, connections: u64) -> Diagnosis {
     match limit {
         Some(limit) if limit < needed => {
             let detail = format!(
-                "{limit} files can be open, and {connections} connections with as many tables as {STORE_FILES} need {needed}"
+                "{limit} files can be open, and {connections} connections with as many tables as \
+                 {STORE_FILES} need {needed}"
             );
             let advice = format!(
-                "raise the limit (`ulimit -Hn {needed}`, or LimitNOFILE={needed} in the unit), or lower --max-connections"
+                "raise the limit (`ulimit -Hn {needed}`, or LimitNOFILE={needed} in the unit), or \
+                 lower --max-connections"
             );
             Diagnosis::warning(CHECK, detail, advice)
         }

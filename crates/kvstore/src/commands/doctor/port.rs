@@ -1,4 +1,4 @@
-//! The address: free, or taken by a kvstore, or by somebody else.
+//! Checks whether the listen address is free, in use by kvstore, or in use by another program.
 
 use std::{io::ErrorKind, net::TcpListener, time::Duration};
 
@@ -11,13 +11,14 @@ use crate::{
 };
 
 const CHECK: &str = "port";
-/// Whoever has the port may not answer.
+/// The process that owns the port may never respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How the address is, and whether a kvstore serves there.
+/// Returns the diagnosis and whether a kvstore server is running at the address.
 pub(super) async fn diagnose(settings: &Settings) -> (Diagnosis, bool) {
     let listen = settings.listen;
-    // A server sets this too, so that connections of one that has just ended do not count.
+    // `bind` sets `SO_REUSEADDR`, as the server does, so lingering connections of a stopped server
+    // do not cause an error.
     let error = match TcpListener::bind(listen) {
         Ok(_) => return (Diagnosis::ok(CHECK, format!("{listen} is free")), false),
         Err(error) => error,
@@ -78,7 +79,7 @@ async fn diagnose_in_use(settings: &Settings) -> (Diagnosis, bool) {
     }
 }
 
-/// Asks the server that the settings describe.
+/// Requests the health of the server at the configured address.
 async fn health(settings: &Settings) -> Result<Health, ClientError> {
     let certificate = tls::certificate_file(settings);
     let options =

@@ -1,4 +1,5 @@
-//! Which process holds a lock, a port or memory, from /proc. Of other users' processes it tells a user less than it tells root.
+//! Uses `/proc` to find the process that holds a file lock or listens on a port. Only root can see
+//! all details of other users' processes.
 
 use std::{fmt, fs, os::unix::fs::MetadataExt, path::Path};
 
@@ -7,7 +8,7 @@ use kvstore_transfer::escape;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Process {
     id: u32,
-    /// Its command's name, if it can be read.
+    /// The command name, or an empty string if it cannot be read.
     name: String,
 }
 
@@ -30,7 +31,8 @@ pub(super) fn holder_of_lock(path: &Path) -> Option<Process> {
     lock_holder(&fs::read_to_string("/proc/locks").ok()?, inode).map(Process::from_pid)
 }
 
-/// A line is `1: FLOCK  ADVISORY  WRITE 1234 fe:00:5678 0 EOF`: the process, then the file with its inode last.
+/// Parses `/proc/locks`. In a line such as `1: FLOCK  ADVISORY  WRITE 1234 fe:00:5678 0 EOF`, 1234
+/// is the process ID and 5678 is the inode.
 fn lock_holder(locks: &str, inode: u64) -> Option<u32> {
     locks.lines().find_map(|line| {
         let mut fields = line.split_whitespace().skip(1);
@@ -49,7 +51,8 @@ pub(super) fn holder_of_port(port: u16) -> Option<Process> {
     ids.find(|id| owns_any_socket(*id, &sockets)).map(Process::from_pid)
 }
 
-/// The sockets that listen on a port, as links in `/proc/<pid>/fd` name them.
+/// Returns the sockets that listen on a port, in the format of the link targets in
+/// `/proc/<pid>/fd`.
 fn listening(table: &str, port: u16) -> Vec<String> {
     const LISTEN: &str = "0A";
     let sockets = table.lines().skip(1).filter_map(|line| {
@@ -75,12 +78,16 @@ mod tests {
 
     #[test]
     fn parses_proc_locks_and_tcp_sockets() {
-        let locks = "1: POSIX  ADVISORY  WRITE 11 fe:00:7 0 EOF\n2: FLOCK  ADVISORY  WRITE 12 fe:00:7 0 EOF\n";
+        let locks = "1: POSIX  ADVISORY  WRITE 11 fe:00:7 0 EOF\n2: FLOCK  ADVISORY  WRITE 12 \
+            fe:00:7 0 EOF\n";
         assert_eq!(lock_holder(locks, 7), Some(12));
         assert_eq!(lock_holder(locks, 8), None);
-        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
-            \x20  0: 0100007F:1F40 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 42 1 x 100 0 0 10 0\n\
-            \x20  1: 0100007F:1F40 0100007F:9999 01 00000000:00000000 00:00000000 00000000     0        0 43 1 x 100 0 0 10 0\n";
+        let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   \
+         uid  timeout inode\n\
+         \x20  0: 0100007F:1F40 00000000:0000 0A 00000000:00000000 00:00000000 \
+         00000000     0        0 42 1 x 100 0 0 10 0\n\
+         \x20  1: 0100007F:1F40 0100007F:9999 01 00000000:00000000 00:00000000 \
+         00000000     0        0 43 1 x 100 0 0 10 0\n";
         assert_eq!(listening(table, 8000), ["socket:[42]"]);
         assert_eq!(listening(table, 8001), Vec::<String>::new());
     }

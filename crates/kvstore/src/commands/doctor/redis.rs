@@ -1,4 +1,5 @@
-//! Redis, where `REDIS_URL` names one: it can be away, and then costs speed; what it must not be is one that forgets marks.
+//! Checks the Redis cache if `REDIS_URL` is set. An unavailable cache only reduces performance, but
+//! the cache must never evict invalidation markers.
 
 use indicatif::BinaryBytes;
 use kvstore_postgres::RedisFacts;
@@ -7,7 +8,7 @@ use super::diagnosis::Diagnosis;
 use crate::settings::Settings;
 
 const CHECK: &str = "redis";
-/// The oldest of which those who make it still take care.
+/// The oldest major version of Redis that is still maintained upstream.
 const MAJOR_MIN: u32 = 6;
 
 pub(super) async fn diagnose(settings: &Settings) -> Option<Diagnosis> {
@@ -15,7 +16,8 @@ pub(super) async fn diagnose(settings: &Settings) -> Option<Diagnosis> {
     Some(match kvstore_postgres::examine_redis(&cache).await {
         Ok(facts) => evaluate(&facts),
         Err(error) => {
-            let advice = "see that it runs, and that REDIS_URL is right; without it every read goes to the database";
+            let advice = "see that it runs, and that REDIS_URL is right; without it every read \
+                goes to the database";
             Diagnosis::warning(CHECK, error.to_string(), advice)
         }
     })

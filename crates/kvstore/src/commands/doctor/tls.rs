@@ -1,4 +1,4 @@
-//! The certificate of the server.
+//! Checks the server's TLS certificate.
 
 use super::diagnosis::Diagnosis;
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
 
 const CHECK: &str = "tls";
 
-/// How the certificate is, where one was given.
+/// Returns `None` if no certificate is configured.
 pub(super) fn diagnose(settings: &Settings) -> Option<Diagnosis> {
     let (certificate, key) = settings.certificate()?;
     let path = certificate.display();

@@ -1,4 +1,5 @@
-//! The options that make documents of rows: of a table, or of the JSON that another database exports.
+//! The options for importing rows as documents, either from CSV or from the JSON export of another
+//! database.
 
 use clap::Args;
 use kvstore_transfer::RowOptions;

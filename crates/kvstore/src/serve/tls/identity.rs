@@ -1,5 +1,4 @@
-//! `TlsIdentity`: the certificate and the key that a server proves itself by, read from PEM files,
-//! and read again on demand.
+//! The server's certificate and private key, which are loaded from PEM files and can be reloaded.
 
 use std::{
     path::{Path, PathBuf},
@@ -21,25 +20,25 @@ use x509_cert::{Certificate, der::Decode};
 
 use crate::limits::{CERTIFICATE_WARNING_DAYS, CERTIFICATE_WARNING_LIFE_DIVISOR};
 
-/// What is spoken over TLS (ALPN). Clients that offer none of these are refused.
+/// The ALPN protocols. A client that offers only other protocols is rejected.
 const PROTOCOLS: [&[u8]; 2] = [b"http/1.1", b"http/1.0"];
 const DAY_SECONDS: u64 = 86_400;
 
-/// How much of a certificate's life is left, in whole days.
+/// The remaining validity of a certificate, in whole days.
 pub(crate) enum CertificateValidity {
     Valid { days: u64 },
     ExpiringSoon { days: u64 },
     Expired,
 }
 
-/// A certificate with its key.
+/// A certificate chain and its private key.
 pub(crate) struct TlsIdentity {
     certificate: PathBuf,
     key: PathBuf,
     current: ArcSwap<LoadedCertificate>,
 }
 
-/// What the files held when they were read last.
+/// The TLS configuration and validity period from the last successful load.
 struct LoadedCertificate {
     config: Arc<ServerConfig>,
     not_before: u64,
@@ -47,19 +46,21 @@ struct LoadedCertificate {
 }
 
 impl TlsIdentity {
-    /// Reads the files: the certificate, with those between it and its authority behind it, and its key.
+    /// Loads the certificate and its private key. The certificate file contains the server
+    /// certificate followed by any intermediate certificates.
     ///
     /// # Errors
-    /// One sentence, which names the file and what to do.
+    /// Returns a message that names the invalid file and suggests a fix.
     pub(crate) fn read(certificate: &Path, key: &Path) -> Result<Self, String> {
         let current = ArcSwap::from_pointee(LoadedCertificate::read(certificate, key)?);
         Ok(Self { certificate: certificate.to_owned(), key: key.to_owned(), current })
     }
 
-    /// Reads the files again. Where they can't be used, the last ones stay.
+    /// Reloads the files. If they are invalid, the previous certificate remains in use.
     ///
     /// # Errors
-    /// As for [`TlsIdentity::read`].
+    /// The same as for [`TlsIdentity::read`], or if an expired certificate would replace a valid
+    /// one.
     pub(crate) fn reload(&self) -> Result<(), String> {
         let new = LoadedCertificate::read(&self.certificate, &self.key)?;
         if new.not_after <= seconds_now() && self.not_after() > seconds_now() {
@@ -69,17 +70,17 @@ impl TlsIdentity {
         Ok(())
     }
 
-    /// The settings for the next connection.
+    /// Returns the TLS configuration for a new connection.
     pub(crate) fn config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.current.load().config)
     }
 
-    /// When the certificate ends, in seconds since 1970.
+    /// Returns the certificate's expiry time as a Unix timestamp.
     pub(crate) fn not_after(&self) -> u64 {
         self.current.load().not_after
     }
 
-    /// Whether it is time to replace it.
+    /// Returns the remaining validity, classified by whether the certificate needs to be replaced.
     pub(crate) fn remaining(&self) -> CertificateValidity {
         let LoadedCertificate { not_before, not_after, .. } = **self.current.load();
         let Some(left) = not_after.checked_sub(seconds_now()) else {
@@ -96,7 +97,7 @@ impl TlsIdentity {
         }
     }
 
-    /// The file with the certificate.
+    /// Returns the path of the certificate file.
     pub(crate) fn file(&self) -> &Path {
         &self.certificate
     }
@@ -105,41 +106,56 @@ impl TlsIdentity {
 impl LoadedCertificate {
     fn read(certificate: &Path, key: &Path) -> Result<Self, String> {
         let chain = read_chain(certificate)?;
-        let validity = chain.first().map_or(Err("it holds none".into()), validity_period);
+        let validity =
+            chain.first().map_or(Err("the file contains no certificate".into()), validity_period);
         let (not_before, not_after) = validity.map_err(|reason| {
-            format!("the certificate in {} can't be used: {reason}", certificate.display())
+            format!("the certificate in {} is invalid: {reason}", certificate.display())
         })?;
         let private_key = read_key(key)?;
-        let signer = kvstore_tls::provider().key_provider.load_private_key(private_key.clone_key()).map_err(|_| {
-            format!(
-                "the key in {} is damaged, or of a kind that can't be used; give RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519",
-                key.display()
-            )
-        })?;
+        let signer = kvstore_tls::provider()
+            .key_provider
+            .load_private_key(private_key.clone_key())
+            .map_err(|_| {
+                format!(
+                    "the key in {} is corrupt or has an unsupported type; use RSA with 2048 to \
+                     4096 bits, P-256, P-384 or Ed25519",
+                    key.display()
+                )
+            })?;
         let matches_key = |other: &CertificateDer<'static>| {
             CertifiedKey::new(vec![other.clone()], Arc::clone(&signer)).keys_match().is_ok()
         };
         if chain.iter().position(matches_key).is_some_and(|at| at > 0) {
             return Err(format!(
-                "the certificates in {} are in the wrong order; put the server's own first, and its authorities behind it",
+                "the certificates in {} are in the wrong order; put the server certificate first, \
+                 followed by the intermediate certificates",
                 certificate.display()
             ));
         }
         let builder = ServerConfig::builder_with_provider(kvstore_tls::provider())
             .with_safe_default_protocol_versions();
-        let builder = builder.map_err(|error| format!("TLS can't be set up: {error}"))?;
-        let mut config = builder.with_no_client_auth().with_single_cert(chain, private_key).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => format!(
-                "the key in {} is not the one of the certificate in {}; give the two files that were made together",
-                key.display(),
-                certificate.display()
-            ),
-            error => format!("the certificate in {} can't be used with the key in {}: {error}", certificate.display(), key.display()),
-        })?;
+        let builder = builder.map_err(|error| format!("cannot configure TLS: {error}"))?;
+        let mut config = builder
+            .with_no_client_auth()
+            .with_single_cert(chain, private_key)
+            .map_err(|error| match error {
+                rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => format!(
+                    "the key in {} does not match the certificate in {}; use a certificate and \
+                     key that were generated together",
+                    key.display(),
+                    certificate.display()
+                ),
+                error => format!(
+                    "cannot use the certificate in {} with the key in {}: {error}",
+                    certificate.display(),
+                    key.display()
+                ),
+            })?;
         config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
-        // Sessions are resumed by what the clients keep, so they take no memory here. The keys of tickets end with the certificate.
+        // Use session tickets, so that resumption needs no memory on the server. The ticket keys
+        // are discarded when the certificate is reloaded.
         config.ticketer =
-            Ticketer::new().map_err(|error| format!("TLS can't be set up: {error}"))?;
+            Ticketer::new().map_err(|error| format!("cannot configure TLS: {error}"))?;
         Ok(Self { config: Arc::new(config), not_before, not_after })
     }
 }
@@ -147,14 +163,15 @@ impl LoadedCertificate {
 fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let file_name = path.display();
     let pem = kvstore_tls::read_pem(path)
-        .map_err(|error| format!("the certificate {file_name} can't be read: {error}"))?;
+        .map_err(|error| format!("cannot read the certificate {file_name}: {error}"))?;
     let chain: Vec<_> =
         CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(|error| {
-            format!("the certificate in {file_name} can't be used: {}", describe_pem_error(&error))
+            format!("the certificate in {file_name} is invalid: {}", describe_pem_error(&error))
         })?;
     if chain.is_empty() {
         return Err(format!(
-            "{file_name} holds no certificate; give a PEM file with a line -----BEGIN CERTIFICATE-----"
+            "{file_name} contains no certificate; use a PEM file with the line -----BEGIN \
+             CERTIFICATE-----"
         ));
     }
     Ok(chain)
@@ -163,33 +180,42 @@ fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let file_name = path.display();
     let pem = kvstore_tls::read_pem(path)
-        .map_err(|error| format!("the key {file_name} can't be read: {error}"))?;
+        .map_err(|error| format!("cannot read the key {file_name}: {error}"))?;
     let is_encrypted = ["-----BEGIN ENCRYPTED PRIVATE KEY-----", "Proc-Type: 4,ENCRYPTED"]
         .map(|marker| String::from_utf8_lossy(&pem).contains(marker));
     PrivateKeyDer::from_pem_slice(&pem).map_err(|error| match error {
         _ if is_encrypted.contains(&true) => {
-            format!("the key in {file_name} has a passphrase; write it without one, as `openssl pkey -in {file_name} -out new.pem` does")
+            format!(
+                "the key in {file_name} is protected by a passphrase; remove the passphrase, for \
+                 example with `openssl pkey -in {file_name} -out new.pem`"
+            )
         }
-        PemError::NoItemsFound => format!("{file_name} holds no key; give a PEM file with a line -----BEGIN PRIVATE KEY-----"),
-        error => format!("the key in {file_name} can't be used: {}", describe_pem_error(&error)),
+        PemError::NoItemsFound => format!(
+            "{file_name} contains no key; use a PEM file with the line -----BEGIN PRIVATE \
+             KEY-----"
+        ),
+        error => format!("the key in {file_name} is invalid: {}", describe_pem_error(&error)),
     })
 }
 
-/// What is wrong with a PEM file. The library tells lines as numbers.
+/// Describes a PEM error. The library's own messages print the offending line as a list of byte
+/// values.
 fn describe_pem_error(error: &PemError) -> String {
     match error {
-        PemError::MissingSectionEnd { .. } => "it is cut off before its line -----END".to_owned(),
-        PemError::IllegalSectionStart { .. } => "a line -----BEGIN is not as it must be".to_owned(),
+        PemError::MissingSectionEnd { .. } => {
+            "the file is truncated before the -----END line".to_owned()
+        }
+        PemError::IllegalSectionStart { .. } => "a -----BEGIN line is malformed".to_owned(),
         error => error.to_string(),
     }
 }
 
-/// Seconds since 1970, in which certificates count too.
+/// Returns the current time as a Unix timestamp.
 pub(super) fn seconds_now() -> u64 {
     SystemClock::default().wall().whole_seconds().try_into().unwrap_or_default()
 }
 
-/// When a certificate begins and ends, in seconds since 1970.
+/// Returns the start and end of a certificate's validity period as Unix timestamps.
 fn validity_period(certificate: &CertificateDer<'static>) -> Result<(u64, u64), String> {
     let validity = Certificate::from_der(certificate)
         .map_err(|error| error.to_string())?

@@ -1,4 +1,4 @@
-//! A self-signed certificate for a server that is only tried out.
+//! Generates a self-signed certificate for trying out the server.
 
 use std::{
     fs::{self, DirBuilder, File},
@@ -17,32 +17,34 @@ use rustls::{
 
 use super::identity::{TlsIdentity, seconds_now};
 
-/// Browsers take none that is valid for longer.
+/// The validity period. Browsers reject certificates that are valid for longer.
 const VALIDITY: Duration = Duration::from_secs(397 * 86_400);
-/// A start makes another one when less is left.
+/// If less validity than this remains at startup, a new certificate is generated.
 const REMAINING_VALIDITY_MIN: Duration = Duration::from_secs(30 * 86_400);
 
-/// The certificate's file in its folder.
+/// The file name of the certificate.
 pub(super) const CERTIFICATE: &str = "cert.pem";
 
 /// The files of a self-signed certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SelfSigned {
-    /// The certificate, which clients are to trust.
+    /// The certificate that clients must trust.
     pub(crate) certificate: PathBuf,
-    /// Its key.
+    /// The private key.
     pub(crate) key: PathBuf,
-    /// Whether it was made just now.
+    /// Whether the certificate was just generated.
     pub(crate) is_new: bool,
 }
 
 impl SelfSigned {
-    /// The certificate in a folder. It is made where there is none, or none that can be used for these names for a while.
+    /// Returns the certificate in a directory. Generates a new one if the existing one is missing,
+    /// invalid, about to expire, or does not cover `names`.
     ///
-    /// A new one has the name of the host too. Another host name is no reason for a new one: each container has its own.
+    /// A new certificate also covers `host`. A changed host name does not cause regeneration,
+    /// because every container gets a different host name.
     ///
     /// # Errors
-    /// One sentence: it can't be made, or not be written.
+    /// Returns a message if the certificate cannot be generated or written.
     pub(crate) fn load_or_generate(
         dir: &Path,
         names: &[String],
@@ -52,15 +54,12 @@ impl SelfSigned {
         let is_new = !is_usable(&certificate, &key, names);
         if is_new {
             let write_error = |error: io::Error| {
-                format!(
-                    "the self-signed certificate can't be written to {}: {error}",
-                    dir.display()
-                )
+                format!("cannot write the self-signed certificate to {}: {error}", dir.display())
             };
             let (certificate_pem, key_pem) = generate(&[names, host.as_slice()].concat())
-                .map_err(|error| format!("a self-signed certificate can't be made: {error}"))?;
+                .map_err(|error| format!("cannot generate a self-signed certificate: {error}"))?;
             DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(write_error)?;
-            // The key first: a certificate that is there has one that is whole.
+            // Write the key first, so that a certificate on disk always has a complete key.
             write_private(&key, &key_pem)
                 .and_then(|()| write_private(&certificate, &certificate_pem))
                 .map_err(write_error)?;
@@ -96,13 +95,13 @@ fn generate(names: &[String]) -> Result<(String, String), rcgen::Error> {
     parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let now = UNIX_EPOCH + Duration::from_secs(seconds_now());
-    // Clocks of clients may be behind.
+    // Backdate the certificate by a day, because client clocks may be behind.
     parameters.not_before = (now - Duration::from_secs(86_400)).into();
     parameters.not_after = (now + VALIDITY).into();
     Ok((parameters.self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
-/// Replaces a file by one that its owner alone can read.
+/// Atomically replaces a file with one that only its owner can read.
 fn write_private(path: &Path, text: &str) -> io::Result<()> {
     let temp_path = path.with_extension("part");
     let mut file: File = fs::OpenOptions::new()
@@ -120,10 +119,11 @@ fn write_private(path: &Path, text: &str) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// Each container has a host name of its own, and clients that had the old file refused the new one.
+    /// Every container gets a different host name. Regenerating the certificate for that would
+    /// break clients that trust the previous one.
     #[test]
     fn certificate_is_regenerated_for_a_new_address_but_not_a_new_host_name() {
-        let dir = tempfile::TempDir::new().expect("a folder");
+        let dir = tempfile::TempDir::new().expect("a directory");
         let is_new = |address: &str, host: &str| {
             SelfSigned::load_or_generate(dir.path(), &[address.into()], Some(host.into()))
                 .expect("files")

@@ -1,4 +1,5 @@
-//! Wrong places, wrong moments, copies of a data directory and damaged objects: each gets its answer, and none a wrong store.
+//! Tests invalid archive locations, invalid restore targets, duplicated data directories and
+//! corrupt objects. Each case must produce a specific error, and none may restore the wrong data.
 
 use std::{fs, path::Path};
 
@@ -11,10 +12,10 @@ use crate::support::{
     running::{Server, eventually, expect_exit, kvstore, run, text},
 };
 
-/// The last bytes of a table of RocksDB.
+/// The magic number at the end of a RocksDB SST file.
 const SST_MAGIC: u64 = 0x88e2_41b7_85f4_cff7;
 
-/// The message of a start that is refused.
+/// Starts a server that must exit with code 2, and returns its stderr.
 #[track_caller]
 fn startup_error(fixture: &ArchiveFixture, data: &str, arguments: &[&str]) -> String {
     let output = run(
@@ -69,7 +70,7 @@ fn empty_server_does_not_start_on_another_stores_archive() {
     put(&server, "k", "1");
     let last = export_entries(&server);
     server.stop();
-    // The root of a new volume.
+    // Simulate the root directory of a new volume.
     fs::create_dir_all(fixture.path("empty/lost+found")).expect("a directory");
     let doctor = |data| {
         run(
@@ -100,7 +101,7 @@ fn empty_server_does_not_start_on_another_stores_archive() {
             ],
         );
     }
-    // The advice works on what the refused start has left.
+    // The suggested restore must work on the directory that the failed startup left behind.
     fixture.copy("empty", "container");
     assert_contains_all(
         &expect_exit(&fixture.restore("container", &["--if-new"]), 0),
@@ -153,7 +154,8 @@ fn restore_rejects_existing_data_and_unavailable_points_in_time() {
     }
 }
 
-/// The messages spoke of a backup's list, or advised an empty data directory.
+/// The error must point to the correct archive location instead of mentioning a backup manifest or
+/// suggesting an empty data directory.
 #[test]
 fn wrong_archive_path_error_suggests_the_correct_path() {
     let fixture = ArchiveFixture::new();
@@ -182,7 +184,8 @@ fn wrong_archive_path_error_suggests_the_correct_path() {
     }
 }
 
-/// After an earlier restore such a number lies among the skipped revisions, and gave the state of that restore without a word.
+/// After a restore, a Unix timestamp falls within the range of skipped revisions. Passing one to
+/// `--at` must not silently return the state as of that restore.
 #[test]
 fn unix_timestamp_is_not_mistaken_for_a_revision() {
     let fixture = ArchiveFixture::new();
@@ -213,7 +216,7 @@ fn unix_timestamp_is_not_mistaken_for_a_revision() {
     assert!(!text(&fixture.restore("exact", &["--at", &revision]).stderr).contains("warning"));
 }
 
-/// The page showed a green "healthy" while nothing was archived.
+/// The page must not show a green "healthy" status while archiving is failing.
 #[test]
 fn data_browser_shows_archive_problems() {
     let fixture = ArchiveFixture::new();
@@ -232,7 +235,7 @@ fn data_browser_shows_archive_problems() {
     browser.screenshot("archive-problem");
     fs::rename(fixture.path("share"), fixture.location()).expect("movable");
     browser.wait(
-        "its end",
+        "the problem to clear",
         "document.querySelector('#health.quiet')?.innerText.startsWith('healthy') === true",
     );
 }
@@ -264,7 +267,7 @@ fn histories_of_two_cloned_servers_are_both_restorable() {
     assert_eq!(
         fixture.restore_and_export(&["--at", &shared]),
         before_copy,
-        "both have that moment"
+        "both histories contain that revision"
     );
     assert_contains_all(&fixture.check(0), &["written side by side"]);
     let restarted = fixture.serve("one");
@@ -302,7 +305,7 @@ fn disk_rollback_keeps_both_branches_and_ambiguous_restore_needs_history() {
     assert_eq!(restored, [yesterday, today]);
 }
 
-/// The restore took the old machine's state, without a word of the store that had replaced it.
+/// A restore must not silently choose the old machine's state over the store that replaced it.
 #[test]
 fn rebooted_lost_machine_does_not_hide_the_restored_store() {
     let fixture = ArchiveFixture::new();
@@ -326,7 +329,8 @@ fn rebooted_lost_machine_does_not_hide_the_restored_store() {
     assert_contains_all(&fixture.check(0), &["needs --history"]);
 }
 
-/// A new archive was begun on the local disk, and the log was released.
+/// If the volume is not mounted, the server must not start a new archive on the local disk and then
+/// release the retained log.
 #[test]
 fn empty_mount_point_is_not_mistaken_for_the_archive() {
     let fixture = ArchiveFixture::new();
@@ -339,7 +343,7 @@ fn empty_mount_point_is_not_mistaken_for_the_archive() {
         &["--archive", &fixture.location(), "--archive-every", "1"],
     );
     put(&server, "k", "while it is not mounted");
-    eventually("health says so", || {
+    eventually("the health response reports the empty location", || {
         archive_health(&server)["problem"]
             .to_string()
             .contains("is empty, though this store's archive was begun")
@@ -348,12 +352,12 @@ fn empty_mount_point_is_not_mistaken_for_the_archive() {
         .expect("nothing was written to the mount point");
     wait_until_archived(&server);
 
-    // The same while the server runs.
+    // Repeat the scenario while the server is running.
     fs::rename(fixture.location(), fixture.path("share"))
         .and_then(|()| fs::create_dir(fixture.location()))
         .expect("an empty directory");
     put(&server, "k", "after it was unmounted");
-    eventually("health says so again", || {
+    eventually("the health response reports the empty location again", || {
         archive_health(&server)["problem"].to_string().contains("is empty, though")
     });
     fs::rename(fixture.path("share"), fixture.location())
@@ -400,8 +404,9 @@ fn bit_flip_in_sst_file_log_or_manifest_is_detected() {
     }
     fixture.check(0);
 
-    let sst_file = fixture.objects("files").iter().find(is_sst_file).cloned().expect("a table");
-    fs::write(&sst_file, vec![0; fs::read(&sst_file).expect("a table").len()]).expect("writable");
+    let sst_file = fixture.objects("files").iter().find(is_sst_file).cloned().expect("an SST file");
+    fs::write(&sst_file, vec![0; fs::read(&sst_file).expect("an SST file").len()])
+        .expect("writable");
     assert_contains_all(&fixture.check(4), &["Delete it and restart the server"]);
     fs::remove_file(sst_file).expect("removable");
     let last = export_entries(&fixture.serve("data"));
@@ -431,7 +436,7 @@ fn objects_deleted_by_lifecycle_rule_are_reported_and_reuploaded() {
 
     let server = fixture.serve("data");
     server.wait_for("objects of the archive are lost");
-    eventually("health says so", || {
+    eventually("the health response reports the lost objects", || {
         archive_health(&server)["problem"]
             .to_string()
             .contains("no rule of the bucket may delete by age")

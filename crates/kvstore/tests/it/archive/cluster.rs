@@ -1,4 +1,5 @@
-//! The archive of a cluster: the leader writes it, and the next one goes on.
+//! Tests archiving in a cluster, where the leader writes the archive and its successor continues
+//! it.
 
 use std::{fs, path::Path};
 
@@ -10,21 +11,23 @@ use crate::support::{
 
 const ALL: [usize; 3] = [0, 1, 2];
 
-/// Stores a value, however often a change of leaders gets in the way.
+/// Stores a value, retrying if a leader change makes the write fail.
 fn put(server: &Server, key: &str) {
-    eventually("it is stored", || server.client(&["put", key, "v"], b"").status.success());
+    eventually("the write succeeds", || server.client(&["put", key, "v"], b"").status.success());
 }
 
-/// The entries, and the node that has archived them all.
+/// Waits until a node has archived all writes. Returns the exported entries and the index of that
+/// node.
 fn wait_for_leader_to_archive(running: &[Server]) -> (String, usize) {
     let mut found = None;
-    eventually("a leader has archived all", || {
+    eventually("a leader has archived all writes", || {
         found = running
             .iter()
             .enumerate()
             .filter(|(_, node)| !archive_health(node).is_null())
             .find_map(|(index, node)| {
-                // The read first: the node has applied all then.
+                // Read first, because a successful read proves that the node has applied all
+                // writes.
                 let exported = node.client(&["export", "-", "--with-metadata"], b"");
                 let is_caught_up = exported.status.success()
                     && archive_health(node).get("behind_seconds").is_some_and(|behind| behind == 0);
@@ -32,7 +35,7 @@ fn wait_for_leader_to_archive(running: &[Server]) -> (String, usize) {
             });
         found.is_some()
     });
-    found.expect("just found")
+    found.expect("the wait ended with a result")
 }
 
 #[test]
@@ -49,7 +52,7 @@ fn archive_continues_after_failover_and_after_cluster_restore() {
     drop(running.remove(leader));
     put(&running[0], "at the next leader");
     let (last, _) = wait_for_leader_to_archive(&running);
-    eventually("the follower has no archive in its health", || {
+    eventually("only the leader reports archive health", || {
         running.iter().filter(|node| archive_health(node).is_null()).count() == 1
     });
     drop(running);
@@ -75,7 +78,8 @@ fn archive_continues_after_failover_and_after_cluster_restore() {
     assert_eq!(export_entries(&Server::start(Path::new(&fixture.path("again")), &[])), newest);
 }
 
-/// The cluster's first records outnumbered the abandoned ones, so it passed for their successor, and `--at` gave its older state.
+/// The new cluster's first records outnumber the abandoned ones. The cluster's history must still
+/// not be treated as their continuation, or `--at` would return the cluster's older state.
 #[test]
 fn cluster_from_rolled_back_store_keeps_abandoned_branch_restorable() {
     let (fixture, nodes) = (ArchiveFixture::new(), Nodes::new(3));
@@ -114,7 +118,7 @@ fn cluster_from_rolled_back_store_keeps_abandoned_branch_restorable() {
     assert_eq!(fixture.restore_and_export(&["--at", &time, "--history", older]), abandoned);
 }
 
-/// Three nodes that had lost their disks served an empty store.
+/// Three nodes that have lost their disks must not serve an empty store.
 #[test]
 fn empty_nodes_wait_for_restore_instead_of_bootstrapping_over_archive() {
     let (fixture, nodes) = (ArchiveFixture::new(), Nodes::new(3));
@@ -125,7 +129,7 @@ fn empty_nodes_wait_for_restore_instead_of_bootstrapping_over_archive() {
     put(&server, "k");
     let lost = export_entries(&server);
     server.stop();
-    // A restart changes nothing.
+    // The nodes must behave the same after a restart.
     drop(ALL.map(start));
     let mut running = Vec::from(ALL.map(start));
     for node in &running {
@@ -147,8 +151,8 @@ fn empty_nodes_wait_for_restore_instead_of_bootstrapping_over_archive() {
     running[2].wait_for("the other nodes are a part of the cluster");
     assert_eq!(wait_for_leader_to_archive(&running).0, lost);
 
-    // A member does not wait for the storage.
-    eventually("the place is noted", || nodes.data(1).join("ARCHIVE").exists());
+    // An existing member starts even if the archive location is unavailable.
+    eventually("the archive location is recorded", || nodes.data(1).join("ARCHIVE").exists());
     drop(running.remove(0));
     fs::rename(&location, fixture.path("away")).expect("movable");
     start(1);

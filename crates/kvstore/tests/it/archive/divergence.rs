@@ -1,4 +1,5 @@
-//! Archived writes that a server lacks are reported and kept until an operator discards them.
+//! Tests that archived writes that are missing from the server are reported, and that they are kept
+//! until an operator discards them.
 
 use std::path::Path;
 
@@ -15,7 +16,8 @@ use crate::support::{
 fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
     let fixture = ArchiveFixture::new();
     fixture.serve("data").stop();
-    // The long interval puts revisions 2 to 4 into one log object, so the copy separates from the original inside that object.
+    // The long interval puts revisions 2 to 4 into one log object, so the copy diverges from the
+    // original in the middle of that object.
     let arguments =
         ["--archive", &fixture.location(), "--archive-every", "1h", "--drain-ms", DRAIN_MS];
     let server = Server::start(Path::new(&fixture.path("data")), &arguments);
@@ -60,7 +62,7 @@ fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
         &["discarded history"],
     );
     expect_exit(&server.client(&["archive", "snapshot"], b""), 0);
-    eventually("the problem ends", || archive_health(&server)["problem"].is_null());
+    eventually("the problem clears", || archive_health(&server)["problem"].is_null());
     assert_eq!(fixture.check(0).matches("restorable: ").count(), 1);
     assert_eq!(
         fixture.restore_and_export(&["--at", "3"]),
@@ -140,7 +142,8 @@ fn a_cluster_that_starts_from_stale_data_reports_the_writes_that_it_lacks() {
         ),
         0,
     );
-    // A single missing record is fewer than the records that a new cluster adds.
+    // Only one record is missing, which is fewer than the number of records that a new cluster
+    // adds.
     let server = fixture.serve("data");
     put(&server, "k", "2");
     server.stop();

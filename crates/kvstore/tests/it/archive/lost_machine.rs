@@ -1,4 +1,5 @@
-//! What a restore has after the machine is lost, and what the server says of its archive meanwhile.
+//! Tests which data can be restored after a machine is lost, and what the server reports about its
+//! archive while it runs.
 
 use std::{fs, path::Path};
 
@@ -27,7 +28,7 @@ fn lost_store_is_restorable_to_latest_state_or_point_in_time() {
     wait_until_archived(&server);
     let state = archive_health(&server);
     assert!(state["restorable_since"].is_string() && state["problem"].is_null(), "{state}");
-    eventually("the metrics say the same", || {
+    eventually("the metrics also show no lag", || {
         server.http_get("/metrics").contains("\nkvstore_archive_behind_seconds 0\n")
     });
     let metrics = server.http_get("/metrics");
@@ -49,7 +50,8 @@ fn lost_store_is_restorable_to_latest_state_or_point_in_time() {
     assert_eq!(fixture.restore_and_export(&[]), last);
     assert_eq!(fixture.restore_and_export(&["--at", &time]), before_mistake);
     assert_eq!(fixture.restore_and_export(&["--at", &revision]), before_mistake);
-    // The writes of the last seconds may never have come.
+    // A restore past the end of the archive warns, because the most recent writes may never have
+    // been uploaded.
     let warns = |into, time: &str| {
         text(&fixture.restore(into, &["--at", time]).stderr).contains("the archive ends at")
     };
@@ -59,7 +61,8 @@ fn lost_store_is_restorable_to_latest_state_or_point_in_time() {
 #[test]
 fn shutdown_archives_the_final_writes() {
     let fixture = ArchiveFixture::new();
-    // Nothing but the stop uploads the second write, and nothing is waited for: not even the first snapshot.
+    // With this interval, only the shutdown uploads the second write. The test deliberately does
+    // not wait for any upload, not even the first snapshot.
     let server = Server::start(
         Path::new(&fixture.path("data")),
         &["--archive", &fixture.location(), "--archive-every", "1h", "--drain-ms", DRAIN_MS],

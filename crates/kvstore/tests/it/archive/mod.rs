@@ -1,4 +1,5 @@
-//! The continuous archive in a directory, as a user meets it. What needs a storage that fails, or a clock, is tested in `crates/archive`.
+//! End-to-end tests of continuous archiving to a local directory. Tests that need failing object
+//! storage or a simulated clock are in `crates/archive`.
 
 mod bad_input;
 mod cluster;
@@ -18,10 +19,10 @@ use tempfile::TempDir;
 
 use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
-/// Time for the last upload on a loaded machine.
+/// A drain timeout that is long enough for the final upload on a busy machine.
 const DRAIN_MS: &str = "50000";
 
-/// A place, and data directories beside it.
+/// A temporary directory that contains an archive location and any number of data directories.
 pub(crate) struct ArchiveFixture(TempDir);
 
 impl ArchiveFixture {
@@ -39,7 +40,7 @@ impl ArchiveFixture {
         self.path("place")
     }
 
-    /// Starts a server with the archive, and waits until that has all.
+    /// Starts a server that writes to the archive, and waits until the archive has caught up.
     pub(crate) fn serve(&self, data: &str) -> Server {
         let server = Server::start(
             Path::new(&self.path(data)),
@@ -63,7 +64,7 @@ impl ArchiveFixture {
         expect_exit(&run(kvstore(&["check", &self.location()]), b""), code)
     }
 
-    /// The export of what a restore makes, with all metadata.
+    /// Restores the archive and returns an export of the restored store, including metadata.
     fn restore_and_export(&self, arguments: &[&str]) -> String {
         expect_exit(&self.restore("restored", arguments), 0);
         expect_exit(&run(kvstore(&["check", &self.path("restored")]), b""), 0);
@@ -72,7 +73,7 @@ impl ArchiveFixture {
         exported
     }
 
-    /// The message of a restore that is refused, and leaves nothing behind.
+    /// Runs a restore that must fail without leaving a directory behind, and returns its stderr.
     #[track_caller]
     fn restore_error(&self, arguments: &[&str], code: i32) -> String {
         let output = self.restore("refused", arguments);
@@ -81,7 +82,7 @@ impl ArchiveFixture {
         text(&output.stderr)
     }
 
-    /// The objects in the folders of this name, in the order of their names.
+    /// Returns the archive objects in all directories named `folder`, sorted by file name.
     fn objects(&self, dir_name: &str) -> Vec<PathBuf> {
         let children = |dir: PathBuf| {
             fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("an entry").path())
@@ -106,7 +107,7 @@ impl ArchiveFixture {
     }
 }
 
-/// The member `archive` of health.
+/// Returns the `archive` field of the health response.
 fn archive_health(server: &Server) -> Value {
     let response = server.http_get("/kv-store/v1/health/");
     let archive_health: Value =
@@ -116,12 +117,13 @@ fn archive_health(server: &Server) -> Value {
 
 #[track_caller]
 pub(crate) fn wait_until_archived(server: &Server) {
-    eventually("the archive has all", || {
+    eventually("the archive has caught up", || {
         archive_health(server).get("behind_seconds").is_some_and(|behind| behind == 0)
     });
 }
 
-/// Waits until the archive's problem in health contains this text, and returns the whole problem.
+/// Waits until the archive problem in the health response contains `part`, and returns the full
+/// text of the problem.
 #[track_caller]
 fn wait_for_problem(server: &Server, part: &str) -> String {
     let mut problem = String::new();
@@ -136,7 +138,8 @@ fn wait_for_problem(server: &Server, part: &str) -> String {
     problem
 }
 
-/// Runs the first `kvstore` command in a message that starts with these words, after replacing its placeholder.
+/// Runs the first `kvstore` command in `message` whose arguments begin with `start`. The `NEW_DIR`
+/// placeholder is replaced with `new_dir`.
 fn run_suggested(message: &str, start: &str, new_dir: &str, extra_arguments: &[&str]) -> Output {
     let command = message
         .split('`')
@@ -150,18 +153,19 @@ fn export_entries(server: &Server) -> String {
     expect_exit(&server.client(&["export", "-", "--with-metadata"], b""), 0)
 }
 
-/// Stores a value. Gives the revision and the time of that.
+/// Stores a value and returns the revision and timestamp of the write.
 fn put(server: &Server, key: &str, value: &str) -> (String, String) {
     let entry: Value = serde_json::from_str(&expect_exit(
         &server.client(&["put", key, value, "-o", "json"], b""),
         0,
     ))
     .expect("an entry");
-    let field = |name| entry.get(name).expect("a member").to_string().trim_matches('"').to_owned();
+    let field =
+        |name| entry.get(name).expect("the field exists").to_string().trim_matches('"').to_owned();
     (field("revision"), field("updated_at"))
 }
 
-/// The histories that a message lists as restorable, the newest first.
+/// Returns the IDs of the histories that `message` lists as restorable, newest first.
 fn histories(message: &str) -> Vec<&str> {
     message
         .split_once("Restorable: ")
@@ -174,5 +178,8 @@ fn histories(message: &str) -> Vec<&str> {
 
 #[track_caller]
 fn assert_contains_all(message: &str, parts: &[&str]) {
-    assert!(parts.iter().all(|part| message.contains(part)), "{parts:?} are not all in: {message}");
+    assert!(
+        parts.iter().all(|part| message.contains(part)),
+        "expected all of {parts:?} in: {message}"
+    );
 }

@@ -1,4 +1,5 @@
-//! The operator's commands: `archive status`, `archive snapshot` and the restore drill.
+//! Tests the operator commands `archive status`, `archive snapshot` and `check --restore` (the
+//! restore drill).
 
 use std::{fs, path::Path, process::Output};
 

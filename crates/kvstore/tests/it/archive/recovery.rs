@@ -1,4 +1,4 @@
-//! A restore fits on the original disk, and applications keep working afterwards.
+//! Tests that a restore fits on the original disk and that applications keep working afterward.
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Stdio};
 
@@ -9,7 +9,7 @@ use crate::support::running::{Server, eventually, expect_exit, kvstore, run, tex
 
 const ROOT_TOKEN: &str = "the-root-token-of-this-test";
 
-/// The disk space that the database in a data directory occupies, which excludes the reserve file.
+/// Returns the disk space in bytes that a database directory uses. This excludes the reserve file.
 fn database_bytes(path: &Path) -> u64 {
     let children = fs::read_dir(path).into_iter().flatten().flatten();
     children
@@ -37,7 +37,7 @@ fn a_restore_does_not_need_disk_space_for_the_log_that_it_replays() {
         restore.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the command starts"),
         0,
     );
-    eventually("the restore ends", || {
+    eventually("the restore finishes", || {
         peak = peak.max(database_bytes(Path::new(&fixture.path("restored/db-000001"))));
         child.try_wait().expect("a status").is_some()
     });
@@ -120,7 +120,7 @@ fn two_restores_of_the_same_point_issue_different_revisions() {
     let (earlier, later) = (first_revision("archived-1", true), first_revision("archived-2", true));
     assert!(
         later > earlier + 1_000_000_000,
-        "{later} does not leave room for writes that were lost after {earlier}"
+        "revision {later} is too close to {earlier} and could reuse the revision of a lost write"
     );
 }
 

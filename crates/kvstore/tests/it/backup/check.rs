@@ -1,4 +1,5 @@
-//! `kvstore check` as a user runs it: what it prints and how it exits. What it finds is tested in the data tier.
+//! Tests the output and exit codes of `kvstore check`. Corruption detection itself is tested in the
+//! storage crates.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -15,7 +16,7 @@ fn check(dir: &Path) -> std::process::Output {
     run(command, b"")
 }
 
-/// Every file below a directory, with its contents and the time of its last change.
+/// Returns the contents and modification time of every file under a directory.
 fn read_all_files(dir: &Path) -> BTreeMap<String, (Vec<u8>, std::time::SystemTime)> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("a directory") {
@@ -57,7 +58,7 @@ fn intact_store_and_backup_pass_and_are_not_modified() {
         let before = read_all_files(path);
         let report = expect_exit(&check(path), 0);
         assert!(report.starts_with("sound: ") && report.contains("revision 13"), "{report}");
-        assert!(read_all_files(path) == before, "something in {} was changed", path.display());
+        assert!(read_all_files(path) == before, "the check modified a file in {}", path.display());
     }
     let mut by_flag = kvstore(&["check", "--data-dir"]);
     by_flag.arg(&data);
@@ -90,7 +91,8 @@ fn corruption_is_reported_counted_and_sets_the_exit_code() {
     );
 }
 
-/// What `kill -9` in the middle of a write leaves is no damage: it is said, and not cut.
+/// A torn write, such as `kill -9` can leave, is not corruption. The check reports it and does not
+/// truncate the log.
 #[test]
 fn torn_log_tail_is_reported_but_not_truncated() {
     let dir = TempDir::new().expect("a directory");
@@ -104,7 +106,7 @@ fn torn_log_tail_is_reported_but_not_truncated() {
         .map(|entry| entry.expect("an entry").path());
     let log = logs.max().expect("a log");
     let mut bytes = fs::read(&log).expect("readable");
-    // The first sector of a record, and nothing but unused room after it.
+    // Simulate a record of which only the first sector was written, followed by unused space.
     let end = bytes.iter().rposition(|byte| *byte != 0).expect("a record").next_multiple_of(8);
     let sector = end.next_multiple_of(512);
     bytes.resize(bytes.len().max(sector + 5_000), 0);
@@ -118,7 +120,7 @@ fn torn_log_tail_is_reported_but_not_truncated() {
             && report.contains("sound: "),
         "{report}"
     );
-    assert_eq!(fs::read(&log).expect("readable"), bytes, "the log was cut");
+    assert_eq!(fs::read(&log).expect("readable"), bytes, "the log was modified");
     let server = Server::start(&data, &[]);
     assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
     server.stop();
@@ -137,7 +139,8 @@ fn uncheckable_directory_is_rejected_with_a_hint() {
     assert!(text(&newer.stderr).contains("newer kvstore"), "{}", text(&newer.stderr));
 }
 
-/// The first damaged file hid all others, and what the files hold.
+/// The check must continue after the first corrupt file, so that it also reports other files and
+/// inspects their records.
 #[test]
 fn every_corrupt_file_in_a_small_backup_is_reported() {
     let dir = TempDir::new().expect("a directory");
@@ -166,5 +169,5 @@ fn every_corrupt_file_in_a_small_backup_is_reported() {
             && report.contains(&format!("{name} does not have the checksum")),
         "{report}"
     );
-    assert!(!report.contains("(0 records"), "what the files hold was not looked at: {report}");
+    assert!(!report.contains("(0 records"), "the records in the files were not checked: {report}");
 }

@@ -1,4 +1,5 @@
-//! `kvstore backup` of a running server: what is in it, what it leaves behind, and what ends it.
+//! Tests `kvstore backup` against a running server: the backup's contents, cleanup, and
+//! interruptions.
 
 use std::{
     io::{Read, Write},
@@ -19,7 +20,7 @@ use tempfile::TempDir;
 
 use crate::support::running::{DEADLINE, Server, eventually, expect_exit, kvstore, run, text};
 
-/// A server with some megabytes that can't be made smaller.
+/// Starts a server and fills it with 12 MiB of incompressible data.
 pub(crate) fn start_filled_server(data: &Path, arguments: &[&str]) -> Server {
     let server = Server::start(data, arguments);
     for number in 0..12_u8 {
@@ -34,7 +35,7 @@ fn checkpoint_count(data: &Path) -> usize {
     std::fs::read_dir(data.join("checkpoints")).map_or(0, Iterator::count)
 }
 
-/// Names in a directory.
+/// Returns the sorted file names in a directory.
 pub(crate) fn file_names(dir: &Path) -> Vec<String> {
     let mut file_names: Vec<_> = std::fs::read_dir(dir)
         .expect("a directory")
@@ -44,7 +45,8 @@ pub(crate) fn file_names(dir: &Path) -> Vec<String> {
     file_names
 }
 
-/// Writes numbers in order, each in one batch under three keys, until it is told to stop.
+/// A background thread that writes consecutive numbers until it is stopped. Each number is written
+/// to three keys in one batch.
 struct SequenceWriter {
     acknowledged: Arc<AtomicU64>,
     should_stop: Arc<AtomicBool>,
@@ -72,7 +74,8 @@ impl SequenceWriter {
                             let key = Key::new(&key).expect("a key");
                             BatchItem { key, value: value.into(), ttl: None, condition: None }
                         };
-                        // One value lies in its record and one apart.
+                        // The small value is stored inline in its record, and the large one is
+                        // stored separately.
                         let large = format!("{number:08}").into_bytes().repeat(1_000);
                         let items = [
                             item("small".into(), number.to_string().into()),
@@ -95,7 +98,7 @@ impl SequenceWriter {
         self.acknowledged.load(Ordering::SeqCst)
     }
 
-    /// The last number that was acknowledged.
+    /// Stops the writer and returns the last acknowledged number.
     fn stop(self) -> u64 {
         self.should_stop.store(true, Ordering::SeqCst);
         self.thread.join().expect("every batch was applied");
@@ -120,7 +123,7 @@ fn backup_is_a_consistent_prefix_with_all_acknowledged_writes() {
     eventually("some more numbers are written", || writer.acknowledged() > after + 200);
     writer.stop();
     server.stop();
-    assert_eq!(checkpoint_count(&data), 0, "the copy that was read is gone");
+    assert_eq!(checkpoint_count(&data), 0, "the checkpoint must be removed");
 
     std::fs::remove_dir_all(&data).expect("wiped");
     let restored = run(restore(&backup_dir, &data), b"");
@@ -131,7 +134,7 @@ fn backup_is_a_consistent_prefix_with_all_acknowledged_writes() {
         .expect("a revision");
     assert!(
         restored.starts_with(&format!("restored revision {revision} ")),
-        "backed up {revision}, and then {restored}"
+        "backed up revision {revision}, but the restore printed: {restored}"
     );
 
     let server = Server::start(&data, &[]);
@@ -139,21 +142,26 @@ fn backup_is_a_consistent_prefix_with_all_acknowledged_writes() {
         expect_exit(&server.client(&["get", "small"], b""), 0).parse().expect("a number");
     assert!(
         (before..=after + 1).contains(&small),
-        "{before} was acknowledged before, {after} after, and the backup has {small}"
+        "the backup contains {small}, but {before} was acknowledged before it started and {after} \
+         after it finished"
     );
     let large = server.client(&["get", "large"], b"").stdout;
-    assert_eq!(large, format!("{small:08}").into_bytes().repeat(1_000), "both keys of a batch");
+    assert_eq!(
+        large,
+        format!("{small:08}").into_bytes().repeat(1_000),
+        "both keys must come from the same batch"
+    );
     let logged = expect_exit(&server.client(&["list", "--prefix", "log/", "--keys-only"], b""), 0);
     let expected: String = (1..=small).map(|number| format!("log/{number:08}\n")).collect();
     assert!(
         logged == expected,
-        "all numbers up to {small} and no more: {} lines",
+        "expected exactly the numbers up to {small}, but found {} lines",
         logged.lines().count()
     );
     assert_eq!(
         server.client(&["get", "noise/7"], b"").stdout.len(),
         1 << 20,
-        "what lay in tables before"
+        "data that was already in SST files must be restored"
     );
     server.stop();
 }
@@ -192,14 +200,15 @@ fn backup_requires_new_or_empty_directory_and_leaves_no_temp_files() {
     assert!(!dir.path().join("unreachable.partial").exists());
 }
 
-/// What a backup says that no server answers.
+/// Runs a backup against an unreachable server and returns its stderr.
 fn backup_without_server(target: &str, code: i32) -> String {
     let output = run(kvstore(&["backup", target, "--url", "http://127.0.0.1:1"]), b"");
     expect_exit(&output, code);
     text(&output.stderr)
 }
 
-/// The server made a copy for a client that had nowhere to put it, and refused the next client until it saw that the first was gone.
+/// The client must check its destination first. Otherwise the server would create a checkpoint for
+/// nothing and could reject other clients until it noticed the disconnect.
 #[test]
 fn invalid_destination_is_rejected_before_contacting_the_server() {
     let dir = TempDir::new().expect("a directory");
@@ -207,7 +216,9 @@ fn invalid_destination_is_rejected_before_contacting_the_server() {
     assert!(stderr.contains("nowhere/else.partial"), "{stderr}");
 }
 
-/// The copy was written beside the link, or on the disk above a mount, and could not be given its name in the end.
+/// The partial backup is written next to the destination and then renamed. That rename cannot
+/// succeed if the destination is a symlink or a mount point, so the command must reject it up
+/// front.
 #[test]
 fn backup_does_not_replace_a_symlink() {
     let dir = TempDir::new().expect("a directory");
@@ -254,7 +265,7 @@ fn server_low_on_disk_space_rejects_backups() {
     server.stop();
 }
 
-/// Begins a backup that would take a quarter of a minute, and waits for its head.
+/// Starts a backup that would take about 15 seconds, and waits for the response headers.
 fn slow_backup(server: &Server) -> TcpStream {
     begin_backup(server, 1)
 }
@@ -269,7 +280,7 @@ fn begin_backup(server: &Server, rate_mb: u32) -> TcpStream {
     let mut headers = Vec::new();
     while !headers.ends_with(b"\r\n\r\n") {
         let mut byte = [0];
-        stream.read_exact(&mut byte).expect("the head of an answer");
+        stream.read_exact(&mut byte).expect("the response headers");
         headers.extend(byte);
     }
     assert!(headers.starts_with(b"HTTP/1.1 200 "), "{}", text(&headers));
@@ -284,9 +295,9 @@ fn slow_client_does_not_block_other_backups() {
     let slow = slow_backup(&server);
     let target = dir.path().join("copy");
     expect_exit(&server.client(&["backup", target.to_str().expect("UTF-8")], b""), 0);
-    assert_eq!(checkpoint_count(&data), 1, "the slow one goes on");
+    assert_eq!(checkpoint_count(&data), 1, "the slow backup must still be running");
     drop(slow);
-    eventually("the copy of the client that went away is removed", || checkpoint_count(&data) == 0);
+    eventually("the disconnected client's checkpoint is removed", || checkpoint_count(&data) == 0);
     server.stop();
 }
 
@@ -303,8 +314,9 @@ fn stalled_client_loses_its_backup_slot_to_the_next_client() {
     expect_exit(&rejected, 2);
     assert!(text(&rejected.stderr).contains("under way already"), "{}", text(&rejected.stderr));
     let acquires_slot = || Ok(server.http_get("/kv-store/v1/backup/").starts_with("HTTP/1.1 200 "));
-    wait_until("one of them loses its turn", DEADLINE, acquires_slot).expect("it does");
-    assert_eq!(checkpoint_count(&data), BACKUPS_MAX - 1, "the others go on");
+    wait_until("a stalled backup loses its slot", DEADLINE, acquires_slot)
+        .expect("a slot becomes available");
+    assert_eq!(checkpoint_count(&data), BACKUPS_MAX - 1, "the other backups must still be running");
     drop(stalled);
     server.stop();
 }
@@ -318,14 +330,14 @@ fn shutdown_does_not_wait_indefinitely_for_a_backup() {
     let mut command = kvstore(&["backup", target.to_str().expect("UTF-8"), "--rate-mb", "1"]);
     command.env("KVSTORE_URL", &server.url);
     let client = std::thread::spawn(move || run(command, b""));
-    eventually("the backup is under way", || dir.path().join("copy.partial").join("db").exists());
+    eventually("the backup is in progress", || dir.path().join("copy.partial").join("db").exists());
     server.signal(Signal::TERM);
     assert_eq!(server.wait().code(), Some(0), "{}", server.log());
-    let output = client.join().expect("the client ends");
+    let output = client.join().expect("the client exits");
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("broke off"), "{}", text(&output.stderr));
-    assert_eq!(file_names(dir.path()), ["data"], "a backup that broke off left something");
-    assert_eq!(checkpoint_count(&data), 0, "the server left the copy that it read");
+    assert_eq!(file_names(dir.path()), ["data"], "the interrupted backup left files behind");
+    assert_eq!(checkpoint_count(&data), 0, "the server left its checkpoint behind");
 }
 
 #[test]
@@ -352,16 +364,17 @@ fn sigint_stops_the_client_and_removes_the_partial_backup() {
     command.env("KVSTORE_URL", &server.url);
     let mut client =
         command.stderr(std::process::Stdio::piped()).spawn().expect("the client starts");
-    eventually("the backup is under way", || dir.path().join("copy.partial").join("db").exists());
+    eventually("the backup is in progress", || dir.path().join("copy.partial").join("db").exists());
     let pid = Pid::from_raw(i32::try_from(client.id()).expect("a pid")).expect("a pid");
-    kill_process(pid, Signal::INT).expect("the process is there");
-    assert_eq!(client.wait().expect("it ends").code(), Some(130));
+    kill_process(pid, Signal::INT).expect("the process exists");
+    assert_eq!(client.wait().expect("the client exits").code(), Some(130));
     assert_eq!(file_names(dir.path()), ["data"]);
-    eventually("the server has removed its copy", || checkpoint_count(&data) == 0);
+    eventually("the server has removed its checkpoint", || checkpoint_count(&data) == 0);
     server.stop();
 }
 
-/// The archive is plain tar: what another client has stored can be unpacked and restored.
+/// The response is a plain tar archive, so a backup that another HTTP client downloads can be
+/// unpacked and restored.
 #[test]
 fn backup_downloaded_with_curl_can_be_restored() {
     let dir = TempDir::new().expect("a directory");
@@ -400,7 +413,8 @@ fn full_disk_is_reported_and_the_partial_backup_is_removed() {
     server.stop();
 }
 
-/// A shell that sees a file system of 4 MiB at `disk`. Nobody else sees it, and it goes with the shell.
+/// Returns a command that runs the shell command `line` with a 4 MiB file system mounted at `disk`.
+/// The mount is private to the shell and disappears when the shell exits.
 pub(crate) fn with_small_disk(disk: &Path, line: &str, url: &str) -> std::process::Command {
     let mut command = std::process::Command::new("unshare");
     if !rustix::process::getuid().is_root() {

@@ -1,4 +1,4 @@
-//! `kvstore restore`: a store from a backup, and what is refused.
+//! Tests restoring a store from a backup with `kvstore restore`, and the cases that it rejects.
 
 use std::{
     fs,
@@ -13,7 +13,8 @@ use crate::{
     support::running::{Server, expect_exit, run, text},
 };
 
-/// A server's data directory, still being served, and a backup of it.
+/// Starts a server with data and backs it up. Returns the temporary directory, the running server
+/// and the backup's path.
 fn server_with_backup() -> (TempDir, Server, PathBuf) {
     let dir = TempDir::new().expect("a directory");
     let server = start_filled_server(&dir.path().join("data"), &[]);
@@ -36,7 +37,7 @@ fn restore_error(backup: &Path, data: &Path, code: i32) -> String {
 fn restored_store_has_a_new_identity_and_records_its_origin() {
     let (dir, server, backup_dir) = server_with_backup();
     let data = dir.path().join("restored");
-    fs::create_dir(&data).expect("an empty directory will do");
+    fs::create_dir(&data).expect("an empty directory");
     expect_exit(&run(restore(&backup_dir, &data), b""), 0);
     let identity = |dir: &str| fs::read_to_string(dir).expect("an identity");
     let (old, new) = (
@@ -49,11 +50,12 @@ fn restored_store_has_a_new_identity_and_records_its_origin() {
     assert_ne!(id(&old), id(&new));
     assert!(new.contains(&format!("restored from {} at revision 12\n", id(&old))), "{new}");
     assert_eq!(file_names(&data), ["CURRENT", "IDENTITY", "LOCK", "MARK", "db-000001"]);
-    // Both can serve at the same time, and go their own ways.
+    // Both stores can run at the same time and change independently.
     let other = Server::start(&data, &[]);
     expect_exit(&other.client(&["put", "k", "of the other"], b""), 0);
     expect_exit(&server.client(&["get", "k"], b""), 1);
-    // What the original gives after the backup, the other never gives.
+    // The restored store skips ahead, so it never reuses a revision that the original issues after
+    // the backup.
     let revision = |server: &Server, key: &str| {
         let entry = expect_exit(&server.client(&["get", key, "-o", "json"], b""), 0);
         serde_json::from_str::<serde_json::Value>(&entry).expect("JSON")["revision"]
@@ -62,7 +64,7 @@ fn restored_store_has_a_new_identity_and_records_its_origin() {
     };
     assert_eq!(revision(&other, "k"), 12 + 1_000_000_000_000 + 1);
     other.stop();
-    // And it is done once.
+    // The revisions are skipped only once, not at every startup.
     let other = Server::start(&data, &[]);
     expect_exit(&other.client(&["put", "k", "again"], b""), 0);
     assert_eq!(revision(&other, "k"), 12 + 1_000_000_000_000 + 2);
@@ -74,7 +76,10 @@ fn restored_store_has_a_new_identity_and_records_its_origin() {
 fn restore_does_not_modify_a_non_empty_or_locked_directory() {
     let (dir, server, backup_dir) = server_with_backup();
     let data = dir.path().join("data");
-    assert!(restore_error(&backup_dir, &data, 3).contains("in use"), "the server has it");
+    assert!(
+        restore_error(&backup_dir, &data, 3).contains("in use"),
+        "the running server holds the lock"
+    );
     server.stop();
     assert!(restore_error(&backup_dir, &data, 3).contains("holds data already"));
     let foreign = dir.path().join("foreign");
@@ -88,17 +93,22 @@ fn restore_does_not_modify_a_non_empty_or_locked_directory() {
     server.stop();
 }
 
-/// A package makes an empty store and serves it at once: a restore onto that machine was refused, and had no way but to delete a directory.
+/// A package installation starts the server immediately, which creates an empty store. A restore
+/// must be able to replace that store without the user having to delete the directory.
 #[test]
 fn restore_replaces_only_a_store_that_was_never_written() {
     let (dir, server, backup_dir) = server_with_backup();
     server.stop();
     let data = dir.path().join("new");
     let server = Server::start(&data, &[]);
-    assert!(restore_error(&backup_dir, &data, 3).contains("in use"), "the server has it");
+    assert!(
+        restore_error(&backup_dir, &data, 3).contains("in use"),
+        "the running server holds the lock"
+    );
     server.stop();
 
-    // A restore that fails leaves a directory that can be served, and restored into.
+    // After a failed restore, the directory must still be usable by a server and by another
+    // restore.
     let corrupt = dir.path().join("damaged");
     let copied = std::process::Command::new("cp")
         .arg("-r")
@@ -115,7 +125,7 @@ fn restore_replaces_only_a_store_that_was_never_written() {
     fs::write(&notes, "mine").expect("a file");
     assert!(
         restore_error(&backup_dir, &data, 3).contains("holds data already"),
-        "a file of somebody's lies there"
+        "a directory with a user's file must not be replaced"
     );
     fs::remove_file(notes).expect("removable");
     expect_exit(&run(restore(&backup_dir, &data), b""), 0);
@@ -136,7 +146,7 @@ fn restore_does_not_replace_a_store_that_only_appears_unused() {
     server.stop();
     assert!(
         restore_error(&backup_dir, &emptied, 3).contains("holds data already"),
-        "its changes may still be followed"
+        "a store whose change feed has entries must not be replaced"
     );
 
     let mut server = Server::start(&torn, &[]);
@@ -144,19 +154,20 @@ fn restore_does_not_replace_a_store_that_only_appears_unused() {
     server.signal(Signal::KILL);
     server.wait();
     let (log, aside) = (torn.join("db-000001/wal"), dir.path().join("aside"));
-    fs::rename(&log, &aside).expect("the log is put aside");
+    fs::rename(&log, &aside).expect("the log is moved away");
     assert!(
         restore_error(&backup_dir, &torn, 3).contains("holds data already"),
-        "only the mark tells of the write"
+        "the high-water mark must reveal the write, even without the log"
     );
     let _ = fs::remove_dir_all(&log);
-    fs::rename(&aside, &log).expect("the log is put back");
+    fs::rename(&aside, &log).expect("the log is moved back");
     let server = Server::start(&torn, &[]);
     assert_eq!(text(&server.client(&["get", "k"], b"").stdout), "v");
     server.stop();
 }
 
-/// Applies a change to a copy of the backup and expects that it is refused, with nothing left of the try.
+/// Applies `change` to a copy of the backup, and asserts that restoring it fails and leaves nothing
+/// behind. Returns the stderr of the restore.
 fn restore_error_after(backup_dir: &Path, code: i32, change: impl Fn(&Path)) -> String {
     let dir = TempDir::new().expect("a directory");
     let changed = dir.path().join("changed");
@@ -169,13 +180,17 @@ fn restore_error_after(backup_dir: &Path, code: i32, change: impl Fn(&Path)) -> 
     assert!(copied.success());
     change(&changed);
     let stderr = restore_error(&changed, &dir.path().join("data"), code);
-    assert_eq!(file_names(dir.path()), ["changed"], "something was left after {stderr}");
+    assert_eq!(
+        file_names(dir.path()),
+        ["changed"],
+        "files were left behind after this error: {stderr}"
+    );
     stderr
 }
 
 fn flip_bit(path: &Path, offset: usize) {
     let mut bytes = fs::read(path).expect("readable");
-    *bytes.get_mut(offset).expect("a place in the file") ^= 1;
+    *bytes.get_mut(offset).expect("an offset within the file") ^= 1;
     fs::write(path, bytes).expect("writable");
 }
 
@@ -214,7 +229,7 @@ fn corrupt_backup_is_rejected_and_the_file_is_named() {
     assert!(stderr.contains("kvstore-backup.json") && stderr.contains("checksum"), "{stderr}");
 }
 
-/// It was said that a file is missing, which led to no idea of what had happened.
+/// Reporting only that a file is missing would not help the user find the cause.
 #[test]
 fn files_from_another_store_are_identified_in_the_error() {
     let (dir, server, backup_dir) = server_with_backup();
@@ -251,7 +266,8 @@ fn files_from_another_store_are_identified_in_the_error() {
     }
 }
 
-/// The files of a server and of a backup are theirs: what lies among them is taken for damage, or removed.
+/// kvstore manages the contents of data directories and backups. Other files inside them would be
+/// treated as corruption or removed.
 #[test]
 fn destination_inside_a_data_directory_or_backup_is_rejected() {
     let (dir, server, backup_dir) = server_with_backup();
@@ -269,7 +285,11 @@ fn destination_inside_a_data_directory_or_backup_is_rejected() {
             "{stderr}"
         );
         assert!(restore_error(&backup_dir, &path, 3).contains(expected));
-        assert_eq!((file_names(&data), file_names(&backup_dir)), before, "something was made");
+        assert_eq!(
+            (file_names(&data), file_names(&backup_dir)),
+            before,
+            "the command created files"
+        );
     }
     server.stop();
 }
@@ -315,19 +335,20 @@ fn full_disk_is_reported_and_the_partial_restore_is_removed() {
         disk.display()
     );
     let output = run(with_small_disk(&disk, &line, ""), b"");
-    assert_eq!(expect_exit(&output, 3), "", "nothing is left on the disk");
+    assert_eq!(expect_exit(&output, 3), "", "nothing may be left on the disk");
     assert!(text(&output.stderr).contains("No space left on device"), "{}", text(&output.stderr));
-    // A mount point is there before the restore: it stays.
+    // A mount point existed before the restore, so the cleanup must not remove it.
     let line = format!(
         "'{binary}' restore {} --data-dir {1}; code=$?; ls -A {1}; exit $code",
         backup_dir.display(),
         disk.display()
     );
     let output = run(with_small_disk(&disk, &line, ""), b"");
-    assert_eq!(expect_exit(&output, 3), "", "nothing is left on the disk");
+    assert_eq!(expect_exit(&output, 3), "", "nothing may be left on the disk");
 }
 
-/// What a restore leaves that was killed: no server takes it for data, and the next restore begins anew.
+/// Simulates the files that a killed restore leaves behind. A server must not treat them as data,
+/// and the next restore must start over.
 #[test]
 fn interrupted_restore_is_not_served_and_can_be_run_again() {
     let (dir, server, backup_dir) = server_with_backup();

@@ -1,4 +1,4 @@
-//! Backups that a server makes by itself (`--backup-dir`): when, what is kept, and what happens where one can't be made.
+//! Tests scheduled backups (`--backup-dir`): their timing, retention and failure handling.
 
 use std::{
     fs,
@@ -15,7 +15,8 @@ use crate::{
     support::running::{Server, eventually, expect_exit, kvstore, run},
 };
 
-/// The directory of a server's data, and one for backups.
+/// Returns a temporary directory and the paths of a data directory and a backup directory inside
+/// it.
 fn create_dirs() -> (TempDir, PathBuf, PathBuf) {
     let dir = TempDir::new().expect("a directory");
     let (data, backups) = (dir.path().join("data"), dir.path().join("backups"));
@@ -42,7 +43,7 @@ fn first_backup_is_immediate_restorable_and_not_repeated_at_restart() {
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     assert!(
         health(&server).is_null() && !server.http_get("/metrics").contains("kvstore_backup_"),
-        "none were asked for"
+        "no backup status may be reported without `--backup-dir`"
     );
     server.stop();
 
@@ -50,7 +51,7 @@ fn first_backup_is_immediate_restorable_and_not_repeated_at_restart() {
     server.wait_for(BACKUP_CREATED);
     let created = file_names(&backups);
     assert_eq!(created.len(), 1, "{created:?}");
-    eventually("health tells of it", || {
+    eventually("the health response reports the backup", || {
         health(&server)["age_seconds"].as_u64().is_some_and(|age| age < 60)
     });
     assert_eq!(health(&server)["failed"], false);
@@ -61,7 +62,7 @@ fn first_backup_is_immediate_restorable_and_not_repeated_at_restart() {
 
     let server = Server::start(&data, &arguments(&backups, &["--backup-every", "6h"]));
     server.wait_for("backups are made on a schedule");
-    assert!(health(&server)["last"].is_string(), "the one from before the restart counts");
+    assert!(health(&server)["last"].is_string(), "the backup from before the restart must count");
     assert!(!server.stop().contains(BACKUP_CREATED));
     assert_eq!(file_names(&backups), created);
 
@@ -79,7 +80,7 @@ fn retention_deletes_only_old_scheduled_backups() {
     let server =
         Server::start(&data, &arguments(&backups, &["--backup-every", "1s", "--backup-keep", "2"]));
     server.wait_for(BACKUP_CREATED);
-    // Renamed, made by hand, or of others: none of these is the schedule's.
+    // Retention must ignore renamed backups, manual backups and backups of other stores.
     let first = file_names(&backups).remove(0);
     fs::rename(backups.join(&first), backups.join("before-the-migration")).expect("renamed");
     expect_exit(
@@ -93,16 +94,20 @@ fn retention_deletes_only_old_scheduled_backups() {
         file_names(&backups).into_iter().filter(|name| name.ends_with(&store)).collect::<Vec<_>>()
     };
     let mut seen = std::collections::BTreeSet::new();
-    eventually("five more were made", || {
+    eventually("five more backups are created", || {
         seen.extend(scheduled_backups());
         seen.len() >= 5
     });
     server.stop();
     let remaining = scheduled_backups();
     assert!((2..=3).contains(&remaining.len()), "{remaining:?}");
-    assert_eq!(remaining.last(), seen.last().max(remaining.last()), "the newest stay");
+    assert_eq!(
+        remaining.last(),
+        seen.last().max(remaining.last()),
+        "the newest backups must be kept"
+    );
     for kept in ["before-the-migration", "by-hand", foreign] {
-        assert!(backups.join(kept).is_dir(), "{kept} is gone");
+        assert!(backups.join(kept).is_dir(), "{kept} was deleted");
     }
 }
 
@@ -111,7 +116,7 @@ fn partial_backup_of_a_killed_server_is_replaced_after_restart() {
     let (_dir, data, backups) = create_dirs();
     start_filled_server(&data, &[]).stop();
     let mut server = Server::start(&data, &arguments(&backups, &[]));
-    eventually("a backup is under way", || !file_names(&backups).is_empty());
+    eventually("a backup is in progress", || !file_names(&backups).is_empty());
     server.signal(Signal::KILL);
     server.wait();
     let remaining = file_names(&backups);
@@ -129,7 +134,7 @@ fn shutdown_does_not_wait_for_a_scheduled_backup() {
     let (_dir, data, backups) = create_dirs();
     start_filled_server(&data, &[]).stop();
     let server = Server::start(&data, &arguments(&backups, &[]));
-    eventually("a backup is under way", || !file_names(&backups).is_empty());
+    eventually("a backup is in progress", || !file_names(&backups).is_empty());
     let log = server.stop();
     assert!(!log.contains("a scheduled backup failed"), "{log}");
     assert!(
@@ -145,16 +150,18 @@ fn failed_backup_is_reported_and_retried_while_the_server_runs() {
     let assert_backup_fails = |server: &Server, reason: &str| {
         let log = server.wait_for("a scheduled backup failed");
         assert!(log.contains(reason), "{reason:?} is not in {log}");
-        eventually("health tells of it", || health(server)["failed"] == true);
+        eventually("the health response reports the failure", || health(server)["failed"] == true);
         expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     };
     let missing = dir.path().join("not/mounted");
     let server = Server::start(&data, &arguments(&missing, &["--backup-every", "1s"]));
     assert_backup_fails(&server, "it is not there");
-    assert!(!missing.exists(), "it was made on the disk below");
+    assert!(!missing.exists(), "the server must not create the directory on the underlying disk");
     fs::create_dir_all(&missing).expect("a directory");
     server.wait_for(BACKUP_CREATED);
-    eventually("health is well again", || health(&server)["failed"] == false);
+    eventually("the failure is cleared from the health response", || {
+        health(&server)["failed"] == false
+    });
     server.stop();
 
     let inside = data.join("backups");
@@ -168,14 +175,14 @@ fn failed_backup_is_reported_and_retried_while_the_server_runs() {
         assert_backup_fails(&server, reason);
         server.stop();
     }
-    fs::remove_dir(&inside).expect("it is empty");
+    fs::remove_dir(&inside).expect("the directory is empty");
     let server = Server::start(&data, &arguments(Path::new("/proc"), &[]));
     assert_backup_fails(&server, "can't be written");
     server.stop();
     assert_eq!(file_names(&backups), Vec::<String>::new());
 }
 
-/// A disk that gives back other bytes than it took.
+/// Simulates a disk that returns different bytes than were written.
 #[test]
 fn corrupt_backup_does_not_replace_the_previous_one() {
     let (_dir, data, backups) = create_dirs();
@@ -183,9 +190,9 @@ fn corrupt_backup_does_not_replace_the_previous_one() {
     let server =
         Server::start(&data, &arguments(&backups, &["--backup-every", "1s", "--backup-keep", "1"]));
     server.wait_for(BACKUP_CREATED);
-    eventually("damage is found", || {
+    eventually("the corruption is detected", || {
         for name in file_names(&backups).iter().filter(|name| name.ends_with(".partial")) {
-            // Some are renamed or removed meanwhile.
+            // The server renames or removes these directories concurrently, so ignore errors.
             let files = fs::read_dir(backups.join(name).join("db")).into_iter().flatten().flatten();
             for file in
                 files.filter_map(|file| fs::OpenOptions::new().write(true).open(file.path()).ok())
@@ -206,13 +213,14 @@ fn full_disk_does_not_delete_existing_backups() {
     start_filled_server(&data, &[]).stop();
     let (binary, data, disk) = (env!("CARGO_BIN_EXE_kvstore"), data.display(), backups.display());
     let line = format!(
-        "mkdir '{disk}/older' && exec '{binary}' serve --listen 127.0.0.1:0 --data-dir '{data}' --backup-dir '{disk}' --free-space-floor-mb 1"
+        "mkdir '{disk}/older' && exec '{binary}' serve --listen 127.0.0.1:0 --data-dir '{data}' \
+         --backup-dir '{disk}' --free-space-floor-mb 1"
     );
     let mut server = Server::start_command(with_small_disk(&backups, &line, ""));
     let log = server.wait_for("a scheduled backup failed");
     assert!(log.contains("MiB free, and the backup needs"), "{log}");
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
-    // The disk is mounted for the server alone.
+    // The disk is mounted only in the server's mount namespace.
     let seen_by_the_server = format!("/proc/{}/root{disk}", server.pid().as_raw_nonzero());
     assert_eq!(file_names(Path::new(&seen_by_the_server)), ["older"]);
     server.signal(Signal::TERM);

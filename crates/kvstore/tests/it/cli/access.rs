@@ -1,4 +1,5 @@
-//! Tokens as an operator handles them: made, used and revoked on the command line, the first one in a file, and what the log tells of them.
+//! Tests token management from the command line: creating, using and revoking tokens, reading the
+//! root token from a file, and how tokens appear in the log.
 
 use std::process::Output;
 
@@ -8,7 +9,7 @@ use tempfile::TempDir;
 
 use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
-/// Runs a command of the client with a token.
+/// Runs a client command that authenticates with `token`.
 fn client(server: &Server, token: &str, arguments: &[&str]) -> Output {
     let mut command = kvstore(arguments);
     command.env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", token);
@@ -42,11 +43,11 @@ fn tokens_can_be_created_used_and_revoked() {
     expect_exit(&client(&server, "first", &["token", "revoke", "web"]), 0);
     assert!(
         !client(&server, &token, &["get", "web:a"]).status.success(),
-        "a revoked token is good"
+        "a revoked token is still accepted"
     );
 
     let log = server.stop();
-    assert!(!log.contains(&token), "the log holds a token: {log}");
+    assert!(!log.contains(&token), "the log contains a token's secret: {log}");
     let events: Vec<Value> =
         log.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
     let logged = |predicate: &dyn Fn(&Value) -> bool| events.iter().any(predicate);
@@ -59,9 +60,12 @@ fn tokens_can_be_created_used_and_revoked() {
                 && event["status"] == 201
                 && event["peer"].as_str().is_some_and(|peer| peer.starts_with("127.0.0.1:"))
         }),
-        "the put is not in {log}"
+        "the PUT request was not logged: {log}"
     );
-    assert!(logged(&|event| event["by"] == "-"), "nobody made the token by {log}");
+    assert!(
+        logged(&|event| event["by"] == "-"),
+        "the log does not attribute the token's creation to the root token: {log}"
+    );
 }
 
 #[test]
@@ -107,8 +111,13 @@ fn root_token_file_is_reloaded_on_sighup() {
 
     std::fs::write(&file, "new\n").expect("a file");
     server.signal(Signal::HUP);
-    eventually("the new token is good", || client(&server, "new", &["get", "a"]).status.success());
-    assert!(!client(&server, "old", &["get", "a"]).status.success(), "the old token is good still");
+    eventually("the new token is accepted", || {
+        client(&server, "new", &["get", "a"]).status.success()
+    });
+    assert!(
+        !client(&server, "old", &["get", "a"]).status.success(),
+        "the old token is still accepted"
+    );
     server.stop();
 }
 

@@ -1,4 +1,4 @@
-//! `kvstore bench` as a user runs it: every workload, what it leaves behind, and what it refuses.
+//! End-to-end tests of `kvstore bench`: its workloads, its cleanup and its argument validation.
 
 use std::process::Stdio;
 
@@ -20,7 +20,7 @@ fn bench(server: &Server, arguments: &[&str]) -> Value {
     serde_json::from_str(&output).map_err(|error| format!("{output}: {error}")).expect("JSON")
 }
 
-/// The keys of the store, one a line.
+/// Returns all keys in the store, one per line.
 fn keys(server: &Server) -> String {
     expect_exit(&server.client(&["list", "--keys-only", "-o", "plain"], b""), 0)
 }
@@ -87,7 +87,11 @@ fn every_workload_runs_its_operations_and_cleans_up() {
         if workload == "f" {
             assert!(found["read-modify-write"]["retries"].is_u64(), "{report}");
         }
-        assert_eq!(keys(&server), "mine\n", "workload {workload} left records, or took the user's");
+        assert_eq!(
+            keys(&server),
+            "mine\n",
+            "workload {workload} left records behind or deleted the user's key"
+        );
     }
     server.stop();
 }
@@ -106,7 +110,7 @@ fn read_modify_write_conflicts_are_retried_and_counted() {
     let kind = &report["kinds"]["read-modify-write"];
     assert!(
         kind["retries"].as_u64().expect("a count") > 0,
-        "16 connections never met at one record: {report}"
+        "16 connections never conflicted on a single record: {report}"
     );
     server.stop();
 }
@@ -187,14 +191,14 @@ fn ctrl_c_prints_a_report_and_deletes_the_records() {
     ]);
     command.env("KVSTORE_URL", &server.url).stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = command.spawn().expect("the command starts");
-    // More than were loaded: the run has begun to insert.
+    // More keys than were loaded means that the workload has started inserting.
     eventually("inserts", || keys(&server).lines().count() > 500);
     kill_process(
         Pid::from_raw(i32::try_from(child.id()).expect("a pid")).expect("a pid"),
         Signal::INT,
     )
-    .expect("it is there");
-    let output = expect_exit(&child.wait_with_output().expect("an end"), 130);
+    .expect("the process exists");
+    let output = expect_exit(&child.wait_with_output().expect("the command exits"), 130);
     let report: Value = serde_json::from_str(&output).expect("JSON");
     assert!(
         report["interrupted"] == true && report["operations"].as_u64().expect("a count") > 0,
@@ -209,7 +213,7 @@ fn text_report_has_a_table_and_a_closed_loop_caveat() {
     let (server, _dir) = server();
     let output =
         expect_exit(&server.client(&["bench", "--operations", "200", "--records", "50"], b""), 0);
-    // A pipe gets the histograms too, one for each operation.
+    // The histograms, one per operation, are also printed when stdout is a pipe.
     for part in [
         "workload A on http://",
         "P99.9",

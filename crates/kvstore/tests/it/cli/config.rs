@@ -1,4 +1,4 @@
-//! `kvstore config`: each setting, its value, and where it came from.
+//! Tests `kvstore config`, which shows each setting with its value and source.
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -24,7 +24,8 @@ fn each_value_is_shown_with_its_effective_source() {
     let path = dir.path().join("kvstore.toml");
     std::fs::write(
         &path,
-        "memory_mb = 100\nmax_connections = 7\nallowed_hosts = [\"a\", \"b\"]\nlisten = \"127.0.0.1:1\"\ninsecure_no_auth = true\n",
+        "memory_mb = 100\nmax_connections = 7\nallowed_hosts = [\"a\", \"b\"]\nlisten = \
+         \"127.0.0.1:1\"\ninsecure_no_auth = true\n",
     )
     .expect("a file");
     let file = path.to_str().expect("UTF-8");
@@ -76,7 +77,7 @@ fn secrets_are_hidden_in_every_output_format() {
     assert_eq!(
         line(&expect_exit(&config(&[], &[]), 0), "token"),
         "-\tdefault",
-        "no secret is told from a hidden one"
+        "an unset secret must be distinguishable from a hidden one"
     );
 }
 
@@ -123,7 +124,7 @@ fn settings_that_serve_rejects_or_ignores_are_reported() {
     }
 }
 
-/// The help was that of `list`, which `import` takes.
+/// The help for the output formats must describe settings, not the entries of `list` and `import`.
 #[test]
 fn help_describes_the_output_formats_for_settings() {
     let help = expect_exit(&run(kvstore(&["config", "--help"]), b""), 0);

@@ -1,4 +1,4 @@
-//! `kvstore doctor`: what it finds on a machine that is well, and on one that is not.
+//! Tests what `kvstore doctor` reports on healthy and misconfigured machines.
 
 use std::{fs, path::Path, process::Output};
 
@@ -16,7 +16,7 @@ fn doctor(data: &Path, arguments: &[&str]) -> Output {
     run(command, b"")
 }
 
-/// A port that was free a moment ago.
+/// Returns a loopback address whose port was free when this function ran.
 fn free_address() -> String {
     std::net::TcpListener::bind("127.0.0.1:0")
         .expect("a free port")
@@ -25,7 +25,7 @@ fn free_address() -> String {
         .to_string()
 }
 
-/// The level, the detail and the advice of one check.
+/// Returns the level, detail and advice of one check from the JSON output.
 fn check_result(output: &Output, code: i32, check: &str) -> (String, String, String) {
     let document: Value = serde_json::from_str(&expect_exit(output, code)).expect("JSON");
     let field = |found: &Value, name: &str| {
@@ -59,7 +59,7 @@ fn healthy_machine_has_no_problems_and_no_files_are_left() {
         assert!(line.is_some_and(|line| !line.starts_with("PROBLEM")), "{check} in {report}");
     }
     assert!(report.contains("a sync takes ") && report.contains("0 problems"), "{report}");
-    assert_eq!(file_names(dir.path()), Vec::<String>::new(), "something was left");
+    assert_eq!(file_names(dir.path()), Vec::<String>::new(), "doctor left files behind");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn running_server_is_detected_and_is_not_a_problem() {
         "{detail}"
     );
 
-    // At another address the same directory could not be served.
+    // A second server at another address could not use the same data directory.
     let (level, detail, advice) =
         check_result(&doctor(&data, &["--listen", &free_address(), "-o", "json"]), 1, "data");
     assert!(
@@ -101,7 +101,7 @@ fn port_used_by_another_program_is_a_problem() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
     let responder = std::thread::spawn(move || {
-        // Something else than kvstore answers there.
+        // Simulate another program on the port.
         let (mut stream, _) = listener.accept().expect("a connection");
         std::io::Write::write_all(&mut stream, b"220 mail.example ESMTP\r\n").expect("sent");
     });
@@ -116,7 +116,7 @@ fn port_used_by_another_program_is_a_problem() {
             && advice.contains("--listen"),
         "{detail}: {advice}"
     );
-    responder.join().expect("it was asked");
+    responder.join().expect("doctor connected to the port");
     let (level, detail, _) = check_result(
         &doctor(
             &dir.path().join("data"),
@@ -154,7 +154,7 @@ fn unusable_data_directory_is_reported_with_advice() {
     let (level, detail, _) =
         check_result(&doctor(&empty, &["--listen", &address, "-o", "json"]), 0, "data");
     assert!(level == "ok" && detail.contains("is empty"), "{detail}");
-    assert_eq!(file_names(&empty), Vec::<String>::new(), "something was left");
+    assert_eq!(file_names(&empty), Vec::<String>::new(), "doctor left files behind");
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn small_tmpfs_is_reported_as_both_full_and_volatile() {
     assert_eq!(text(&output.stderr), "");
 }
 
-/// Root may write there, and no directory can be made.
+/// Root has write permission for `/proc`, but directories still cannot be created there.
 #[test]
 fn data_directory_in_proc_cannot_be_created() {
     let output =

@@ -1,4 +1,5 @@
-//! The command line over HTTPS, through a proxy that has the server under a path, and to a Redis over TLS.
+//! Tests the command-line client over HTTPS, through a reverse proxy with a path prefix, and
+//! against a Redis server that uses TLS.
 
 use std::{
     io::{self, BufRead, BufReader, Write},
@@ -14,7 +15,8 @@ use tempfile::TempDir;
 
 use crate::support::running::{Server, expect_exit, kvstore, run, text};
 
-/// A certificate for this name as `openssl req -x509` makes it: signed by itself, an authority's, and without alternative names.
+/// Creates a certificate for `name` with `openssl req -x509`. Such a certificate is self-signed, is
+/// marked as a CA, and has no subject alternative names.
 fn self_signed(dir: &Path, name: &str) -> ServerCertificate {
     let mut command = Command::new("openssl");
     command.args([
@@ -27,10 +29,10 @@ fn self_signed(dir: &Path, name: &str) -> ServerCertificate {
     ServerCertificate { certificate: read("cert.pem"), key: read("key.pem") }
 }
 
-/// curl took such a certificate, and kvstore said `CaUsedAsEndEntity`.
+/// curl accepts such a certificate, so kvstore must not reject it with `CaUsedAsEndEntity`.
 #[test]
 fn self_signed_certificate_is_trusted_through_ca_file() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     let proxy = Nginx::start(&server.url, &self_signed(dir.path(), "localhost")).expect("nginx");
     let (file, url) = (dir.path().join("cert.pem").display().to_string(), proxy.url());
@@ -41,20 +43,20 @@ fn self_signed_certificate_is_trusted_through_ca_file() {
     let rejected = client(&url.replace("localhost", "127.0.0.1"), &["get", "k"]);
     expect_exit(&rejected, 7);
     assert!(text(&rejected.stderr).contains("for another name"), "{}", text(&rejected.stderr));
-    // Another one of the same name is not trusted.
+    // A different certificate with the same name is not trusted.
     self_signed(dir.path(), "localhost");
     expect_exit(&client(&url, &["get", "k"]), 7);
     server.stop();
 }
 
-/// `--ca-file` counted for `https://` alone.
+/// `--ca-file` must apply to `rediss://` URLs as well as to `https://` URLs.
 #[test]
 fn ca_file_applies_to_redis_connections() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
-    let (authority, port) = (TestCa::new().expect("an authority"), free_port().expect("a port"));
+    let (authority, port) = (TestCa::new().expect("a CA"), free_port().expect("a port"));
     let issued = dir.path().join("issued");
-    std::fs::create_dir(&issued).expect("a folder");
+    std::fs::create_dir(&issued).expect("a directory");
     authority
         .issue(&["127.0.0.1"])
         .and_then(|certificate| certificate.write_to(&issued))
@@ -88,7 +90,8 @@ fn ca_file_applies_to_redis_connections() {
     server.stop();
 }
 
-/// A proxy that connects to the port that it is asked for on loopback, and gives the head of each request.
+/// Starts an HTTP CONNECT proxy that tunnels to the requested loopback port. Returns its address
+/// and a channel that receives the headers of each request.
 fn start_connect_proxy() -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
@@ -107,7 +110,7 @@ fn tunnel(mut client: TcpStream, request_sender: &mpsc::Sender<String>) -> io::R
     let mut headers = String::new();
     while !headers.ends_with("\r\n\r\n") && reader.read_line(&mut headers)? > 0 {}
     let target = headers.split(' ').nth(1).unwrap_or_default().to_owned();
-    // The test may have ended.
+    // The test may already have finished.
     let _ = request_sender.send(headers);
     let server = TcpStream::connect(target.replace("kv.test", "localhost"))?;
     client.write_all(b"HTTP/1.1 200 Connected\r\n\r\n")?;
@@ -120,15 +123,15 @@ fn tunnel(mut client: TcpStream, request_sender: &mpsc::Sender<String>) -> io::R
     responses.join().unwrap_or(Ok(()))
 }
 
-/// In a network with a proxy, an `https://` server could not be reached.
+/// The client must be able to reach an `https://` server from a network that requires a proxy.
 #[test]
 fn proxy_environment_variables_work_as_in_curl() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let server = Server::start(
         &dir.path().join("data"),
         &["--allowed-hosts", "kv.test,localhost,127.0.0.1"],
     );
-    let authority = TestCa::new().expect("an authority");
+    let authority = TestCa::new().expect("a CA");
     let nginx = Nginx::start(
         &server.url,
         &authority.issue(&["localhost", "kv.test"]).expect("a certificate"),
@@ -147,7 +150,7 @@ fn proxy_environment_variables_work_as_in_curl() {
         [("https_proxy", &*with_scheme), ("HTTPS_PROXY", "wrong:1")],
     ] {
         expect_exit(&put(&url, &environment), 0);
-        let headers = requests.try_recv().expect("the proxy was asked").to_lowercase();
+        let headers = requests.try_recv().expect("the proxy received a request").to_lowercase();
         assert!(
             headers.starts_with("connect kv.test:") && !headers.contains("secret"),
             "{headers}"
@@ -160,19 +163,16 @@ fn proxy_environment_variables_work_as_in_curl() {
     }
     for url in [&nginx.url(), &server.url] {
         expect_exit(&put(url, &[("HTTPS_PROXY", &*proxy)]), 0);
-        assert!(
-            requests.try_recv().is_err(),
-            "the proxy was asked for {url}, which is on loopback"
-        );
+        assert!(requests.try_recv().is_err(), "the proxy was used for the loopback URL {url}");
     }
-    // A put without a value ends before it connects, and after it has chosen its proxy.
+    // A `put` without a value fails after it has selected its proxy but before it connects.
     for (no_proxy, part) in
         [("other", "socks5:// is not spoken"), ("kv.test", "no value"), ("*", "no value")]
     {
         let mut command = kvstore(&["put", "k", "--url", &url]);
         command.env("HTTPS_PROXY", format!("socks5://{proxy}")).env("no_proxy", no_proxy);
         let stderr = text(&run(command, b"").stderr);
-        assert!(stderr.contains(part), "without {no_proxy}: {stderr}");
+        assert!(stderr.contains(part), "with no_proxy={no_proxy}: {stderr}");
     }
     let closed_address = format!("127.0.0.1:{}", free_port().expect("a port"));
     let rejected = put(&url, &[("https_proxy", &format!("http://ann:pass@{closed_address}"))]);
@@ -188,9 +188,9 @@ fn proxy_environment_variables_work_as_in_curl() {
 
 #[test]
 fn client_connects_over_https_only_to_trusted_servers() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
-    let authority = TestCa::new().expect("an authority");
+    let authority = TestCa::new().expect("a CA");
     let proxy = Nginx::start(&server.url, &authority.issue(&["localhost"]).expect("a certificate"))
         .expect("nginx");
     let ca_file = authority.file().display().to_string();
@@ -209,7 +209,7 @@ fn client_connects_over_https_only_to_trusted_servers() {
     let backup_dir = dir.path().join("copy").display().to_string();
     expect_exit(&client(&url, &ca_file, &["backup", &backup_dir]), 0);
 
-    let other_ca = TestCa::new().expect("another authority");
+    let other_ca = TestCa::new().expect("another CA");
     let other_ca_file = other_ca.file().display().to_string();
     let (by_address, plain) =
         (url.replace("localhost", "127.0.0.1"), server.url.replace("http", "https"));
@@ -223,7 +223,7 @@ fn client_connects_over_https_only_to_trusted_servers() {
         expect_exit(&rejected, exit);
         assert!(
             text(&rejected.stderr).contains(advice),
-            "{url} with {ca_file} said {}",
+            "{url} with {ca_file} printed: {}",
             text(&rejected.stderr)
         );
     }

@@ -1,4 +1,5 @@
-//! The verbs that take long, as programs use them: a document at the end, progress as JSON, and errors that can be told apart.
+//! Tests the machine-readable output of long-running commands: a final JSON document, JSON progress
+//! events, and structured errors.
 
 use std::process::Output;
 
@@ -10,7 +11,7 @@ use crate::{
     support::running::{Server, expect_exit, kvstore, run, text},
 };
 
-/// The documents on stdout.
+/// Parses each line of stdout as JSON.
 #[track_caller]
 fn documents(output: &Output, code: i32) -> Vec<Value> {
     let printed = expect_exit(output, code);
@@ -22,7 +23,7 @@ fn documents(output: &Output, code: i32) -> Vec<Value> {
         .collect()
 }
 
-/// The last line of stderr.
+/// Parses the last line of stderr as JSON.
 #[track_caller]
 fn last_stderr_event(output: &Output, code: i32) -> Value {
     expect_exit(output, code);
@@ -68,7 +69,7 @@ fn long_commands_report_progress_and_results_as_json() {
         (&"end".into(), &bytes, &bytes),
         "{end}"
     );
-    assert!(end.get("entries").is_none(), "a backup has none: {end}");
+    assert!(end.get("entries").is_none(), "backup progress must not count entries: {end}");
 
     let output = server.client(
         &[&["restore", &backup_dir, "--data-dir", &restored], &json_options[..]].concat(),
@@ -108,7 +109,8 @@ fn long_commands_report_progress_and_results_as_json() {
     server.stop();
 }
 
-/// A script could not tell a condition that failed from a server that was away: both were exit 2 and a sentence.
+/// A script must be able to distinguish errors such as a failed precondition and an unreachable
+/// server without parsing their messages.
 #[test]
 fn errors_are_json_if_the_output_format_is_json() {
     let dir = TempDir::new().expect("a directory");
@@ -156,7 +158,7 @@ fn errors_are_json_if_the_output_format_is_json() {
         last_stderr_event(&server.client(&["get", "nobody", "--json"], b""), 1)["kind"],
         "key-not-found"
     );
-    // What was said on the way does not hide what it was.
+    // Context that is added to an error must not hide its original status.
     let error = json(&["import", "-"], 2);
     assert_eq!(error["status"], 413, "{error}");
     assert!(
@@ -169,7 +171,7 @@ fn errors_are_json_if_the_output_format_is_json() {
     let error = json(&["restore", &nowhere, "--data-dir", &nowhere], 3);
     assert_eq!((&error["kind"], &error["exit"]), (&"directory".into(), &3.into()), "{error}");
     assert_eq!(json(&["import", &nowhere], 2)["kind"], "error");
-    // Who did not ask for JSON gets a sentence.
+    // Without `-o json`, the error is plain text.
     let output = server.client(&["put", "k", "w", "--if-absent"], b"");
     assert!(text(&output.stderr).starts_with("error: "), "{}", text(&output.stderr));
     server.stop();

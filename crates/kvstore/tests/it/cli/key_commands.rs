@@ -1,4 +1,4 @@
-//! The verbs of the client: what they print, and how they exit.
+//! Tests the output and exit codes of the client subcommands for individual keys and lists.
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -18,7 +18,11 @@ fn value_round_trips_byte_for_byte() {
         expect_exit(&server.client(&["put", key, "-"], &bytes), 0);
         let got = server.client(&["get", key], b"");
         assert_eq!(got.status.code(), Some(0), "{key}: {}", text(&got.stderr));
-        assert!(got.stdout == bytes, "{key} came back with {} bytes that differ", got.stdout.len());
+        assert!(
+            got.stdout == bytes,
+            "the value of {key} differs ({} bytes were returned)",
+            got.stdout.len()
+        );
     }
     let listed = expect_exit(&server.client(&["list", "-o", "json", "--keys-only"], b""), 0);
     assert_eq!(listed.lines().count(), 7, "{listed}");
@@ -52,7 +56,8 @@ fn put_reads_its_value_from_an_argument_a_file_or_stdin() {
     server.stop();
 }
 
-/// In cron or a unit stdin is /dev/null: a forgotten value replaced what was there by nothing.
+/// Under cron or systemd, stdin is `/dev/null`. A forgotten value must not overwrite the entry with
+/// an empty one.
 #[test]
 fn missing_value_is_not_stored_as_an_empty_value() {
     let (server, dir) = server();
@@ -102,7 +107,7 @@ fn conditions_and_expiry_reach_the_store() {
             .nth(1)
             .map(str::to_owned)
     };
-    assert_eq!(expires_at(), None, "a put without a time clears it");
+    assert_eq!(expires_at(), None, "a put without a TTL must clear the expiry");
     expect_exit(&server.client(&["put", "k", "3", "--ttl", "1h"], b""), 0);
     let before = expires_at();
     expect_exit(&server.client(&["put", "k", "2", "--ttl", "keep"], b""), 0);
@@ -130,7 +135,8 @@ fn list_selects_orders_and_escapes() {
     assert!(text(&zero_limit.stderr).contains("1 at least"), "{}", text(&zero_limit.stderr));
     let table = list(&["-o", "table", "--limit", "3"]);
     assert!(table.contains("KEY") && table.contains("b2") && !table.contains('\u{1b}'), "{table}");
-    // To swap them is the way in both directions; it was said that reading backwards is another.
+    // `--start` must not be after `--end` in either direction, so the hint is to swap them even
+    // with `--reverse`.
     for reverse in [&[][..], &["--reverse"]] {
         let rejected =
             server.client(&[&["list", "--start", "b2", "--end", "a"], reverse].concat(), b"");
@@ -167,7 +173,7 @@ fn health_prints_the_status_that_the_node_reports() {
         serde_json::from_str(&expect_exit(&server.client(&["health"], b""), 0)).expect("JSON");
     assert_eq!(document["status"], "healthy", "{document}");
     assert_eq!(document["cluster"]["total_nodes"], 1, "{document}");
-    // It was JSON through a pipe whatever was asked for.
+    // An explicit output format must be honored even if stdout is a pipe.
     assert_eq!(expect_exit(&server.client(&["health", "-o", "text"], b""), 0), "healthy\n");
     let lines = expect_exit(&server.client(&["health", "-o", "text", "-v"], b""), 0);
     let line = |name: &str| lines.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
@@ -195,7 +201,7 @@ fn usage_error_exits_with_2_and_a_hint() {
         expect_exit(&output, 2);
         assert!(
             text(&output.stderr).contains(advice),
-            "{arguments:?} said {}",
+            "{arguments:?} printed: {}",
             text(&output.stderr)
         );
     }
@@ -204,7 +210,7 @@ fn usage_error_exits_with_2_and_a_hint() {
     assert!(text(&unreachable.stderr).contains("kvstore serve"), "{}", text(&unreachable.stderr));
 }
 
-/// These ended with what is wrong, and not with what to do.
+/// Each error must suggest a next step in addition to describing the problem.
 #[test]
 fn server_and_file_errors_include_a_hint() {
     let dir = TempDir::new().expect("a directory");
@@ -225,7 +231,7 @@ fn server_and_file_errors_include_a_hint() {
         expect_exit(&output, 2);
         assert!(
             text(&output.stderr).contains(advice),
-            "{arguments:?} said {}",
+            "{arguments:?} printed: {}",
             text(&output.stderr)
         );
     }
@@ -240,7 +246,7 @@ fn server_and_file_errors_include_a_hint() {
     server.stop();
 }
 
-/// It took 60 seconds, and could not be told to take less.
+/// `--timeout` must shorten the default wait of 60 seconds.
 #[test]
 fn timeout_flag_limits_the_wait_for_an_unresponsive_server() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -262,7 +268,7 @@ fn empty_url_variable_is_treated_as_unset() {
     command.env("KVSTORE_URL", "");
     let output = run(command, b"");
     assert!(!text(&output.stderr).contains("has no scheme"), "{}", text(&output.stderr));
-    // Nothing was said of a server: the default is asked, whatever it answers here.
+    // An empty variable falls back to the default URL (above), but an empty `--url` is an error.
     let mut command = kvstore(&["get", "k", "--url", ""]);
     command.env("KVSTORE_URL", "");
     let output = run(command, b"");

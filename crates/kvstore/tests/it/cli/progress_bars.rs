@@ -1,4 +1,4 @@
-//! Progress on a terminal: it fits, and it stays away from what is shown itself.
+//! Tests that progress bars fit the terminal and do not mix with a command's output.
 
 use tempfile::TempDir;
 
@@ -7,7 +7,7 @@ use crate::{
     support::running::{Server, expect_exit, run},
 };
 
-/// What a command of the client shows on a terminal of so many columns.
+/// Runs a client command in a terminal of the given width and returns the terminal output.
 fn run_in_terminal(columns: usize, server: &Server, arguments: &str) -> String {
     let line =
         format!("stty rows 24 cols {columns}; {} {arguments}", env!("CARGO_BIN_EXE_kvstore"));
@@ -17,7 +17,7 @@ fn run_in_terminal(columns: usize, server: &Server, arguments: &str) -> String {
     expect_exit(&run(script, b""), 0)
 }
 
-/// The lines that were drawn, without the sequences between them and what clears the rest of a line.
+/// Returns the progress bar frames that were drawn, without escape sequences and trailing padding.
 fn frames(screen: &str) -> Vec<String> {
     let mut text = String::new();
     let mut rest = screen;
@@ -34,7 +34,8 @@ fn frames(screen: &str) -> Vec<String> {
     text.split(['\r', '\n']).filter(is_frame).map(|line| line.trim_end().to_owned()).collect()
 }
 
-/// An import's bar took 101 columns and a check's 97, so that each frame began another line; and a rate had "674,448.9413/s".
+/// A frame that is wider than the terminal wraps, so every redraw would add a line. Entry rates
+/// must also be integers, not values such as "674,448.9413/s".
 #[test]
 fn no_frame_is_wider_than_the_terminal() {
     let dir = TempDir::new().expect("a directory");
@@ -71,7 +72,7 @@ fn no_frame_is_wider_than_the_terminal() {
     server.stop();
 }
 
-/// The bar was drawn into the entries.
+/// A progress bar would be drawn in the middle of the exported entries.
 #[test]
 fn export_to_a_terminal_shows_no_progress_bar() {
     let dir = TempDir::new().expect("a directory");
@@ -82,7 +83,7 @@ fn export_to_a_terminal_shows_no_progress_bar() {
     let screen = run_in_terminal(80, &server, "export");
     assert!(
         screen.replace("\r\n", "\n") == format!("{lines}20000 entries exported\n"),
-        "something else was drawn"
+        "the terminal shows more than the entries and the summary"
     );
     server.stop();
 }

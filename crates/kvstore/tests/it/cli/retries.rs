@@ -1,4 +1,4 @@
-//! Commands and the Rust client wait for a server that asks them to come later, or restarts.
+//! Tests that commands and the Rust client retry when a server asks them to back off or restarts.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use crate::support::running::{Server, expect_exit, kvstore, run, text};
 
-/// They ended at the first 429.
+/// A 429 response must delay a command instead of making it fail.
 #[test]
 fn rate_limit_slows_commands_down_without_failing_them() {
     let dir = TempDir::new().expect("a directory");
@@ -48,7 +48,7 @@ fn rate_limit_slows_commands_down_without_failing_them() {
     });
     assert!(
         expect_exit(&run_client(&["get", "a", "--json"], b""), 0).contains("\"version\": 4,"),
-        "each was applied once"
+        "each write must be applied exactly once"
     );
     assert_eq!(expect_exit(&run_client(&["export", "--prefix", "k"], b""), 0), lines);
     server.stop();
@@ -68,14 +68,14 @@ fn rust_client_survives_a_restart_without_duplicate_watch_events() {
             client
                 .put(&Key::new(name).expect("a key"), Bytes::new(), &PutOptions::default())
                 .await
-                .expect("it is stored")
+                .expect("the write succeeds")
         }
     };
     let mut changes = client.changes(None, true, None).from_beginning();
     runtime.block_on(put("before"));
     assert_eq!(runtime.block_on(changes.next()).expect("the entry").len(), 1);
     server.stop();
-    // Longer than the few repeats that a server gets which was never there.
+    // Keep the server down for longer than the client retries a server that it has never reached.
     let mut next = Box::pin(changes.next());
     runtime
         .block_on(async { tokio::time::timeout(Duration::from_secs(1), &mut next).await })
@@ -87,10 +87,10 @@ fn rust_client_survives_a_restart_without_duplicate_watch_events() {
     let mut command = kvstore(&["serve", "--listen", &listen, "--data-dir"]);
     command.arg(&data);
     let server = Server::start_command(command);
-    assert_eq!(runtime.block_on(writing).expect("the write ends").entry.version, 1);
-    let mut seen = runtime.block_on(next).expect("the watch goes on");
+    assert_eq!(runtime.block_on(writing).expect("the write task finishes").entry.version, 1);
+    let mut seen = runtime.block_on(next).expect("the watch continues");
     while seen.is_empty() {
-        seen = runtime.block_on(changes.next()).expect("the watch goes on");
+        seen = runtime.block_on(changes.next()).expect("the watch continues");
     }
     assert!(
         matches!(&seen[..], [kvstore_client::Change::Put(entry)] if entry.key.as_str() == "during"),
@@ -113,15 +113,19 @@ fn watch_honors_retry_after_beyond_the_request_timeout() {
                 .for_each(drop);
             let received_at = Instant::now();
             write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
-                .expect("an answer");
+                .expect("the response is sent");
             received_at
         })
     });
     let output = kvstore(&["watch", "--url", &url, "--timeout", "2"])
         .stdin(Stdio::null())
         .output()
-        .expect("it ends");
+        .expect("the watch exits");
     assert!(text(&output.stderr).contains("(HTTP 429); trying again"), "{output:?}");
-    let [first, second] = responder.join().expect("both were asked for");
-    assert!(second - first >= Duration::from_secs(2), "it came back after {:?}", second - first);
+    let [first, second] = responder.join().expect("both requests arrived");
+    assert!(
+        second - first >= Duration::from_secs(2),
+        "the watch retried after {:?}",
+        second - first
+    );
 }

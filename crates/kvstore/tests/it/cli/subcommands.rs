@@ -1,4 +1,5 @@
-//! The verbs that are not about one key: batches, versions, completions, manual pages. And what all verbs have in common.
+//! Tests the `batch`, `version`, `completions` and `man` subcommands, and the options that several
+//! subcommands share.
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -18,8 +19,12 @@ fn json(text: &str) -> Value {
 fn batch_is_atomic() {
     let (server, dir) = server();
     let file = dir.path().join("items");
-    std::fs::write(&file, "[{\"key\":\"a\",\"value\":\"1\"},\n {\"key\":\"b\",\"value\":\"/w==\",\"encoding\":\"base64\",\"ttl\":60}]")
-        .expect("a file");
+    std::fs::write(
+        &file,
+        "[{\"key\":\"a\",\"value\":\"1\"},\n \
+         {\"key\":\"b\",\"value\":\"/w==\",\"encoding\":\"base64\",\"ttl\":60}]",
+    )
+    .expect("a file");
     let printed = expect_exit(&server.client(&["batch", file.to_str().expect("UTF-8")], b""), 0);
     assert_eq!(printed, "2 items done at revision 1\n");
     let lines = "{\"key\":\"a\",\"value\":\"2\",\"if_match\":1}\n{\"key\":\"c\",\"value\":\"3\",\"if_none_match\":\"*\"}\n";
@@ -57,7 +62,11 @@ fn batch_is_atomic() {
     ] {
         let output = server.client(&["batch"], input.as_bytes());
         expect_exit(&output, 2);
-        assert!(text(&output.stderr).contains(expected), "{input} said {}", text(&output.stderr));
+        assert!(
+            text(&output.stderr).contains(expected),
+            "unexpected message for {input}: {}",
+            text(&output.stderr)
+        );
     }
     let many = "{\"key\":\"k\",\"value\":\"v\"}\n".repeat(10_001);
     let output = server.client(&["batch"], many.as_bytes());
@@ -74,7 +83,7 @@ fn single_key_writes_support_conditions_and_idempotency_keys() {
     let first =
         json(&expect_exit(&put(&["--if-absent", "--idempotency-key", "once", "-o", "json"]), 0));
     assert_eq!((&first["key"], &first["version"]), (&"k".into(), &1.into()), "{first}");
-    assert!(first.get("value").is_none(), "the value is not said back: {first}");
+    assert!(first.get("value").is_none(), "the output should not include the value: {first}");
     let replayed =
         json(&expect_exit(&put(&["--if-absent", "--idempotency-key", "once", "-o", "json"]), 0));
     assert_eq!(first, replayed);
@@ -102,7 +111,7 @@ fn single_key_writes_support_conditions_and_idempotency_keys() {
         0,
     ));
     assert_eq!(deleted["deleted"], true);
-    // The same request again is answered as the first was.
+    // A retry with the same idempotency key returns the original result.
     expect_exit(
         &server.client(&["delete", "k", "--if-match", "*", "--idempotency-key", "d"], b""),
         0,
@@ -145,18 +154,19 @@ fn completions_and_manual_pages_cover_every_subcommand() {
         let script = expect_exit(&run(kvstore(&["completions", shell]), b""), 0);
         assert!(
             subcommands.iter().all(|subcommand| script.contains(subcommand)),
-            "{shell} does not know all of {subcommands:?}"
+            "the {shell} completions do not include all of {subcommands:?}"
         );
     }
     let checked = run(
         std::process::Command::new("bash"),
         &run(kvstore(&["completions", "bash"]), b"").stdout,
     );
-    assert_eq!(text(&checked.stderr), "", "bash takes the completions");
+    assert_eq!(text(&checked.stderr), "", "bash should accept the completion script");
     let pages = dir.path().join("man/man1");
     expect_exit(&run(kvstore(&["man", pages.to_str().expect("UTF-8")]), b""), 0);
     let page = |name: &str| {
-        std::fs::read_to_string(pages.join(format!("{name}.1"))).expect("a page for each verb")
+        std::fs::read_to_string(pages.join(format!("{name}.1")))
+            .expect("a page for each subcommand")
     };
     let main = page("kvstore");
     for subcommand in subcommands {
@@ -182,7 +192,7 @@ fn completions_and_manual_pages_cover_every_subcommand() {
     expect_exit(&run(kvstore(&["man", "/proc/nowhere"]), b""), 2);
 }
 
-/// The pages named no variable, and only some had exit codes, under EXTRA.
+/// Manual pages must use the standard ENVIRONMENT, EXIT STATUS and EXAMPLES sections.
 #[test]
 fn manual_page_lists_variables_exit_codes_and_examples() {
     let dir = TempDir::new().expect("a directory");
@@ -212,7 +222,7 @@ fn manual_page_lists_variables_exit_codes_and_examples() {
     );
 }
 
-/// Of many conditions some did not hold, and no word said which.
+/// If some of a batch's preconditions fail, the error must identify each of them.
 #[test]
 fn batch_error_lists_the_failed_preconditions() {
     let dir = TempDir::new().expect("a directory");
@@ -244,13 +254,13 @@ fn batch_error_lists_the_failed_preconditions() {
     server.stop();
 }
 
-/// What PowerShell and Notepad write began with a sign that was no JSON.
+/// PowerShell and Notepad start files with a byte order mark, which is not valid JSON.
 #[test]
 fn batch_accepts_windows_text_encodings() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
-    let text =
-        "\u{feff}{\"key\": \"é\", \"value\": \"1\"}\r\n{\"key\": \"b\", \"value\": \"2\"}\r\n";
+    let text = "\u{feff}{\"key\": \"é\", \"value\": \"1\"}\r\n{\"key\": \"b\", \"value\": \
+        \"2\"}\r\n";
     let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for input in [text.as_bytes(), &utf_16] {
         assert!(expect_exit(&server.client(&["batch"], input), 0).starts_with("2 items done"));

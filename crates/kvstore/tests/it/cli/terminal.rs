@@ -1,20 +1,21 @@
-//! What a person sees: the same commands on a terminal.
+//! Tests the output of commands on a terminal.
 
 use tempfile::TempDir;
 
 use crate::support::running::{Server, expect_exit, run};
 
-/// Runs a command line of the client on a terminal of its own, and gives all that it showed.
+/// Runs a client command on a pseudo-terminal and returns all of its output.
 fn on_a_terminal(server: &Server, arguments: &str) -> String {
     on_a_terminal_with_exit_code(server, arguments, 0)
 }
 
-/// The same, where it ends with this code.
+/// Like `on_a_terminal`, but expects the given exit code.
 fn on_a_terminal_with_exit_code(server: &Server, arguments: &str, code: i32) -> String {
     let line = format!("{} {arguments}", env!("CARGO_BIN_EXE_kvstore"));
     let mut script = std::process::Command::new("script");
     script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
-    // `script` runs the line with $SHELL, or with a plain sh where that is not set: the quoting here is bash's.
+    // `script` runs the line with `$SHELL`, or with `sh` if that is unset. The quoting in these
+    // tests requires bash.
     script.env("KVSTORE_URL", &server.url).env("TERM", "xterm").env("SHELL", "/bin/bash");
     let output = run(script, b"");
     expect_exit(&output, code)
@@ -50,7 +51,7 @@ fn redis_import_estimates_remaining_time_from_the_key_count() {
         screen.contains(" %") && screen.contains("/20,000 keys") && screen.contains(" left"),
         "{screen:?}"
     );
-    // Nobody has counted what an export will find.
+    // An export does not know the total in advance, so it shows no remaining time.
     let screen = on_a_terminal(&server, "export --dry-run");
     assert!(
         !screen.contains(" left") && screen.contains(" entries ") && screen.contains("/s"),
@@ -82,25 +83,31 @@ fn stored_control_sequences_are_escaped() {
     expect_exit(&server.client(&["put", "evil\u{1b}]0;key\u{7}", "a\u{1b}[2Jb\nc"], b""), 0);
     for command in ["list", "get $'evil\\x1b]0;key\\x07'"] {
         let screen = on_a_terminal(&server, command);
-        // Colours of the table's own would be fine, but the value's sequences must not come through.
+        // The table may use its own colors, but the escape sequences in the value must not reach
+        // the terminal.
         assert!(
             !screen.contains("\u{1b}[2J") && !screen.contains("\u{1b}]0;"),
-            "{command} let through {screen:?}"
+            "{command} printed unescaped control characters: {screen:?}"
         );
-        assert!(screen.contains("\\u{1b}[2Jb"), "{command} showed {screen:?}");
+        assert!(screen.contains("\\u{1b}[2Jb"), "unexpected output of {command}: {screen:?}");
     }
     server.stop();
 }
 
-/// What steers a terminal in one character, and what turns text around or hides it. Written for bash.
+/// A single-character control sequence introducer, a right-to-left override and DEL, in bash escape
+/// syntax.
 const EVIL: &str = r"\xc2\x9b31m\xe2\x80\xaeabc\x7f";
 
 #[track_caller]
 fn assert_escaped(command: &str, screen: &str) {
-    assert!(!screen.contains(['\u{9b}', '\u{202e}', '\u{7f}']), "{command} let through {screen:?}");
+    assert!(
+        !screen.contains(['\u{9b}', '\u{202e}', '\u{7f}']),
+        "{command} printed unescaped control characters: {screen:?}"
+    );
 }
 
-/// JSON does not escape them, so U+009B reached the terminal from `-o json` and `export`.
+/// Standard JSON encoding does not escape characters such as U+009B, so `-o json` and `export` must
+/// do that on a terminal.
 #[test]
 fn json_on_a_terminal_is_escaped_and_equivalent() {
     let dir = TempDir::new().expect("a directory");
@@ -110,7 +117,7 @@ fn json_on_a_terminal_is_escaped_and_equivalent() {
     for command in ["list -o json", &format!("get $'k{EVIL}' -o json"), "export --progress none"] {
         let screen = on_a_terminal(&server, command);
         assert_escaped(command, &screen);
-        // What `export` says at its end comes after the entry.
+        // Parse only the first document, because `export` prints a summary after the entry.
         let mut documents =
             serde_json::Deserializer::from_str(&screen).into_iter::<serde_json::Value>();
         let entry = documents
@@ -127,7 +134,7 @@ fn json_on_a_terminal_is_escaped_and_equivalent() {
     for command in ["list", "list -o plain", &format!("get $'k{EVIL}'")] {
         assert_escaped(command, &on_a_terminal(&server, command));
     }
-    // A pipe gets what is stored.
+    // A pipe receives the stored characters unescaped.
     assert!(expect_exit(&server.client(&["list", "-o", "json"], b""), 0).contains(evil));
     server.stop();
 }
@@ -152,7 +159,7 @@ fn control_characters_in_errors_are_escaped() {
     ] {
         let screen = on_a_terminal_with_exit_code(&server, &command, code);
         assert_escaped(&command, &screen);
-        assert!(screen.contains(expected), "{command} showed {screen:?}");
+        assert!(screen.contains(expected), "unexpected output of {command}: {screen:?}");
     }
     server.stop();
 }
@@ -172,7 +179,8 @@ fn truncated_table_reports_that_more_entries_exist() {
     server.stop();
 }
 
-/// Times were broken into two lines, each row had a rule, and keys were cut so that nobody could copy them.
+/// Timestamps must not wrap, rows must not be separated by rules, and keys must be complete so that
+/// they can be copied.
 #[test]
 fn table_shows_one_line_per_entry_with_the_full_key() {
     let dir = TempDir::new().expect("a directory");
@@ -181,7 +189,7 @@ fn table_shows_one_line_per_entry_with_the_full_key() {
     expect_exit(&server.client(&["put", "a", &words], b""), 0);
     assert!(
         on_a_terminal(&server, "list").lines().all(|line| line.chars().count() <= 80),
-        "a value takes the room that there is"
+        "a long value should be truncated to the terminal width"
     );
     for key in ["a", "a key of some length/with/parts/in/it", &long] {
         for (suffix, value) in
@@ -192,7 +200,7 @@ fn table_shows_one_line_per_entry_with_the_full_key() {
     }
     let screen = on_a_terminal(&server, "list");
     let lines: Vec<_> = screen.lines().collect();
-    assert_eq!(lines.len(), 2 + 10, "a header, a rule, and a line for each entry: {screen}");
+    assert_eq!(lines.len(), 2 + 10, "expected a header, a rule and one line per entry: {screen}");
     assert_eq!(
         lines[0].split_whitespace().collect::<Vec<_>>(),
         ["KEY", "VALUE", "VERSION", "REVISION", "UPDATED"],
@@ -200,7 +208,7 @@ fn table_shows_one_line_per_entry_with_the_full_key() {
     );
     for line in &lines[2..] {
         let words: Vec<_> = line.split_whitespace().rev().take(3).collect();
-        // 2026-01-02T03:04:05Z
+        // The timestamp has the format 2026-01-02T03:04:05Z.
         assert!(words[0].len() == 20 && words[0].ends_with('Z') && words[2] == "1", "{line}");
     }
     assert!(

@@ -1,4 +1,4 @@
-//! The example with clients that are generated from the OpenAPI document.
+//! Runs the example that generates clients from the OpenAPI document.
 
 use std::{path::Path, process::Command};
 
@@ -12,12 +12,12 @@ fn clients_generated_from_openapi_type_check_and_work() {
     let server = Server::start(&dir.path().join("data"), &[]);
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/generated-clients");
     let mut command = Command::new(example.join("run.sh"));
-    // The generators are installed once.
+    // Use a persistent directory so that the generators are installed only once.
     command
         .arg(Path::new(env!("CARGO_TARGET_TMPDIR")).join("generated-clients"))
         .env("KVSTORE_URL", &server.url);
     let output = expect_exit(&run(command, b""), 0);
-    let readme = std::fs::read_to_string(example.join("README.md")).expect("its README");
-    assert!(readme.contains(&output), "README.md shows something else than this: {output}");
+    let readme = std::fs::read_to_string(example.join("README.md")).expect("the example's README");
+    assert!(readme.contains(&output), "README.md does not show the actual output: {output}");
     server.stop();
 }

@@ -1,9 +1,10 @@
-//! The clients for JavaScript and Python: their tests, and the cases that the Rust client shares with them.
+//! Runs the test suites of the JavaScript and Python clients, and runs the test cases that all
+//! clients share against the Rust client.
 
 #![expect(
     clippy::indexing_slicing,
     clippy::panic,
-    reason = "a test may fail loudly, in its helpers too"
+    reason = "test helpers may panic, just like tests"
 )]
 
 use std::{
@@ -28,16 +29,17 @@ use crate::support::{
     running::{Server, eventually, expect_exit, run},
 };
 
-/// Of `clients/`: the folder of a client, or a file.
+/// Returns the absolute path of a file or directory under `clients/`.
 pub(crate) fn client_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../clients")
         .join(name)
         .canonicalize()
-        .expect("a client")
+        .expect("the path exists")
 }
 
-/// A virtual environment with what the Python client and its tests need. It is made once.
+/// Returns a virtual environment with the dependencies of the Python client and its tests. The
+/// environment is created on first use and rebuilt when the requirements change.
 pub(crate) fn python_environment() -> PathBuf {
     let environment = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients-python");
     let lock = File::create(environment.with_extension("lock")).expect("a file");
@@ -55,7 +57,7 @@ pub(crate) fn python_environment() -> PathBuf {
     environment
 }
 
-/// A program that runs until the test ends.
+/// A child process that is killed when this value is dropped.
 pub(crate) struct BackgroundProcess(Child);
 
 impl BackgroundProcess {
@@ -66,7 +68,7 @@ impl BackgroundProcess {
 
 impl Drop for BackgroundProcess {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -129,14 +131,14 @@ fn cross_origin_page_uses_the_client_without_a_build_step() {
          }}).catch((error) => seen.push(error.message));",
         server.url
     ));
-    browser.wait("what is there", "seen.join() === 'true,text/plain,hello,current'");
+    browser.wait("the existing entries", "seen.join() === 'true,text/plain,hello,current'");
     expect_exit(&server.client(&["put", "page/other", "and more"], b""), 0);
     browser.wait("a change", "seen.at(-1) === 'and more'");
     drop(browser);
     server.stop();
 }
 
-/// What the batches of the Rust client do not have.
+/// Batch item fields that the Rust client does not support.
 const UNSUPPORTED_BATCH_FIELDS: &[&str] = &["check", "delete", "increment", "merge", "contentType"];
 
 fn is_supported(step: &Value) -> bool {
@@ -179,7 +181,7 @@ async fn rust_client_passes_the_shared_client_cases() {
             }
         }
     }
-    assert!(supported >= 11, "the Rust client knows {supported} of {} cases", cases.len());
+    assert!(supported >= 11, "the Rust client supports only {supported} of {} cases", cases.len());
     server.stop();
 }
 
@@ -223,7 +225,7 @@ fn condition(options: &Value, revisions: &Map<String, Value>) -> Option<Conditio
         .or_else(|| options["ifPresent"].as_bool().map(|_| Condition::Present))
 }
 
-/// An entry as cases have it.
+/// Converts an entry to the JSON representation that the shared cases use.
 fn entry_to_json(entry: &Entry) -> Value {
     let bytes = entry.value.clone().unwrap_or_default();
     let value = match (entry.content_type.as_deref(), std::str::from_utf8(&bytes)) {
@@ -297,7 +299,7 @@ async fn call(
             client.batch(&items.collect::<Result<Vec<_>, ClientError>>()?, None).await?.count.into()
         }
         "list" => list(client, options).await?,
-        other => panic!("the call {other:?}"),
+        other => panic!("unknown call {other:?}"),
     })
 }
 
@@ -356,7 +358,8 @@ async fn list(client: &Client, options: &Value) -> Result<Value, ClientError> {
     Ok(entries.into())
 }
 
-/// Entries have more members than a case names; values must be equal.
+/// Compares only the fields that the case specifies, because entries have additional fields. The
+/// `value` field must match exactly.
 #[track_caller]
 fn assert_matches(found: &Value, expected: &Value, context: &str) {
     match expected {

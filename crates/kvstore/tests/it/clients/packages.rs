@@ -1,4 +1,5 @@
-//! The clients as packages: what they hold, and the JavaScript one under TypeScript, CommonJS and a build of Next.js.
+//! Tests the contents of the packaged client libraries, and tests the JavaScript package with
+//! TypeScript, CommonJS and a Next.js build.
 
 use std::{net::TcpStream, path::Path, process::Command};
 
@@ -13,11 +14,12 @@ use crate::{
     },
 };
 
-/// What a page without a build step loads of the JavaScript client, with gzip.
+/// The maximum gzipped size of the JavaScript client when a page loads it without a bundler.
 const PAGE_BYTES_MAX: usize = 15_000;
 const TOKEN: &str = "a-token-of-20-letters";
 
-/// A script in a folder, whose `bin/` comes first on the PATH, with the server in its environment.
+/// Returns a command that runs a script in `dir`, with `dir/bin` first on the `PATH` and the
+/// server's URL and token in the environment.
 fn shell(dir: &Path, server: &Server, script: &str) -> Command {
     let mut command = Command::new("bash");
     command
@@ -44,7 +46,7 @@ fn packages_are_complete_small_and_work_outside_the_repository() {
         command.env("PYTHON", python_environment().join("bin/python"));
         expect_exit(&run(command, b""), 0)
     };
-    // What npm and pip do with them.
+    // Install the packages the way that npm and pip would.
     run_script(
         r#""$CLIENTS/../scripts/package-clients.sh" .
         mkdir -p node_modules/@kvstore/client
@@ -54,7 +56,7 @@ fn packages_are_complete_small_and_work_outside_the_repository() {
         grep -q '^# kvstore for JavaScript' node_modules/@kvstore/client/README.md
         grep -q '^# kvstore for Python' python/*.dist-info/METADATA"#,
     );
-    // `dist/cjs` is what Jest and Node.js before 20.19 are given for `require`.
+    // Jest and Node.js versions before 20.19 resolve `require` to `dist/cjs`.
     let usage_script = r#"count='new KvStore(process.env.KVSTORE_URL, { token: process.env.KVSTORE_TOKEN }).increment("k")'
         for name in @kvstore/client ./node_modules/@kvstore/client/dist/kvstore.js; do
             node --input-type=module -e "import { KvStore } from '$name'; await $count"
@@ -73,13 +75,13 @@ print(KvStore(e["KVSTORE_URL"], token=e["KVSTORE_TOKEN"]).get("k").value)'"#;
     server.stop();
 }
 
-/// One test, since all parts need the same tools, which are installed once.
+/// These checks are one test because they need the same tools, which are then installed only once.
 #[test]
 fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
     let dir = TempDir::new().expect("a directory");
     let server = server_with_token(&dir);
     let work_dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients-node");
-    std::fs::create_dir_all(&work_dir).expect("a folder");
+    std::fs::create_dir_all(&work_dir).expect("a directory");
     let run_script = |script: &str| expect_exit(&run(shell(&work_dir, &server, script), b""), 0);
     run_script(r#""$CLIENTS/js/test/consumer/install.sh" ."#);
     run_script(
@@ -95,10 +97,11 @@ fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
     );
     let port = free_port().expect("a port");
     let start = format!(
-        "exec node node_modules/next/dist/bin/next start --hostname 127.0.0.1 --port {port} >/dev/null"
+        "exec node node_modules/next/dist/bin/next start --hostname 127.0.0.1 --port {port} \
+         >/dev/null"
     );
     let _next = BackgroundProcess::start(shell(&work_dir, &server, &start));
-    eventually("Next.js listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+    eventually("Next.js is listening", || TcpStream::connect(("127.0.0.1", port)).is_ok());
     let url = format!("http://127.0.0.1:{port}");
     let page = run_script(&format!("curl -sSf {url}"));
     assert!(page.contains("<h1>of the start</h1>"), "{page}");
@@ -107,11 +110,11 @@ fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
     let browser = Browser::start();
     browser.open(&format!("{url}/relative"));
     browser.wait(
-        "the answer to a client without a token",
+        "the response to a client without a token",
         "document.body.innerText === 'unauthorized'",
     );
     browser.open(&url);
-    browser.wait("the value of now", "document.querySelector('h1').innerText === 'of now'");
+    browser.wait("the current value", "document.querySelector('h1').innerText === 'of now'");
     browser.wait(
         "hydration",
         "Object.keys(document.forms[0]).some((name) => name.startsWith('__react'))",
@@ -130,7 +133,8 @@ fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
         r#""$KVSTORE" put todo/bob/1 '{"title": "from elsewhere", "done": false}' --content-type application/json"#,
     );
     browser.click("li input");
-    let shown = "[...document.querySelectorAll('li')].map((item) => [item.innerText.trim(), item.querySelector('input').checked]).join()";
+    let shown = "[...document.querySelectorAll('li')].map((item) => [item.innerText.trim(), \
+        item.querySelector('input').checked]).join()";
     browser.wait("both changes", &format!("{shown} === 'from the page,true,from elsewhere,false'"));
     browser.screenshot("next-todos");
     drop(browser);

@@ -1,4 +1,5 @@
-//! The change feed of a cluster: one history, whichever node is asked, and whoever leads.
+//! Tests that a cluster's change feed presents a single history, regardless of which node serves it
+//! and which node is the leader.
 
 use std::collections::HashMap;
 
@@ -16,10 +17,10 @@ fn is_leader(server: &Server) -> bool {
     server.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200 ")
 }
 
-/// A page at a node; `None` where it can't say.
+/// Reads a page of changes from a node. Returns `None` if the node responds with 503.
 fn page(server: &Server, query: &str) -> Option<Value> {
     let response = server.http_get(&format!("/kv-store/v1/changes/?{query}"));
-    let (headers, body) = response.split_once("\r\n\r\n").expect("a head and a body");
+    let (headers, body) = response.split_once("\r\n\r\n").expect("headers and a body");
     assert!(
         headers.starts_with("HTTP/1.1 200 ") || headers.starts_with("HTTP/1.1 503 "),
         "{response}"
@@ -29,7 +30,10 @@ fn page(server: &Server, query: &str) -> Option<Value> {
 
 fn read_next_page(server: &Server, cursor: &mut String, seen: &mut HashMap<String, u32>) {
     let Some(page) = page(server, &format!("cursor={cursor}")) else { return };
-    page.get("next_cursor").and_then(Value::as_str).expect("it is always there").clone_into(cursor);
+    page.get("next_cursor")
+        .and_then(Value::as_str)
+        .expect("every page has a cursor")
+        .clone_into(cursor);
     for change in page.get("changes").and_then(Value::as_array).expect("a list") {
         *seen
             .entry(change.get("key").and_then(Value::as_str).expect("a key").to_owned())
@@ -41,9 +45,9 @@ fn read_next_page(server: &Server, cursor: &mut String, seen: &mut HashMap<Strin
 fn watcher_that_switches_nodes_misses_no_changes_during_failovers() {
     let nodes = Nodes::new(3);
     let mut running: Vec<_> = NODES.iter().map(|node| nodes.start(*node, &NODES)).collect();
-    eventually("the cluster is made", || running.iter().any(is_leader));
+    eventually("the cluster has a leader", || running.iter().any(is_leader));
     let mut cursor = String::new();
-    eventually("there is a cursor", || {
+    eventually("a cursor is available", || {
         let first_page = page(&running[0], "");
         cursor = first_page
             .as_ref()
@@ -60,14 +64,15 @@ fn watcher_that_switches_nodes_misses_no_changes_during_failovers() {
             running.insert(leader, nodes.start(leader, &NODES));
         }
         let name = format!("key-{key}");
-        eventually("it is stored", || {
+        eventually("the write succeeds", || {
             let stored = running[key % 3].client(&["put", &name, "v", "--if-absent"], b"");
-            // It was stored by a try whose answer was lost.
+            // A failed precondition means that an earlier attempt stored the key and its response
+            // was lost.
             stored.status.success() || text(&stored.stderr).contains("condition")
         });
         read_next_page(&running[(key + 1) % 3], &mut cursor, &mut seen);
     }
-    eventually("all is seen", || {
+    eventually("all changes have been received", || {
         read_next_page(&running[0], &mut cursor, &mut seen);
         seen.len() == KEYS
     });

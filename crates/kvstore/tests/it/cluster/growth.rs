@@ -1,7 +1,7 @@
-//! A large store grows from one node to three, over slow links and under writes. It takes minutes and 10 GB of disk:
-//! `cargo test -p kvstore --test it cluster::growth -- --ignored --nocapture`.
+//! A large store grows from one node to three, over slow links and under writes. It takes minutes
+//! and 10 GB of disk: `cargo test -p kvstore --test it cluster::growth -- --ignored --nocapture`.
 
-#![expect(clippy::print_stdout, reason = "it reports what it measured")]
+#![expect(clippy::print_stdout, reason = "the test prints its measurements")]
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -25,12 +25,13 @@ const WRITE_BYTES: usize = 500_000;
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 const GROWTH_MAX: Duration = Duration::from_secs(20 * 60);
 
-#[expect(clippy::disallowed_methods, reason = "a rate is held by waiting")]
+#[expect(clippy::disallowed_methods, reason = "sleeping is how the rate is limited")]
 fn sleep_until(deadline: Instant) {
     std::thread::sleep(deadline.saturating_duration_since(Instant::now()));
 }
 
-/// A loopback address that leads to another one. All bytes towards it share one rate.
+/// Starts a proxy for `node` and returns its loopback address. All connections share one bandwidth
+/// limit toward the node.
 fn slow_link_to(node: String) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let (address, free_at) = (
@@ -106,7 +107,7 @@ fn single_node_with_2_gb_grows_to_three_under_write_load() {
     let (others, started) = ([start(1), start(2)], Instant::now());
     let (mut grown_after, mut last_write, mut longest_pause, mut log_peak, mut written) =
         (None, started, Duration::ZERO, 0, 0);
-    // The writes go on for a while after the new nodes have a voice.
+    // The writes continue for a while after the new nodes have become voters.
     for iteration in (0..).take_while(|_| started.elapsed() < GROWTH_MAX) {
         sleep_until(started + Duration::from_secs(iteration) / WRITES_PER_SECOND);
         if put(
@@ -134,7 +135,8 @@ fn single_node_with_2_gb_grows_to_three_under_write_load() {
     );
     let rate = written as f64 / 1e6 / started.elapsed().as_secs_f64();
     println!(
-        "three voices after {grown_after:.0?}; {snapshots} copies; {rate:.1} MB/s of writes, longest pause {pause:.1?}; log at most {log_peak} MiB"
+        "three voters after {grown_after:.0?}; {snapshots} snapshots sent; {rate:.1} MB/s of \
+         writes, longest pause {pause:.1?}; peak log size {log_peak} MiB"
     );
     assert!(grown_after.is_some() && pause < PAUSE_MAX && snapshots == 2, "{}", first.log());
     for node in &others {

@@ -1,11 +1,12 @@
-//! `kvstore cluster`: a store with data becomes a cluster, loses a node, gets another one, and goes on with what is left of it.
+//! Tests membership changes with `kvstore cluster`: converting a single node to a cluster,
+//! replacing a lost node, and recovering from a single survivor.
 
 use crate::support::{
     cluster_nodes::Nodes,
     running::{Server, eventually, expect_exit, kvstore, run, text},
 };
 
-/// Id, URL and role of each node, as one of them tells.
+/// Returns the ID, URL and role of each node, as reported by `server`.
 fn members(server: &Server) -> Vec<[String; 3]> {
     let listed = server.client(&["cluster", "status"], b"");
     let lines = text(&listed.stdout);
@@ -26,7 +27,7 @@ fn id_of(server: &Server, address: &str) -> String {
 
 fn export(server: &Server) -> String {
     let exported = server.client(&["export"], b"");
-    assert!(exported.status.success(), "{}; the server: {}", text(&exported.stderr), server.log());
+    assert!(exported.status.success(), "{}; server log: {}", text(&exported.stderr), server.log());
     text(&exported.stdout)
 }
 
@@ -64,18 +65,18 @@ fn single_node_becomes_a_cluster_that_survives_its_first_node() {
     nodes.run_offline("init", 0, 0);
     assert!(nodes.run_offline("init", 0, 3).contains("belongs to a node of a cluster"));
     let first = nodes.start(0, &[0, 1, 2]);
-    assert_eq!(export(&first), before, "it serves alone until the others are there");
+    assert_eq!(export(&first), before, "the first node must serve requests before the others join");
     let (second, third) = (nodes.start(1, &[0, 1, 2]), nodes.start(2, &[0, 1, 2]));
     eventually("the cluster has three nodes", || has_voters(&first, 3));
     for node in [&second, &third] {
         assert_eq!(export(node), before);
     }
 
-    // The machine of the first one is lost, and a new one comes.
+    // The first node's machine is lost, and a new machine replaces it.
     let lost = id_of(&second, &nodes.address(0));
     drop(first);
     let fourth = nodes.start(3, &[1, 2, 3]);
-    eventually("another node leads", || {
+    eventually("another node becomes the leader", || {
         members(&second).iter().any(|[id, _, role]| role == "leader" && *id != lost)
     });
     expect_exit(&second.client(&["cluster", "replace", &lost, &nodes.address(3)], b""), 0);
@@ -83,7 +84,8 @@ fn single_node_becomes_a_cluster_that_survives_its_first_node() {
     assert!(has_voters(&fourth, 3), "{:?}", members(&fourth));
     assert!(export(&fourth).starts_with(&before));
 
-    // The lost one was only switched off. It keeps out, and says what is to be done.
+    // The lost node was only powered off. When it returns, it stays out of the cluster and reports
+    // what the operator should do.
     let returned = nodes.start(0, &[0, 1, 2]);
     returned.wait_for("this node was removed from its cluster");
     expect_exit(&returned.client(&["put", "d", "4", "--timeout", "10"], b""), 2);
@@ -106,14 +108,14 @@ fn single_node_becomes_a_cluster_that_survives_its_first_node() {
     let rest = [(&second, 1), (&third, 2), (&fourth, 3)]
         .into_iter()
         .find(|(_, node)| !leader[1].ends_with(&nodes.address(*node)));
-    eventually("two nodes are left", || has_voters(rest.expect("a node that stays").0, 2));
+    eventually("two nodes are left", || has_voters(rest.expect("a remaining node").0, 2));
 }
 
 #[test]
 fn one_node_of_three_is_recovered_as_a_new_cluster() {
     let nodes = Nodes::new(3);
     let running: Vec<_> = (0..3).map(|node| nodes.start(node, &[0, 1, 2])).collect();
-    eventually("the cluster is made", || {
+    eventually("the cluster accepts writes", || {
         running[0].client(&["put", "a", "1"], b"").status.success()
     });
     let before = export(&running[2]);
@@ -123,7 +125,7 @@ fn one_node_of_three_is_recovered_as_a_new_cluster() {
     nodes.run_offline("recover", 2, 0);
     let survivor = nodes.start(2, &[0, 1, 2]);
     assert_eq!(export(&survivor), before);
-    // One of the others comes back after all: it stays out, with what it has.
+    // One of the lost nodes returns with its old data. It must not join the new cluster.
     let returned = nodes.start(0, &[0, 1, 2]);
     expect_exit(&survivor.client(&["put", "b", "2"], b""), 0);
     expect_exit(&returned.client(&["get", "b", "--timeout", "10"], b""), 2);
@@ -139,7 +141,8 @@ fn one_node_of_three_is_recovered_as_a_new_cluster() {
     }
 }
 
-/// It was taken for a store without files of its own, and made none without a word.
+/// A cluster node has local files just like a single node, so it must not silently skip its
+/// scheduled backups.
 #[test]
 fn cluster_node_creates_scheduled_backups() {
     let (nodes, backups) = (Nodes::new(3), tempfile::TempDir::new().expect("a directory"));
@@ -174,7 +177,8 @@ fn check_verifies_the_raft_log_of_a_cluster_node() {
     assert!(text(&corrupt.stdout).contains("the cluster's log"), "{}", text(&corrupt.stdout));
 }
 
-/// The log kept request bodies alive, and with them all memory for requests.
+/// The Raft log must not keep request bodies alive, because they would use up the memory budget for
+/// requests.
 #[test]
 fn node_with_little_memory_keeps_accepting_writes() {
     let nodes = Nodes::new(3);

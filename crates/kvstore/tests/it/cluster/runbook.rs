@@ -1,6 +1,6 @@
 //! Runs the commands of the procedures in `docs/operations/cluster.md`, unchanged and in order.
 
-#![expect(clippy::indexing_slicing, reason = "a test names the nodes that it has started")]
+#![expect(clippy::indexing_slicing, reason = "tests index only the nodes that they have started")]
 
 use std::{
     collections::VecDeque,
@@ -27,7 +27,8 @@ fn procedures(part: &'static str) -> impl Iterator<Item = (&'static str, &'stati
         .filter_map(|section| section.split("\n## ").next()?.split_once('\n'))
 }
 
-/// The commands of a row that were not typed yet. None may be left at the end of its test.
+/// The commands of a runbook row that have not been run yet. A test fails if any remain when it
+/// ends.
 struct Row(VecDeque<&'static str>);
 
 impl Row {
@@ -45,7 +46,7 @@ impl Row {
         )
     }
 
-    /// The next command, with values for its words in capitals.
+    /// Returns the next command, with its uppercase placeholders replaced by `values`.
     fn next(&mut self, values: &[(&str, &str)]) -> Vec<String> {
         let argument = |argument: &'static str| {
             let value = values.iter().find(|(name, _)| *name == argument).map(|(_, value)| *value);
@@ -58,7 +59,8 @@ impl Row {
         self.0.pop_front().expect("one more command in the row").split(' ').map(argument).collect()
     }
 
-    /// Types the next command for a server, until it succeeds: an election may be under way. Returns its output.
+    /// Runs the next command against a server and returns its stdout. The command is retried until
+    /// it succeeds, because an election may be in progress.
     fn run_until_success(&mut self, server: &Server, values: &[(&str, &str)]) -> String {
         let (arguments, mut output) = (self.next(values), None);
         eventually(&arguments.join(" "), || {
@@ -69,14 +71,15 @@ impl Row {
         text(&output.expect("an output").stdout)
     }
 
-    /// Types the next command, which needs no server.
+    /// Runs the next command, which does not need a server.
     fn run_offline(&mut self, values: &[(&str, &str)]) {
         let mut command = kvstore(&[]);
         command.args(self.next(values));
         expect_exit(&run(command, b""), 0);
     }
 
-    /// The last two commands of the rows whose cure is an empty node.
+    /// Wipes a node and runs the last two commands of a row whose fix is to replace the node with
+    /// an empty one.
     fn replace(&mut self, cluster: &mut Cluster, node: usize) {
         cluster.servers[node] = None;
         fs::remove_dir_all(cluster.nodes.data(node)).expect("removable");
@@ -92,7 +95,7 @@ impl Drop for Row {
     fn drop(&mut self) {
         assert!(
             self.0.is_empty() || std::thread::panicking(),
-            "commands of the row were not typed: {:?}",
+            "these commands of the row were not run: {:?}",
             self.0
         );
     }
@@ -102,7 +105,7 @@ fn run_against(server: &Server, arguments: &[String]) -> Output {
     server.client(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), b"")
 }
 
-/// The id in the line of a status that has this URL.
+/// Returns the ID of the node with this URL in the output of `cluster status`.
 fn find_node_id(status: &str, url: &str) -> String {
     let line = status.lines().find(|line| line.split('\t').nth(1) == Some(url));
     line.and_then(|line| line.split('\t').next()).expect("a node with this URL").to_owned()
@@ -112,7 +115,7 @@ fn utf8(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
 }
 
-/// Three nodes that hold the entry `k`.
+/// A three-node cluster that contains the key `k`.
 struct Cluster {
     servers: [Option<Server>; 3],
     nodes: Nodes,
@@ -167,7 +170,8 @@ impl Cluster {
         leader.expect("a leader")
     }
 
-    /// Three voting members, each of which serves the entry. `--check` would also fail for a busy disk.
+    /// Asserts that the cluster has three voters and that each of them serves the key `k`. This
+    /// avoids `cluster status --check`, which also fails if a disk is busy.
     fn assert_healthy(&self) {
         for node in ALL {
             eventually("three voting members", || {
@@ -217,8 +221,9 @@ fn rolled_back_node_is_rejected_and_replaced() {
     let (data, image) = (cluster.nodes.data(node), images.path().join("image"));
     cluster.stop(node);
     copy(&data, &image);
-    // Only a leader that had the node's acknowledgement can know, and a busy machine may cause an election.
-    eventually("the node is refused", || {
+    // Only a leader that received the node's acknowledgment can detect the rollback. Retry, because
+    // a busy machine may cause an election in between.
+    eventually("the node is rejected", || {
         cluster.start(node);
         ["later", "still later"].into_iter().for_each(|key| cluster.put(node, key));
         cluster.stop(node);
@@ -227,7 +232,7 @@ fn rolled_back_node_is_rejected_and_replaced() {
         cluster.start(node);
         let is_rejected =
             || cluster.server(node).http_get("/kv-store/v1/health/").contains("went back");
-        eventually("it is refused, or serves", || {
+        eventually("the node is rejected or serves requests", || {
             is_rejected() || cluster.server(node).client(&["get", "later"], b"").status.success()
         });
         is_rejected()
@@ -333,7 +338,7 @@ fn cluster_secret_is_rotated_without_losing_members() {
         for node in ALL {
             cluster.restart(node, &flags.split(' ').collect::<Vec<_>>());
             cluster.put(node, "during");
-            eventually("all are sound", || {
+            eventually("all nodes are healthy", || {
                 run_against(cluster.server(node), &check).status.success()
             });
         }
@@ -347,13 +352,14 @@ fn leadership_is_transferred_away_from_an_unhealthy_leader() {
     let id =
         find_node_id(&row.run_until_success(cluster.server(healthy), &[]), &cluster.url(healthy));
     let arguments = row.next(&[("ID", &id)]);
-    eventually("the chosen node leads", || {
+    eventually("the chosen node is the leader", || {
         run_against(cluster.server(healthy), &arguments).status.success()
             && cluster.leader() == healthy
     });
 }
 
-/// A floor above the size of the disk stands in for a full one. `make torture-cluster` fills real disks.
+/// A free-space threshold above the disk's size simulates a full disk. `make torture-cluster` fills
+/// real disks.
 #[test]
 fn writes_continue_when_one_node_has_a_full_disk() {
     let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Free a full disk"));
@@ -361,7 +367,7 @@ fn writes_continue_when_one_node_has_a_full_disk() {
     cluster.restart(full, &["--free-space-floor-mb", "1000000000"]);
     ALL.into_iter().for_each(|node| cluster.put(node, "beside"));
     let status = row.next(&[]);
-    eventually("the status names the full disk", || {
+    eventually("the status reports the full disk", || {
         let listed = text(&run_against(cluster.server((full + 1) % 3), &status).stdout);
         listed.lines().any(|line| line.contains(&cluster.url(full)) && line.contains("disk"))
     });

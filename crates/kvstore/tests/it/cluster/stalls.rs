@@ -1,4 +1,5 @@
-//! Real nodes whose log's sync stands still, by the preloaded library of the torture tool: memory and log keep their limits.
+//! Tests that memory use and log size stay within their limits when a node's log sync stalls. The
+//! torture tool's preload library injects the stall into real nodes.
 
 use std::{
     fs,
@@ -17,13 +18,18 @@ use crate::support::{
 const NODES: [usize; 3] = [0, 1, 2];
 const MEMORY_MIB: u64 = 64;
 
-/// Whether a PUT is acknowledged in time.
+/// Sends a PUT request and returns whether it was acknowledged within `limit`.
 pub(crate) fn put(address: &str, key: &str, value: &[u8], limit: Duration) -> bool {
     let response = TcpStream::connect(address).and_then(|mut stream| {
         stream.set_read_timeout(Some(limit))?;
         stream.set_write_timeout(Some(limit))?;
-        let headers = "Host: localhost\r\nConnection: close\r\nPrefer: return=minimal\r\nContent-Type: application/octet-stream";
-        write!(stream, "PUT /kv-store/v1/kv/{key}/ HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n", value.len())?;
+        let headers = "Host: localhost\r\nConnection: close\r\nPrefer: return=minimal\r\n\
+         Content-Type: application/octet-stream";
+        write!(
+            stream,
+            "PUT /kv-store/v1/kv/{key}/ HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n",
+            value.len()
+        )?;
         stream.write_all(value)?;
         let mut status = [0; 10];
         stream.read_exact(&mut status).map(|()| status)
@@ -36,7 +42,7 @@ pub(crate) fn log_mib(data: &Path) -> u64 {
     files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>() >> 20
 }
 
-/// Compiles the torture tool's library, and returns its path.
+/// Compiles the torture tool's preload library and returns its path.
 pub(crate) fn compile_shim(nodes: &Nodes) -> PathBuf {
     let (source, library) = (
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/torture/shim/fail.c"),
@@ -70,17 +76,17 @@ impl Cluster {
 
     fn leader(&self) -> usize {
         let mut leader = None;
-        eventually("a node leads", || {
+        eventually("a leader is elected", || {
             leader = self.running.iter().position(|node| {
                 node.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200 ")
             });
             leader.is_some()
         });
-        leader.expect("just found")
+        leader.expect("the wait ended with a leader")
     }
 
     fn write(&self, node: usize, key: &str, value: &[u8]) {
-        eventually("a write is taken", || {
+        eventually("a write is accepted", || {
             put(&self.nodes.address(node), key, value, Duration::from_secs(10))
         });
     }
@@ -90,7 +96,8 @@ fn trigger_file(nodes: &Nodes, node: usize) -> PathBuf {
     nodes.data(node).with_extension("trigger")
 }
 
-/// The follower held back its answer over a link that was alive, and the leader kept its log for that call until its own disk was full.
+/// A stalled follower keeps its connection open but never replies. The leader must not retain its
+/// log for that pending request until its own disk is full.
 #[test]
 fn stalled_follower_does_not_make_the_leader_retain_its_log() {
     let cluster = Cluster::start();
@@ -98,7 +105,9 @@ fn stalled_follower_does_not_make_the_leader_retain_its_log() {
     let follower = (leader + 1) % 3;
     fs::write(trigger_file(&cluster.nodes, follower), "stall").expect("writable");
     (0..96).for_each(|_| cluster.write(leader, "ballast", &vec![0; 1 << 20]));
-    eventually("the leader deletes its first file", || log_mib(&cluster.nodes.data(leader)) < 64);
+    eventually("the leader deletes its first log file", || {
+        log_mib(&cluster.nodes.data(leader)) < 64
+    });
     fs::remove_file(trigger_file(&cluster.nodes, follower)).expect("removable");
     cluster.write(leader, "last", b"there");
     eventually("the follower catches up", || {
@@ -106,13 +115,14 @@ fn stalled_follower_does_not_make_the_leader_retain_its_log() {
     });
 }
 
-/// The others committed, and its memory grew by all that was written.
+/// The followers can commit without the leader's disk. The leader must not buffer all of those
+/// writes in memory.
 #[test]
 fn leader_with_stalled_sync_stays_within_its_memory_budget() {
     let cluster = Cluster::start();
     let leader = cluster.leader();
     fs::write(trigger_file(&cluster.nodes, leader), "stall").expect("writable");
-    // Writes end at the limit, or go on at another leader.
+    // Writes either stop at the memory limit or continue on a new leader.
     let (address, value) = (cluster.nodes.address(leader), vec![0; 1 << 20]);
     let accepted =
         (0..256).take_while(|_| put(&address, "ballast", &value, Duration::from_secs(3))).count();

@@ -1,4 +1,5 @@
-//! What an operator sees of a cluster: `kvstore cluster status` and `lead`, health, readiness and metrics.
+//! Tests an operator's view of a cluster: `kvstore cluster status`, `kvstore cluster lead`, health,
+//! readiness and metrics.
 
 use crate::support::{
     cluster_nodes::Nodes,
@@ -10,7 +11,7 @@ const ALL: [usize; 3] = [0, 1, 2];
 pub(crate) fn wait_until_healthy(server: &Server) {
     let mut listed = String::new();
     let waited = kvstore_testkit::wait_until(
-        "all nodes are sound",
+        "all nodes are healthy",
         std::time::Duration::from_secs(60),
         || {
             let status = server.client(&["cluster", "status", "--check"], b"");
@@ -18,11 +19,11 @@ pub(crate) fn wait_until_healthy(server: &Server) {
             Ok(status.status.success())
         },
     );
-    assert!(waited.is_ok(), "not all nodes are sound:\n{listed}");
+    assert!(waited.is_ok(), "not all nodes are healthy:\n{listed}");
 }
 
 fn transfer_leadership(server: &Server, address: &str) {
-    eventually("the lead moves", || {
+    eventually("leadership is transferred", || {
         server.client(&["cluster", "lead", address], b"").status.success()
     });
 }
@@ -47,19 +48,22 @@ fn status_health_and_metrics_report_node_failures() {
     for line in first.http_get("/metrics").lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         assert!(
             reference.contains(&format!("`{}", line.split(' ').next().unwrap_or(line))),
-            "the reference lacks {line}"
+            "the reference does not document {line}"
         );
     }
 
-    // An orderly stop is no error.
+    // A graceful shutdown must not be logged as an error.
     assert!(!third.stop().contains("raft stopped"));
-    // The check passed for three more seconds, in which a rolling restart stopped the next node.
+    // The check must fail immediately. Otherwise a rolling restart could stop the next node too
+    // early.
     expect_exit(&first.client(&["cluster", "status", "--check"], b""), 1);
     wait_for_metrics(&[
         &format!("kvstore_cluster_node_reachable{{node=\"http://{}\"}} 0", nodes.address(2)),
         "kvstore_cluster_nodes_to_spare 0",
     ]);
-    eventually("the others serve", || first.client(&["cluster", "status"], b"").status.success());
+    eventually("the remaining nodes serve requests", || {
+        first.client(&["cluster", "status"], b"").status.success()
+    });
     let listed = expect_exit(&first.client(&["cluster", "status", "--check"], b""), 1);
     assert!(
         listed
@@ -74,7 +78,7 @@ fn status_health_and_metrics_report_node_failures() {
         "{health}"
     );
 
-    // The survivor was still "leader 0 0", with exit code 0.
+    // The last remaining node must not keep reporting itself as the leader with exit code 0.
     drop(second);
     wait_for_metrics(&["kvstore_cluster_has_leader 0"]);
     let status = first.client(&["cluster", "status"], b"");

@@ -1,4 +1,5 @@
-//! HAProxy and Prometheus before a cluster with TLS, by the files in `examples/cluster`. Only their addresses and paths are replaced.
+//! Tests the HAProxy and Prometheus configurations in `examples/cluster` against a cluster that
+//! uses TLS. The tests change only the addresses, paths and scrape interval in those files.
 
 use std::{
     fs,
@@ -27,13 +28,10 @@ struct TlsCluster {
 }
 
 impl TlsCluster {
-    /// Three nodes with certificates for these names.
+    /// Starts three nodes with certificates for the given names.
     fn start(names: [&str; 3]) -> Self {
-        let (nodes, authority, dir) = (
-            Nodes::new(3),
-            TestCa::new().expect("an authority"),
-            TempDir::new().expect("a directory"),
-        );
+        let (nodes, authority, dir) =
+            (Nodes::new(3), TestCa::new().expect("a CA"), TempDir::new().expect("a directory"));
         fs::copy(authority.file(), dir.path().join("ca.pem")).expect("a copy");
         let urls = [0, 1, 2].map(|node| format!("https://{}", nodes.address(node))).join(",");
         let start = |(node, name): (usize, &str)| {
@@ -58,14 +56,15 @@ impl TlsCluster {
         self.dir.path().join(name)
     }
 
-    /// A file of the example, for these nodes and with its files in this directory.
+    /// Returns an example file, adapted to use this cluster's addresses and its temporary directory
+    /// instead of `folder`.
     fn example(&self, name: &str, config_dir: &str) -> String {
         let example =
             fs::read_to_string(examples().join("cluster").join(name)).expect("the example");
         let example = example.replace(config_dir, &self.dir.path().to_string_lossy());
         (0..3).fold(example, |example, node| {
             let address = format!("n{}:8000", node + 1);
-            assert!(example.contains(&address), "{name} does not name {address}");
+            assert!(example.contains(&address), "{name} does not contain {address}");
             example.replace(&address, &self.nodes.address(node))
         })
     }
@@ -84,7 +83,7 @@ struct Haproxy(Child);
 
 impl Drop for Haproxy {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -109,7 +108,7 @@ fn haproxy_uses_tls_on_both_sides_and_excludes_a_mismatched_certificate() {
     eventually("a write through the proxy", || {
         cluster.run_client(&url, &["put", "k", "v"]).status.success()
     });
-    eventually("the third node is out for its certificate", || {
+    eventually("the third node is marked as down because of its certificate", || {
         let log = fs::read_to_string(cluster.path("haproxy.log")).expect("readable");
         log.lines().any(|line| line.contains("nodes/n3 is DOWN") && line.contains("Layer6"))
     });
@@ -136,7 +135,7 @@ fn prometheus_scrapes_over_tls_and_sees_a_node_without_a_leader() {
         cluster.example("prometheus-tls.yml", "/etc/prometheus").replace("15s", "1s");
     let prometheus = Prometheus::start(&configuration, &alerts).expect("Prometheus starts");
     let has_results = |query: &str| {
-        let found = json(&prometheus.query(query).expect("an answer"));
+        let found = json(&prometheus.query(query).expect("a response"));
         found["data"]["result"].as_array().is_some_and(|found| !found.is_empty())
     };
     let rules = fs::read_to_string(&alerts).expect("the alerts");

@@ -1,4 +1,5 @@
-//! A cluster of an earlier binary is upgraded node by node, under writes. `make test-upgrade` builds that binary, and runs this.
+//! Tests a rolling upgrade from an earlier binary while the cluster accepts writes.
+//! `make test-upgrade` builds that binary and runs this test.
 
 use std::{collections::BTreeSet, process::Command};
 
@@ -13,10 +14,10 @@ use crate::{
 const ALL: [usize; 3] = [0, 1, 2];
 
 #[test]
-#[ignore = "needs the binary of an earlier commit: make test-upgrade"]
+#[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
 fn rolling_upgrade_works_with_either_version_as_leader() {
     let earlier = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY")
-        .expect("KVSTORE_TEST_EARLIER_BINARY names the earlier binary");
+        .expect("KVSTORE_TEST_EARLIER_BINARY is set to the path of the earlier binary");
     let nodes = Nodes::new(3);
     let start_earlier = |node| {
         let mut command = Command::new(&earlier);
@@ -24,7 +25,7 @@ fn rolling_upgrade_works_with_either_version_as_leader() {
         Server::start_command(nodes.command_with_binary(command, node, &ALL))
     };
     let mut written = BTreeSet::new();
-    // Each node takes writes, and then has all that were acknowledged.
+    // Write through each node, and then check that each node has all acknowledged writes.
     let mut exercise = |running: &[Server]| {
         for server in running {
             let key = format!("k{:03}", written.len());
@@ -43,7 +44,8 @@ fn rolling_upgrade_works_with_either_version_as_leader() {
         exercise(&running);
         running.insert(upgraded, nodes.start(upgraded, &ALL));
         wait_until_healthy(&running[upgraded]);
-        // A leader that stops hands over, so each mix is led by several of its nodes.
+        // A leader transfers leadership when it shuts down, so each mix of versions runs under
+        // several different leaders.
         for node in ALL {
             running.remove(node).stop();
             exercise(&running);

@@ -1,11 +1,11 @@
-//! `accepted.txt`: the differences that were meant, each indented below its reason. A line that matches no difference is as wrong as a
-//! difference without a line.
+//! Reads `accepted.txt`, which lists the intentional differences, each indented under its reason.
+//! Both an unlisted difference and a listed difference that no longer occurs fail the test.
 
 use std::collections::BTreeSet;
 
 use super::fixture_path;
 
-/// Reasons, each with its differences.
+/// Returns each reason together with its differences.
 fn accepted() -> Vec<(String, Vec<String>)> {
     let text =
         std::fs::read_to_string(fixture_path("accepted.txt")).expect("the accepted differences");
@@ -23,7 +23,8 @@ fn accepted() -> Vec<(String, Vec<String>)> {
     reasons
 }
 
-/// Asserts that the differences found with a record are those that are accepted for it.
+/// Asserts that the differences found in a recording are exactly the ones that `accepted.txt` lists
+/// for it.
 #[track_caller]
 pub(super) fn assert_only_accepted_differences(recording: &str, found: &[String]) {
     let accepted = accepted();
@@ -38,13 +39,15 @@ pub(super) fn assert_only_accepted_differences(recording: &str, found: &[String]
     let unused: Vec<_> = accepted.difference(&found).copied().collect();
     assert!(
         new.is_empty(),
-        "This breaks programs that were written for an earlier version. If it is meant, add these lines to \
-         crates/kvstore/tests/compat/accepted.txt below their reason, and tell users in docs/operations/upgrading.md:\n{}",
+        "This breaks programs that were written for an earlier version. If the change is \
+         intentional, add these lines to crates/kvstore/tests/compat/accepted.txt under \
+         their reason, and document the change in docs/operations/upgrading.md:\n\
+         {}",
         new.join("\n")
     );
     assert!(
         unused.is_empty(),
-        "accepted.txt has lines for differences that are not there:\n{}",
+        "accepted.txt lists differences that do not occur:\n{}",
         unused.join("\n")
     );
 }
@@ -52,10 +55,13 @@ pub(super) fn assert_only_accepted_differences(recording: &str, found: &[String]
 #[test]
 fn accepted_differences_have_a_reason_and_a_recording() {
     for (reason, differences) in accepted() {
-        assert!(!differences.is_empty(), "no difference stands below this reason: {reason}");
+        assert!(!differences.is_empty(), "no difference is listed under this reason: {reason}");
         for difference in differences {
-            let recording = difference.split(':').next().expect("a first part");
-            assert!(fixture_path(recording).is_file(), "there is no such record: {difference}");
+            let recording = difference.split(':').next().expect("a recording name");
+            assert!(
+                fixture_path(recording).is_file(),
+                "the recording does not exist: {difference}"
+            );
         }
     }
 }

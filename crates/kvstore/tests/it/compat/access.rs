@@ -1,4 +1,5 @@
-//! Tokens and signed links that an earlier version gave out. `stored/access-VERSION/` has the data directory, its time, and requests with them.
+//! Tests tokens and signed URLs that an earlier version issued. `stored/access-VERSION/` contains
+//! the data directory, the time at which it was written, and requests that use the credentials.
 
 use std::fs;
 

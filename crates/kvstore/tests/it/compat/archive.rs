@@ -1,13 +1,14 @@
-//! Archives of kept files: zstd, of a tar archive or of one file.
+//! Reads and writes compressed fixtures. Each fixture is a tar archive or a single file, compressed
+//! with zstd.
 
 use std::{fs, io::Cursor, path::Path};
 
-/// No archive is larger when unpacked.
+/// The maximum uncompressed size of a fixture.
 const BYTES_MAX: usize = 64 << 20;
-/// The highest without a larger window.
+/// The highest compression level that does not need a larger window.
 const LEVEL: i32 = 19;
 
-/// The contents of a compressed file.
+/// Returns the decompressed contents of a file.
 pub(super) fn read(path: &Path) -> Vec<u8> {
     let packed = fs::read(path).expect("an archive");
     let mut bytes = Vec::with_capacity(BYTES_MAX);
@@ -23,15 +24,15 @@ pub(super) fn write(path: &Path, bytes: &[u8]) {
     fs::write(path, packed).expect("an archive");
 }
 
-/// Puts the folder of an archive into `parent`.
+/// Extracts the archived directory into `parent`.
 pub(super) fn unpack(path: &Path, parent: &Path) {
-    tar::Archive::new(Cursor::new(read(path))).unpack(parent).expect("a folder");
+    tar::Archive::new(Cursor::new(read(path))).unpack(parent).expect("the archive is extracted");
 }
 
-/// Packs a folder under its name.
+/// Archives a directory, keeping its name as the top-level entry.
 pub(super) fn pack(dir: &Path, path: &Path) {
     let mut archive = tar::Builder::new(Vec::new());
     archive.mode(tar::HeaderMode::Deterministic);
-    archive.append_dir_all(dir.file_name().expect("a name"), dir).expect("files that can be read");
+    archive.append_dir_all(dir.file_name().expect("a name"), dir).expect("the files are readable");
     write(path, &archive.into_inner().expect("an archive"));
 }

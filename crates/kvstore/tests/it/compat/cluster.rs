@@ -1,8 +1,9 @@
-//! Data directories of a cluster's nodes, as earlier versions left them. They are opened in this process, linked by pipes: the ports in their
-//! URLs may be taken.
+//! Tests data directories that cluster nodes of earlier versions wrote. The nodes run in this
+//! process and are connected by in-memory pipes, because the ports in their stored URLs may be in
+//! use.
 //!
 //! ```text
-//! stored/cluster-N-stopped/  data format N: three nodes that began empty, and a backup
+//! stored/cluster-N-stopped/  data format N: three nodes that started empty, and a backup
 //! stored/cluster-N-killed/   three nodes that grew from one; the third has missed all writes
 //! changes.ndjson             a request with a cursor from before the writes
 //! ```
@@ -31,7 +32,7 @@ use crate::support::running::{DEADLINE, expect_exit, kvstore, run};
 
 const PIPE_BYTES: usize = 1 << 16;
 
-/// Unpacks a directory of a set, which `kvstore check` must find sound.
+/// Unpacks one directory of a data set and asserts that it passes `kvstore check`.
 fn unpack(set: &Path, name: &str, parent: &TempDir) -> PathBuf {
     archive::unpack(&set.join(format!("{name}.tar.zst")), parent.path());
     let data = parent.path().join(name);
@@ -46,7 +47,8 @@ fn assert_succeeds(arguments: &[&str], directory: &Path) {
     expect_exit(&run(command, b""), 0);
 }
 
-/// Opens the first nodes of a set, and waits until each serves reads.
+/// Opens one node for each of `directories`, using the data set's URLs in order, and waits until
+/// every node serves reads.
 async fn open(set: &Path, directories: &[PathBuf], clock: Arc<dyn Clock>) -> Vec<Arc<dyn Store>> {
     let urls: Vec<_> = fs::read_to_string(set.join("urls.txt"))
         .expect("a file")
@@ -88,7 +90,7 @@ async fn open(set: &Path, directories: &[PathBuf], clock: Arc<dyn Clock>) -> Vec
             }
         }
     };
-    tokio::time::timeout(DEADLINE, all_serve).await.expect("all nodes serve");
+    tokio::time::timeout(DEADLINE, all_serve).await.expect("all nodes serve reads");
     stores
 }
 

@@ -1,4 +1,5 @@
-//! Command lines that scripts had for an earlier version, each sequence in a folder of its own and against a server of its own.
+//! Replays shell commands that were recorded with earlier versions. Each recording runs in a
+//! separate directory against a separate server.
 
 use std::{
     fs,
@@ -27,13 +28,14 @@ use crate::{
     },
 };
 
-/// No line takes longer; `timeout` ends it with all that it started.
+/// The time limit for one command. After it, `timeout` kills the command and its child processes.
 const TIMEOUT_SECONDS: &str = "60";
 
-/// The exit code of what is not taken, and may be taken one day.
+/// The exit code of a rejected command. A later version is allowed to accept such a command.
 const EXIT_REJECTED: i32 = 2;
 
-/// A line for a shell, and what came of it. `$KVSTORE_URL`, `$PORT` and `$DATA` are those of the server, and nobody answers at `$AWAY`.
+/// A shell command and its result. `$KVSTORE_URL`, `$PORT` and `$DATA` refer to the server, and
+/// `$AWAY` is a URL at which nothing listens.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RecordedCommand {
@@ -46,7 +48,8 @@ struct RecordedCommand {
     stdout: String,
 }
 
-/// A text without what differs from run to run, and without revisions, which count the writes before.
+/// Removes the parts of `text` that vary between runs, including revisions, which depend on the
+/// number of earlier writes.
 fn comparable(text: &str) -> String {
     let text = normalized(text);
     let mut parts = text.split("revision");
@@ -58,7 +61,8 @@ fn comparable(text: &str) -> String {
     })
 }
 
-/// The documents of a text, if it is nothing else.
+/// Parses `text` as a sequence of JSON objects or arrays. Returns `None` if it contains anything
+/// else.
 fn documents(text: &str) -> Option<Vec<Value>> {
     let documents: Vec<Value> =
         Deserializer::from_str(text).into_iter().collect::<Result<_, _>>().ok()?;
@@ -107,14 +111,15 @@ impl RecordedLine for RecordedCommand {
     }
 }
 
-/// A folder for scripts: `kvstore` is on the PATH, and nothing of this machine's settings.
+/// The environment in which the commands run. It has `kvstore` on the `PATH` and inherits no other
+/// settings from this machine.
 struct ScriptEnvironment {
     work_dir: PathBuf,
     path: String,
     server: Server,
     data: PathBuf,
     unreachable: String,
-    /// Variables that this record alone has.
+    /// Additional environment variables for this recording.
     variables: Vec<(&'static str, String)>,
 }
 
@@ -155,11 +160,11 @@ impl ScriptEnvironment {
     }
 }
 
-/// Runs all lines of a record.
+/// Replays all commands of a recording and compares their results with the recorded ones.
 #[track_caller]
 fn assert_commands_match(recording: &str, variables: Vec<(&'static str, String)>) {
     let root = TempDir::new().expect("a directory");
-    // It is bound and does not listen, so connections are refused.
+    // The socket is bound but does not listen, so connections to it are refused.
     let unreachable = TcpSocket::new_v4().expect("a socket");
     unreachable.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
     let environment = ScriptEnvironment::new(root.path(), &unreachable, variables);
@@ -177,7 +182,7 @@ fn commands_match_the_december_recording() {
     assert_commands_match("commands/2026-12-21.ndjson", Vec::new());
 }
 
-/// `$PLACE` is the first kept archive.
+/// `$PLACE` is the location of the oldest archive fixture.
 #[test]
 fn archive_commands_match_their_recording() {
     let dir = TempDir::new().expect("a directory");
@@ -188,7 +193,7 @@ fn archive_commands_match_their_recording() {
     );
 }
 
-/// `$REDIS` is the port for Redis's protocol of the server at `$KVSTORE_URL`.
+/// `$REDIS` is the Redis protocol port of the server at `$KVSTORE_URL`.
 #[test]
 fn redis_cli_commands_match_their_recording() {
     let (server, _dir) = redis_protocol::start(&[]);
@@ -199,7 +204,8 @@ fn redis_cli_commands_match_their_recording() {
     assert_commands_match("commands/2026-12-25-redis.ndjson", variables);
 }
 
-/// `$KVSTORE_URL`, `$SECOND` and `$THIRD` are a cluster with a token, `$FOURTH` and `$FIFTH` empty nodes, and `$STOPPED` is a single node's data.
+/// `$KVSTORE_URL`, `$SECOND` and `$THIRD` form a cluster that requires a token. `$FOURTH` and
+/// `$FIFTH` are empty nodes, and `$STOPPED` is the data directory of a stopped single node.
 #[test]
 fn cluster_and_token_commands_match_their_recording() {
     let nodes = Nodes::new(6);
@@ -209,7 +215,7 @@ fn cluster_and_token_commands_match_their_recording() {
         Server::start_command(command)
     };
     let running = [0, 1, 2, 3, 4].map(start);
-    eventually("the cluster is made", || {
+    eventually("the cluster is ready", || {
         running[..3].iter().all(|node| node.http_get("/readyz").contains(" 200 "))
     });
     Server::start(&nodes.data(5), &[]).stop();

@@ -1,10 +1,12 @@
-//! The rule: what a reader of the earlier answer could miss in today's. What has been added is no difference.
+//! Compares a recorded response with the current one. Only content that was removed or changed
+//! counts as a difference, because additions do not break existing clients.
 
 use serde_json::Value;
 
 use crate::docs::readme::normalized;
 
-/// Numbers that are measured, or count the writes before.
+/// Numeric fields whose values are not compared, because they are measurements or depend on the
+/// number of earlier writes.
 const VARYING_FIELDS: &[&str] = &[
     "applied_revision",
     "bytes",
@@ -16,7 +18,7 @@ const VARYING_FIELDS: &[&str] = &[
     "seconds",
 ];
 
-/// Adds what is gone from a JSON value, or is another, each with its path.
+/// Appends to `found` the path of every part of a JSON value that was removed or changed.
 pub(super) fn diff_json(path: &str, recorded: &Value, current: &Value, found: &mut Vec<String>) {
     match (recorded, current) {
         (Value::String(recorded), Value::String(current))
@@ -28,7 +30,8 @@ pub(super) fn diff_json(path: &str, recorded: &Value, current: &Value, found: &m
             for (name, recorded) in recorded {
                 let path = format!("{path}/{name}");
                 match current.get(name) {
-                    // A sentence for people; programs have `type`, `status` and the pointers (RFC 9457).
+                    // `detail` is meant for people. Programs use `type`, `status` and the pointers
+                    // (RFC 9457).
                     Some(Value::String(_)) if name == "detail" => {}
                     Some(Value::Number(_))
                         if recorded.is_number() && VARYING_FIELDS.contains(&&**name) => {}
@@ -37,7 +40,7 @@ pub(super) fn diff_json(path: &str, recorded: &Value, current: &Value, found: &m
                 }
             }
         }
-        // A list of things with names may get more of them, in another order.
+        // A list of named items may gain items and may be reordered.
         (Value::Array(recorded), Value::Array(current))
             if let Some(names) = names(recorded).filter(|names| !names.is_empty()) =>
         {
@@ -67,21 +70,21 @@ pub(super) fn diff_json(path: &str, recorded: &Value, current: &Value, found: &m
     }
 }
 
-/// The part of a token or a signed link that is the same in every run.
+/// Returns the prefix of a token or signed URL that is the same in every run.
 fn prefix_before_secret(text: &str) -> Option<&str> {
     ["kvt_", "?link=", "&link="]
         .iter()
         .find_map(|marker| text.get(..text.find(marker)? + marker.len()))
 }
 
-/// The elements of a list by their names, if all have one.
+/// Pairs each list element with its `name` or `pointer`. Returns `None` if an element has neither.
 fn names(list: &[Value]) -> Option<Vec<(&str, &Value)>> {
     list.iter()
         .map(|item| Some((item.get("name").or(item.get("pointer"))?.as_str()?, item)))
         .collect()
 }
 
-/// The beginning of a text, on one line.
+/// Returns the first 80 characters of `text` on a single line.
 pub(super) fn abbreviate(text: &str) -> String {
     let text = text.replace('\n', "⏎");
     match text.char_indices().nth(80) {

@@ -1,4 +1,5 @@
-//! Entries as `kvstore export --with-metadata` writes them, each member digit by digit. Long values are kept as their checksums.
+//! Compares entries in the format of `kvstore export --with-metadata`. Each field is compared as
+//! raw JSON text, and long values are represented by their checksums.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +7,12 @@ use serde_json::value::RawValue;
 
 use crate::support::running::{expect_exit, kvstore, run};
 
-/// A longer value is its checksum.
+/// Values longer than this are replaced by their checksum.
 const VALUE_BYTES_MAX: usize = 300;
 
 type Entry = BTreeMap<String, Box<RawValue>>;
 
-/// All entries of a server.
+/// Exports all entries from a server.
 pub(super) fn exported(url: &str) -> Vec<Entry> {
     let mut entries = parse_entries(&expect_exit(
         &run(kvstore(&["export", "-", "--with-metadata", "--url", url]), b""),
@@ -36,13 +37,14 @@ pub(super) fn to_lines(entries: &[Entry]) -> String {
     entries.iter().map(|entry| serde_json::to_string(entry).expect("JSON") + "\n").collect()
 }
 
-/// The last time at which an entry was written.
+/// Returns the time of the most recent write.
 pub(super) fn last_write(entries: &[Entry]) -> jiff::Timestamp {
     let times = entries.iter().filter_map(|entry| entry.get("updated_at"));
     times.map(|time| time.get().trim_matches('"').parse().expect("a time")).max().expect("an entry")
 }
 
-/// Asserts that all entries are there as they were, and no others. They may have more members.
+/// Asserts that exactly the recorded entries exist and that their fields are unchanged. Entries may
+/// have additional fields.
 #[track_caller]
 pub(super) fn assert_entries_unchanged(
     set: &str,

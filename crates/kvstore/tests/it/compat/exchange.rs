@@ -1,4 +1,5 @@
-//! One HTTP request and its answer, byte for byte: a client library would correct what a request gets wrong on purpose.
+//! Sends raw HTTP requests and parses their responses. A client library is not used because it
+//! would correct requests that are deliberately invalid.
 
 use std::{
     collections::BTreeMap,
@@ -8,14 +9,14 @@ use std::{
 
 use crate::support::running::DEADLINE;
 
-/// An answer, its headers in lower case.
+/// An HTTP response with lowercase header names.
 pub(super) struct RawResponse {
     pub(super) status: u16,
     pub(super) headers: BTreeMap<String, String>,
     pub(super) body: Vec<u8>,
 }
 
-/// Sends a request on a connection of its own. `line` is the method and the path.
+/// Sends a request over a new connection. `line` contains the method and the path.
 pub(super) fn send(
     url: &str,
     line: &str,
@@ -34,19 +35,19 @@ pub(super) fn send(
     }
     header_block.push_str("\r\n");
     let mut stream =
-        TcpStream::connect(url.trim_start_matches("http://")).expect("the server listens");
-    stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
-    // The server may answer and close before it has taken everything.
+        TcpStream::connect(url.trim_start_matches("http://")).expect("the server is listening");
+    stream.set_read_timeout(Some(DEADLINE)).expect("the timeout is set");
+    // The server may respond and close the connection before it has read the whole request.
     let _ = stream.write_all(&[header_block.as_bytes(), body.unwrap_or_default()].concat());
     let mut response = Vec::new();
     let read_result = stream.read_to_end(&mut response);
     let (header_block, rest) = split_once(&response, b"\r\n\r\n")
-        .ok_or_else(|| format!("{line:.200} was not answered: {read_result:?}"))
-        .expect("an answer");
+        .ok_or_else(|| format!("no response to {line:.200}: {read_result:?}"))
+        .expect("a response");
     parse(&String::from_utf8_lossy(header_block), rest)
 }
 
-/// What comes before a mark and after it.
+/// Splits `bytes` at the first occurrence of `separator`.
 fn split_once<'a>(bytes: &'a [u8], separator: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
     let index = bytes.windows(separator.len()).position(|part| part == separator)?;
     Some((bytes.get(..index)?, bytes.get(index + separator.len()..)?))
@@ -78,7 +79,7 @@ fn decode_chunked(mut rest: &[u8]) -> Vec<u8> {
         if size == 0 {
             return body;
         }
-        let (chunk, after) = after.split_at_checked(size).expect("a whole chunk");
+        let (chunk, after) = after.split_at_checked(size).expect("a complete chunk");
         body.extend_from_slice(chunk);
         rest = after.strip_prefix(b"\r\n").expect("the end of a chunk");
     }

@@ -1,4 +1,5 @@
-//! A server in this process whose clock stands still: what was kept has expiries, and idempotency records are kept for a day.
+//! An in-process server with a frozen clock. The fixtures need it because their entries have expiry
+//! times, and because idempotency records are kept for only one day.
 
 use std::{future::Future, sync::Arc};
 
@@ -9,7 +10,7 @@ use kvstore_types::{Consistency, Timestamp};
 use tokio::{net::TcpListener, runtime::Runtime, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-/// Of requests in flight.
+/// The memory budget for in-flight requests.
 const BUDGET_BYTES: u64 = 256 << 20;
 
 pub(super) struct FrozenClockServer {
@@ -21,7 +22,7 @@ pub(super) struct FrozenClockServer {
 }
 
 impl FrozenClockServer {
-    /// Serves the store that `open` gives.
+    /// Serves the store that `open` returns, with the clock frozen at `now`.
     pub(super) fn serve<O: Future<Output = Arc<dyn Store>>>(
         now: Timestamp,
         open: impl FnOnce(Arc<dyn Clock>) -> O,
@@ -66,7 +67,7 @@ impl FrozenClockServer {
 
     pub(super) fn stop(self) {
         self.shutdown.cancel();
-        self.runtime.block_on(self.server_task).expect("no panic").expect("an orderly end");
+        self.runtime.block_on(self.server_task).expect("no panic").expect("a graceful shutdown");
         self.runtime.block_on(self.store.shutdown()).expect("the store is closed");
     }
 }

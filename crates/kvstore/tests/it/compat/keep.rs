@@ -1,4 +1,5 @@
-//! Makes the kept set of a new format, by the version that writes it.
+//! Generates the stored-data fixtures for a new format. Run these tests with the version that
+//! introduces the format.
 
 use std::{fs, path::Path};
 
@@ -23,7 +24,7 @@ use crate::{
     },
 };
 
-/// Writes data of every kind, and waits until what was to expire has done so.
+/// Writes every kind of data, and waits until the entry with a short TTL has expired.
 fn seed(server: &Server) {
     send_all("stored/seed.ndjson", &server.url);
     eventually("an entry expires", || {
@@ -35,17 +36,19 @@ fn save_entries(server: &Server, path: &Path) {
     fs::write(path, to_lines(&exported(&server.url))).expect("a file");
 }
 
-/// The folder of a new set, with the requests that will be repeated.
+/// Creates the directory of a new data set, including the requests that tests will retry against
+/// it.
 fn new_set(name: &str) -> std::path::PathBuf {
     let set = fixture_path("stored").join(name);
-    fs::create_dir(&set).expect("a set is made once and never changed");
+    fs::create_dir(&set)
+        .expect("the data set does not exist yet (existing sets must never change)");
     fs::write(set.join("repeats.ndjson"), idempotent_requests("stored/seed.ndjson"))
         .expect("a file");
     set
 }
 
 #[test]
-#[ignore = "makes files in the tree"]
+#[ignore = "writes fixtures to the source tree"]
 fn keep_a_data_directory_and_a_backup() {
     let set = new_set(&format!("format-{DATA_FORMAT}"));
     let dir = TempDir::new().expect("a directory");
@@ -67,10 +70,10 @@ fn keep_a_data_directory_and_a_backup() {
     }
 }
 
-/// Packs a data directory without RocksDB's own messages.
+/// Archives a data directory without RocksDB's diagnostic `LOG` files.
 fn pack_data(data: &Path, path: &Path) {
     let children = |dir: &Path| {
-        fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path())
+        fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path())
     };
     for file in children(data).filter(|path| path.is_dir()).flat_map(|dir| children(&dir)) {
         if file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("LOG")) {
@@ -80,7 +83,7 @@ fn pack_data(data: &Path, path: &Path) {
     archive::pack(data, path);
 }
 
-/// A member of the JSON answer to a request with this token.
+/// Sends a request with `token` and returns one string field of the JSON response.
 fn request_field(
     server: &Server,
     token: &str,
@@ -100,11 +103,16 @@ fn request_field(
         body.map(|body| body.to_string()).as_ref().map(String::as_bytes),
     );
     let response: Value = serde_json::from_slice(&response.body).expect("JSON");
-    response.get(field).and_then(Value::as_str).ok_or(&response).expect("the member").to_owned()
+    response
+        .get(field)
+        .and_then(Value::as_str)
+        .ok_or(&response)
+        .expect("the field exists")
+        .to_owned()
 }
 
 #[test]
-#[ignore = "makes files in the tree"]
+#[ignore = "writes fixtures to the source tree"]
 fn keep_a_cluster() {
     const ALL: [usize; 3] = [0, 1, 2];
     for name in ["stopped", "killed"] {
@@ -117,7 +125,7 @@ fn keep_a_cluster() {
         let followers = |node: &Server| {
             text(&node.client(&["cluster", "status"], b"").stdout).matches("follower").count()
         };
-        eventually("the cluster is made", || {
+        eventually("the cluster is ready", || {
             running
                 .iter()
                 .all(|node| followers(node) == 2 && node.client(&["list"], b"").status.success())
@@ -158,15 +166,18 @@ fn keep_a_cluster() {
     }
 }
 
-/// It has every kind of object: a single node's snapshot and log, then a gap, and those of the cluster that it began.
+/// The archive contains every kind of object. It has a single node's snapshot and log, then a gap,
+/// and then the snapshot and log of the cluster that was created from that node.
 #[test]
-#[ignore = "makes files in the tree"]
+#[ignore = "writes fixtures to the source tree"]
 fn keep_an_archive() {
     let set = new_set(&format!("archive-{}", env!("CARGO_PKG_VERSION")));
     let (fixture, nodes) = (ArchiveFixture::new(), Nodes::new(3));
     let location = fixture.location();
     let put = |server: &Server, key: &str| {
-        eventually("it is stored", || server.client(&["put", key], &[b'v'; 5_000]).status.success())
+        eventually("the write succeeds", || {
+            server.client(&["put", key], &[b'v'; 5_000]).status.success()
+        })
     };
     let server = Server::start(&nodes.data(0), &[]);
     put(&server, "in the first snapshot");
@@ -196,10 +207,11 @@ fn keep_an_archive() {
 }
 
 #[test]
-#[ignore = "makes files in the tree"]
+#[ignore = "writes fixtures to the source tree"]
 fn keep_tokens_and_links() {
     let set = fixture_path("stored").join(format!("access-{}", env!("CARGO_PKG_VERSION")));
-    fs::create_dir(&set).expect("a set is made once and never changed");
+    fs::create_dir(&set)
+        .expect("the data set does not exist yet (existing sets must never change)");
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("stopped");
     let server = Server::start_with(&data, &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
@@ -254,9 +266,9 @@ fn keep_tokens_and_links() {
 }
 
 #[test]
-#[ignore = "makes files in the tree"]
+#[ignore = "writes fixtures to the source tree"]
 fn keep_a_database() {
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
     let url = postgres.database().expect("a database");
     let mut command =
         kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0", "--database-url"]);

@@ -1,8 +1,12 @@
-//! Programs written for an earlier version, and what an earlier version stored: both go on. `tests/compat/` has what a version was asked
-//! and answered (`requests/`, `commands/`), under the day of that version, and what it stored (`stored/`).
+//! Tests backward compatibility with clients of earlier versions and with data that earlier
+//! versions stored. In `tests/compat/`, the directories `requests/` and `commands/` contain
+//! recorded requests and responses, named after the date of the version. The directory `stored/`
+//! contains stored data.
 //!
-//! Answers may grow and not shrink: the status is the same, and so is every header and JSON member that was there. What was refused for
-//! its form may be taken. A command exits with the same code and prints the same on stdout; stderr is for people. What was meant to differ has a line in
+//! A response may gain content but must not lose any. Its status, and every header and JSON field
+//! that was recorded, must stay the same. A request that was rejected as malformed or unsupported
+//! may now succeed. A command must exit with the same code and print the same stdout. Stderr is
+//! meant for people and is not compared. Every intentional difference must be listed in
 //! `accepted.txt`.
 
 mod accepted;
@@ -21,10 +25,10 @@ mod stored;
 
 use std::path::PathBuf;
 
-/// `KVSTORE_TOKEN` of the servers whose records and sets have tokens.
+/// The root token (`KVSTORE_TOKEN`) of the servers in the recordings and data sets that use tokens.
 const ROOT_TOKEN: &str = "the-first-token-of-kept-records";
 
-/// What was kept.
+/// Returns the path of a fixture under `tests/compat/`.
 fn fixture_path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/compat").join(name)
 }

@@ -1,33 +1,33 @@
-//! Records: files with a JSON document per line, each with what was asked and what was answered. A new line has no answer until it is
-//! recorded; after that it is never changed.
+//! Replays recordings. A recording is an NDJSON file in which each line contains a request and its
+//! response. A new line has no response until one is recorded, and it must never change after that.
 
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{accepted::assert_only_accepted_differences, fixture_path};
 
-/// The variable that asks for the answers of lines that have none.
+/// The environment variable that enables recording for lines that have no response yet.
 const RECORD: &str = "RECORD";
 
-/// A line of a record.
+/// One line of a recording.
 pub(super) trait RecordedLine: Serialize + DeserializeOwned {
-    /// Whether the answer was recorded.
+    /// Returns whether a response has been recorded.
     fn has_response(&self) -> bool;
-    /// What is missing in today's answer, or is another.
+    /// Returns everything in the recorded response that is missing or different in the current one.
     fn differences(&self, current: &Self) -> Vec<String>;
 }
 
-/// Asks all of a record again, in order, and asserts that nothing is missing that isn't accepted.
+/// Replays a recording in order, and asserts that every difference is listed in `accepted.txt`.
 #[track_caller]
 pub(super) fn compare<L: RecordedLine>(recording: &str, mut replay: impl FnMut(&L) -> L) {
     let path = fixture_path(recording);
-    let text = std::fs::read_to_string(&path).expect("a record");
+    let text = std::fs::read_to_string(&path).expect("a recording");
     let is_recording = std::env::var_os(RECORD).is_some();
     let (mut lines, mut found) = (Vec::new(), Vec::new());
     for (index, line) in text.lines().enumerate() {
         let location = format!("{recording}:{}", index + 1);
         let recorded: L = serde_json::from_str(line)
             .map_err(|error| format!("{location}: {error}"))
-            .expect("a line of a record");
+            .expect("a valid line in the recording");
         let current = replay(&recorded);
         if recorded.has_response() {
             found.extend(
@@ -40,13 +40,14 @@ pub(super) fn compare<L: RecordedLine>(recording: &str, mut replay: impl FnMut(&
         } else {
             assert!(
                 is_recording,
-                "{location} has no answer yet; `{RECORD}=1 cargo test -p kvstore --test it compat` adds it"
+                "{location} has no recorded response yet; run `{RECORD}=1 cargo test -p kvstore \
+                 --test it compat` to record it"
             );
             lines.push(serde_json::to_string(&current).expect("JSON"));
         }
     }
     if is_recording {
-        std::fs::write(&path, lines.join("\n") + "\n").expect("a record");
+        std::fs::write(&path, lines.join("\n") + "\n").expect("the recording is writable");
     }
     assert!(!lines.is_empty(), "{recording} is empty");
     assert_only_accepted_differences(recording, &found);

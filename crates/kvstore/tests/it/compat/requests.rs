@@ -1,4 +1,5 @@
-//! Requests that programs sent to an earlier version, each sequence to an empty store.
+//! Replays HTTP requests that were recorded with earlier versions. Each recording starts with an
+//! empty store.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -15,29 +16,32 @@ use super::{
 };
 use crate::support::running::{Server, eventually, text};
 
-/// Headers that belong to the connection, and those that differ from run to run.
+/// Headers that are not recorded, because they describe the connection or differ between runs.
 const IGNORED_HEADERS: &[&str] = &["connection", "content-length", "date", "transfer-encoding"];
 const VARYING_HEADERS: &[&str] = &["last-modified", "x-request-id"];
-/// What was refused for its form may be taken. A condition that did not hold, an absent key or a missing token stays one.
+/// Statuses of malformed or unsupported requests, which a later version may accept. A failed
+/// precondition, a missing key or a missing token must keep its status.
 const UNSUPPORTED_STATUSES: &[u16] = &[400, 405, 413, 415, 431, 501];
 const UNKNOWN_PATH: &str = "urn:kvstore:problem:unknown-path";
-/// Stands for the value of a header that varies.
+/// The placeholder for a header value that varies between runs.
 const ANY: &str = "…";
-/// Paths whose answers programs read. Others are pages and documents for people: those may be worded anew.
+/// Paths whose responses are parsed by programs. Other paths serve pages and documents for people,
+/// which may be reworded.
 const MACHINE_READABLE_PATHS: &[&str] =
     &["/kv-store/v1/", "/livez", "/readyz", "/metrics", "⟪url⟫"];
-/// An archive, whose form has tests of its own.
+/// The backup endpoint. Its body is not compared, because the backup format has separate tests.
 const BACKUP_PATH: &str = "/kv-store/v1/backup/";
-/// In a path or a header, `⟪token⟫` is replaced by that member of the latest answer that had it.
+/// Fields that are carried from responses to later requests. For example, `⟪token⟫` in a path or
+/// header is replaced by the `token` field of the latest response that had one.
 const CARRIED_FIELDS: [&str; 3] = ["next_cursor", "token", "url"];
 
-/// A request and its answer.
+/// A request and its response.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Exchange {
     /// The method and the path.
     request: String,
-    /// The request's headers.
+    /// The request headers.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     with: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -50,15 +54,15 @@ struct Exchange {
     answer: Option<RecordedBody>,
 }
 
-/// The bytes of a body. In a text, `⟪x×3⟫` stands for `xxx`.
+/// A request or response body. In text, `⟪x×3⟫` expands to `xxx`.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum RecordedBody {
-    /// A document, byte for byte.
+    /// A JSON document, preserved byte for byte.
     Json(Box<RawValue>),
     Text(String),
     Base64(String),
-    /// Metrics without their values.
+    /// Metric names and labels, without their values.
     Metrics(Vec<String>),
 }
 
@@ -89,7 +93,7 @@ impl RecordedBody {
     }
 }
 
-/// A text with its repetitions written out.
+/// Expands the `⟪part×count⟫` repetitions in `text`.
 fn expand_repetitions(text: &str) -> Cow<'_, str> {
     let Some((before, rest)) = text.split_once('⟪') else { return text.into() };
     let (repeated, after) = rest.split_once('⟫').expect("⟫ after ⟪");
@@ -102,7 +106,7 @@ fn expand_repetitions(text: &str) -> Cow<'_, str> {
     .into()
 }
 
-/// The names and labels of all metrics, without buckets.
+/// Returns the names and labels of all metrics, except for histogram buckets.
 fn metrics(text: &str) -> Vec<String> {
     let lines = text.lines().filter(|line| {
         !line.is_empty() && !line.starts_with("# HELP") && !line.contains("_bucket{")
@@ -121,7 +125,7 @@ fn metrics(text: &str) -> Vec<String> {
     names
 }
 
-/// A header without the revision in it, which counts the writes before.
+/// Removes the revision from a header value, because it depends on the number of earlier writes.
 fn comparable(name: &str, value: &str) -> String {
     if matches!(name, "etag" | "kv-applied-revision") {
         value.replace(|c: char| c.is_ascii_digit(), "")
@@ -171,7 +175,8 @@ impl RecordedLine for Exchange {
         let (recorded_status, current_status) =
             (self.status.unwrap_or_default(), current.status.unwrap_or_default());
         if recorded_status != current_status {
-            // What did not exist may have refusals of its own.
+            // A route or method that did not exist before may now reject the request for another
+            // reason.
             let is_new =
                 recorded_status == 405
                     || self.answer.as_ref().and_then(RecordedBody::json).is_some_and(|json| {
@@ -221,7 +226,7 @@ impl RecordedLine for Exchange {
             );
             return found;
         }
-        // A value in its raw form is its bytes.
+        // A raw value is compared byte for byte, even if it is JSON.
         let documents = if self.headers.contains_key("kv-version") {
             None
         } else {
@@ -240,7 +245,8 @@ impl RecordedLine for Exchange {
     }
 }
 
-/// Sends a request. `carried` has the latest values of the members in [`CARRIED`].
+/// Sends a recorded request. `carried` contains the latest values of the fields in
+/// [`CARRIED_FIELDS`].
 fn replay(url: &str, recorded: &Exchange, carried: &mut BTreeMap<&str, String>) -> Exchange {
     let substitute = |text: &str| {
         let text = carried
@@ -265,7 +271,7 @@ fn replay(url: &str, recorded: &Exchange, carried: &mut BTreeMap<&str, String>) 
     current
 }
 
-/// Sends all requests of a record to a server.
+/// Replays a recording against a server and compares the responses with the recorded ones.
 #[track_caller]
 pub(super) fn assert_responses_match(recording: &str, url: &str) {
     let mut carried = BTreeMap::new();
@@ -273,11 +279,11 @@ pub(super) fn assert_responses_match(recording: &str, url: &str) {
 }
 
 fn exchanges(recording: &str) -> Vec<Exchange> {
-    let text = std::fs::read_to_string(super::fixture_path(recording)).expect("a record");
+    let text = std::fs::read_to_string(super::fixture_path(recording)).expect("a recording");
     text.lines().map(|line| serde_json::from_str(line).expect("a request")).collect()
 }
 
-/// Sends requests that must succeed.
+/// Sends all requests of a recording and asserts that they succeed.
 pub(super) fn send_all(recording: &str, url: &str) {
     for recorded in exchanges(recording) {
         let status = replay(url, &recorded, &mut BTreeMap::new()).status;
@@ -285,7 +291,7 @@ pub(super) fn send_all(recording: &str, url: &str) {
     }
 }
 
-/// The requests of a record that can be repeated, as a new record.
+/// Returns the requests of a recording that have an idempotency key, as a new recording.
 pub(super) fn idempotent_requests(recording: &str) -> String {
     let repeatable = exchanges(recording)
         .into_iter()
@@ -293,7 +299,7 @@ pub(super) fn idempotent_requests(recording: &str) -> String {
     repeatable.map(|recorded| serde_json::to_string(&recorded).expect("JSON") + "\n").collect()
 }
 
-/// Sends all requests of a record to a server of their own.
+/// Replays a recording against a new server.
 #[track_caller]
 fn assert_responses_match_on_new_server(recording: &str) {
     let dir = TempDir::new().expect("a directory");

@@ -1,4 +1,4 @@
-//! `examples/application`, in a browser.
+//! Tests the example in `examples/application` with a real browser.
 
 use std::{net::TcpStream, path::Path, process::Command};
 
@@ -27,7 +27,7 @@ fn example_app_supports_login_live_updates_and_picture_jobs() {
             .env("PORT", port.to_string());
         BackgroundProcess::start(command)
     });
-    eventually("the back end listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+    eventually("the backend is listening", || TcpStream::connect(("127.0.0.1", port)).is_ok());
 
     let browser = Browser::start();
     browser.open(&format!("http://127.0.0.1:{port}/"));
@@ -38,8 +38,9 @@ fn example_app_supports_login_live_updates_and_picture_jobs() {
         text(&server.client(&["list", "session:"], b"").stdout).contains("session:")
     });
     browser.wait(
-        "the page of a user",
-        "performance.getEntriesByType('navigation')[0].type === 'reload' && document.readyState === 'complete'",
+        "the page of the logged-in user",
+        "performance.getEntriesByType('navigation')[0].type === 'reload' && document.readyState \
+         === 'complete'",
     );
 
     browser.type_into("[name=title]", "from the page");
@@ -60,7 +61,10 @@ fn example_app_supports_login_live_updates_and_picture_jobs() {
     browser.click("#todos li");
     browser.wait("the deletion", "todos.textContent === ', from elsewhere'");
 
-    browser.run("fetch('/picture', { method: 'PUT', headers: { 'Content-Type': 'image/png' }, body: 'a picture' })");
+    browser.run(
+        "fetch('/picture', { method: 'PUT', headers: { 'Content-Type': 'image/png' }, body: 'a \
+         picture' })",
+    );
     let digest = "92b2fa58";
     eventually("the digest", || {
         text(&server.client(&["get", "digest:picture:ada"], b"").stdout).starts_with(digest)
@@ -71,7 +75,7 @@ fn example_app_supports_login_live_updates_and_picture_jobs() {
          window.answers = [];
          for (let guesses = 0; guesses < 6; guesses++) fetch('/login', guess).then(({ status }) => answers.push(status));",
     );
-    browser.wait("the limit on tries", "answers.toSorted().join() === '403,403,403,403,429,429'");
+    browser.wait("the login rate limit", "answers.toSorted().join() === '403,403,403,403,429,429'");
     drop(browser);
     server.stop();
 }

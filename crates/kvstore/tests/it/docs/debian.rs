@@ -1,4 +1,4 @@
-//! The example with Debian's package index, whole, against a server of its own.
+//! Runs the Debian package example with the full package index against a dedicated server.
 
 use std::{path::Path, process::Command};
 
@@ -8,14 +8,14 @@ use crate::support::running::{Server, expect_exit, run};
 
 #[test]
 fn the_package_index_is_loaded_paged_and_read() {
-    // Nothing is installed here: the lists must be on the machine.
+    // The test downloads nothing, so the package lists must already be on this machine.
     let index = Command::new("apt-cache")
         .arg("dumpavail")
         .output()
-        .expect("apt-cache is there: this example needs Debian");
+        .expect("apt-cache is installed (this example requires Debian)");
     assert!(
         index.stdout.len() > 1 << 20,
-        "`apt-cache dumpavail` prints next to nothing: run `apt-get update` and try again"
+        "`apt-cache dumpavail` printed almost nothing; run `apt-get update` and try again"
     );
 
     let dir = TempDir::new().expect("a directory");
@@ -36,9 +36,9 @@ fn the_package_index_is_loaded_paged_and_read() {
         .count();
     assert!(
         output.contains(&format!("{stanzas} entries stored")),
-        "the index has {stanzas} stanzas, and the script said {output}"
+        "the index has {stanzas} stanzas, but the script printed: {output}"
     );
-    assert!(output.contains("Package: bash\n"), "the stanza of bash is missing: {output}");
+    assert!(output.contains("Package: bash\n"), "the stanza for bash is missing: {output}");
     let python: usize = output
         .lines()
         .find_map(|line| line.strip_prefix("... ")?.strip_suffix(" in all")?.parse().ok())

@@ -1,4 +1,5 @@
-//! The files for Prometheus and Grafana in `examples/`, with a real Prometheus: they name series that servers have, and alerts fire.
+//! Tests the Prometheus and Grafana files in `examples/` with a real Prometheus. They must refer
+//! only to series that servers export, and the alerts must fire.
 
 use std::{
     collections::BTreeSet,
@@ -11,14 +12,15 @@ use tempfile::TempDir;
 
 use crate::support::running::{Server, eventually, expect_exit, run, text};
 
-/// Names that break a rule of Prometheus and are kept for those who use them. A right one stands beside each.
+/// Metric names that violate Prometheus naming conventions but are kept for compatibility. Each has
+/// a correctly named equivalent.
 const LEGACY_NAMES: &[&str] = &["kvstore_engine_stall_microseconds_total"];
 
 pub(crate) fn examples() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples")
 }
 
-/// The configuration of the example, faster, and for these servers.
+/// Starts Prometheus with the example configuration, changed to scrape these servers every second.
 fn start_prometheus(servers: &[&Server]) -> Prometheus {
     let example =
         std::fs::read_to_string(examples().join("prometheus/prometheus.yml")).expect("the example");
@@ -28,7 +30,10 @@ fn start_prometheus(servers: &[&Server]) -> Prometheus {
         .collect();
     let configuration =
         example.replace("\"127.0.0.1:8000\"", &addresses.join(", ")).replace("15s", "1s");
-    assert!(configuration.contains(&addresses.join(", ")), "the example names another address");
+    assert!(
+        configuration.contains(&addresses.join(", ")),
+        "the example uses an unexpected address"
+    );
     Prometheus::start(&configuration, &examples().join("prometheus/alerts.yml"))
         .expect("Prometheus starts")
 }
@@ -37,7 +42,7 @@ pub(crate) fn json(text: &str) -> Value {
     serde_json::from_str(text).map_err(|error| format!("{error}: {text}")).expect("JSON")
 }
 
-/// All values of this name in a document, at any depth.
+/// Collects the string values of all fields called `name` in a document, at any depth.
 fn collect_strings<'a>(document: &'a Value, name: &str, found: &mut Vec<&'a str>) {
     match document {
         Value::Object(fields) => {
@@ -49,7 +54,7 @@ fn collect_strings<'a>(document: &'a Value, name: &str, found: &mut Vec<&'a str>
     }
 }
 
-/// The series that an expression names.
+/// Returns the names of the series that an expression refers to.
 pub(crate) fn series(expression: &str) -> impl Iterator<Item = &str> {
     let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| {
@@ -57,7 +62,8 @@ pub(crate) fn series(expression: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Whether a series is left to the test of such a cluster.
+/// Returns whether a series exists only on a cluster or with TLS. The test of the TLS cluster
+/// covers those series.
 pub(crate) fn is_cluster_or_tls_series(series: &str) -> bool {
     series.starts_with("kvstore_cluster_") || series.starts_with("kvstore_tls_")
 }
@@ -86,7 +92,7 @@ fn alerts_and_dashboard_use_only_exported_series() {
         Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], &environment);
     let prometheus = start_prometheus(&[&embedded, &cached]);
 
-    let rules = || json(&prometheus.get("/api/v1/rules").expect("an answer"));
+    let rules = || json(&prometheus.get("/api/v1/rules").expect("a response"));
     let expressions = |rules: &Value| {
         let mut queries = Vec::new();
         collect_strings(rules, "query", &mut queries);
@@ -105,19 +111,22 @@ fn alerts_and_dashboard_use_only_exported_series() {
     );
     let mut dashboard_queries = Vec::new();
     collect_strings(&dashboard, "expr", &mut dashboard_queries);
-    assert!(dashboard_queries.len() >= 15, "the dashboard shows {dashboard_queries:?}");
+    assert!(
+        dashboard_queries.len() >= 15,
+        "the dashboard has too few queries: {dashboard_queries:?}"
+    );
     let dashboard_queries = dashboard_queries
         .into_iter()
         .map(|query| query.replace("$__rate_interval", "1m").replace("$instance", ".*"));
     let expressions: Vec<_> = expressions(&rules()).into_iter().chain(dashboard_queries).collect();
     for expression in &expressions {
-        let response = json(&prometheus.query(expression).expect("an answer"));
+        let response = json(&prometheus.query(expression).expect("a response"));
         assert_eq!(response["status"], "success", "{expression}: {response}");
     }
     let names: BTreeSet<_> = expressions.iter().flat_map(|expression| series(expression)).collect();
     for name in names.into_iter().filter(|name| !is_cluster_or_tls_series(name)) {
         eventually(name, || {
-            let found = json(&prometheus.query(name).expect("an answer"));
+            let found = json(&prometheus.query(name).expect("a response"));
             found["data"]["result"].as_array().is_some_and(|found| !found.is_empty())
         });
     }
@@ -126,7 +135,7 @@ fn alerts_and_dashboard_use_only_exported_series() {
     }
 }
 
-/// Asserts that `promtool` has nothing to say of metrics but of names that are kept.
+/// Asserts that `promtool` reports no problems in the metrics, except for the legacy names.
 fn lint(response: &str) {
     let metrics = response.split_once("\r\n\r\n").expect("a body").1;
     let mut promtool = std::process::Command::new("promtool");
@@ -140,7 +149,8 @@ fn lint(response: &str) {
     assert!(problems.is_empty(), "{problems:#?}");
 }
 
-/// `increase()` did not see the answer that a series was born with, and the alert stayed quiet.
+/// A counter must be exported as 0 before its first increment. Otherwise `increase()` misses that
+/// increment and the alert does not fire.
 #[test]
 fn first_write_rejected_for_disk_space_fires_an_alert() {
     let dir = TempDir::new().expect("a directory");
@@ -148,12 +158,12 @@ fn first_write_rejected_for_disk_space_fires_an_alert() {
     let prometheus = start_prometheus(&[&server]);
     let rejected_series = "kvstore_requests_total{operation=\"put_value\",status=\"507\"}";
     eventually("the series was seen at 0", || {
-        let found = json(&prometheus.query(rejected_series).expect("an answer"));
+        let found = json(&prometheus.query(rejected_series).expect("a response"));
         found["data"]["result"][0]["value"][1] == "0"
     });
     expect_exit(&server.client(&["put", "k", "v"], b""), 2);
     eventually("the alert fires", || {
-        let alerts = json(&prometheus.get("/api/v1/alerts").expect("an answer"));
+        let alerts = json(&prometheus.get("/api/v1/alerts").expect("a response"));
         let alerts = alerts["data"]["alerts"].as_array().cloned().unwrap_or_default();
         alerts.iter().any(|alert| {
             let labels = &alert["labels"];

@@ -1,4 +1,5 @@
-//! The examples with HAProxy and nginx, as they stand: what a proxy on the way must not do to paths, answers and writes.
+//! Tests the unmodified HAProxy and nginx examples. A proxy must not rewrite paths, compress
+//! responses or retry writes.
 
 use std::{
     path::PathBuf,
@@ -15,22 +16,22 @@ use tokio_util::sync::CancellationToken;
 
 use crate::support::running::{DEADLINE, eventually, text};
 
-/// Names that proxies like to change.
+/// Keys that proxies tend to normalize.
 const KEYS: [&str; 9] = ["a/b", "a//b", "/a", "a/", "..", "../b", "a/./b", "50% off/ü", "a%2Fb"];
-/// Ports of an example: it counts up from the first.
+/// The number of consecutive ports that are reserved for an example.
 const EXAMPLE_PORTS: u16 = 100;
-/// Writes that are under way when a node stands still.
+/// The number of writes that are in flight while a node is frozen.
 const WRITES: usize = 24;
-/// Writes while a node is gone.
+/// The number of writes that are sent while a node is down.
 const WRITES_DURING_OUTAGE: usize = 500;
-/// Clients that write and read while nodes are restarted.
+/// The number of clients that write and read while the nodes are restarted.
 const LOAD_CLIENTS: usize = 8;
-/// How often each node is restarted.
+/// The number of times that each node is restarted.
 const RESTARTS: usize = 1;
-/// What a node that runs needs for an answer.
+/// The time within which a running node is expected to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An example that was started. It is ended with this value.
+/// A running example deployment, which is shut down when this value is dropped.
 pub(crate) struct Example {
     script: PathBuf,
     dir: PathBuf,
@@ -47,8 +48,11 @@ impl Example {
             .join("../../examples")
             .join(name)
             .join("run.sh");
-        let dir =
-            tempfile::Builder::new().prefix("kvstore-example-").tempdir().expect("a folder").keep();
+        let dir = tempfile::Builder::new()
+            .prefix("kvstore-example-")
+            .tempdir()
+            .expect("a directory")
+            .keep();
         let example =
             Self { script, dir, port: kvstore_testkit::free_ports(EXAMPLE_PORTS).expect("ports") };
         let output = example.run(arguments);
@@ -65,7 +69,7 @@ impl Example {
         command.env("EXAMPLE_PORT", self.port.to_string()).output().expect("the script runs")
     }
 
-    /// A client of the proxy (0), or of a node.
+    /// Returns a client for the given node, or for the proxy if `node` is 0.
     pub(crate) fn client(&self, node: u16) -> Client {
         Client::new(&self.url(node), None)
             .expect("a client")
@@ -80,13 +84,13 @@ impl Example {
         let pid = std::fs::read_to_string(self.dir.join(format!("run/{server}.pid")))
             .expect("a process id");
         let pid = pid.trim().parse().ok().and_then(Pid::from_raw).expect("a number");
-        kill_process(pid, signal).expect("it runs");
+        kill_process(pid, signal).expect("the process exists");
         if signal == Signal::STOP {
-            eventually("all its threads stand still", || is_stopped(pid));
+            eventually("all threads of the process are stopped", || is_stopped(pid));
         }
     }
 
-    /// The node that leads a cluster, by its name in the example.
+    /// Returns the example's name for the cluster's current leader.
     pub(crate) fn leader(&self) -> String {
         let is_leader = |node: &u16| {
             let url = format!("{}/kv-store/v1/health/leader/", self.url(*node));
@@ -98,7 +102,7 @@ impl Example {
                 .success()
         };
         let mut leader = None;
-        eventually("a node leads", || {
+        eventually("a leader is elected", || {
             leader = (1..=3).find(is_leader);
             leader.is_some()
         });
@@ -107,8 +111,8 @@ impl Example {
 }
 
 fn is_stopped(pid: Pid) -> bool {
-    let threads =
-        std::fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).expect("it runs");
+    let threads = std::fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()))
+        .expect("the process exists");
     let stat = |thread: std::fs::DirEntry| {
         std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default()
     };
@@ -159,7 +163,8 @@ async fn cluster_behind_haproxy_survives_restarts_and_leader_loss() {
     wait_until_writes_succeed(&example).await;
 }
 
-/// nginx asks no node how it is: what it can't send to a node that is gone goes to another one.
+/// nginx has no active health checks. It sends a request to another node only after it fails to
+/// connect to a node.
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_behind_nginx_survives_restarts_and_skips_a_dead_node() {
     let example = Example::up_with("cluster", &["up", "nginx"]);
@@ -178,14 +183,15 @@ async fn cluster_behind_nginx_survives_restarts_and_skips_a_dead_node() {
 async fn assert_keys_are_not_rewritten(example: &Example) {
     let (proxy, node) = (example.client(0), example.client(2));
     for name in KEYS {
-        // The client refuses an answer about another key.
+        // The client rejects a response for a different key.
         let put = proxy.put(&key(name), value(name), &PutOptions::default()).await;
         assert!(put.is_ok(), "{name:?}: {put:?}");
-        let entry = node.get(&key(name)).await.expect("an answer").expect(name);
+        let entry = node.get(&key(name)).await.expect("a response").expect(name);
         assert_eq!(entry.value.as_deref(), Some(name.as_bytes()), "{name:?}");
         assert_eq!(entry.version, 1, "{name:?} was written more than once");
     }
-    // What a person types: raw slashes, an encoded one, and two in a row.
+    // Test paths as a user would type them, with a raw slash, an encoded slash and two consecutive
+    // slashes.
     for (path, name) in [
         ("kv/raw/path/", "raw/path"),
         ("kv/raw%2Fcoded/", "raw/coded"),
@@ -207,8 +213,8 @@ async fn assert_keys_are_not_rewritten(example: &Example) {
         let output = Command::new("curl").args(put).output().expect("curl runs");
         assert!(output.status.success(), "PUT {url}: {}", text(&output.stdout));
         assert!(
-            node.get(&key(name)).await.expect("an answer").is_some(),
-            "{path} did not name {name:?}"
+            node.get(&key(name)).await.expect("a response").is_some(),
+            "{path} did not refer to the key {name:?}"
         );
     }
 }
@@ -221,11 +227,15 @@ fn assert_responses_are_not_compressed(example: &Example) {
         .expect("curl runs");
     let response = text(&output.stdout).to_lowercase();
     assert!(response.starts_with("http/1.1 200"), "{response}");
-    assert!(!response.contains("content-encoding"), "the proxy compresses: {response}");
+    assert!(
+        !response.contains("content-encoding"),
+        "the proxy compressed the response: {response}"
+    );
 }
 
-/// Both nodes are restarted, one after the other, while clients write and read through the proxy over connections that they keep. With
-/// nginx they ask again where a connection ends: a reload closes those that it keeps, also where a request is just coming.
+/// Restarts two nodes in turn while clients write and read through the proxy over keep-alive
+/// connections. Set `with_retries` for nginx, because a reload closes its keep-alive connections
+/// even if a request is just arriving.
 async fn assert_planned_restarts_lose_no_request(example: &Example, with_retries: bool) {
     let stop = CancellationToken::new();
     let mut load = JoinSet::new();
@@ -256,10 +266,11 @@ async fn assert_planned_restarts_lose_no_request(example: &Example, with_retries
     }
     stop.cancel();
     let completed: u64 = load.join_all().await.into_iter().sum();
-    assert!(completed > 100, "only {completed} requests while the nodes were restarted");
+    assert!(completed > 100, "only {completed} requests completed during the restarts");
 }
 
-/// A node stands still with writes in hand, and then is killed: those writes fail, and are done by nobody else.
+/// Freezes a node that has writes in flight and then kills it. Those writes must fail, and the
+/// proxy must not retry them on another node.
 async fn assert_writes_are_not_retried(example: &Example) {
     eventually("the proxy sends requests to both nodes", || {
         let url = format!("{}/kv-store/v1/nothing/", example.url(0));
@@ -271,7 +282,7 @@ async fn assert_writes_are_not_retried(example: &Example) {
             let id = text(&output.stdout).lines().find_map(|line| {
                 Some(line.strip_prefix("x-request-id: ")?.split('-').next()?.to_owned())
             });
-            id.expect("each refusal has an id that begins with the node's")
+            id.expect("every error response has a request ID that starts with the node's ID")
         };
         node() != node()
     });
@@ -289,15 +300,16 @@ async fn assert_writes_are_not_retried(example: &Example) {
     let mut killed = false;
     while !writes.is_empty() {
         tokio::select! {
-            Some(done) = writes.join_next() => match done.expect("a task that ends") {
+            Some(done) = writes.join_next() => match done.expect("the task does not panic") {
                 (_, Ok(_)) => {
-                    assert!(!killed, "a write that a killed node had was done by the other");
+                    assert!(!killed, "a write that was sent to the killed node was retried on the \
+                        other node");
                     stored += 1;
                 }
                 (n, Err(error)) => failed.push((n, error)),
             },
             () = &mut timeout, if !killed => {
-                // Where the proxy has not cut them off yet, this does.
+                // Killing the node fails any writes that the proxy has not timed out yet.
                 example.signal("node-1", Signal::KILL);
                 killed = true;
             }
@@ -306,18 +318,18 @@ async fn assert_writes_are_not_retried(example: &Example) {
     if !killed {
         example.signal("node-1", Signal::KILL);
     }
-    assert!(stored > 0, "no write went to the node that runs");
-    assert!(!failed.is_empty(), "no write went to the node that stood still");
+    assert!(stored > 0, "no write went to the running node");
+    assert!(!failed.is_empty(), "no write went to the frozen node");
     let node = example.client(2);
     for (n, error) in failed {
         assert_eq!(error.outcome(), WriteOutcome::Unknown, "write {n}: {error}");
-        let entry = node.get(&key(&format!("once-{n}"))).await.expect("an answer");
-        assert!(entry.is_none(), "write {n} was answered as failed ({error}), and somebody did it");
+        let entry = node.get(&key(&format!("once-{n}"))).await.expect("a response");
+        assert!(entry.is_none(), "write {n} was reported as failed ({error}), but it was applied");
     }
     wait_until_writes_succeed(example).await;
 }
 
-/// With one node left, the proxy finds it.
+/// Waits until the proxy routes writes to the remaining nodes.
 async fn wait_until_writes_succeed(example: &Example) {
     let proxy = example.client(0);
     let deadline = Instant::now() + DEADLINE;
@@ -329,6 +341,9 @@ async fn wait_until_writes_succeed(example: &Example) {
             !matches!(put, Err(ClientError::Refused { .. } | ClientError::BadAnswer(_))),
             "{put:?}"
         );
-        assert!(Instant::now() < deadline, "no ten writes in a row within {DEADLINE:?}");
+        assert!(
+            Instant::now() < deadline,
+            "ten consecutive writes did not succeed within {DEADLINE:?}"
+        );
     }
 }

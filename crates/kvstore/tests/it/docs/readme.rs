@@ -1,9 +1,10 @@
-//! The documents as people meet them: every block of commands in them runs as it stands, in order, against a server of its own, and
-//! says what the document says that it says.
+//! The documents as people meet them: every block of commands in them runs as it stands, in order,
+//! against a server of its own, and says what the document says that it says.
 //!
-//! A `sh`, `python` or `javascript` block must succeed; a `json` or `text` block straight after it is what it prints. In a `console`
-//! block, lines after `$ ` are commands, and the lines below each are what it prints. One thing is replaced in them: the port 8000, by
-//! the port of the server. A comment `<!-- not run: reason -->` just before a block excuses it, and is counted.
+//! A `sh`, `python` or `javascript` block must succeed; a `json` or `text` block straight after it
+//! is what it prints. In a `console` block, lines after `$ ` are commands, and the lines below each
+//! are what it prints. One thing is replaced in them: the port 8000, by the port of the server. A
+//! comment `<!-- not run: reason -->` just before a block excuses it, and is counted.
 //!
 //! If a document contains the comment `<!-- test: second server -->`, a second empty server is
 //! started, and its address replaces `127.0.0.1:8001` in the commands.
@@ -20,31 +21,34 @@ use crate::{
     support::running::{Server, run, text},
 };
 
-/// What a document may call its blocks: another name would be a command that nobody runs.
+/// The allowed languages of code blocks. A block with any other language fails the test, because it
+/// could contain commands that are never run.
 const BLOCK_LANGUAGES: &[&str] = &["sh", "python", "javascript", "console", "json", "text", "toml"];
 const SKIP_MARKER: &str = "<!-- not run: ";
 const PORT: &str = "127.0.0.1:8000";
 const SECOND_SERVER: &str = "<!-- test: second server -->";
 const SECOND_URL: &str = "http://127.0.0.1:8001";
-/// What is measured, and differs from run to run. A number before one of these words is not compared.
+/// Units of measurements that vary between runs. A number that is followed by one of these units is
+/// not compared.
 const UNITS: &[&str] = &["B", "KiB", "MiB", "GiB", "bytes", "files", "records", "s", "ms"];
-/// Units of sizes: the same thing can have one or the other.
+/// Size units, which are not compared because the same output can use different units in different
+/// runs.
 const SIZES: &[&str] = &["B", "KiB", "MiB", "GiB", "bytes"];
-/// What begins an answer that is a problem: curl takes it for a success.
+/// The marker of an error response. It is needed because curl exits with 0 even for an HTTP error.
 const PROBLEM_MARKER: &str = "\"type\":\"urn:kvstore:problem:";
-/// No block takes longer; `timeout` ends it with all that it started.
+/// The time limit for one block. After it, `timeout` kills the block and its child processes.
 const BLOCK_TIMEOUT_SECONDS: &str = "180";
 
-/// A fenced block.
+/// A fenced code block.
 #[derive(Debug)]
 struct Block {
     kind: String,
-    /// The line of its fence, counted from 1.
+    /// The 1-based line number of the opening fence.
     line: usize,
     body: String,
-    /// Why it is not run.
+    /// The reason why the block is skipped, if it is.
     skip_reason: Option<String>,
-    /// Nothing but empty lines stand between the block before it and this one.
+    /// Whether only blank lines separate this block from the previous one.
     follows_previous: bool,
 }
 
@@ -85,13 +89,13 @@ fn blocks(document: &str) -> Vec<Block> {
     blocks
 }
 
-/// A command, and what the document says that it prints.
+/// A documented command and its expected output.
 #[derive(Debug, PartialEq, Eq)]
 struct DocumentedCommand {
     line: usize,
     command: String,
     expected_output: Option<String>,
-    /// Of a `console` block: errors are shown too.
+    /// Whether the expected output includes stderr, as it does in a `console` block.
     includes_stderr: bool,
 }
 
@@ -143,54 +147,57 @@ fn documented(blocks: &[Block]) -> Vec<DocumentedCommand> {
     all
 }
 
-/// A place to run commands in: a fresh folder with the binary where a build leaves it, a server whose data lie in it, and nothing of
-/// this machine's settings.
+/// The environment in which a document's commands run. It consists of a temporary directory with
+/// the binary under `target/release`, and a server whose data is in that directory. It inherits no
+/// settings from this machine except the `PATH`.
 struct DocSandbox {
     dir: TempDir,
     server: Server,
 }
 
-/// Where a place keeps the PATH from one command to the next, as a terminal would.
+/// The file that preserves the `PATH` from one command to the next, as a terminal session would.
 const SEARCH_PATH: &str = ".search-path";
 
 impl DocSandbox {
-    /// `on_path`: whether `kvstore` is on the PATH from the start. Otherwise the document must put it there.
+    /// If `on_path` is true, `kvstore` is on the `PATH` from the start. Otherwise the document must
+    /// add it.
     fn new(on_path: bool) -> Self {
         let dir = TempDir::new().expect("a directory");
-        let release = Path::new(env!("CARGO_BIN_EXE_kvstore")).parent().expect("a folder");
-        std::fs::create_dir(dir.path().join("target")).expect("a folder");
+        let release = Path::new(env!("CARGO_BIN_EXE_kvstore")).parent().expect("a directory");
+        std::fs::create_dir(dir.path().join("target")).expect("a directory");
         std::os::unix::fs::symlink(release, dir.path().join("target/release")).expect("a link");
         let mut path = std::env::var_os("PATH").unwrap_or_default();
         if on_path {
             let dirs = std::iter::once(release.to_owned()).chain(std::env::split_paths(&path));
-            path = std::env::join_paths(dirs).expect("folders without colons");
+            path = std::env::join_paths(dirs).expect("directory names without colons");
         }
         std::fs::write(dir.path().join(SEARCH_PATH), path.into_encoded_bytes())
-            .expect("the PATH is kept");
+            .expect("the PATH is saved");
         let server = Server::start(&dir.path().join("kvstore-data"), &[]);
         Self { dir, server }
     }
 
-    /// Both clients, as if they had been installed here.
+    /// Makes the JavaScript and Python clients available as if they were installed.
     fn install_clients(&self) {
         let scope = self.dir.path().join("node_modules/@kvstore");
-        std::fs::create_dir_all(&scope).expect("a folder");
+        std::fs::create_dir_all(&scope).expect("a directory");
         std::os::unix::fs::symlink(libraries::client_path("js"), scope.join("client"))
             .expect("a link");
         let path_file = self.dir.path().join(SEARCH_PATH);
-        let path = std::fs::read_to_string(&path_file).expect("the PATH was kept");
+        let path = std::fs::read_to_string(&path_file).expect("the saved PATH");
         std::fs::write(
             path_file,
             format!("{}:{path}", libraries::python_environment().join("bin").display()),
         )
-        .expect("the PATH is kept");
+        .expect("the PATH is saved");
     }
 
     fn address(&self) -> &str {
         self.server.url.trim_start_matches("http://")
     }
 
-    /// Runs what a block shows, and says what is wrong with it.
+    /// Runs a documented command. Returns a description of the failure, or `None` if it behaves as
+    /// documented.
     fn check_command(&self, documented: &DocumentedCommand) -> Option<String> {
         let line = documented.command.replace(PORT, self.address());
         let line = if documented.includes_stderr { format!("{{ {line}\n}} 2>&1") } else { line };
@@ -200,7 +207,7 @@ impl DocSandbox {
         shell
             .args([BLOCK_TIMEOUT_SECONDS, "bash", "-eo", "pipefail", "-c", &line])
             .current_dir(self.dir.path());
-        let path = std::fs::read_to_string(&path_file).expect("the PATH was kept");
+        let path = std::fs::read_to_string(&path_file).expect("the saved PATH");
         shell
             .env_clear()
             .env("PATH", path)
@@ -215,22 +222,25 @@ impl DocSandbox {
             documented.includes_stderr && printed.lines().any(|line| line.starts_with("error: "));
         if !output.status.success() && !shows_error {
             return Some(format!(
-                "it ends with {}, and says {printed}{}",
+                "the command failed with {} and printed: {printed}{}",
                 output.status,
                 text(&output.stderr)
             ));
         }
         match &documented.expected_output {
-            Some(expected_output) if normalized(expected_output) != normalized(&printed) => {
-                Some(format!("the document has\n{expected_output}and it says\n{printed}"))
+            Some(expected_output) if normalized(expected_output) != normalized(&printed) => Some(
+                format!("the document shows\n{expected_output}but the command printed\n{printed}"),
+            ),
+            None if printed.contains(PROBLEM_MARKER) => {
+                Some(format!("the request was rejected: {printed}"))
             }
-            None if printed.contains(PROBLEM_MARKER) => Some(format!("it is refused: {printed}")),
             _ => None,
         }
     }
 }
 
-/// A text without what differs from run to run: times, request ids, identities, sizes, durations, ports.
+/// Replaces the parts of the output that vary between runs: timestamps, request IDs, store IDs,
+/// sizes, durations and ports.
 pub(crate) fn normalized(printed: &str) -> String {
     let mut normalized = String::new();
     let mut rest = printed.trim_end();
@@ -248,7 +258,8 @@ pub(crate) fn normalized(printed: &str) -> String {
     normalized.lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 
-/// What stands for a run of characters in a text that is compared.
+/// Returns the placeholder for a token that varies between runs, or the token itself if it does not
+/// vary.
 fn placeholder_for<'a>(token: &'a str, before: &str, after: &str) -> &'a str {
     let shape: String = token.chars().map(|c| if c.is_ascii_digit() { '0' } else { c }).collect();
     let hex = token.split('-').next().unwrap_or_default();
@@ -274,23 +285,23 @@ fn placeholder_for<'a>(token: &'a str, before: &str, after: &str) -> &'a str {
     }
 }
 
-/// Tells which blocks were not run, for whoever reads the test's output.
-#[expect(clippy::print_stdout, reason = "a test reports on stdout")]
+/// Prints which blocks were skipped and why.
+#[expect(clippy::print_stdout, reason = "the test prints a report")]
 fn report(name: &str, run_count: usize, skipped: &[(usize, &String)]) {
-    println!("{name}: {run_count} blocks and commands run, {} blocks not run", skipped.len());
+    println!("{name}: {run_count} blocks and commands run, {} blocks skipped", skipped.len());
     for (line, skip_reason) in skipped {
         println!("{name}:{line}: not run: {skip_reason}");
     }
 }
 
-/// Runs a document from its first block to its last, and gives what is wrong with it and how many blocks are not run.
+/// Runs all blocks of a document in order. Returns the failures and the number of skipped blocks.
 fn failures(name: &str, document: &str, on_path: bool) -> (Vec<String>, usize) {
     let blocks = blocks(document);
     let unknown = blocks.iter().filter(|block| !BLOCK_LANGUAGES.contains(&block.kind.as_str()));
     let mut failures: Vec<_> = unknown
         .map(|block| {
             format!(
-                "{name}:{}: a block of the kind {:?}; there are {BLOCK_LANGUAGES:?}",
+                "{name}:{}: unknown block language {:?}; use one of {BLOCK_LANGUAGES:?}",
                 block.line, block.kind
             )
         })
@@ -322,17 +333,21 @@ fn failures(name: &str, document: &str, on_path: bool) -> (Vec<String>, usize) {
     (failures, skipped.len())
 }
 
-/// Asserts that a document holds, and that it does not hold by saying nothing.
+/// Asserts that a document's examples work. The limits ensure that the test cannot pass merely
+/// because examples were removed or skipped.
 #[track_caller]
 fn assert_examples_work(name: &str, on_path: bool, min_examples: usize, max_skipped: usize) {
     let path: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(name);
-    let document = std::fs::read_to_string(&path).expect("the document is there");
-    assert!(documented(&blocks(&document)).len() >= min_examples, "{name} shows less than it did");
+    let document = std::fs::read_to_string(&path).expect("the document exists");
+    assert!(
+        documented(&blocks(&document)).len() >= min_examples,
+        "{name} has fewer runnable examples than expected"
+    );
     let (faults, skipped) = failures(name, &document, on_path);
     assert!(faults.is_empty(), "{}", faults.join("\n\n"));
     assert!(
         skipped <= max_skipped,
-        "{name} has {skipped} blocks that are not run; {max_skipped} are known"
+        "{name} has {skipped} skipped blocks, but at most {max_skipped} are allowed"
     );
 }
 
@@ -377,7 +392,8 @@ fn postgres_guide_examples_work() {
     assert_examples_work("docs/operations/postgres.md", true, 1, 2);
 }
 
-/// These pages have no runnable examples. The test runs any that are added, and limits the number of skipped blocks.
+/// These pages have no runnable examples. The test runs any that are added, and limits the number
+/// of skipped blocks.
 #[test]
 fn remaining_pages_skip_only_known_examples() {
     assert_examples_work("docs/concepts.md", true, 0, 0);

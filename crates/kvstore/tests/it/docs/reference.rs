@@ -1,4 +1,5 @@
-//! Checks the generated reference against the real binary, to catch settings and metrics that the generator cannot see.
+//! Checks the generated reference against the real binary, to catch settings and metrics that the
+//! generator cannot see.
 
 use tempfile::TempDir;
 
@@ -7,7 +8,8 @@ use crate::support::running::{Server, eventually, expect_exit, kvstore, run};
 const SETTINGS_PAGE: &str = include_str!("../../../../../docs/reference/settings.md");
 const METRICS_PAGE: &str = include_str!("../../../../../docs/reference/metrics.md");
 
-/// Asserts that there are at least `min_count` names, and that the page has a table row for each one.
+/// Asserts that there are at least `min_count` names, and that the page has a table row for each
+/// one.
 #[track_caller]
 fn assert_listed(page: &str, names: &[&str], min_count: usize) {
     assert!(names.len() >= min_count, "the search found only {names:?}");

@@ -1,5 +1,5 @@
-//! `BucketFixture`: a new bucket behind a proxy, a folder for data directories, and the commands
-//! that use both.
+//! A test fixture that provides a new bucket behind a proxy, a temporary directory for data
+//! directories, and commands that use both.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,7 @@ pub(super) struct BucketFixture {
     pub(super) name: String,
     pub(super) location: String,
     pub(super) proxy: StorageProxy,
-    /// Those of every command. The endpoints are the proxy.
+    /// The environment variables for every command. Their endpoint URLs point to the proxy.
     pub(super) variables: BTreeMap<&'static str, OsString>,
     dir: TempDir,
 }
@@ -44,7 +44,7 @@ impl BucketFixture {
 
     pub(super) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = kvstore(arguments);
-        // A stop waits for moto, which all tests share.
+        // Use a long drain timeout, because shutdown waits for moto, which all tests share.
         command.current_dir(self.dir.path()).envs(&self.variables).env("KVSTORE_DRAIN_MS", "50000");
         command
     }
@@ -67,14 +67,14 @@ impl BucketFixture {
         ])
     }
 
-    /// A server whose first snapshot is whole.
+    /// Starts a server and waits until its first snapshot is complete.
     pub(super) fn serve(&self, data_dir: &str) -> Server {
         let server = Server::start_command(self.serve_command(data_dir));
         wait_until_archived(&server);
         server
     }
 
-    /// Restores into a new directory.
+    /// Restores the archive into a new directory.
     pub(super) fn restore(&self) -> (Output, PathBuf) {
         let data_dir = TempDir::new_in(&self.dir).expect("a directory").keep();
         (
@@ -83,7 +83,7 @@ impl BucketFixture {
         )
     }
 
-    /// The keys of the newest state.
+    /// Restores the latest state and returns its keys.
     #[track_caller]
     pub(super) fn restored_keys(&self) -> Vec<String> {
         let (output, data_dir) = self.restore();
@@ -91,7 +91,7 @@ impl BucketFixture {
         keys(&Server::start(&data_dir, &[]))
     }
 
-    /// The objects whose names have this part.
+    /// Returns the object names that contain `part`.
     pub(super) fn object_names(&self, part: &str) -> Vec<String> {
         self.moto
             .names(&self.name)
@@ -101,7 +101,7 @@ impl BucketFixture {
             .collect()
     }
 
-    /// The proxy's address, as messages name it.
+    /// Returns the proxy's address as it appears in error messages.
     pub(super) fn host(&self) -> String {
         format!("127.0.0.1:{}", self.proxy.port())
     }
@@ -112,12 +112,15 @@ fn health(server: &Server) -> Value {
 }
 
 pub(super) fn archive_health_field(server: &Server, field: &str) -> Value {
-    health(server).pointer(&format!("/archive/{field}")).expect("a member of health").clone()
+    health(server)
+        .pointer(&format!("/archive/{field}"))
+        .expect("the field exists in the health response")
+        .clone()
 }
 
 #[track_caller]
 pub(super) fn wait_until_archived(server: &Server) {
-    eventually("all is archived", || {
+    eventually("the archive has caught up", || {
         archive_health_field(server, "restorable_since").is_string()
             && archive_health_field(server, "behind_seconds") == 0
             && archive_health_field(server, "problem").is_null()
@@ -149,7 +152,7 @@ pub(super) fn keys(server: &Server) -> Vec<String> {
     entries.iter().filter_map(|entry| Some(entry.get("key")?.as_str()?.to_owned())).collect()
 }
 
-/// Asserts an exit code, and a part of what a command said.
+/// Asserts that a command exited with `code` and that its stdout or stderr contains `part`.
 #[track_caller]
 pub(super) fn expect_output(output: &Output, code: i32, part: &str) {
     let printed = expect_exit(output, code) + &text(&output.stderr);

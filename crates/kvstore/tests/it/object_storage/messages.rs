@@ -1,4 +1,5 @@
-//! What the server and its verbs say of a place that can't be used, and their exit codes.
+//! Tests the error messages and exit codes of the server and the commands when an archive location
+//! is unusable.
 
 use jiff::{SignedDuration, Timestamp, fmt::rfc2822::DateTimePrinter};
 use kvstore_testkit::{MockResponse, ProxyAction};
@@ -13,7 +14,7 @@ const PERMISSIONS_HINT: &str =
 const CREDENTIALS_HINT: &str =
     "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; profiles in ~/.aws are not read";
 
-/// The first start, `restore` and `check` all end like this.
+/// Asserts that the first startup, `restore` and `check` all fail with this exit code and message.
 #[track_caller]
 fn expect_error(bucket: &BucketFixture, code: i32, message: &str) {
     for output in [
@@ -72,7 +73,8 @@ fn missing_permissions_clock_skew_and_wrong_region_are_reported() {
     expect_error(
         &bucket,
         2,
-        "this machine's clock is 17 minutes behind the object storage, which takes 15 at most; `timedatectl set-ntp true`",
+        "this machine's clock is 17 minutes behind the object storage, which takes 15 at most; \
+         `timedatectl set-ntp true`",
     );
 
     bucket.variables.insert("AWS_REGION", "us-east-1".into());
@@ -82,7 +84,8 @@ fn missing_permissions_clock_skew_and_wrong_region_are_reported() {
     expect_error(
         &bucket,
         2,
-        "the bucket is in eu-central-1, and AWS_REGION says us-east-1; correct it, or leave it out",
+        "the bucket is in eu-central-1, and AWS_REGION says us-east-1; correct it, or leave it \
+         out",
     );
 }
 
@@ -117,7 +120,7 @@ fn a_server_on_an_empty_disk_does_not_serve_an_empty_store() {
         &format!("{} holds another store, last written at ", bucket.location),
     );
     assert_eq!(bucket.object_names(""), before);
-    // The advice can be followed in the same directory.
+    // The suggested restore must work in the same directory.
     expect_exit(&bucket.run(&["restore", &bucket.location, "--data-dir", "empty"]), 0);
     assert_eq!(keys(&bucket.serve("empty")), ["kept"]);
 }

@@ -1,4 +1,5 @@
-//! The archive in object storage: the real server and its verbs against moto, behind a proxy that counts requests and makes them fail.
+//! Tests archiving to object storage. The real server and commands run against moto (an S3
+//! emulator), through a proxy that counts requests and injects failures.
 
 mod bucket;
 mod kubernetes;

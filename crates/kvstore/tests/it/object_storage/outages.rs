@@ -1,4 +1,5 @@
-//! Storage that is slow, fills up or deletes by age, and a server that is killed in the middle of a snapshot.
+//! Tests object storage that is slow, fills up or expires objects, and a server that is killed
+//! while it uploads a snapshot.
 
 use std::{
     process::Stdio,
@@ -14,7 +15,8 @@ use super::bucket::{
 };
 use crate::support::running::{DEADLINE, Server, eventually, expect_exit};
 
-/// The upload takes longer than the 30 s for which the storage may be silent.
+/// The upload takes longer than the 30-second idle timeout, but must not time out while it makes
+/// progress.
 #[test]
 fn large_write_is_uploaded_in_one_attempt_at_10_kb_per_second() {
     let bucket = BucketFixture::new();
@@ -26,7 +28,7 @@ fn large_write_is_uploaded_in_one_attempt_at_10_kb_per_second() {
     wait_until("the upload", 3 * DEADLINE, || {
         Ok(archive_health_field(&server, "behind_seconds") == 0)
     })
-    .expect("in time");
+    .expect("the upload finishes in time");
     assert!(started.elapsed() >= Duration::from_secs(32));
     assert_eq!(
         bucket.proxy.requests().iter().filter(|request| request.length() >= value.len()).count(),
@@ -59,7 +61,8 @@ fn full_storage_blocks_no_writes_and_archive_catches_up_later() {
     assert_eq!(bucket.restored_keys(), ["a", "b", "c"]);
 }
 
-/// Between two requests that write, the place is the same.
+/// Only write requests change the bucket, so killing the server after each one covers every
+/// possible state.
 #[test]
 fn snapshot_upload_is_atomic_if_the_server_is_killed() {
     let mut bucket = BucketFixture::new();
@@ -84,11 +87,11 @@ fn snapshot_upload_is_atomic_if_the_server_is_killed() {
         let mut child =
             bucket.serve_command("data").stderr(Stdio::null()).spawn().expect("the server starts");
         let target = held.recv_timeout(DEADLINE);
-        child.kill().and_then(|()| child.wait()).expect("the server ends");
+        child.kill().and_then(|()| child.wait()).expect("the server exits");
         eventually("the request has arrived", || bucket.proxy.is_idle());
         bucket.proxy.apply_to_all(ProxyAction::Pass);
         if target.expect("one more write").contains("/snapshots/") {
-            assert!(last > 3, "a snapshot of {last} objects");
+            assert!(last > 3, "the snapshot has only {last} objects");
             assert_eq!(bucket.restored_keys(), ["key"]);
             return;
         }
@@ -114,7 +117,7 @@ fn expired_objects_fail_check_and_restore_until_they_are_replaced() {
         expect_output(&output, 4, "no snapshot leads to the newest log");
     }
     let server = Server::start_command(bucket.serve_command("data"));
-    eventually("a new snapshot is whole", || {
+    eventually("a new snapshot is complete", || {
         archive_health_field(&server, "restorable_since").is_string()
     });
     assert_eq!(bucket.restored_keys(), ["new", "old"]);

@@ -1,4 +1,5 @@
-//! Requirements and quirks of real object stores, which the proxy imposes on top of moto.
+//! Tests the requirements and quirks of real object stores, which the proxy simulates on top of
+//! moto.
 
 use kvstore_testkit::{MockResponse, ProxyAction, Request};
 
@@ -9,7 +10,8 @@ fn reject(status: u16, code: &str, message: &str) -> ProxyAction {
     ProxyAction::Respond(MockResponse::error(status, code, message))
 }
 
-/// Starts a server whose first snapshot needs a multipart upload, and returns the requests that it sent.
+/// Starts a server whose first snapshot needs a multipart upload, and returns the requests that it
+/// sent.
 fn archive_large_store(bucket: &BucketFixture) -> Vec<Request> {
     let server = Server::start(&bucket.path("data"), &[]);
     expect_exit(
@@ -40,7 +42,7 @@ fn every_upload_has_the_checksum_that_object_lock_requires() {
     let empty = requests
         .iter()
         .find(|request| request.method == "PUT" && request.length() == 0)
-        .expect("the label");
+        .expect("the upload of the empty marker object");
     assert_eq!(empty.header("content-md5"), "1B2M2Y8AsgTpgAmY7PhCfg==");
 }
 
@@ -80,7 +82,8 @@ fn errors_include_the_message_of_the_provider() {
     expect_output(
         &bucket.restore().0,
         2,
-        "not authorized to perform: kms:GenerateDataKey on \"orders\"); it needs kms:GenerateDataKey",
+        "not authorized to perform: kms:GenerateDataKey on \"orders\"); it needs \
+         kms:GenerateDataKey",
     );
 
     bucket.variables.insert("AWS_SESSION_TOKEN", "hidden-session".into());

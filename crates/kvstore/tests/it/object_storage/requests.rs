@@ -1,4 +1,5 @@
-//! The requests of a server, which are its bill; and the lines that the archive's page begins with.
+//! Tests how many object storage requests a server sends, because they determine the cost. Also
+//! runs the first commands in the manual's archive page.
 
 use std::path::Path;
 
@@ -8,7 +9,8 @@ use crate::support::running::{Server, eventually, expect_exit, run};
 #[test]
 fn archiving_sends_minimal_requests_and_restore_follows_pagination() {
     let bucket = BucketFixture::new();
-    // Listings follow a snapshot, so this is the start after it.
+    // A new snapshot triggers listings, so take the first snapshot in an earlier run and count only
+    // after a restart.
     bucket.serve("data").stop();
     let server = bucket.serve("data");
     let before = bucket.proxy.requests().len();
@@ -63,7 +65,7 @@ fn documented_commands_restore_latest_state_and_a_point_in_time() {
     expect_exit(&server.client(&["delete", "--prefix", "order:", "--yes"], b""), 0);
     put(&server, "last");
     server.stop();
-    std::fs::remove_dir_all(bucket.path("kvstore-data")).expect("the data is lost");
+    std::fs::remove_dir_all(bucket.path("kvstore-data")).expect("the data directory is removed");
 
     for (line, data_dir, key) in
         [(lines[1], "kvstore-data", "last"), (lines[2], "monday", "order:17")]

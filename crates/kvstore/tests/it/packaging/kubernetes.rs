@@ -1,9 +1,11 @@
-//! The manifest in `examples/kubernetes`, without Kubernetes: its pods are processes on loopback, started in its order and with its variables,
-//! and their names are in a hosts file of their own for as long as its Service would publish them.
+//! Tests the manifest in `examples/kubernetes` without Kubernetes. Each pod is a process on a
+//! loopback address, started in the manifest's order and with its environment variables. A pod's
+//! name appears in a private hosts file whenever the Service would publish it.
 
 #![expect(
     clippy::indexing_slicing,
-    reason = "a member that the manifest lacks is null, and pods are counted by it"
+    reason = "indexing JSON returns null for a missing field, and pod indexes come from the \
+        manifest"
 )]
 
 use std::{fs, process::Command};
@@ -15,17 +17,17 @@ use tempfile::TempDir;
 use crate::support::running::{Server, eventually, kvstore, run};
 
 const MANIFEST: &str = include_str!("../../../../../examples/kubernetes/kvstore.yaml");
-/// The value of each key of the Secret.
+/// The value of every key in the Secret.
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
-/// Runs a command with the names of `$1/hosts` and no others.
+/// A script that runs a command with `$1/hosts` as its only source of host names.
 const WITH_PRIVATE_HOSTS: &str = r#"mount --bind "$1/hosts" /etc/hosts && mount --bind "$1/nsswitch.conf" /etc/nsswitch.conf && shift && exec "$@""#;
 
 struct StatefulSet {
     spec: Value,
-    /// The Service that gives the pods their names.
+    /// The headless Service that provides the pods' DNS names.
     service: Value,
     pods: Vec<Option<Pod>>,
-    /// Each pod has another address than all before it.
+    /// The source of pod addresses. Every new pod gets an address that has not been used before.
     addresses: std::ops::RangeFrom<u8>,
     dir: TempDir,
 }
@@ -50,8 +52,12 @@ impl StatefulSet {
         let is_governing = |object: &&Value| {
             object["kind"] == "Service" && object["metadata"]["name"] == spec["serviceName"]
         };
-        let service = objects.iter().find(is_governing).expect("its Service")["spec"].clone();
-        assert_eq!(service["clusterIP"], "None", "only a headless Service gives pods names");
+        let service =
+            objects.iter().find(is_governing).expect("the governing Service")["spec"].clone();
+        assert_eq!(
+            service["clusterIP"], "None",
+            "only a headless Service provides DNS names for pods"
+        );
         assert_eq!(service["selector"], spec["template"]["metadata"]["labels"]);
         let dir = TempDir::new().expect("a directory");
         fs::write(dir.path().join("nsswitch.conf"), "hosts: files\n").expect("writable");
@@ -59,7 +65,8 @@ impl StatefulSet {
         Self { spec, service, pods, addresses: 1.., dir }
     }
 
-    /// One turn of the controllers: publishes names, and starts the pods that are missing. Returns how many are ready.
+    /// Runs one iteration of the controllers, which publishes DNS names and starts missing pods.
+    /// Returns the number of ready pods.
     fn reconcile(&mut self) -> usize {
         let ready: Vec<bool> = self
             .pods
@@ -73,7 +80,7 @@ impl StatefulSet {
                 .filter(|_| is_published)
                 .map(|pod| format!("{} kvstore-{ordinal}.{service}\n", pod.address))
         };
-        // In place: the pods have this file mounted.
+        // Overwrite the file in place, because the pods have it bind-mounted.
         fs::write(
             self.dir.path().join("hosts"),
             self.pods.iter().enumerate().filter_map(name).collect::<String>(),
@@ -165,7 +172,8 @@ fn cluster_forms_and_recovers_after_no_pod_was_ready() {
     eventually("a new pod has the write", || set.succeeds(2, &["get", "k"]));
 }
 
-/// What the manifest guards against, which shows that the names of this test do follow readiness.
+/// Reproduces the failure that `publishNotReadyAddresses` prevents. This proves that the simulated
+/// DNS really depends on readiness.
 #[test]
 fn pods_cannot_find_each_other_if_dns_requires_readiness() {
     let mut set = StatefulSet::apply(

@@ -1,5 +1,5 @@
-//! The server under systemd, as far as that can be told without one: readiness, and lines of the journal. `scripts/test-package.sh` starts
-//! the unit.
+//! Tests the systemd integration without running systemd: the readiness notification and the format
+//! of journal lines. `scripts/test-package.sh` tests the actual unit.
 
 use std::{
     fs::{self, File},
@@ -13,10 +13,10 @@ use tempfile::TempDir;
 
 use crate::support::running::{DEADLINE, kvstore};
 
-/// A command whose stderr is a file that it takes for the journal.
+/// Redirects a command's stderr to a file that the command treats as the journal.
 fn with_journal(mut command: Command, journal: &Path) -> Command {
     let file = File::create(journal).expect("a file");
-    let metadata = file.metadata().expect("it is there");
+    let metadata = file.metadata().expect("the file exists");
     command
         .env("JOURNAL_STREAM", format!("{}:{}", metadata.dev(), metadata.ino()))
         .stdin(Stdio::null())
@@ -24,13 +24,14 @@ fn with_journal(mut command: Command, journal: &Path) -> Command {
     command
 }
 
-/// `journalctl -p err` found none of the errors, and a banner stood between lines of JSON.
+/// `journalctl -p err` relies on the priorities, and the startup banner must not appear between the
+/// JSON lines.
 #[test]
 fn journal_contains_only_json_lines_with_priorities() {
     let dir = TempDir::new().expect("a directory");
     let (journal, socket) = (dir.path().join("journal"), dir.path().join("notify"));
     let supervisor = UnixDatagram::bind(&socket).expect("a socket");
-    supervisor.set_read_timeout(Some(DEADLINE)).expect("a socket takes time-outs");
+    supervisor.set_read_timeout(Some(DEADLINE)).expect("the timeout can be set");
     let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
     command
         .arg(dir.path().join("data"))
@@ -39,7 +40,8 @@ fn journal_contains_only_json_lines_with_priorities() {
     let mut server = with_journal(command, &journal).spawn().expect("the server starts");
 
     let mut notification = [0; 64];
-    let length = supervisor.recv(&mut notification).expect("the server says when it is ready");
+    let length =
+        supervisor.recv(&mut notification).expect("the server sends a readiness notification");
     assert_eq!(&notification[..length], b"READY=1");
     let lines = fs::read_to_string(&journal).expect("text");
     let address = lines
@@ -47,9 +49,9 @@ fn journal_contains_only_json_lines_with_priorities() {
         .nth(1)
         .and_then(|rest| rest.split('"').next())
         .expect("an address");
-    std::net::TcpStream::connect(address).expect("a server that is ready takes connections");
-    kill_process(Pid::from_child(&server), Signal::TERM).expect("the process is there");
-    assert!(server.wait().expect("it ends").success());
+    std::net::TcpStream::connect(address).expect("a ready server accepts connections");
+    kill_process(Pid::from_child(&server), Signal::TERM).expect("the process is running");
+    assert!(server.wait().expect("the server exits").success());
 
     let lines = fs::read_to_string(&journal).expect("text");
     assert!(
@@ -79,12 +81,12 @@ fn startup_failure_is_logged_with_error_priority() {
     ] {
         let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0"]);
         command.env(name, value);
-        let status = with_journal(command, &journal).status().expect("it ends");
+        let status = with_journal(command, &journal).status().expect("the server exits");
         assert!(!status.success());
         let lines = fs::read_to_string(&journal).expect("text");
         assert!(
             lines.lines().any(|line| line.starts_with("<3>error: ")),
-            "{name}={value} said {lines}"
+            "unexpected journal for {name}={value}: {lines}"
         );
     }
 }

@@ -1,4 +1,5 @@
-//! `REDIS_URL`: two real servers on one database and one Redis; what health and the log tell while Redis comes and goes.
+//! Tests the Redis cache (`REDIS_URL`) with two real servers that share one database and one Redis
+//! instance, including what the health endpoint and the log report during a Redis outage.
 
 use kvstore_testkit::{Postgres, PostgresOptions, Redis};
 use serde_json::Value;
@@ -30,14 +31,16 @@ fn two_servers_share_a_cache_and_survive_its_outage() {
     let (one, other) = (start(), start());
     for server in [&one, &other] {
         server.wait_for("the cache is on");
-        eventually("health tells the cache", || health(server)["cache"]["state"] == "on");
+        eventually("the health response reports that the cache is on", || {
+            health(server)["cache"]["state"] == "on"
+        });
     }
     expect_exit(&one.client(&["put", "k", "first"], b""), 0);
-    eventually("reads are answered by the cache", || {
+    eventually("reads are served from the cache", || {
         assert_eq!(expect_exit(&other.client(&["get", "k"], b""), 0), "first");
         metric(&other, "kvstore_cache_hits_total") > 0.0
     });
-    redis.kill().expect("Redis ends");
+    redis.kill().expect("Redis is killed");
     for round in 0..5 {
         let value = format!("round {round}");
         expect_exit(&one.client(&["put", "k", &value], b""), 0);
@@ -48,25 +51,38 @@ fn two_servers_share_a_cache_and_survive_its_outage() {
         (&health(&one)["cache"]["state"], &health(&one)["cache"]["mode"]),
         (&"off".into(), &"fenced".into())
     );
-    assert_eq!(health(&one)["status"], "healthy", "a cache that is off is no illness");
+    assert_eq!(
+        health(&one)["status"],
+        "healthy",
+        "the server must stay healthy while the cache is off"
+    );
     redis.restart().expect("Redis starts");
-    eventually("the cache is back", || {
+    eventually("the cache is enabled again", || {
         health(&one)["cache"]["state"] == "on" && health(&other)["cache"]["state"] == "on"
     });
-    // Health sees an open fence at once; the log tells it at the keeper's next look.
+    // The health endpoint sees the open fence immediately, but the log reports it only after the
+    // next background check.
     for server in [&one, &other] {
-        eventually("the log says so too", || server.log().matches("the cache is on").count() == 2);
+        eventually("the log reports that the cache is on again", || {
+            server.log().matches("the cache is on").count() == 2
+        });
     }
     assert_eq!(expect_exit(&other.client(&["get", "k"], b""), 0), "round 4");
     assert_eq!(metric(&one, "kvstore_cache_mismatches_total"), 0.0);
     for server in [one, other] {
         let log = server.stop();
-        assert_eq!(log.matches("the cache is off").count(), 1, "one line for one outage: {log}");
+        assert_eq!(
+            log.matches("the cache is off").count(),
+            1,
+            "one outage must be logged exactly once: {log}"
+        );
         assert_eq!(log.matches("the cache is on").count(), 2, "{log}");
     }
 }
 
-/// It answered with what the other had replaced, for up to five minutes, and where the other had started first nobody was told.
+/// A server without Redis cannot invalidate cached entries. The other servers must stop using the
+/// cache, regardless of which one started first, or they would return stale values for up to five
+/// minutes.
 #[test]
 fn server_without_redis_disables_the_cache_on_other_servers() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
@@ -79,7 +95,7 @@ fn server_without_redis_disables_the_cache_on_other_servers() {
     let with_redis = [("KVSTORE_DATABASE_URL", database.as_str()), ("REDIS_URL", url.as_str())];
     let cached = start(&with_redis);
     expect_exit(&cached.client(&["put", "k", "old"], b""), 0);
-    eventually("reads are answered by the cache", || {
+    eventually("reads are served from the cache", || {
         assert_eq!(expect_exit(&cached.client(&["get", "k"], b""), 0), "old");
         metric(&cached, "kvstore_cache_hits_total") > 0.0
     });
@@ -90,7 +106,7 @@ fn server_without_redis_disables_the_cache_on_other_servers() {
     assert!(
         health(&uncached)["cache"].is_null()
             && !uncached.http_get("/metrics").contains("kvstore_cache_"),
-        "it has no cache to tell of"
+        "a server without a cache must not report cache health or metrics"
     );
     let later = start(&with_redis);
     eventually("the cache stays closed", || health(&later)["cache"]["state"] == "closed");

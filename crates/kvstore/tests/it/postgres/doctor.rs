@@ -1,4 +1,5 @@
-//! `kvstore doctor --storage postgres`: a real PostgreSQL and a real Redis, well and not.
+//! Tests `kvstore doctor --storage postgres` against real PostgreSQL and Redis servers, both
+//! healthy and misconfigured.
 
 use std::process::Output;
 
@@ -23,7 +24,7 @@ fn doctor(url: &str, arguments: &[&str]) -> Output {
     run(command, b"")
 }
 
-/// Each check with its level and what it said, on one line.
+/// Returns one line per check, in the format `check|level|detail|advice`.
 fn check_lines(output: &Output, code: i32) -> String {
     let document: Value = serde_json::from_str(&expect_exit(output, code)).expect("JSON");
     let checks = document.get("checks").and_then(Value::as_array).expect("a list").iter();
@@ -40,7 +41,7 @@ fn check_lines(output: &Output, code: i32) -> String {
 fn assert_has_check(check_lines: &str, prefix: &str, part: &str) {
     assert!(
         check_lines.lines().any(|line| line.starts_with(prefix) && line.contains(part)),
-        "{prefix} {part} in {check_lines}"
+        "no line starts with {prefix} and contains {part}: {check_lines}"
     );
 }
 
@@ -48,7 +49,7 @@ fn assert_has_check(check_lines: &str, prefix: &str, part: &str) {
 fn doctor_checks_the_database_and_redis() {
     let settings = vec![("max_connections".into(), "30".into())];
     let postgres = Postgres::start(PostgresOptions { settings, ..PostgresOptions::default() })
-        .expect("a cluster");
+        .expect("PostgreSQL starts");
     let url = postgres.database().expect("a database");
     let name = url.rsplit('/').next().expect("a name");
     let (evicting, unlimited) = (
@@ -58,18 +59,19 @@ fn doctor_checks_the_database_and_redis() {
     let (evicting, unlimited) = (evicting.expect("Redis starts"), unlimited.expect("Redis starts"));
 
     let report = check_lines(&doctor(&url, &["--redis-url", &evicting.url()]), 0);
-    // On a busy machine it answers too late for an "ok".
+    // The level is not checked, because a busy machine can make the database respond too slowly for
+    // "ok".
     assert_has_check(&report, "database|", "takes the role postgres and answers in");
     assert_has_check(&report, "tables|ok|", "there are none yet; the next start makes them");
     assert_has_check(&report, "rights|ok|", "");
-    // The clusters of tests do not wait for the disk.
+    // The test databases run with `fsync` disabled.
     assert_has_check(&report, "commits|warning|", "fsync = on");
     assert_has_check(&report, "pool|ok|", "up to 16 of 30");
     assert_has_check(&report, "db clock|ok|", "");
     assert_has_check(&report, "redis|warning|", "noeviction");
     assert!(
         !report.contains("\ndata|") && !report.contains("\nspace|"),
-        "there is no data directory: {report}"
+        "the data directory checks must be skipped: {report}"
     );
 
     let mut migrate = kvstore(&["migrate", "--storage", "postgres", "--database-url"]);
@@ -121,7 +123,7 @@ fn unreachable_database_is_reported_with_advice() {
     assert_has_check(&report, "database|problem|", "KVSTORE_DATABASE_URL");
     assert_has_check(&report, "database|problem|", "`psql` with the same URL tells more");
     assert!(!report.contains("secret-word"), "{report}");
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
     let report = check_lines(&doctor(&postgres.url("missing"), &["--postgres-db", "d"]), 1);
     assert_has_check(
         &report,

@@ -1,4 +1,5 @@
-//! `REPLICA_NODES` over PostgreSQL: what health tells of the other nodes while they come, hang and go.
+//! Tests `REPLICA_NODES` on PostgreSQL, where the health response reports on the other nodes as
+//! they start, hang and stop.
 
 use std::net::TcpListener;
 
@@ -18,10 +19,10 @@ fn serve(database: &str, port: u16, others: &str) -> Server {
 fn cluster(server: &Server) -> Value {
     let health: Value =
         serde_json::from_str(&expect_exit(&server.client(&["health"], b""), 0)).expect("JSON");
-    health.get("cluster").expect("a part on the cluster").clone()
+    health.get("cluster").expect("the cluster field").clone()
 }
 
-/// The state of each node, this one first.
+/// Returns the state of each node, starting with this one.
 fn states(server: &Server) -> Vec<String> {
     let cluster = cluster(server);
     let nodes = cluster.get("nodes").and_then(Value::as_array).expect("a list").iter();
@@ -32,10 +33,10 @@ fn states(server: &Server) -> Vec<String> {
 
 #[test]
 fn health_reports_the_state_of_other_nodes() {
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
     let database = postgres.database().expect("a database");
     let (first, second) = (free_port().expect("a port"), free_port().expect("a port"));
-    // It takes connections, and answers as a web server would that knows nothing of kvstore.
+    // Simulate an unrelated web server that accepts connections but is not kvstore.
     let foreign = TcpListener::bind("127.0.0.1:0").expect("a port");
     let foreign_port = foreign.local_addr().expect("an address").port();
     std::thread::spawn(move || {
@@ -50,7 +51,9 @@ fn health_reports_the_state_of_other_nodes() {
     let one =
         serve(&database, first, &format!("127.0.0.1:{second},http://127.0.0.1:{foreign_port}/"));
     one.wait_for("PostgreSQL replicates the data, and kvstore nothing");
-    eventually("the absent node is silent", || states(&one) == ["ready", "silent", "foreign"]);
+    eventually("the node that has not started is reported as silent", || {
+        states(&one) == ["ready", "silent", "foreign"]
+    });
     let cluster_health = cluster(&one);
     assert_eq!(
         (
@@ -82,7 +85,7 @@ fn health_reports_the_state_of_other_nodes() {
         "{cluster_health}"
     );
 
-    // The form that the other deployment takes.
+    // Use the JSON format of `REPLICA_NODES`, which is also accepted.
     let other = serve(
         &database,
         second,
@@ -94,13 +97,15 @@ fn health_reports_the_state_of_other_nodes() {
     assert_eq!(cluster(&one)["healthy_nodes"], 2);
 
     other.signal(Signal::STOP);
-    eventually("a node that hangs is silent, and holds nobody's health up", || {
+    eventually("the hung node is reported as silent without blocking the health check", || {
         states(&one)[..2] == ["ready", "silent"]
     });
     other.signal(Signal::CONT);
-    eventually("it is back", || states(&one)[..2] == ["ready", "ready"]);
+    eventually("the resumed node is ready again", || states(&one)[..2] == ["ready", "ready"]);
     other.stop();
-    eventually("it is gone", || states(&one)[..2] == ["ready", "silent"]);
+    eventually("the stopped node is reported as silent", || {
+        states(&one)[..2] == ["ready", "silent"]
+    });
     let log = one.stop();
     assert_eq!(log.matches("another node can serve").count(), 2, "{log}");
     assert!(log.contains("another node can't serve"), "{log}");
@@ -108,8 +113,9 @@ fn health_reports_the_state_of_other_nodes() {
 
 #[test]
 fn node_reports_to_its_peers_that_its_database_is_unreachable() {
-    let postgres = Postgres::start(kvstore_testkit::PostgresOptions::default()).expect("a cluster");
-    let healthy_postgres = Postgres::shared().expect("a cluster");
+    let postgres =
+        Postgres::start(kvstore_testkit::PostgresOptions::default()).expect("PostgreSQL starts");
+    let healthy_postgres = Postgres::shared().expect("PostgreSQL starts");
     let (first, second) = (free_port().expect("a port"), free_port().expect("a port"));
     let one = serve(
         &healthy_postgres.database().expect("a database"),
@@ -117,10 +123,15 @@ fn node_reports_to_its_peers_that_its_database_is_unreachable() {
         &format!("127.0.0.1:{second}"),
     );
     let other = serve(&postgres.database().expect("a database"), second, "");
-    eventually("both serve", || states(&one) == ["ready", "ready"]);
-    postgres.stop().expect("an end");
-    eventually("the other says why it can't", || states(&one) == ["ready", "unreachable"]);
-    assert!(one.http_get("/readyz").contains("200 OK"), "a node's readiness is its own");
+    eventually("both nodes are ready", || states(&one) == ["ready", "ready"]);
+    postgres.stop().expect("PostgreSQL stops");
+    eventually("the other node reports that its database is unreachable", || {
+        states(&one) == ["ready", "unreachable"]
+    });
+    assert!(
+        one.http_get("/readyz").contains("200 OK"),
+        "a node's readiness must not depend on other nodes"
+    );
     one.stop();
     other.stop();
 }

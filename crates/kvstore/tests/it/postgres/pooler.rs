@@ -1,4 +1,5 @@
-//! `--database-pooling transaction`: nodes behind a real PgBouncer, which gives each transaction another connection.
+//! Tests `--database-pooling transaction` with nodes behind a real PgBouncer, which can assign each
+//! transaction to a different connection.
 
 use std::time::Duration;
 
@@ -10,12 +11,14 @@ use serde_json::Value;
 
 use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
-/// Fewer than the nodes hold.
+/// The size of the pooler's connection pool, which is smaller than the number of connections that
+/// the nodes open.
 const CONNECTIONS: u16 = 4;
-/// Tasks that write, beside the benchmark's loads, and how often.
+/// The number of writer tasks that run alongside the benchmark load. Each one runs `ROUNDS`
+/// iterations.
 const TASKS: usize = 12;
 const ROUNDS: usize = 40;
-/// By which they must have ended.
+/// The time limit for the writer tasks.
 const DEADLINE: Duration = Duration::from_secs(120);
 
 fn serve(url: &str, extra_arguments: &[&str]) -> Server {
@@ -32,7 +35,7 @@ fn serve(url: &str, extra_arguments: &[&str]) -> Server {
     Server::start_command(command)
 }
 
-/// What `psql` prints by way of the pooler.
+/// Runs SQL with `psql` through the pooler and returns the output.
 fn query_through_pooler(postgres: &Postgres, url: &str, sql: &str) -> String {
     let output = postgres
         .tool("psql")
@@ -43,25 +46,26 @@ fn query_through_pooler(postgres: &Postgres, url: &str, sql: &str) -> String {
     expect_exit(&output, 0).trim().to_owned()
 }
 
-/// What a task of the load was told, beside what it checked at once.
+/// The writes that were acknowledged to one task, which are verified after the load ends.
 struct AcknowledgedWrites {
-    /// The last value of each of its keys.
+    /// The task's keys and their values.
     entries: Vec<(Key, Bytes)>,
-    /// How often it counted the shared key up.
+    /// The number of times that the task incremented the shared counter.
     increments: u64,
 }
 
-/// Whether an error is one that load alone can give: a refusal that says that nothing was applied.
+/// Returns whether `error` is a 503 that guarantees that nothing was applied. Such errors are
+/// expected under heavy load.
 fn is_overload_rejection(error: &ClientError) -> bool {
     error.status() == Some(503) && error.outcome() == WriteOutcome::NotApplied
 }
 
-/// Reads until it is not put off.
+/// Reads a key, retrying while the server responds with 503.
 async fn read(client: &Client, name: &Key) -> Option<Entry> {
     loop {
         match client.get(name).await {
             Err(error) if error.status() == Some(503) => {}
-            result => return result.expect("an answer"),
+            result => return result.expect("a response"),
         }
     }
 }
@@ -70,7 +74,8 @@ fn key(name: &str) -> Key {
     Key::new(name).expect("a key")
 }
 
-/// Writes keys of its own, reads each back through the next node, and counts a key up that all tasks count.
+/// Writes keys that belong to this task, reads each one back through the next node, and increments
+/// a counter that all tasks share.
 async fn write_and_count(task: usize, urls: Vec<String>) -> AcknowledgedWrites {
     let client = |node: usize| {
         Client::new(urls.get(node % urls.len()).expect("a node"), None)
@@ -84,14 +89,18 @@ async fn write_and_count(task: usize, urls: Vec<String>) -> AcknowledgedWrites {
             (key(&format!("own-{task}-{round}")), Bytes::from(format!("{task} {round}")));
         match node_client.put(&name, value.clone(), &PutOptions::default()).await {
             Ok(put) => {
-                assert_eq!((put.created, put.entry.version), (true, 1), "{name} is new");
+                assert_eq!((put.created, put.entry.version), (true, 1), "{name} must be new");
                 let found = read(&next_node_client, &name).await.and_then(|entry| entry.value);
-                assert_eq!(found.as_ref(), Some(&value), "{name} was acknowledged");
+                assert_eq!(
+                    found.as_ref(),
+                    Some(&value),
+                    "the acknowledged write of {name} must be visible"
+                );
                 acknowledged.entries.push((name, value));
             }
             Err(error) => assert!(is_overload_rejection(&error), "{name}: {error}"),
         }
-        let count = read(&node_client, &key("count")).await.expect("it is there");
+        let count = read(&node_client, &key("count")).await.expect("the counter exists");
         let number: u64 = text(&count.value.unwrap_or_default()).parse().expect("a number");
         let options = PutOptions {
             condition: Some(Condition::Revision(count.revision)),
@@ -103,52 +112,53 @@ async fn write_and_count(task: usize, urls: Vec<String>) -> AcknowledgedWrites {
         {
             Ok(_) => acknowledged.increments += 1,
             Err(ClientError::ConditionFailed { .. }) => {}
-            Err(error) => assert!(is_overload_rejection(&error), "the count: {error}"),
+            Err(error) => assert!(is_overload_rejection(&error), "the counter: {error}"),
         }
     }
     acknowledged
 }
 
-/// Every answer is one that is allowed, and nothing that was acknowledged is lost.
+/// Runs the writer tasks and asserts that every response is valid and that no acknowledged write is
+/// lost.
 async fn run_writers_and_verify(urls: Vec<String>) {
     let last = Client::new(urls.last().expect("a node"), None)
         .expect("a client")
         .with_retries(kvstore_client::Retries::KeyedWrites);
     last.put(&key("count"), Bytes::from_static(b"0"), &PutOptions::default())
         .await
-        .expect("an answer");
+        .expect("a response");
     let tasks: Vec<_> =
         (0..TASKS).map(|task| tokio::spawn(write_and_count(task, urls.clone()))).collect();
     let mut increments = 0;
     for task in tasks {
         let acknowledged = task.await.expect("a task");
-        assert!(!acknowledged.entries.is_empty(), "a task was always refused");
+        assert!(!acknowledged.entries.is_empty(), "all writes of a task were rejected");
         increments += acknowledged.increments;
         for (name, value) in acknowledged.entries {
             assert_eq!(
                 read(&last, &name).await.and_then(|entry| entry.value),
                 Some(value),
-                "{name} in the end"
+                "the final value of {name}"
             );
         }
     }
-    let count = read(&last, &key("count")).await.expect("it is there");
+    let count = read(&last, &key("count")).await.expect("the counter exists");
     assert_eq!(
         text(&count.value.unwrap_or_default()),
         increments.to_string(),
-        "what was counted up and acknowledged"
+        "the counter must equal the number of acknowledged increments"
     );
-    assert_eq!(count.version, increments + 1, "writes of the count");
+    assert_eq!(count.version, increments + 1, "the number of writes to the counter");
 }
 
 #[test]
 fn nodes_share_pooled_connections_and_leave_no_session_state() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("a cluster");
+    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let pooler =
         PgBouncer::start(postgres.port(), PoolMode::Transaction, CONNECTIONS).expect("a pooler");
     let database = postgres.database().expect("a database");
     let url = pooler.url(database.rsplit('/').next().expect("a name"));
-    // All make the tables at once.
+    // Start the nodes concurrently, so that they race to create the tables.
     let nodes = std::thread::scope(|scope| {
         let started: Vec<_> = (0..3)
             .map(|_| scope.spawn(|| serve(&url, &["--database-pooling", "transaction"])))
@@ -184,14 +194,17 @@ fn nodes_share_pooled_connections_and_leave_no_session_state() {
         runtime.block_on(async {
             tokio::time::timeout(DEADLINE, run_writers_and_verify(urls))
                 .await
-                .expect("an end in time")
+                .expect("the writers finish in time")
         });
-        running.into_iter().map(|load| load.join().expect("an end")).collect()
+        running
+            .into_iter()
+            .map(|load| load.join().expect("the benchmark thread does not panic"))
+            .collect()
     });
     for output in &load {
         let report: Value = serde_json::from_str(&expect_exit(output, 0)).expect("JSON");
         let count = |name: &str| report[name].as_u64().expect("a number");
-        // A busy machine may put some off.
+        // On a busy machine, a few requests may be rejected with 503.
         assert!(count("operations") > 100 * count("errors"), "{report}: {}", text(&output.stderr));
     }
     let [first, second, third] = &nodes[..] else { panic!("three nodes were started") };
@@ -201,18 +214,23 @@ fn nodes_share_pooled_connections_and_leave_no_session_state() {
     let version = expect_exit(&third.client(&["get", "k", "-o", "json"], b""), 0);
     assert!(
         version.contains("\"version\": 1") || version.contains("\"version\":1"),
-        "a repeat was written again: {version}"
+        "an idempotent retry was applied twice: {version}"
     );
     for _ in 0..CONNECTIONS {
-        let leftovers_query = "SELECT count(*) || ' ' || current_setting('statement_timeout') FROM pg_prepared_statements";
+        let leftovers_query = "SELECT count(*) || ' ' || current_setting('statement_timeout') \
+            FROM pg_prepared_statements";
         assert_eq!(
             query_through_pooler(&postgres, &url, leftovers_query),
             "0 0",
-            "statements or settings are left on a connection that others use"
+            "prepared statements or settings were left on a shared connection"
         );
     }
     let locks_query = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'";
-    assert_eq!(query_through_pooler(&postgres, &url, locks_query), "0", "a lock is left");
+    assert_eq!(
+        query_through_pooler(&postgres, &url, locks_query),
+        "0",
+        "an advisory lock is still held"
+    );
     for node in nodes {
         node.stop();
     }
@@ -220,7 +238,7 @@ fn nodes_share_pooled_connections_and_leave_no_session_state() {
 
 #[test]
 fn commits_are_synchronous_even_if_the_role_disables_it() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("a cluster");
+    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let pooler =
         PgBouncer::start(postgres.port(), PoolMode::Transaction, CONNECTIONS).expect("a pooler");
     let database = postgres.database().expect("a database");
@@ -229,15 +247,16 @@ fn commits_are_synchronous_even_if_the_role_disables_it() {
         .sql("postgres", "ALTER ROLE postgres SET synchronous_commit = off")
         .expect("a setting");
     let node = serve(&pooler.url(name), &["--database-pooling", "transaction"]);
-    // A trigger sees what the writing transaction has set.
-    let seen = "CREATE TABLE seen (setting text, timeout text); \
-                CREATE FUNCTION see() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO seen \
-                VALUES (current_setting('synchronous_commit'), current_setting('statement_timeout')); RETURN NULL; END $$; \
-                CREATE TRIGGER see AFTER INSERT ON kv FOR EACH STATEMENT EXECUTE FUNCTION see()";
+    // A trigger records the settings of the writing transaction.
+    let seen = "CREATE TABLE seen (setting text, timeout text); CREATE FUNCTION see() RETURNS \
+        trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO seen VALUES \
+        (current_setting('synchronous_commit'), current_setting('statement_timeout')); RETURN \
+        NULL; END $$; CREATE TRIGGER see AFTER INSERT ON kv FOR EACH STATEMENT EXECUTE FUNCTION \
+        see()";
     postgres.sql(name, seen).expect("a trigger");
     expect_exit(&node.client(&["put", "k", "v"], b""), 0);
     assert_eq!(
-        postgres.sql(name, "SELECT DISTINCT setting, timeout FROM seen").expect("an answer"),
+        postgres.sql(name, "SELECT DISTINCT setting, timeout FROM seen").expect("a result"),
         "on|30s"
     );
     node.stop();
@@ -245,7 +264,7 @@ fn commits_are_synchronous_even_if_the_role_disables_it() {
 
 #[test]
 fn session_pooling_needs_no_setting_and_unknown_modes_are_rejected() {
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
     let pooler = PgBouncer::start(postgres.port(), PoolMode::Session, 20).expect("a pooler");
     let database = postgres.database().expect("a database");
     let node = serve(&pooler.url(database.rsplit('/').next().expect("a name")), &[]);
@@ -274,13 +293,13 @@ fn session_pooling_needs_no_setting_and_unknown_modes_are_rejected() {
 
 #[test]
 fn log_suggests_the_setting_if_transaction_pooling_is_detected() {
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
     let pooler =
         PgBouncer::start(postgres.port(), PoolMode::Transaction, CONNECTIONS).expect("a pooler");
     let database = postgres.database().expect("a database");
     let url = pooler.url(database.rsplit('/').next().expect("a name"));
     let (one, other) = (serve(&url, &[]), serve(&url, &[]));
-    eventually("a statement is not where it was left", || {
+    eventually("a node reports a missing prepared statement", || {
         for node in [&one, &other] {
             let load = [
                 "bench",
@@ -295,8 +314,8 @@ fn log_suggests_the_setting_if_transaction_pooling_is_detected() {
             ];
             node.client(&load, b"");
         }
-        let advice =
-            "a pooler in transaction mode stands before it; say --database-pooling transaction";
+        let advice = "a pooler in transaction mode stands before it; say --database-pooling \
+            transaction";
         one.log().contains(advice) || other.log().contains(advice)
     });
 }

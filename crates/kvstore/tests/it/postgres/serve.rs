@@ -1,4 +1,5 @@
-//! `serve --storage postgres`: what it serves, what it refuses at start, and what it waits for.
+//! Tests `serve --storage postgres`: serving requests, rejecting invalid settings at startup, and
+//! waiting for an unavailable database.
 
 use std::{
     net::TcpListener,
@@ -21,7 +22,7 @@ fn serve(url: &str) -> Server {
 
 #[test]
 fn writes_are_visible_on_other_nodes_and_survive_a_restart() {
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
     let url = postgres.database().expect("a database");
     let (first, second) = (serve(&url), serve(&url));
     expect_exit(&first.client(&["put", "k", "v"], b""), 0);
@@ -35,7 +36,7 @@ fn writes_are_visible_on_other_nodes_and_survive_a_restart() {
     );
     assert!(
         first.http_get("/kv-store/v1/backup/").contains("pg_dump"),
-        "a backup is PostgreSQL's business"
+        "the backup endpoint must refer to PostgreSQL's own tools"
     );
     first.stop();
     second.stop();
@@ -46,20 +47,22 @@ fn writes_are_visible_on_other_nodes_and_survive_a_restart() {
 
 #[test]
 fn permanent_database_errors_fail_startup_and_name_the_setting() {
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
     let (newer, empty_database, url) =
         (database(&postgres), database(&postgres), postgres.database().expect("a database"));
-    postgres.sql("postgres", "DROP ROLE IF EXISTS guarded").expect("no role");
+    postgres.sql("postgres", "DROP ROLE IF EXISTS guarded").expect("the role is dropped");
     postgres
         .sql("postgres", "CREATE ROLE guarded LOGIN PASSWORD 'right-password'")
         .expect("a role");
     serve(&postgres.url(&newer)).stop();
-    let later = "INSERT INTO refinery_schema_history SELECT 999, name, applied_on, checksum FROM refinery_schema_history LIMIT 1";
+    let later = "INSERT INTO refinery_schema_history SELECT 999, name, applied_on, checksum FROM \
+        refinery_schema_history LIMIT 1";
     postgres.sql(&newer, later).expect("a later version");
     let other = TcpListener::bind("127.0.0.1:0").expect("a port");
     let other_port = other.local_addr().expect("an address").port();
-    // It answers as a web server would that closes then. Were it gone with something unread, the connection would be reset and the
-    // answer lost: kvstore would know of a database that is away, and wait for it.
+    // Simulate a web server that responds and then closes the connection. It drains its input
+    // first, because closing with unread data would reset the connection and lose the response.
+    // kvstore would then treat the database as unavailable and wait for it.
     std::thread::spawn(move || {
         for stream in other.incoming().flatten() {
             let _ = std::io::Write::write_all(
@@ -93,7 +96,7 @@ fn permanent_database_errors_fail_startup_and_name_the_setting() {
         let stderr = text(&output.stderr);
         assert!(
             stderr.contains(advice) && stderr.contains("KVSTORE_DATABASE_URL"),
-            "{url} said {stderr}"
+            "{url} printed: {stderr}"
         );
         assert!(
             !stderr.contains("secret-word") && !stderr.contains("right-password"),
@@ -114,7 +117,7 @@ fn permanent_database_errors_fail_startup_and_name_the_setting() {
 
 #[test]
 fn a_table_is_not_distributed_without_citus() {
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
     let name = database(&postgres);
     let mut command =
         kvstore(&["migrate", "--storage", "postgres", "--distribute", "--database-url"]);
@@ -129,7 +132,7 @@ fn a_table_is_not_distributed_without_citus() {
     let table_count = postgres
         .sql(&name, "SELECT count(*) FROM pg_tables WHERE tablename = 'kv'")
         .expect("a count");
-    assert_eq!(table_count, "0", "what is refused makes no tables");
+    assert_eq!(table_count, "0", "a rejected migration must not create tables");
 }
 
 fn database(postgres: &Postgres) -> String {
@@ -139,18 +142,21 @@ fn database(postgres: &Postgres) -> String {
 
 #[test]
 fn server_waits_for_an_unavailable_database() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("a cluster");
+    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let url = postgres.database().expect("a database");
-    postgres.stop().expect("an end");
+    postgres.stop().expect("PostgreSQL stops");
     let server = serve(&url);
-    assert!(server.http_get("/readyz").contains("503"), "it is ready without its database");
+    assert!(
+        server.http_get("/readyz").contains("503"),
+        "the server must not be ready without its database"
+    );
     assert!(server.http_get("/readyz").contains("unreachable"), "{}", server.http_get("/readyz"));
     let rejected = server.http_get("/kv-store/v1/kv/k/");
     assert!(
         rejected.contains("503") && rejected.to_lowercase().contains("retry-after"),
         "{rejected}"
     );
-    postgres.restart().expect("a start");
+    postgres.restart().expect("PostgreSQL restarts");
     eventually("the server is ready", || server.http_get("/readyz").contains("200 OK"));
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     server.stop();
@@ -171,7 +177,7 @@ fn database_can_be_set_by_separate_variables_and_password_is_hidden() {
         let output = show_config(environment);
         assert!(output.contains("(hidden)") && !output.contains("secret-word"), "{output}");
     }
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
     let (name, port) = (database(&postgres), postgres.port().to_string());
     let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
     command.envs([
@@ -187,9 +193,9 @@ fn database_can_be_set_by_separate_variables_and_password_is_hidden() {
 
 #[test]
 fn exhausted_pool_returns_503_and_recovers_without_a_restart() {
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
     let database = postgres.database().expect("a database");
-    let proxy = Proxy::start(postgres.port()).expect("a link");
+    let proxy = Proxy::start(postgres.port()).expect("a proxy");
     let url = database.replace(&format!(":{}/", postgres.port()), &format!(":{}/", proxy.port()));
     let mut command = kvstore(&SERVE);
     command.args([&url, "--database-connections", "2"]);
@@ -205,7 +211,7 @@ fn exhausted_pool_returns_503_and_recovers_without_a_restart() {
                 })
             })
             .collect();
-        requests.into_iter().map(|request| request.join().expect("an answer")).collect()
+        requests.into_iter().map(|request| request.join().expect("a response")).collect()
     });
     for response in &responses {
         let lowercase = response.to_lowercase();
@@ -214,23 +220,26 @@ fn exhausted_pool_returns_503_and_recovers_without_a_restart() {
             "{response}"
         );
     }
-    // Pages share no connection, as reads of single keys do.
+    // Each list request needs its own connection, whereas single-key reads can share one.
     let in_use = r#""reason":"database_busy""#;
     assert!(responses.iter().any(|response| response.contains(in_use)), "{responses:?}");
     proxy.heal();
-    eventually("it serves again", || server.http_get("/kv-store/v1/kv/k/").contains("200 OK"));
+    eventually("the server serves requests again", || {
+        server.http_get("/kv-store/v1/kv/k/").contains("200 OK")
+    });
     expect_exit(&server.client(&["put", "k", "again"], b""), 0);
     server.stop();
 }
 
-/// One refused connection took a node out of a balancer for ten minutes, though it served.
+/// A single refused database connection must not keep a working node out of the load balancer for
+/// minutes.
 #[test]
 fn nodes_are_ready_again_soon_after_the_database_refused_connections() {
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
     let name = database(&postgres);
     serve(&postgres.url(&name)).stop();
-    let grants = "CREATE ROLE crowded LOGIN CONNECTION LIMIT 6; GRANT ALL ON ALL TABLES IN SCHEMA public TO crowded; \
-        GRANT ALL ON ALL SEQUENCES IN SCHEMA public TO crowded";
+    let grants = "CREATE ROLE crowded LOGIN CONNECTION LIMIT 6; GRANT ALL ON ALL TABLES IN SCHEMA \
+        public TO crowded; GRANT ALL ON ALL SEQUENCES IN SCHEMA public TO crowded";
     postgres.sql(&name, grants).expect("a role");
     let url = postgres.url(&name).replace("postgres@", "crowded@");
     let nodes = [serve(&url), serve(&url)];
@@ -252,18 +261,22 @@ fn nodes_are_ready_again_soon_after_the_database_refused_connections() {
     for node in &nodes {
         eventually("the node is ready", || node.http_get("/readyz").contains("200 OK"));
     }
-    assert!(ended.elapsed() < Duration::from_secs(5), "it took {:?}", ended.elapsed());
+    assert!(
+        ended.elapsed() < Duration::from_secs(5),
+        "the nodes took {:?} to become ready",
+        ended.elapsed()
+    );
 }
 
 #[test]
 fn read_only_database_serves_reads_and_is_reported_in_health() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("a cluster");
+    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let server = serve(&postgres.url("postgres"));
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     postgres
         .sql("postgres", "ALTER SYSTEM SET default_transaction_read_only = on")
         .expect("a setting");
-    postgres.sql("postgres", "SELECT pg_reload_conf()").expect("an answer");
+    postgres.sql("postgres", "SELECT pg_reload_conf()").expect("the configuration is reloaded");
     server.wait_for("the database is read-only");
     let later = serve(&postgres.url("postgres"));
     for server in [server, later] {

@@ -1,4 +1,4 @@
-//! TLS to PostgreSQL and to Redis: what each `sslmode` takes and refuses, and `rediss://`.
+//! Tests TLS connections to PostgreSQL with each `sslmode`, and to Redis with `rediss://`.
 
 use std::fs;
 
@@ -7,14 +7,14 @@ use tempfile::TempDir;
 
 use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
-/// A cluster whose certificate is for `localhost` alone.
+/// Starts a cluster whose certificate is only valid for `localhost`.
 fn start_postgres_with_tls(ca: &TestCa) -> Postgres {
     let certificate = Some(ca.issue(&["localhost"]).expect("a certificate"));
     Postgres::start(PostgresOptions { certificate, ..PostgresOptions::default() })
         .expect("a cluster")
 }
 
-/// Connects and makes the tables. Gives what was said on stderr where it was refused.
+/// Runs `kvstore migrate` and returns its stderr if it fails.
 fn migrate(environment: &[(&str, &str)]) -> Result<(), String> {
     let mut command = kvstore(&["migrate", "--storage", "postgres"]);
     command.envs(environment.iter().copied());
@@ -22,10 +22,11 @@ fn migrate(environment: &[(&str, &str)]) -> Result<(), String> {
     if output.status.success() { Ok(()) } else { Err(text(&output.stderr)) }
 }
 
-/// Whether all connections of kvstore are encrypted; `None` where there are none.
+/// Returns whether all kvstore connections are encrypted, or `None` if there are no connections.
 fn is_encrypted(postgres: &Postgres) -> Option<bool> {
-    let sql = "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE application_name = 'kvstore'";
-    match postgres.sql("postgres", sql).expect("an answer").as_str() {
+    let sql = "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE \
+        application_name = 'kvstore'";
+    match postgres.sql("postgres", sql).expect("a result").as_str() {
         "t" => Some(true),
         "f" => Some(false),
         _ => None,
@@ -34,8 +35,7 @@ fn is_encrypted(postgres: &Postgres) -> Option<bool> {
 
 #[test]
 fn each_sslmode_behaves_as_in_libpq() {
-    let (trusted, other) =
-        (TestCa::new().expect("an authority"), TestCa::new().expect("an authority"));
+    let (trusted, other) = (TestCa::new().expect("a CA"), TestCa::new().expect("a CA"));
     let postgres = start_postgres_with_tls(&trusted);
     let plain = Postgres::shared().expect("a cluster");
     let (port, plain_port) = (postgres.port(), plain.port());
@@ -95,7 +95,7 @@ fn each_sslmode_behaves_as_in_libpq() {
             message.contains(reason)
                 && message.contains("KVSTORE_DATABASE_URL")
                 && message.lines().count() == 1,
-            "{url} said {message}"
+            "unexpected message for {url}: {message}"
         );
     }
     let port = port.to_string();
@@ -107,8 +107,8 @@ fn each_sslmode_behaves_as_in_libpq() {
             ("POSTGRES_SSLROOTCERT", roots),
         ]
     };
-    migrate(&parts(&trusted)).expect("the authority is the right one");
-    let message = migrate(&parts(&other)).expect_err("the authority is another one");
+    migrate(&parts(&trusted)).expect("the certificate is signed by the trusted CA");
+    let message = migrate(&parts(&other)).expect_err("the certificate is signed by a different CA");
     assert!(
         message.contains(untrusted_ca_message) && message.contains("POSTGRES_SSLROOTCERT"),
         "{message}"
@@ -117,8 +117,7 @@ fn each_sslmode_behaves_as_in_libpq() {
 
 #[test]
 fn server_uses_tls_to_postgres_and_rejects_an_untrusted_certificate() {
-    let (trusted, other) =
-        (TestCa::new().expect("an authority"), TestCa::new().expect("an authority"));
+    let (trusted, other) = (TestCa::new().expect("a CA"), TestCa::new().expect("a CA"));
     let postgres = start_postgres_with_tls(&trusted);
     let serve = |query: &str| {
         let mut command = kvstore(&[
@@ -137,9 +136,9 @@ fn server_uses_tls_to_postgres_and_rejects_an_untrusted_certificate() {
         let server = Server::start_command(serve(query));
         expect_exit(&server.client(&["put", "k", "v"], b""), 0);
         assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
-        assert_eq!(is_encrypted(&postgres), Some(encrypted), "of {query:?}");
+        assert_eq!(is_encrypted(&postgres), Some(encrypted), "query: {query:?}");
         server.stop();
-        eventually("its connections end", || is_encrypted(&postgres).is_none());
+        eventually("the server's connections are closed", || is_encrypted(&postgres).is_none());
     }
     let output =
         run(serve(&format!("sslmode=verify-full&sslrootcert={}", other.file().display())), b"");
@@ -150,23 +149,26 @@ fn server_uses_tls_to_postgres_and_rejects_an_untrusted_certificate() {
         text(&output.stderr)
     );
 
-    // A server that takes this role without TLS alone: what is only preferred gives way.
+    // If the database only accepts this role without TLS, `sslmode=prefer` falls back to an
+    // unencrypted connection.
     let access = postgres.socket_dir().join("data/pg_hba.conf");
     fs::write(&access, "local all all trust\nhostnossl all all 127.0.0.1/32 trust\n")
         .expect("the rules");
-    postgres.sql("postgres", "SELECT pg_reload_conf()").expect("an answer");
+    postgres.sql("postgres", "SELECT pg_reload_conf()").expect("a result");
     let url = |mode: &str| {
         format!("postgres://postgres@localhost:{}/postgres?sslmode={mode}", postgres.port())
     };
-    eventually("TLS is refused", || migrate(&[("KVSTORE_DATABASE_URL", &url("require"))]).is_err());
-    migrate(&[("KVSTORE_DATABASE_URL", &url("prefer"))]).expect("without TLS it is taken");
+    eventually("TLS connections are rejected", || {
+        migrate(&[("KVSTORE_DATABASE_URL", &url("require"))]).is_err()
+    });
+    migrate(&[("KVSTORE_DATABASE_URL", &url("prefer"))])
+        .expect("an unencrypted connection is accepted");
 }
 
 #[test]
 fn rediss_uses_tls_or_disables_the_cache() {
-    let (trusted, other) =
-        (TestCa::new().expect("an authority"), TestCa::new().expect("an authority"));
-    let (dir, port) = (TempDir::new().expect("a folder"), free_port().expect("a port"));
+    let (trusted, other) = (TestCa::new().expect("a CA"), TestCa::new().expect("a CA"));
+    let (dir, port) = (TempDir::new().expect("a directory"), free_port().expect("a port"));
     let (certificate, key) = trusted
         .issue(&["127.0.0.1"])
         .and_then(|issued| issued.write_to(dir.path()))
@@ -197,7 +199,7 @@ fn rediss_uses_tls_or_disables_the_cache() {
     let server = Server::start_command(command(&url, &trusted));
     server.wait_for("the cache is on");
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
-    eventually("reads are answered by the cache", || {
+    eventually("reads are served from the cache", || {
         assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
         server
             .http_get("/metrics")

@@ -1,4 +1,5 @@
-//! Tokens, prefixes, rates and TLS hold as over HTTP.
+//! Tests that tokens, key prefixes, rate limits and TLS apply to the Redis protocol just as they do
+//! to HTTP.
 
 use std::process::Command;
 
@@ -131,7 +132,11 @@ fn token_can_access_only_its_prefixes_until_it_is_revoked() {
     assert_eq!(admin.query("MGET other web:a db1:w"), "[1 nil 1]");
     assert_eq!(web.query("FLUSHALL"), "+OK");
     assert_eq!(admin.query("MGET other web:a web:b db1:w db1:x"), "[1 nil nil nil 1]");
-    assert_eq!(web.query("CLIENT LIST").lines().count(), 2, "the connections of its own token");
+    assert_eq!(
+        web.query("CLIENT LIST").lines().count(),
+        2,
+        "a token must see only its own connections"
+    );
 
     assert_eq!(subscriber.query("PSUBSCRIBE *"), "[psubscribe * :1]");
     assert_eq!(admin.query("PUBLISH news hidden; PUBLISH web.news seen"), ":0; :1");
@@ -169,7 +174,8 @@ fn read_and_write_permissions_are_independent() {
     assert_eq!(reader.query("GET k"), "secret");
 }
 
-/// Were MULTI or SELECT refused, the commands behind them would run one by one, or in another database.
+/// If MULTI or SELECT were rate limited, the commands after them would run outside the transaction
+/// or in the wrong database.
 #[test]
 fn rate_limit_applies_to_all_commands_except_multi_and_select() {
     let dir = TempDir::new().expect("a directory");
@@ -194,8 +200,7 @@ fn rate_limit_applies_to_all_commands_except_multi_and_select() {
 
 #[test]
 fn redis_cli_connects_over_tls() {
-    let (dir, authority) =
-        (TempDir::new().expect("a directory"), TestCa::new().expect("an authority"));
+    let (dir, authority) = (TempDir::new().expect("a directory"), TestCa::new().expect("a CA"));
     let (certificate, key) = authority
         .issue(&["127.0.0.1"])
         .and_then(|issued| issued.write_to(dir.path()))

@@ -1,4 +1,4 @@
-//! The protocol at any node of a cluster, and over PostgreSQL.
+//! Tests the Redis protocol on every node of a cluster and on PostgreSQL.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -18,7 +18,8 @@ use crate::support::{
     running::{Server, eventually, kvstore},
 };
 
-/// Each node counts one key, and transfers between two others. An increment never fails; a transaction that does applies nothing.
+/// Every node increments a shared counter and transfers amounts between two other keys. An
+/// increment must never fail, and a transaction that fails must apply nothing.
 fn nodes_share_keys(servers: &[Server]) {
     let transfers: usize = thread::scope(|scope| {
         let clients = servers.iter().map(RespClient::connect).map(|mut wire| {
@@ -55,8 +56,8 @@ fn nodes_share_keys(servers: &[Server]) {
     }
 }
 
-/// A loaded machine makes a cluster elect, which refuses commands or leaves their outcome unknown. A part that fails is repeated, only
-/// where there was an election meanwhile.
+/// Runs `part`, and retries it if it fails while a leader election takes place. A busy machine can
+/// cause an election, during which commands are rejected or have an unknown outcome.
 fn retry_on_election(servers: &[Server], part: impl Fn()) {
     let terms = || -> Vec<String> {
         let term = |metrics: String| {
@@ -70,7 +71,7 @@ fn retry_on_election(servers: &[Server], part: impl Fn()) {
     };
     for attempt in 1.. {
         for server in servers {
-            eventually("the node writes", || {
+            eventually("the node accepts writes", || {
                 RespClient::connect(server).query("SET ready 1 PX 100001; FLUSHALL; GET ready")
                     == "+OK; +OK; nil"
             });
@@ -84,8 +85,8 @@ fn retry_on_election(servers: &[Server], part: impl Fn()) {
     }
 }
 
-/// Each node runs the usual rate limiter, in a pipeline with a write to a key that no other client uses. Other clients keep incrementing
-/// the same counter until all limiters have finished.
+/// Each node runs a typical rate limiter, pipelined with a write to a key that no other client
+/// uses. Other clients keep incrementing the same counter until all limiters have finished.
 fn pipelined_commands_do_not_conflict(servers: &[Server]) {
     const ROUNDS: usize = 10;
     let limiter = |(number, mut wire): (usize, RespClient)| {
@@ -128,7 +129,8 @@ fn pipelined_commands_do_not_conflict(servers: &[Server]) {
     });
 }
 
-/// Two keys always have the sum 0. One node changes both, while the other nodes read them in transactions.
+/// Two keys always add up to 0. One node updates both keys while the other nodes read them in
+/// transactions.
 fn read_only_transactions_see_one_snapshot(servers: &[Server]) {
     let (mut writer, readers) =
         (RespClient::connect(servers.first().expect("a node")), servers.iter().skip(1));
@@ -180,7 +182,7 @@ fn every_cluster_node_serves_commands_and_reports_leader_loss() {
 
     servers.truncate(1);
     let mut wire = RespClient::connect(servers.first().expect("one"));
-    eventually("writes are refused", || wire.query("SET k 1").starts_with("-CLUSTERDOWN"));
+    eventually("writes are rejected", || wire.query("SET k 1").starts_with("-CLUSTERDOWN"));
     assert_eq!(wire.query("READONLY; GET absent; PING"), "+OK; nil; +PONG");
 }
 
@@ -205,7 +207,7 @@ fn serve_postgres(url: &str) -> Server {
 
 #[test]
 fn a_read_only_database_serves_transactions_that_only_read() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("a cluster");
+    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let server = serve_postgres(&postgres.url("postgres"));
     let mut wire = RespClient::connect(&server);
     assert_eq!(wire.query("MSET a 1 b 2"), "+OK");
@@ -221,7 +223,7 @@ fn a_read_only_database_serves_transactions_that_only_read() {
 
 #[test]
 fn postgres_nodes_support_everything_except_publish() {
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
     let url = postgres.database().expect("a database");
     let servers = [serve_postgres(&url), serve_postgres(&url)];
     nodes_share_keys(&servers);

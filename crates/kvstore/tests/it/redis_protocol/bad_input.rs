@@ -1,4 +1,5 @@
-//! Bad input: each gets Redis's error where there is one, loses nothing and stops no other client.
+//! Tests invalid input. Each case must return the same error as Redis if Redis has one, lose no
+//! data, and not block other clients.
 
 use super::wire::{Reply, RespClient, assert_starts_with, encode, port, split_command, start};
 use crate::support::running::{Server, expect_exit, kvstore, run, text};
@@ -65,7 +66,7 @@ fn million_unread_replies_are_delivered_and_block_no_other_client() {
     let value = "v".repeat(100);
     wire.query(&format!("SET k {value}"));
     wire.send(&encode(&[split_command("GET k")]).repeat(1_000_000))
-        .expect("the server reads while its replies wait");
+        .expect("the server keeps reading while its replies are pending");
     assert_eq!(other.query("SET other 1; GET other"), "+OK; 1");
     wire.send(b"QUIT\r\n").expect("sent");
     assert!(
@@ -169,7 +170,7 @@ fn full_disk_rejects_writes_with_oom_but_accepts_deletes() {
     assert_eq!(
         wire.query("MULTI; GET a; GET b; EXEC; DEL x y"),
         "+OK; +QUEUED; +QUEUED; [nil 2]; :0",
-        "what writes nothing needs no room"
+        "commands that write nothing must work on a full disk"
     );
     assert_eq!(wire.query("FLUSHDB; DBSIZE"), "+OK; :0");
 }
@@ -202,9 +203,10 @@ fn connection_limit_evicts_idle_connections_but_not_subscribers() {
         (subscriber.query("SUBSCRIBE news"), idle.query("PING")),
         ("[subscribe news :1]".into(), "+PONG".into())
     );
-    // The first may come before the idle one has noted that it is idle.
+    // Retry, because the first attempt may arrive before the idle connection has been marked as
+    // idle.
     let mut newcomer = None;
-    crate::support::running::eventually("a newcomer gets a place", || {
+    crate::support::running::eventually("a new connection is accepted", || {
         newcomer
             .insert(RespClient::connect(&server))
             .pipeline(&[split_command("PING")])

@@ -1,4 +1,4 @@
-//! Publish and subscribe on one node.
+//! Tests publish/subscribe on a single node.
 
 use std::thread;
 
@@ -33,7 +33,7 @@ fn subscribers_receive_later_messages_in_order() {
             (format!("[message a:b {number}]"), format!("[pmessage a* a:b {number}]"))
         );
     }
-    assert_eq!(publisher.query("KEYS *; DBSIZE"), "[]; :0", "messages are no keys");
+    assert_eq!(publisher.query("KEYS *; DBSIZE"), "[]; :0", "messages must not appear as keys");
     server.stop();
 }
 
@@ -67,7 +67,8 @@ fn published_message_arrives_before_ping_or_unsubscribe_reply() {
     }
 }
 
-/// `PUBLISH` counts the subscribers before its message is committed, so an `UNSUBSCRIBE` can arrive in between.
+/// `PUBLISH` counts the subscribers before its message is committed, so an `UNSUBSCRIBE` can arrive
+/// in between.
 #[test]
 fn a_subscriber_receives_every_message_that_counted_it() {
     let (server, _dir) = start(&[]);

@@ -1,4 +1,5 @@
-//! Differential tests: the same commands go to this server and to a real Redis, and the replies are compared.
+//! Differential tests: the same commands go to this server and to a real Redis, and the replies are
+//! compared.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +10,9 @@ use super::{
     wire::{CommandArgs, Reply, RespClient, port, split_command, start},
 };
 
-/// How far apart the two servers may have got a duration.
+/// The maximum allowed difference between the TTLs that the two servers report.
 const SKEW_SECONDS_MAX: i64 = 400;
-/// From here on the generator's times are absolute, and so exact.
+/// Generated times at or above this value are absolute timestamps, so they must match exactly.
 const ABSOLUTE_SECONDS_MIN: i64 = 4_000_000_000;
 
 fn name(command: &CommandArgs) -> String {
@@ -35,7 +36,8 @@ fn is_same(name: &str, ours: &Reply, theirs: &Reply) -> bool {
                 || (theirs < ABSOLUTE_SECONDS_MIN * unit
                     && (ours - theirs).abs() < SKEW_SECONDS_MAX * unit)
         }
-        // 2^63 as a script's result, which Redis casts as its processor does.
+        // A script's result of 2^63 overflows, and Redis's conversion of it depends on the CPU
+        // architecture.
         (
             "INCR" | "DECR" | "INCRBY" | "DECRBY" | "HINCRBY",
             Reply::Line(':', ours),
@@ -57,12 +59,13 @@ fn is_same(name: &str, ours: &Reply, theirs: &Reply) -> bool {
     }
 }
 
-/// Sends so many random commands, in pipelines of random lengths, and asserts that no reply differs.
+/// Sends `commands` random commands in pipelines of varying lengths, and asserts that every reply
+/// matches Redis's reply.
 pub(super) fn compare(our_port: u16, version: &str, seed: u64, commands: usize) {
     compare_without(our_port, version, seed, commands, None);
 }
 
-/// The same without a command that the backend lacks.
+/// Like `compare`, but skips a command that the backend does not support.
 pub(super) fn compare_without(
     our_port: u16,
     version: &str,
@@ -70,7 +73,8 @@ pub(super) fn compare_without(
     commands: usize,
     unsupported: Option<&str>,
 ) {
-    // In its compact encoding, Redis keeps the fields of a hash in the order in which they were added.
+    // In its compact encoding, Redis keeps the fields of a hash in the order in which they were
+    // added.
     let redis = Redis::start(&["--hash-max-listpack-value", "1024"]).expect("Redis");
     let (mut ours, mut theirs, mut generator) = (
         RespClient::connect_to_port(our_port),
@@ -145,31 +149,46 @@ fn random_commands_match_redis_in_resp3() {
     compare(port(&server), "3", 2, 50_000);
 }
 
-/// Each line is a pipeline. A `+` marks a command with one more reply.
+/// Each string is a pipeline. A `+` marks a command that produces one additional reply.
 const CONVERSATIONS: &[&str] = &[
-    "SUBSCRIBE+ a b; PSUBSCRIBE a*; PING; PING x; GET k; SUBSCRIBE a; UNSUBSCRIBE a; UNSUBSCRIBE; PUNSUBSCRIBE x; PUNSUBSCRIBE; UNSUBSCRIBE; PING",
+    "SUBSCRIBE+ a b; PSUBSCRIBE a*; PING; PING x; GET k; SUBSCRIBE a; UNSUBSCRIBE a; UNSUBSCRIBE; \
+     PUNSUBSCRIBE x; PUNSUBSCRIBE; UNSUBSCRIBE; PING",
     "MULTI; MULTI; WATCH a; SET a 1; EXEC; MULTI; EXEC x; EXEC; MULTI; RESET; EXEC",
-    "SET a 1 PXAT 5; EXISTS a; SET a 1; GETEX a EXAT 5; EXISTS a; SET a 1; SET a 2 EXAT 5 GET; GET a",
+    "SET a 1 PXAT 5; EXISTS a; SET a 1; GETEX a EXAT 5; EXISTS a; SET a 1; SET a 2 EXAT 5 GET; \
+     GET a",
     "MULTI; SET r 1; RANDOMKEY; FLUSHDB; RANDOMKEY; DBSIZE; EXEC",
-    "HELLO 4; HELLO x; HELLO 3 SETNAME; HELLO 3 AUTH nobody x; AUTH x; AUTH default x; AUTH a b c; CLUSTER NODES",
-    "SCRIPT LOAD return(1); SCRIPT EXISTS 00 ff; EVALSHA 00 0; EVAL return(1) 2 a; EVAL return(1) -1; EVAL return(1) x; SCRIPT FLUSH now",
-    "CLIENT SETNAME pool; CONFIG GET timeout; CONFIG GET replica-read-only; GET tie; SET probe 1 PX 900000 NX; ECHO id; SUBSCRIBE config; PING",
-    "COMMAND GETKEYS MSET a 1 b 2; COMMAND GETKEYS EVAL x 1 k v; COMMAND GETKEYS PING x; COMMAND LIST FILTERBY PATTERN hsetn*",
+    "HELLO 4; HELLO x; HELLO 3 SETNAME; HELLO 3 AUTH nobody x; AUTH x; AUTH default x; AUTH a b \
+     c; CLUSTER NODES",
+    "SCRIPT LOAD return(1); SCRIPT EXISTS 00 ff; EVALSHA 00 0; EVAL return(1) 2 a; EVAL return(1) \
+     -1; EVAL return(1) x; SCRIPT FLUSH now",
+    "CLIENT SETNAME pool; CONFIG GET timeout; CONFIG GET replica-read-only; GET tie; SET probe 1 \
+     PX 900000 NX; ECHO id; SUBSCRIBE config; PING",
+    "COMMAND GETKEYS MSET a 1 b 2; COMMAND GETKEYS EVAL x 1 k v; COMMAND GETKEYS PING x; COMMAND \
+     LIST FILTERBY PATTERN hsetn*",
 ];
 
 const SCRIPTS: &[&str] = &[
     "return {1, 2.9, -2.9, 'a', true, false, {1, {2}}, nil, 9}",
-    "return {redis.status_reply('fine'), redis.error_reply('MY error'), redis.error_reply('word'), {err = 'x'}, {double = 1.5}, {map = {a = 1}}}",
+    "return {redis.status_reply('fine'), redis.error_reply('MY error'), \
+     redis.error_reply('word'), {err = 'x'}, {double = 1.5}, {map = {a = 1}}}",
     "return redis.sha1hex('a') .. redis.sha1hex(1)",
-    "redis.call('SET', 'n', 1700000000123) return {redis.call('GET', 'n'), redis.call('INCRBY', 'n', 2^40), tostring(1700000000123), 10 / 2 .. ''}",
+    "redis.call('SET', 'n', 1700000000123) return {redis.call('GET', 'n'), redis.call('INCRBY', \
+     'n', 2^40), tostring(1700000000123), 10 / 2 .. ''}",
     "return cjson.encode({1, 'a/\\n', {b = cjson.null}, {}, true, 1.5})",
-    "local t = cjson.decode('{\"a\": [1, \"\\\\u00e9\", null], \"b\": 2.5}') return {t.a[1], t.a[2], t.a[3] == cjson.null, t.b * 2}",
-    "local now = redis.call('TIME') redis.call('SET', 't', now[1] - 1e9 + 0.25, 'EX', math.ceil(9.5)) return {redis.call('GET', 't') % 1 * 4, 2 / '4' .. ''}",
-    "return {redis.call('EXISTS', 'k') < 1 and redis.call('SETEX', 'k', 900, 1), redis.call('GET', 'none') == false, redis.call('SET', 'k', 2, 'NX') or -1}",
-    "redis.call('MSET', 'g:1', 1, 'h:1', 1) local page = redis.call('SCAN', 0, 'MATCH', 'g:*') return {tonumber(page[1]), page[2][1]:find(':', 2)}",
-    "return {redis.error_reply(''), redis.error_reply('-'), redis.error_reply('-A \\r\\nb\\r\\n'), redis.error_reply('a b', 'c'), redis.error_reply(1)}",
-    "return {redis.status_reply('A b\\nc'), redis.status_reply('a', 'b'), redis.status_reply(), {err = 'A b\\r\\n'}, {ok = 'a\\0b'}}",
-    "return {{big_number = '123456789012345678901234567890'}, {verbatim_string = {format = 'md', string = 'a\\r\\nb'}}}",
+    "local t = cjson.decode('{\"a\": [1, \"\\\\u00e9\", null], \"b\": 2.5}') return {t.a[1], \
+     t.a[2], t.a[3] == cjson.null, t.b * 2}",
+    "local now = redis.call('TIME') redis.call('SET', 't', now[1] - 1e9 + 0.25, 'EX', \
+     math.ceil(9.5)) return {redis.call('GET', 't') % 1 * 4, 2 / '4' .. ''}",
+    "return {redis.call('EXISTS', 'k') < 1 and redis.call('SETEX', 'k', 900, 1), \
+     redis.call('GET', 'none') == false, redis.call('SET', 'k', 2, 'NX') or -1}",
+    "redis.call('MSET', 'g:1', 1, 'h:1', 1) local page = redis.call('SCAN', 0, 'MATCH', 'g:*') \
+     return {tonumber(page[1]), page[2][1]:find(':', 2)}",
+    "return {redis.error_reply(''), redis.error_reply('-'), redis.error_reply('-A \\r\\n\
+     b\\r\\n'), redis.error_reply('a b', 'c'), redis.error_reply(1)}",
+    "return {redis.status_reply('A b\\nc'), redis.status_reply('a', 'b'), redis.status_reply(), \
+     {err = 'A b\\r\\n'}, {ok = 'a\\0b'}}",
+    "return {{big_number = '123456789012345678901234567890'}, {verbatim_string = {format = 'md', \
+     string = 'a\\r\\nb'}}}",
     "undeclared = 1",
     "\nfunction undeclared() end",
     "redis.call = nil",
@@ -179,24 +198,31 @@ const SCRIPTS: &[&str] = &[
     "return {pcall(function() return undeclared end)}",
     "\n\nerror({err = 'MINE text'})",
     "error('no position', 0)",
-    "return {math.mod(7, 4), string.gfind('a1', '%d')(), type(collectgarbage('count')), collectgarbage(), type(gcinfo())}",
+    "return {math.mod(7, 4), string.gfind('a1', '%d')(), type(collectgarbage('count')), \
+     collectgarbage(), type(gcinfo())}",
     "redis.set_repl(redis.REPL_ALL) redis.set_repl(7)",
-    "local json = ('[{\"a\":'):rep(500) .. '1' .. ('}]'):rep(500) return cjson.encode(cjson.decode(json)) == json",
+    "local json = ('[{\"a\":'):rep(500) .. '1' .. ('}]'):rep(500) return \
+     cjson.encode(cjson.decode(json)) == json",
     "return cjson.decode(('['):rep(1000) .. (']'):rep(1000))",
     "return cjson.decode(('['):rep(1001) .. (']'):rep(1001))",
     "local t = {} for i = 1, 1000 do t = {t} end return cjson.encode(t)",
-    "return {cjson.encode({1e-17, 1e300, {[3] = 1}, {[1.5] = {}}}), cjson.decode('\"\\255\\t\\\\ud83d\\\\ude00\"'), cjson.decode(' +01.5e1 ')}",
-    "local all = {} for i, json in ipairs({'', '[1,]', '[1 2', '{1:2}', '{\"a\" 1}', '{\"a\":1]', '1 2', 'x', '\"a', '\"\\\\x\"', '\"\\\\ud83d\"', '-'}) do \
-        all[i] = select(2, pcall(function() return (cjson.decode(json)) end)) end return all",
-    "cjson.encode_max_depth(1) cjson.decode_max_depth(1) cjson.encode_invalid_numbers(true) cjson.encode_keep_buffer(true) \
-        local all = {pcall(cjson.encode, {{}}) or 0, pcall(cjson.decode, '[[]]') or 0, cjson.encode({1 / 0}), cjson.encode_max_depth()} \
-        cjson.encode_max_depth(1000) cjson.decode_max_depth(1000) cjson.encode_invalid_numbers(false) return all",
+    "return {cjson.encode({1e-17, 1e300, {[3] = 1}, {[1.5] = {}}}), \
+     cjson.decode('\"\\255\\t\\\\ud83d\\\\ude00\"'), cjson.decode(' +01.5e1 ')}",
+    "local all = {} for i, json in ipairs({'', '[1,]', '[1 2', '{1:2}', '{\"a\" 1}', '{\"a\":1]', \
+     '1 2', 'x', '\"a', '\"\\\\x\"', '\"\\\\ud83d\"', '-'}) do all[i] = select(2, \
+     pcall(function() return (cjson.decode(json)) end)) end return all",
+    "cjson.encode_max_depth(1) cjson.decode_max_depth(1) cjson.encode_invalid_numbers(true) \
+     cjson.encode_keep_buffer(true) local all = {pcall(cjson.encode, {{}}) or 0, \
+     pcall(cjson.decode, '[[]]') or 0, cjson.encode({1 / 0}), cjson.encode_max_depth()} \
+     cjson.encode_max_depth(1000) cjson.decode_max_depth(1000) \
+     cjson.encode_invalid_numbers(false) return all",
     "return nothing",
     "error('mine')",
     "return redis.call()",
     "return redis.pcall('GET', {})",
     "return redis.call('EVAL', 'return 1', 0)",
-    "redis.replicate_commands() return {#redis.call('TIME'), string.format('%d %.2f', 3, 0.5), math.floor(7 / 2), table.getn({1})}",
+    "redis.replicate_commands() return {#redis.call('TIME'), string.format('%d %.2f', 3, 0.5), \
+     math.floor(7 / 2), table.getn({1})}",
 ];
 
 #[test]

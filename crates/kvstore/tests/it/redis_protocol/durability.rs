@@ -1,4 +1,4 @@
-//! Syncs, isolation, and `kill -9` under pipelines, transactions and scripts.
+//! Tests group commit, isolation and crash safety for pipelines, transactions and scripts.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -36,7 +36,8 @@ fn pipelined_writes_share_one_commit() {
 
 const TRANSFER: &str = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])";
 
-/// Adds 1 to one key and takes 1 from another, in the way that a number picks.
+/// Returns commands that move 1 from one key to another. `variant` selects a transaction or a
+/// script.
 pub(super) fn transfer(variant: usize, from: &str, to: &str) -> Vec<CommandArgs> {
     match variant % 2 {
         0 => ["MULTI", &format!("INCR {to}"), &format!("DECR {from}"), "EXEC"]
@@ -118,7 +119,7 @@ fn kill_9_loses_no_acknowledged_write_and_leaves_no_partial_write() {
                     }
                 });
             }
-            eventually("all clients write", || {
+            eventually("all clients are writing", || {
                 acknowledged.iter().all(|steps| steps.load(Ordering::SeqCst) > 20)
             });
             server.signal(Signal::KILL);
@@ -137,7 +138,7 @@ fn kill_9_loses_no_acknowledged_write_and_leaves_no_partial_write() {
             else {
                 panic!("{found:?}")
             };
-            assert!(from == -to && x == y, "halves: {found:?}");
+            assert!(from == -to && x == y, "a partial write was found: {found:?}");
             assert!(
                 steps <= last && last <= x && x <= to && to <= steps + 1,
                 "{steps} steps were acknowledged: {found:?}"

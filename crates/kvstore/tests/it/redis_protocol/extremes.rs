@@ -1,4 +1,5 @@
-//! Sends seeded random Lua programs and commands with extreme sizes. Any reply is acceptable, but the server must not crash, panic or hang.
+//! Sends seeded random Lua programs and commands with extreme sizes. Any reply is acceptable, but
+//! the server must not crash, panic or hang.
 //!
 //! For a longer run, set `EXTREMES_SECONDS`. To run other programs, set `EXTREMES_SEED`.
 
@@ -13,33 +14,44 @@ use super::wire::{CommandArgs, Reply, RespClient, script, split_command, start};
 
 const CLIENTS: u64 = 4;
 
-/// In these templates, `$e` is an expression, `$s` a statement, `$n` a number, `$c` a count, `$t` a string and `$k` a key.
-const EXPRESSIONS: &str = "$n|$t|nil|true|cjson.null|x|y|KEYS|ARGV|{}|{$e, $e}|{[$t] = $e}|{err = $e}|{ok = $t}|{map = $e}|{set = $e}|\
-    {double = $n}|{big_number = $t}|{verbatim_string = {format = $t, string = $t}}|list($c)|list($c)|table.create($c, $e)|nest($c, $e)|\
-    cjson.encode($e)|cjson.decode($t)|cjson.decode(cjson.encode($e))|cjson.decode(('[{\"a\":'):rep($c))|tostring($e)|#$t|$t .. $t|\
-    {pcall(function() $s end)}|{xpcall(function() $s end, function() $s end)}|{unpack(list($c))}|{($t):byte(1, $n)}|{unpack({}, $n, $n)}|\
-    table.concat(list($c), $t)|($t):gsub($t, $t)|($t):gsub('.', function() return $e end)|($t):find($t, $n)|($t):sub($n, $n)|\
-    ('%s%d%q'):format($e, $n, $t)|string.pack($t, $e)|math.max(0, unpack(list($c)))|redis.sha1hex($e)|redis.error_reply($t)|\
-    setmetatable({}, {__index = function(t, k) return t[k] end}).x|setmetatable({}, {__tostring = function() $s end})|\
-    redis.call('EXISTS', 'a', unpack(list($c)))|redis.call('DEL', 'a', unpack(list($c)))|redis.pcall('MSET', unpack(list($c)))|\
-    redis.pcall('HSET', $k, unpack(list($c)))|redis.pcall('HMGET', $k, unpack(list($c)))|redis.pcall('HGETALL', $k)|redis.pcall('GET', $k)|\
-    redis.pcall('SET', $k, $e)|redis.pcall('SETRANGE', $k, $n, $t)|redis.pcall('KEYS', '*')|redis.pcall('PUBLISH', $k, $t)|\
-    redis.pcall($e, $e)|redis.pcall('COMMAND')|collectgarbage()";
-const STATEMENTS: &str = "x = $e|y = $e|x = $e y = $e|x = {x, $e}|do return $e end|error($e)|for i = 1, $c do x = {x, i} end|\
-    for i = 1, 20 do $s end|if $e then $s else $s end|table.sort(list($c), function(a, b) $s end)|x = {} x[1] = x|redis.log(1, $e)|\
-    local function f(...) return f(1, ...) end x = f()|undeclared = $e|cjson.encode_max_depth($n)";
+/// In these templates, `$e` is an expression, `$s` a statement, `$n` a number, `$c` a count, `$t` a
+/// string and `$k` a key.
+const EXPRESSIONS: &str = "$n|$t|nil|true|cjson.null|x|y|KEYS|ARGV|{}|{$e, $e}|{[$t] = $e}|{err = \
+    $e}|{ok = $t}|{map = $e}|{set = $e}|{double = $n}|{big_number = $t}|{verbatim_string = \
+    {format = $t, string = $t}}|list($c)|list($c)|table.create($c, $e)|nest($c, \
+    $e)|cjson.encode($e)|cjson.decode($t)|cjson.decode(cjson.encode($e))|cjson.decode(('[{\"a\":'):rep($c))|tostring($e)|#$t|$t \
+    .. $t|{pcall(function() $s end)}|{xpcall(function() $s end, function() $s \
+    end)}|{unpack(list($c))}|{($t):byte(1, $n)}|{unpack({}, $n, $n)}|table.concat(list($c), \
+    $t)|($t):gsub($t, $t)|($t):gsub('.', function() return $e end)|($t):find($t, $n)|($t):sub($n, \
+    $n)|('%s%d%q'):format($e, $n, $t)|string.pack($t, $e)|math.max(0, \
+    unpack(list($c)))|redis.sha1hex($e)|redis.error_reply($t)|setmetatable({}, {__index = \
+    function(t, k) return t[k] end}).x|setmetatable({}, {__tostring = function() $s \
+    end})|redis.call('EXISTS', 'a', unpack(list($c)))|redis.call('DEL', 'a', \
+    unpack(list($c)))|redis.pcall('MSET', unpack(list($c)))|redis.pcall('HSET', $k, \
+    unpack(list($c)))|redis.pcall('HMGET', $k, unpack(list($c)))|redis.pcall('HGETALL', \
+    $k)|redis.pcall('GET', $k)|redis.pcall('SET', $k, $e)|redis.pcall('SETRANGE', $k, $n, \
+    $t)|redis.pcall('KEYS', '*')|redis.pcall('PUBLISH', $k, $t)|redis.pcall($e, \
+    $e)|redis.pcall('COMMAND')|collectgarbage()";
+const STATEMENTS: &str = "x = $e|y = $e|x = $e y = $e|x = {x, $e}|do return $e end|error($e)|for \
+    i = 1, $c do x = {x, i} end|for i = 1, 20 do $s end|if $e then $s else $s \
+    end|table.sort(list($c), function(a, b) $s end)|x = {} x[1] = x|redis.log(1, $e)|local \
+    function f(...) return f(1, ...) end x = f()|undeclared = $e|cjson.encode_max_depth($n)";
 const NUMBERS: &str = "0|1|(-1)|0.5|1e-17|1e308|(0/0)|(1/0)|2^31|(-2^31)|2^53|2^63|$c|$c";
-const STRINGS: &str = "''|'a'|'\\0\\255'|'%s%b()[^'|'.-.-x'|'{\"a\":[1,null]}'|'i16z'|('x'):rep($c)|('\\1\"'):rep($c)|('0123456789'):rep($c * 100)";
-const PRELUDE: &str = "local x, y \
-    local function list(n) local t = {} for i = 1, n do t[i] = ('%060d'):format(i) end return t end \
-    local function nest(n, v) for i = 1, n do v = {v} end return v end";
+const STRINGS: &str = "''|'a'|'\\0\\255'|'%s%b()[^'|'.-.-x'|'{\"a\":[1,null]}'|'i16z'|('x'):rep($c)|('\\1\"'):rep($c)|('0123456789'):rep($c \
+    * 100)";
+const PRELUDE: &str = "local x, y local function list(n) local t = {} for i = 1, n do t[i] = \
+    ('%060d'):format(i) end return t end local function nest(n, v) for i = 1, n do v = {v} end \
+    return v end";
 
-/// In these templates, `$v` is a value, `$i` an integer, and a word that ends with `*` is repeated a random number of times.
-const COMMANDS: &str = "SET $k $v|APPEND $k $v|SETRANGE $k $i $v|GETRANGE $k $i $i|GET $k|MGET $k*|MSET $k $v $k*|DEL $k*|EXISTS $k*|\
-    HSET $k $v $v|HSET $k $u*|HMGET $k $u*|HMGET $k $k*|HDEL $k $u*|HGETALL $k|HSCAN $k 0 MATCH $v|HINCRBY $k a $i|HINCRBYFLOAT $k a $i|\
-    INCRBY $k $i|INCRBYFLOAT $k $i|EXPIRE $k $i|PEXPIREAT $k $i|RENAME $k $k|COPY $k $k DB $i|KEYS $v|SCAN $i COUNT $i|MSET $u*|DEL $u*|\
-    PUBLISH $k $v|PUBLISH $v $v|PUBSUB NUMSUB $u*|MEMORY USAGE $v|ECHO $v|COMMAND INFO get*|INFO $k*|INFO|WATCH $u*|FLUSHALL|SCRIPT LOAD $v|\
-    EVAL return(ARGV) $i $u*|$v $v";
+/// In these templates, `$v` is a value, `$i` an integer, and a word that ends with `*` is repeated
+/// a random number of times.
+const COMMANDS: &str = "SET $k $v|APPEND $k $v|SETRANGE $k $i $v|GETRANGE $k $i $i|GET $k|MGET \
+    $k*|MSET $k $v $k*|DEL $k*|EXISTS $k*|HSET $k $v $v|HSET $k $u*|HMGET $k $u*|HMGET $k \
+    $k*|HDEL $k $u*|HGETALL $k|HSCAN $k 0 MATCH $v|HINCRBY $k a $i|HINCRBYFLOAT $k a $i|INCRBY $k \
+    $i|INCRBYFLOAT $k $i|EXPIRE $k $i|PEXPIREAT $k $i|RENAME $k $k|COPY $k $k DB $i|KEYS $v|SCAN \
+    $i COUNT $i|MSET $u*|DEL $u*|PUBLISH $k $v|PUBLISH $v $v|PUBSUB NUMSUB $u*|MEMORY USAGE \
+    $v|ECHO $v|COMMAND INFO get*|INFO $k*|INFO|WATCH $u*|FLUSHALL|SCRIPT LOAD $v|EVAL \
+    return(ARGV) $i $u*|$v $v";
 const INTEGERS: &str =
     "0|1|-1|15|65536|16777215|16777216|4294967296|9223372036854775807|-9223372036854775808|1e308";
 const KEYS: &str = "a|b|h|h|pubsub:c:0|db1:a";
@@ -122,7 +134,7 @@ fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("an integer"))
 }
 
-/// Sends pipelines until the time is over, and returns how many got a result and how many an error.
+/// Sends pipelines until `end`, and returns how many succeeded and how many returned an error.
 fn send_until(mut wire: RespClient, seed: u64, end: Instant) -> [usize; 2] {
     let (mut fuzzer, mut counts) = (Fuzzer(StdRng::seed_from_u64(seed)), [0, 0]);
     let [results, errors] = &mut counts;

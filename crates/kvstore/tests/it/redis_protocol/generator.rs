@@ -1,25 +1,30 @@
-//! Random commands, valid and not. They keep clear of the deviations that docs/guides/redis.md names, and of nothing else: no string is read
-//! from a hash, no script writes before it fails, no watched key is absent, and fractions have an exact binary form.
+//! Generates random valid and invalid commands. It avoids only the differences from Redis that
+//! docs/guides/redis.md lists: it never reads a hash as a string, fails a script after a write,
+//! watches a missing key, or uses a fraction without an exact binary representation.
 
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use super::wire::{CommandArgs, split_command};
 
-/// A word that begins with `%` is drawn by `Generator::word`; one that begins with `?` is left out half of the time.
-const TEMPLATES: &str = "GET %s|GET %s|SET %k %v|SET %s %v ?%set ?%set ?%set|SET %s %n|SETEX %k %ex %v|PSETEX %k %px %v|SETNX %k %v|\
-    GETSET %s %v|GETDEL %s|GETEX %s ?%getex ?%getex|MGET %s ?%s ?%s|MSET %s %v %s ?%v|MSETNX %s %v %s ?%v|APPEND %k %v|STRLEN %s|\
-    GETRANGE %s %i %i|SUBSTR %s %i %i|SETRANGE %k %i %v|INCR %k|DECR %k|INCRBY %k %n|DECRBY %k %n|INCRBYFLOAT %f %x|GET %f|\
-    DEL %k ?%k ?%f|UNLINK %k|EXISTS %k ?%k ?%k|TOUCH %k %k|TYPE %k|RENAME %s %s|RENAME %h %h|RENAMENX %s %s|RENAMENX %s %h|\
-    COPY %s %s ?REPLACE|COPY %h %h DB %db ?replace|COPY %s %s %v|MOVE %k %db|SELECT %db|KEYS %glob|DBSIZE|\
-    SCAN 0 COUNT 1000 MATCH %glob|SCAN 0 count 1000 TYPE %type|SCAN %cursor COUNT 0|SCAN 0 MATCH|\
-    EXPIRE %k %ex ?%when ?%when|PEXPIRE %k %px ?%when|EXPIREAT %k %exat ?%when|PEXPIREAT %k %pxat ?%when|\
-    TTL %k|PTTL %k|EXPIRETIME %k|PEXPIRETIME %k|PERSIST %k|\
-    HSET %h %field %long|HSET %h padding %long|MEMORY USAGE absent ?SAMPLES ?%i|MEMORY USAGE|\
-    HSET %h %field %v|HSET %h %field %n %field ?%v|HMSET %h %field %v ?%v|HSETNX %h %field %v|HGET %k %field|HMGET %k %field ?%field|\
-    HGETALL %k|HDEL %k %field ?%field ?float|HEXISTS %k %field|HLEN %k|HKEYS %k|HVALS %k|HSTRLEN %k %field|HINCRBY %h %field %n|\
-    HINCRBYFLOAT %h float %x|HSCAN %k %cursor MATCH %glob|HSCAN %k 0 ?COUNT ?%i|\
-    PING ?%v ?%v|ECHO %v|GET|SET %s|NOTHING ?%field ?%field|EXEC|DISCARD|UNWATCH|PUBLISH %field %v|PUBSUB NUMSUB ?%field|\
-    CLIENT SETNAME %v|CLIENT GETNAME|CLIENT SETNAME|CLIENT NOTHING|CONFIG GET databases";
+/// In these templates, `Generator::expand` replaces a word that starts with `%`. A word that starts
+/// with `?` is omitted half of the time.
+const TEMPLATES: &str = "GET %s|GET %s|SET %k %v|SET %s %v ?%set ?%set ?%set|SET %s %n|SETEX %k \
+    %ex %v|PSETEX %k %px %v|SETNX %k %v|GETSET %s %v|GETDEL %s|GETEX %s ?%getex ?%getex|MGET %s \
+    ?%s ?%s|MSET %s %v %s ?%v|MSETNX %s %v %s ?%v|APPEND %k %v|STRLEN %s|GETRANGE %s %i %i|SUBSTR \
+    %s %i %i|SETRANGE %k %i %v|INCR %k|DECR %k|INCRBY %k %n|DECRBY %k %n|INCRBYFLOAT %f %x|GET \
+    %f|DEL %k ?%k ?%f|UNLINK %k|EXISTS %k ?%k ?%k|TOUCH %k %k|TYPE %k|RENAME %s %s|RENAME %h \
+    %h|RENAMENX %s %s|RENAMENX %s %h|COPY %s %s ?REPLACE|COPY %h %h DB %db ?replace|COPY %s %s \
+    %v|MOVE %k %db|SELECT %db|KEYS %glob|DBSIZE|SCAN 0 COUNT 1000 MATCH %glob|SCAN 0 count 1000 \
+    TYPE %type|SCAN %cursor COUNT 0|SCAN 0 MATCH|EXPIRE %k %ex ?%when ?%when|PEXPIRE %k %px \
+    ?%when|EXPIREAT %k %exat ?%when|PEXPIREAT %k %pxat ?%when|TTL %k|PTTL %k|EXPIRETIME \
+    %k|PEXPIRETIME %k|PERSIST %k|HSET %h %field %long|HSET %h padding %long|MEMORY USAGE absent \
+    ?SAMPLES ?%i|MEMORY USAGE|HSET %h %field %v|HSET %h %field %n %field ?%v|HMSET %h %field %v \
+    ?%v|HSETNX %h %field %v|HGET %k %field|HMGET %k %field ?%field|HGETALL %k|HDEL %k %field \
+    ?%field ?float|HEXISTS %k %field|HLEN %k|HKEYS %k|HVALS %k|HSTRLEN %k %field|HINCRBY %h \
+    %field %n|HINCRBYFLOAT %h float %x|HSCAN %k %cursor MATCH %glob|HSCAN %k 0 ?COUNT ?%i|PING \
+    ?%v ?%v|ECHO %v|GET|SET %s|NOTHING ?%field ?%field|EXEC|DISCARD|UNWATCH|PUBLISH %field \
+    %v|PUBSUB NUMSUB ?%field|CLIENT SETNAME %v|CLIENT GETNAME|CLIENT SETNAME|CLIENT \
+    NOTHING|CONFIG GET databases";
 
 const SCRIPTS: [&str; 3] = [
     "return redis.call(unpack(ARGV))",
@@ -37,7 +42,7 @@ impl Generator {
         Self { random: StdRng::seed_from_u64(seed), durations: 0 }
     }
 
-    /// A command, a script, or a transaction.
+    /// Returns a random command, script or transaction.
     pub(super) fn step(&mut self) -> Vec<CommandArgs> {
         let mut commands = Vec::new();
         match self.random.random_range(0..200) {
@@ -68,7 +73,8 @@ impl Generator {
 
     fn script(&mut self) -> CommandArgs {
         let command = self.command();
-        // Redis 7.0 words these errors otherwise than 7.2 does, and checks subcommands before it refuses the command.
+        // Redis 7.0 and 7.2 word these errors differently, and 7.0 validates the subcommand before
+        // it rejects the command.
         if matches!(command.first().map(Vec::as_slice), Some(b"CLIENT" | b"CONFIG")) {
             return command;
         }
@@ -129,7 +135,8 @@ impl Generator {
         vec![self.pick(choices).to_vec()]
     }
 
-    /// Durations differ by 1,000 s at least, so that GT and LT do not depend on when they are sent.
+    /// Returns an expiry argument. Durations differ by at least 1,000 seconds, so that the results
+    /// of GT and LT do not depend on timing.
     fn time(&mut self, unit: &str) -> u64 {
         self.durations += 1;
         let (seconds, at) = (

@@ -1,4 +1,4 @@
-//! Large hashes, many commands on one hash, and the JSON types of fields.
+//! Tests large hashes, many commands on one hash, and the JSON types of fields.
 
 use super::wire::{CommandArgs, RespClient, assert_starts_with, encode, split_command, start};
 use crate::support::running::expect_exit;
@@ -12,7 +12,8 @@ fn transaction(commands: impl Iterator<Item = String>) -> Vec<CommandArgs> {
         .collect()
 }
 
-/// If each command parsed and serialized the hash, this would exceed the time limit of a transaction many times over.
+/// If each command parsed and serialized the hash, this would exceed the time limit of a
+/// transaction many times over.
 #[test]
 fn thousands_of_commands_on_one_hash_fit_into_a_transaction() {
     let (server, _dir) = start(&[]);
@@ -30,7 +31,13 @@ fn thousands_of_commands_on_one_hash_fit_into_a_transaction() {
         "[:1 :1 :1 :1",
     );
     assert_eq!(wire.query("HLEN h; HSTRLEN h field:8999; PERSIST h"), ":9000; :300; :1");
-    assert_eq!(wire.eval("for i = 0, 8999 do redis.call('HDEL', 'h', 'field:' .. i) end return redis.call('EXISTS', 'h')"), ":0");
+    assert_eq!(
+        wire.eval(
+            "for i = 0, 8999 do redis.call('HDEL', 'h', 'field:' .. i) end return \
+             redis.call('EXISTS', 'h')"
+        ),
+        ":0"
+    );
 }
 
 #[test]
@@ -39,7 +46,10 @@ fn a_failed_command_or_script_undoes_only_its_own_changes_to_a_hash() {
     let mut wire = RespClient::connect(&server);
     let (padding, too_large) = ("p".repeat(1_000), "x".repeat(4_000));
     assert_eq!(wire.query(&format!("HSET h padding {padding}")), ":1");
-    wire.query("MULTI; HSET h a 1; EVAL redis.call('HSET','h','a',2,'b',2)error() 1 h; HINCRBY h a 10; INCR h; HSET h c 3; EXEC");
+    wire.query(
+        "MULTI; HSET h a 1; EVAL redis.call('HSET','h','a',2,'b',2)error() 1 h; HINCRBY h a 10; \
+         INCR h; HSET h c 3; EXEC",
+    );
     let replies = wire.query(&format!("HSET h d 4; HSET h e {too_large}; HSET h f 6"));
     assert!(
         replies.starts_with(":1; -ERR the value has") && replies.ends_with("; :1"),
@@ -60,14 +70,17 @@ fn increments_keep_the_json_type_of_a_field() {
         0,
     );
     let mut wire = RespClient::connect(&server);
-    wire.query("HINCRBY h visits 2; HINCRBYFLOAT h price 0.25; HINCRBYFLOAT h huge 1e200; HINCRBY h text 1; HINCRBY h new 1");
+    wire.query(
+        "HINCRBY h visits 2; HINCRBYFLOAT h price 0.25; HINCRBYFLOAT h huge 1e200; HINCRBY h text \
+         1; HINCRBY h new 1",
+    );
     assert_eq!(
         wire.query("TYPE h; GET h"),
         r#"+hash; {"visits":3,"price":1.75,"huge":1e200,"text":"2","new":"1"}"#
     );
 }
 
-/// Each of these pipelines used to occupy an async worker for minutes.
+/// Unless they are offloaded, each of these pipelines occupies an async worker for minutes.
 #[test]
 fn reads_of_a_large_hash_do_not_delay_other_connections() {
     let (server, _dir) = start(&[]);

@@ -1,4 +1,4 @@
-//! The memory of idle connections, which pools keep for hours.
+//! Tests the memory use of idle connections, which client pools keep open for hours.
 
 use std::net::TcpStream;
 
@@ -14,10 +14,10 @@ const BYTES_MAX: u64 = 2_000;
 fn ten_thousand_idle_connections_take_under_2_kb_each() {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
-    setrlimit(Resource::Nofile, files).expect("a limit of open files");
+    setrlimit(Resource::Nofile, files).expect("the open file limit should be raised");
     let (server, _dir) = start(&["--max-connections", "11000", "--memory-mb", "1024"]);
     let port = port(&server);
-    // The first ones pay for what all share.
+    // The first connections trigger shared allocations, so exclude them from the measurement.
     let first = connect(port, WARMUP_CONNECTIONS);
     let before = server.memory_kib("RssAnon:");
     let idle = connect(port, CONNECTIONS);
@@ -26,12 +26,13 @@ fn ten_thousand_idle_connections_take_under_2_kb_each() {
     let clients = RespClient::connect_to_port(port).query("INFO clients");
     let all = format!("connected_clients:{}\r", first.len() + idle.len() + 1);
     assert!(clients.contains(&all), "{clients}; is the hard limit of open files below 15,000?");
-    assert!(bytes_per_connection < BYTES_MAX, "{bytes_per_connection} bytes a connection");
-    // The server closes first, so that the ports of this side are free at once.
+    assert!(bytes_per_connection < BYTES_MAX, "{bytes_per_connection} bytes per connection");
+    // Let the server close first, so that the client ports are freed immediately.
     server.stop();
 }
 
-/// Connections that have had a client's handshake and a read. A hundred at a time, since each wait is long on a loaded machine.
+/// Opens connections that have completed a client handshake and one read. It opens 100 at a time,
+/// because each round trip is slow on a loaded machine.
 fn connect(port: u16, count: u64) -> Vec<TcpStream> {
     let (commands, mut sockets) = (
         encode(&["CLIENT SETINFO lib-name redis-py", "SELECT 1", "GET k"].map(split_command)),

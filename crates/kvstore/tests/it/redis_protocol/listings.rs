@@ -1,4 +1,4 @@
-//! Listings of very many keys, and listings whose client disconnects.
+//! Tests listings of very many keys, and listings whose client disconnects.
 
 use super::wire::{Reply, RespClient, encode, split_command, start};
 
@@ -13,7 +13,8 @@ fn keys_is_limited_by_the_bytes_of_the_names() {
     );
 }
 
-/// The server cannot tell a client that has disconnected from one that has only closed its sending side. The second kind can observe it.
+/// The server cannot distinguish a disconnected client from one that has closed only its sending
+/// side. The test uses the latter, which can still read the reply.
 #[test]
 fn a_long_listing_stops_when_its_client_disconnects_and_a_short_one_finishes() {
     let (server, _dir) = start(&[]);

@@ -19,7 +19,7 @@ fn get(server: &Server, path: &str) -> Value {
     serde_json::from_str(body).expect("JSON")
 }
 
-/// The given field of each element of a list in a response.
+/// Returns the given field of each element of a list in a response.
 fn column(response: &Value, list: &str, field: &str) -> Value {
     response
         .get(list)
@@ -67,7 +67,7 @@ fn messages_are_not_in_listings_exports_or_the_unfiltered_feed() {
     let (server, _dir) = start(&[]);
     let (mut wire, start) = (RespClient::connect(&server), cursor(&server));
     assert_eq!(wire.query("MSET a 1 z 2"), "+OK");
-    // A message exists for one second, so each check has new ones.
+    // A message exists for only one second, so publish new ones before each check.
     let mut publish =
         || assert_eq!(wire.query("PUBLISH news 1; PUBLISH news 2; PUBLISH other 3"), ":0; :0; :0");
     for path in ["kv/", "kv/?limit=2", "kv/?delimiter=:", "kv/?preview=10"] {
@@ -129,7 +129,8 @@ fn the_data_browser_shows_keys_under_the_prefix_but_no_messages() {
     wait_for(&browser, "first");
     // A message would be visible for only a second, so the page records everything that it shows.
     browser.run(
-        "new MutationObserver(() => window.shown += document.body.innerText).observe(document.body, { childList: true, subtree: true })",
+        "new MutationObserver(() => window.shown += \
+         document.body.innerText).observe(document.body, { childList: true, subtree: true })",
     );
     assert_eq!(wire.query("PUBLISH gossip 1; SET pubsub:second 2"), ":0; +OK");
     browser.wait("the second key", "window.shown?.includes('second')");

@@ -1,4 +1,5 @@
-//! Redis's protocol: beside a real Redis, under bad input, with tokens, on each backend, through crashes, and with real clients.
+//! Tests the Redis protocol: differential tests against a real Redis, invalid input, tokens, every
+//! backend, crashes, and real client libraries.
 
 mod access;
 mod backends;

@@ -1,4 +1,4 @@
-//! The figures that monitoring tools read.
+//! Tests the statistics that monitoring tools read.
 
 use std::{
     io::{BufRead, BufReader},
@@ -31,7 +31,7 @@ fn a_plain_info_counts_commands_and_estimates_keys() {
         "# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=0\r\ndb3:keys=1,expires=0,avg_ttl=0\r\n";
     eventually("the keys are counted", || wire.query("INFO").ends_with(keyspace));
     wire.fill((0..25_000).map(|number| format!("many:{number}")));
-    eventually("the estimate follows", || wire.query("INFO").contains("db0:keys=25002,"));
+    eventually("the estimate is updated", || wire.query("INFO").contains("db0:keys=25002,"));
 }
 
 #[test]
@@ -39,7 +39,10 @@ fn redis_cli_shows_statistics_and_the_largest_keys() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
     assert_eq!(
-        wire.query("SET small 1; SETRANGE large 99999 x; HSET hash f v; MEMORY USAGE small; MEMORY USAGE none"),
+        wire.query(
+            "SET small 1; SETRANGE large 99999 x; HSET hash f v; MEMORY USAGE small; MEMORY USAGE \
+             none"
+        ),
         "+OK; :100000; :1; :54; nil"
     );
     let cli = |arguments: &[&str]| {
@@ -59,9 +62,9 @@ fn redis_cli_shows_statistics_and_the_largest_keys() {
     );
 
     eventually("the keys are counted", || wire.query("INFO").contains("db0:keys=3,"));
-    let mut stat = cli(&["--stat"]).stdout(Stdio::piped()).spawn().expect("redis-cli starts");
+    let mut stat = cli(&["--stat"]).stdout(Stdio::piped()).spawn().expect("redis-cli should start");
     let line = BufReader::new(stat.stdout.take().expect("a pipe")).lines().nth(2);
-    stat.kill().and(stat.wait()).expect("redis-cli ends");
-    let line = line.expect("a line of figures").expect("text");
+    stat.kill().and(stat.wait()).expect("redis-cli should exit");
+    let line = line.expect("a line of statistics").expect("text");
     assert!(line.starts_with("3 ") && !line.contains('-'), "{line}");
 }

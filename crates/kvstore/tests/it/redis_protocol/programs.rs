@@ -1,14 +1,16 @@
-//! Real clients and the programs on them, from PyPI, npm and Debian, unchanged. `tests/redis_programs/` has their tests and versions.
+//! Runs unmodified client libraries and frameworks from PyPI, npm and Debian against the server.
+//! Their tests and versions are in `tests/redis_programs/`.
 
 use std::{path::Path, process::Command};
 
 use super::wire::{RespClient, port, start};
 use crate::support::running::{Server, expect_exit, run};
 
-/// Runs a script in a folder that outlives the test, for what it installs. `$0` is the folder of the programs' tests.
+/// Runs a shell script in a persistent directory, so that installed packages are reused. `$0` is
+/// the directory that contains the programs' tests.
 fn run_script(name: &str, server: &Server, script: &str) {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    std::fs::create_dir_all(&dir).expect("a folder");
+    std::fs::create_dir_all(&dir).expect("a directory");
     let mut command = Command::new("bash");
     command
         .args(["-ec", script])
@@ -41,7 +43,7 @@ fn programs_from_npm_run_unchanged() {
     run_script("redis-programs-js", &server, script);
     assert!(
         server.http_get("/kv-store/v1/kv/?prefix=db1:sess:").contains("visits"),
-        "HTTP shows the session of Express"
+        "the Express session should be visible over HTTP"
     );
     server.stop();
 }
@@ -79,7 +81,7 @@ fn redis_benchmark_runs_without_an_error() {
     assert!(counted >= 1_600, "{counted} increments");
 }
 
-/// The kinds of commands that frameworks in other languages send.
+/// Sends the kinds of commands that frameworks in other languages use.
 #[test]
 fn rails_aspnet_spring_and_php_commands_are_supported() {
     let (server, _dir) = start(&[]);
@@ -96,8 +98,9 @@ fn rails_aspnet_spring_and_php_commands_are_supported() {
         wire.query("HMSET s a 1; PEXPIREAT s 4102444800001; RENAME s t; HGETALL t; PEXPIRETIME t"),
         "+OK; :1; +OK; [a 1]; :4102444800001"
     );
-    let flush_group = "local cursor, deleted = '0', 0 repeat local page = redis.call('SCAN', cursor, 'MATCH', 'wp:*') cursor = page[1] \
-        for _, key in ipairs(page[2]) do deleted = deleted + redis.call('DEL', key) end until cursor == '0' return deleted";
+    let flush_group = "local cursor, deleted = '0', 0 repeat local page = redis.call('SCAN', \
+        cursor, 'MATCH', 'wp:*') cursor = page[1] for _, key in ipairs(page[2]) do deleted = \
+        deleted + redis.call('DEL', key) end until cursor == '0' return deleted";
     wire.query(
         &(0..2_500).map(|number| format!("SET wp:{number} v")).collect::<Vec<_>>().join("; "),
     );

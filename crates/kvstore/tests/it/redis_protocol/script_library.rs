@@ -1,4 +1,5 @@
-//! Details of the script library that the comparison with Redis cannot check, because its version or its number format differs.
+//! Tests details of the script library that cannot be compared with Redis, because its version or
+//! number format differs.
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 

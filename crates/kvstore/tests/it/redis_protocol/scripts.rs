@@ -1,4 +1,4 @@
-//! Scripts that loop, eat memory, fail or reach for what is not theirs.
+//! Tests scripts that loop forever, exhaust memory, fail, or try to escape the sandbox.
 
 use super::wire::{
     Reply, RespClient, TIMEOUT_ERROR, assert_starts_with, encode, script, split_command, start,
@@ -17,9 +17,9 @@ fn failed_script_is_rolled_back_regardless_of_the_cause() {
         ("local function f() return f() + 1 end return f()", "-ERR user_script:1: stack overflow"),
         ("local function f() return (string.gsub('a', 'a', f)) end return f()", "-ERR "),
         (
-            "local t = {} for i = 2, 1000 do t = {t} end \
-             local function f() if not pcall(string.gsub, 'a', 'a', f) then redis.call('GET', 'other') redis.call('DBSIZE') cjson.encode(t) end end \
-             f() error('survived')",
+            "local t = {} for i = 2, 1000 do t = {t} end local function f() if not \
+             pcall(string.gsub, 'a', 'a', f) then redis.call('GET', 'other') redis.call('DBSIZE') \
+             cjson.encode(t) end end f() error('survived')",
             "-ERR user_script:1: survived",
         ),
         ("local t = {} t[1] = t return t", "-ERR reached lua stack limit"),
@@ -37,7 +37,8 @@ fn failed_script_is_rolled_back_regardless_of_the_cause() {
             "-ERR a transaction takes at most 10000 keys",
         ),
     ] {
-        let numbers = "local function numbers(from) local all = {} for i = 1, 200 do all[i] = from + i end return all end";
+        let numbers = "local function numbers(from) local all = {} for i = 1, 200 do all[i] = \
+            from + i end return all end";
         assert_starts_with(
             &wire.eval(&format!("{numbers} redis.call('SET', 'k', 'written') {ending}")),
             error,
@@ -56,7 +57,7 @@ fn failed_script_is_rolled_back_regardless_of_the_cause() {
     assert_eq!(
         wire.query("GET once"),
         "1",
-        "a script that is tried again with a larger heap writes once"
+        "a script that is retried with a larger heap should write only once"
     );
     assert_starts_with(
         &wire.eval("#!lua flags=no-writes\nreturn redis.call('DEL', 'once')"),
@@ -112,7 +113,8 @@ fn script_is_sandboxed_and_cannot_modify_globals() {
     }
 }
 
-/// Each of these outlasts `DEADLINE` within one call of Luau's own library, which does not look at the time.
+/// Each of these scripts would run past `DEADLINE` inside a single call to Luau's standard library,
+/// which does not check the time.
 #[test]
 fn long_search_or_sort_stops_at_the_script_deadline() {
     let (server, _dir) = start(&[]);
@@ -127,8 +129,9 @@ fn long_search_or_sort_stops_at_the_script_deadline() {
         wire
     });
     waiting.iter_mut().for_each(|wire| assert_eq!(wire.next(), TIMEOUT_ERROR));
-    let found = "local p, t = string.rep('a.%\\0\\255[', 50), {3, 1, 2} table.sort(t) \
-        return {{('xy' .. p):find(p, 2, true)}, {string.find(p:sub(2), p, 1, true)}, {('a.b'):find('(%.)')}, t, type(table.move)}";
+    let found = "local p, t = string.rep('a.%\\0\\255[', 50), {3, 1, 2} table.sort(t) return \
+        {{('xy' .. p):find(p, 2, true)}, {string.find(p:sub(2), p, 1, true)}, \
+        {('a.b'):find('(%.)')}, t, type(table.move)}";
     assert_eq!(RespClient::connect(&server).eval(found), "[[:3 :302] [] [:2 :2 .] [:1 :2 :3] nil]");
 }
 
@@ -150,7 +153,7 @@ fn script_errors_count_toward_the_reply_size_limit() {
     );
 }
 
-/// The arguments fill the first heap that a script gets at some point in this range.
+/// At some count in this range, the arguments fill the script's initial heap.
 #[test]
 fn script_with_thousands_of_arguments_works_at_every_heap_size() {
     let (server, _dir) = start(&[]);
@@ -167,8 +170,8 @@ fn script_with_thousands_of_arguments_works_at_every_heap_size() {
         );
     }
     wire.fill((0..6_500).map(|number| format!("cache:{number:054}")));
-    let delete = "local keys = redis.call('KEYS', 'cache:*') \
-        for i = 1, #keys, 5000 do redis.call('DEL', unpack(keys, i, math.min(i + 4999, #keys))) end return #keys";
+    let delete = "local keys = redis.call('KEYS', 'cache:*') for i = 1, #keys, 5000 do \
+        redis.call('DEL', unpack(keys, i, math.min(i + 4999, #keys))) end return #keys";
     assert_eq!((wire.eval(delete), wire.query("DBSIZE")), (":6500".into(), ":0".into()));
     server.stop();
 }
@@ -183,7 +186,9 @@ fn native_loops_stop_at_the_deadline() {
         format!("{emptied} return table.create(1e3, table.create(1e3, {{map = e}}))"),
         "return math.max(unpack(table.create(2e5, ('0'):rep(3e6))))".into(),
         "table.sort(table.create(1e5, table.create(3e5, 1)), table.find)".into(),
-        "redis.call('HSET', 'h', ('a'):rep(9e6), 1) redis.call('HSCAN', 'h', 0, 'MATCH', '*[' .. ('b'):rep(1e3) .. 'a]x')".into(),
+        "redis.call('HSET', 'h', ('a'):rep(9e6), 1) redis.call('HSCAN', 'h', 0, 'MATCH', '*[' .. \
+         ('b'):rep(1e3) .. 'a]x')"
+            .into(),
     ];
     let mut waiting = scripts.each_ref().map(|text| {
         let mut wire = RespClient::connect(&server);

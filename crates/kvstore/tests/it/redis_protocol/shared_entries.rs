@@ -1,4 +1,5 @@
-//! Both protocols over the same entries, and listings of more keys than a page holds.
+//! Tests that HTTP and the Redis protocol share the same entries, and tests listings that span
+//! several pages.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,10 @@ fn each_protocol_reads_the_writes_of_the_other() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
     let get = |key: &str| expect_exit(&server.client(&["get", key], b""), 0).trim().to_owned();
-    wire.query("SET text hello PX 9000500; HSET user name Ada; INCR visits; SELECT 3; SET text other; SELECT 0");
+    wire.query(
+        "SET text hello PX 9000500; HSET user name Ada; INCR visits; SELECT 3; SET text other; \
+         SELECT 0",
+    );
     assert_eq!(
         [get("text"), get("user"), get("visits"), get("db3:text")],
         ["hello", r#"{"name":"Ada"}"#, "1", "other"]
@@ -72,9 +76,9 @@ fn listings_skip_other_databases_and_continue_across_pages() {
     let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
     loop {
         let Reply::List(_, page) = wire.call(&[b"SCAN", cursor.as_bytes()]) else {
-            panic!("SCAN {cursor} gives no page")
+            panic!("SCAN {cursor} did not return a page")
         };
-        let [next, Reply::List(_, keys)] = &*page else { panic!("{page:?} is no page") };
+        let [next, Reply::List(_, keys)] = &*page else { panic!("{page:?} is not a page") };
         found.extend(keys.iter().map(ToString::to_string));
         cursor = next.to_string();
         if cursor == "0" {

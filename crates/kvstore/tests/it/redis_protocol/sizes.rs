@@ -1,9 +1,10 @@
-//! Commands and pipelines that are larger than a batch, a snapshot or the buffers of a socket.
+//! Tests commands and pipelines that exceed the size of a batch, a snapshot read or the socket
+//! buffers.
 
 use super::wire::{Reply, RespClient, assert_starts_with, encode, split_command, start};
 use crate::support::running::eventually;
 
-/// Spring, Nextcloud and cachelib clear a cache so.
+/// Spring, Nextcloud and cachelib clear their caches this way.
 #[test]
 fn del_accepts_every_key_that_keys_returns() {
     let (server, _dir) = start(&[]);
@@ -34,7 +35,7 @@ fn exists_and_mget_handle_values_beyond_the_snapshot_size_limit() {
         ":9000000; :9000000; :2; :-1"
     );
     let Reply::List(_, values) = wire.call(&[b"MGET", b"a", b"c", b"b"]) else {
-        panic!("MGET gives no list")
+        panic!("MGET did not return a list")
     };
     let last = |value: &Reply| {
         if let Reply::Bulk(bytes) = value { bytes.get(8_999_999).copied() } else { None }
@@ -58,7 +59,13 @@ fn body_size_limit_applies_to_transactions_but_not_to_pipelines() {
         &wire.eval("for i = 1, 3 do redis.pcall('SETRANGE', i, 99999, 'x') end"),
         too_large,
     );
-    assert_eq!(wire.eval("for i = 1, 9 do redis.call('SETRANGE', 'a', 99999, i) end return redis.call('DEL', 'a')"), ":1");
+    assert_eq!(
+        wire.eval(
+            "for i = 1, 9 do redis.call('SETRANGE', 'a', 99999, i) end return redis.call('DEL', \
+             'a')"
+        ),
+        ":1"
+    );
     assert_eq!(
         wire.query(&format!("DBSIZE; {writes}; DBSIZE")),
         ":0; :100000; :100000; :100000; :3"
@@ -81,20 +88,20 @@ fn pipelined_writes_that_exceed_memory_are_run_individually() {
     }
 }
 
-/// redis-py sends a whole pipeline before it reads. The replies here are more than the sockets hold, and the commands after them more
-/// than is read ahead.
+/// redis-py sends an entire pipeline before it reads any reply. Here the replies exceed the socket
+/// buffers, and the commands that follow exceed the server's read-ahead.
 #[test]
 fn pipeline_sent_entirely_before_reading_does_not_stall() {
     let (server, _dir) = start(&["--max-body-bytes", "16777216"]);
     let (mut wire, text) = (RespClient::connect(&server), "x".repeat(60_000));
     wire.send(&encode(&[split_command(&format!("ECHO {text}"))]).repeat(200))
-        .expect("the server reads on");
+        .expect("the server should keep reading");
     wire.send(&encode(&[split_command(&format!("COMMAND INFO {text}"))]).repeat(1_000))
-        .expect("the server reads on");
+        .expect("the server should keep reading");
     wire.send(b"QUIT\r\n").expect("sent");
     let expected =
         format!("$60000\r\n{text}\r\n").repeat(200) + &"*1\r\n$-1\r\n".repeat(1_000) + "+OK\r\n";
-    assert!(wire.read_to_end() == expected, "replies are missing, or out of order");
+    assert!(wire.read_to_end() == expected, "replies are missing or out of order");
 }
 
 #[test]
@@ -124,14 +131,15 @@ fn values_that_can_never_fit_into_memory_together_get_a_permanent_error() {
 fn clients_that_do_not_read_their_replies_stay_within_the_memory_budget() {
     let (server, _dir) = start(&["--memory-mb", "128"]);
     let mut wire = RespClient::connect(&server);
-    // The second value contains an escape, so its replies are copies instead of slices of the stored value.
+    // The second value contains an escape, so its replies are copies instead of slices of the
+    // stored value.
     assert_eq!(wire.query(&format!("HSET h plain {0} escaped {0}\"", "v".repeat(4_096))), ":2");
     let commands =
         ["plain", "escaped"].map(|field| format!("HMGET h{}", format!(" {field}").repeat(15_000)));
     let stall = |command: &String| {
         let mut wire = RespClient::connect(&server);
         wire.send(&encode(&[split_command(command)])).expect("sent");
-        eventually("the reply begins", || wire.has_reply());
+        eventually("the reply starts to arrive", || wire.has_reply());
         wire
     };
     let mut stalled: Vec<RespClient> = commands.iter().cycle().take(12).map(stall).collect();

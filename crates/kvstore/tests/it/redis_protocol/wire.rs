@@ -1,4 +1,5 @@
-//! A plain client of Redis's protocol, which shows replies as they were sent, and a server that speaks it.
+//! A minimal RESP client that exposes replies exactly as they were sent, and helpers that start a
+//! server with the Redis protocol enabled.
 
 use std::{
     fmt,
@@ -16,7 +17,7 @@ pub(super) const TIMEOUT_ERROR: &str = "-ERR it has run for too long, and was un
 
 pub(super) type CommandArgs = Vec<Vec<u8>>;
 
-/// A reply, with the byte that names its type.
+/// A reply with its RESP type byte.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reply {
     Line(char, String),
@@ -52,7 +53,7 @@ pub(super) fn encode(commands: &[CommandArgs]) -> Vec<u8> {
     bytes
 }
 
-/// A server with a data directory that lives as long as the pair.
+/// Starts a server and returns it with the guard of its temporary data directory.
 pub(crate) fn start(arguments: &[&str]) -> (Server, TempDir) {
     let dir = TempDir::new().expect("a directory");
     (Server::start(&dir.path().join("data"), &[&LISTEN, arguments].concat()), dir)
@@ -63,7 +64,7 @@ pub(crate) fn port(server: &Server) -> u16 {
     let line = output
         .lines()
         .find(|line| line.starts_with("  Redis "))
-        .expect("the banner has the address");
+        .expect("the banner should contain the Redis address");
     line.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
 }
 
@@ -75,7 +76,8 @@ impl RespClient {
     }
 
     pub(super) fn connect_to_port(port: u16) -> Self {
-        let stream = TcpStream::connect(("127.0.0.1", port)).expect("the server listens");
+        let stream =
+            TcpStream::connect(("127.0.0.1", port)).expect("the server should be listening");
         stream
             .set_read_timeout(Some(DEADLINE))
             .and(stream.set_write_timeout(Some(DEADLINE)))
@@ -84,7 +86,7 @@ impl RespClient {
         Self(BufReader::new(stream))
     }
 
-    /// The connection without its buffer.
+    /// Returns the underlying socket and discards the read buffer.
     pub(super) fn into_socket(self) -> TcpStream {
         self.0.into_inner()
     }
@@ -98,7 +100,7 @@ impl RespClient {
         self.0.get_ref().shutdown(Shutdown::Write).expect("an open connection");
     }
 
-    /// Whether a reply has begun to arrive. It does not wait.
+    /// Returns whether a reply has started to arrive, without blocking.
     pub(super) fn has_reply(&mut self) -> bool {
         self.0.get_ref().set_nonblocking(true).expect("an open connection");
         let has_reply = self.0.fill_buf().is_ok();
@@ -125,7 +127,7 @@ impl RespClient {
             ('$' | '=', Ok(length)) => {
                 let mut bytes = vec![0; length + 2];
                 self.0.read_exact(&mut bytes)?;
-                assert_eq!(bytes.split_off(length), b"\r\n", "the end of a value");
+                assert_eq!(bytes.split_off(length), b"\r\n", "a bulk string should end with CRLF");
                 Reply::Bulk(bytes)
             }
             ('*' | '~' | '>' | '%', Ok(count)) => Reply::List(
@@ -138,16 +140,20 @@ impl RespClient {
         })
     }
 
-    /// The next reply or message.
+    /// Reads the next reply or pushed message.
     pub(super) fn next(&mut self) -> String {
         self.read().expect("a reply").to_string()
     }
 
-    /// All that comes until the server closes the connection.
+    /// Reads everything until the server closes the connection.
     pub(super) fn read_to_end(mut self) -> String {
         let mut bytes = Vec::new();
         if let Err(error) = self.0.read_to_end(&mut bytes) {
-            assert_eq!(error.kind(), io::ErrorKind::ConnectionReset, "the connection stays open");
+            assert_eq!(
+                error.kind(),
+                io::ErrorKind::ConnectionReset,
+                "the server did not close the connection"
+            );
         }
         String::from_utf8_lossy(&bytes).into_owned()
     }
@@ -163,7 +169,8 @@ impl RespClient {
             .remove(0)
     }
 
-    /// Sends commands with `; ` between them as one pipeline, and gives their replies so.
+    /// Sends commands separated by `; ` as one pipeline, and returns their replies separated the
+    /// same way.
     pub(super) fn query(&mut self, commands: &str) -> String {
         let replies = self
             .pipeline(&commands.split("; ").map(split_command).collect::<Vec<_>>())
@@ -171,11 +178,12 @@ impl RespClient {
         replies.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
     }
 
-    /// Runs a script that ends by itself; again where a loaded machine gave it too little time, which has undone it.
+    /// Runs a script that should finish in time. If it times out on a loaded machine, it has been
+    /// rolled back and is retried.
     pub(super) fn eval(&mut self, script: &str) -> String {
         let mut replies =
             (0..10).map(|_| self.call(&[b"EVAL", script.as_bytes(), b"0"]).to_string());
-        replies.find(|reply| reply != TIMEOUT_ERROR).expect("the script ends in time")
+        replies.find(|reply| reply != TIMEOUT_ERROR).expect("the script should finish in time")
     }
 }
 
@@ -189,5 +197,5 @@ pub(super) fn script(text: &str, keys: &[&str]) -> CommandArgs {
 
 #[track_caller]
 pub(super) fn assert_starts_with(reply: &str, prefix: &str) {
-    assert!(reply.starts_with(prefix), "{reply:?} does not begin with {prefix:?}");
+    assert!(reply.starts_with(prefix), "{reply:?} does not start with {prefix:?}");
 }

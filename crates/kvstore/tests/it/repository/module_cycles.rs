@@ -1,10 +1,12 @@
-//! No two files of a crate need each other, by whatever detour: a reader can take the files one after the other, from the bottom up.
+//! Checks that the files of each crate have no dependency cycles, so that they can be read one at a
+//! time from the bottom up.
 //!
-//! An arrow leads from a file to the one that defines what it names. Re-exports are looked through, and tests do not count.
+//! A file depends on every file that defines an item that it uses. Re-exports are resolved to their
+//! definitions, and test code is ignored.
 
 #![expect(
     clippy::indexing_slicing,
-    reason = "paths are cut where their length was looked at, and every module has arrows"
+    reason = "paths are sliced only after a length check, and every module is in the graph"
 )]
 
 use std::{
@@ -17,20 +19,21 @@ use syn::{
     visit::{self, Visit},
 };
 
-/// A module's path from the root of its crate; a name in it may follow.
+/// A module path relative to the crate root, optionally followed by an item name.
 type ModulePath = Vec<String>;
 
-/// What a file names within its crate.
+/// The paths that one file refers to within its crate.
 #[derive(Default)]
 struct FileReferences {
     module: ModulePath,
     paths: Vec<ModulePath>,
-    /// What it passes on, by its name there.
+    /// The file's re-exports, keyed by their exported names.
     reexports: BTreeMap<String, ModulePath>,
 }
 
 impl FileReferences {
-    /// The path from the crate's root. What another crate has is taken for something below this file, which has no such module.
+    /// Resolves a path relative to the crate root. A path into another crate is treated as a child
+    /// of this module, which is harmless because no such module exists.
     fn resolve(&self, path: &[String]) -> Option<ModulePath> {
         let supers = path.iter().take_while(|name| *name == "super").count();
         match path.first()?.as_str() {
@@ -103,14 +106,17 @@ impl<'ast> Visit<'ast> for FileReferences {
     }
 }
 
-/// The files of a crate, by their modules.
+/// The files of a crate, keyed by module path.
 struct CrateFiles(BTreeMap<ModulePath, FileReferences>);
 
 impl CrateFiles {
     fn read(dir: &Path) -> Self {
         let mut files = BTreeMap::new();
         for path in super::tidy::rust_files(dir) {
-            let relative = path.strip_prefix(dir).expect("below the folder").with_extension("");
+            let relative = path
+                .strip_prefix(dir)
+                .expect("the file is inside the directory")
+                .with_extension("");
             let mut module: ModulePath =
                 relative.iter().map(|part| part.to_string_lossy().into_owned()).collect();
             if module.iter().any(|part| part == "tests" || part.ends_with("_tests")) {
@@ -127,7 +133,8 @@ impl CrateFiles {
         Self(files)
     }
 
-    /// The module that defines what a path names.
+    /// Returns the module that defines the item at `path`, following at most `max_reexports`
+    /// re-exports.
     fn defining_module(&self, path: &[String], max_reexports: usize) -> Option<&ModulePath> {
         let depth = (0..=path.len()).rev().find(|depth| self.0.contains_key(&path[..*depth]))?;
         let (module, references) = self.0.get_key_value(&path[..depth])?;
@@ -141,7 +148,8 @@ impl CrateFiles {
 
     fn dependencies(&self) -> BTreeMap<&ModulePath, BTreeSet<&ModulePath>> {
         let from = |(module, references): (_, &FileReferences)| {
-            // What another crate has begins with its name, which no module here has: it would lead to the file itself, or to the root.
+            // A path into another crate matches no module here, so it resolves to this file or to
+            // the crate root. Ignore both.
             let to = references
                 .paths
                 .iter()
@@ -153,7 +161,7 @@ impl CrateFiles {
     }
 }
 
-/// All that can be reached from a module.
+/// Returns all modules that are reachable from `from`.
 fn reachable<'a>(
     dependencies: &BTreeMap<&'a ModulePath, BTreeSet<&'a ModulePath>>,
     from: &'a ModulePath,
@@ -185,10 +193,11 @@ fn files_have_no_dependency_cycles() {
             cycles.insert(format!("{name}: {}", cycle.join(", ")));
         }
     }
-    assert!(count > 800, "the search is broken: it found only {count} arrows");
+    assert!(count > 800, "the analysis is broken, because it found only {count} dependencies");
     assert!(
         cycles.is_empty(),
-        "files that need each other; move what both need into a file of its own:\n  {}",
+        "these files form dependency cycles; move the code that they share into a separate \
+         file:\n  {}",
         Vec::from_iter(cycles).join("\n  ")
     );
 }

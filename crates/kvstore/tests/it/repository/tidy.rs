@@ -1,4 +1,5 @@
-//! The rules of the tree that no compiler checks: who depends on whom, who may name what, what each file begins with.
+//! Enforces the source tree rules that the compiler does not check, such as the allowed
+//! dependencies between crates, where certain names may be used, and module comments.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +12,8 @@ use figment::{
 };
 use serde_json::Value;
 
-/// The arrows between our crates, those of tests included. An arrow that is not here needs a reason, and a line here.
+/// The allowed dependencies between workspace crates. A new dependency needs a justification and an
+/// entry here.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("kvstore-types", &[]),
     ("kvstore-tls", &[]),
@@ -45,7 +47,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "kvstore-types",
         ],
     ),
-    // Tools: they measure and break the server from outside.
+    // The tools test and measure the server from the outside.
     ("kvstore-bench", &["kvstore-types", "kvstore-client", "kvstore-testkit"]),
     ("kvstore-torture", &["kvstore-types", "kvstore-client", "kvstore-testkit"]),
     (
@@ -55,7 +57,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("kvstore-testkit", &[]),
     ("kvstore-models", &[]),
 ];
-/// Arrows of tests alone.
+/// The additional dependencies that are only allowed in tests.
 const ALLOWED_DEV_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("kvstore-net", &["kvstore-tls"]),
     ("kvstore-objects", &["kvstore-testkit"]),
@@ -85,24 +87,21 @@ const MAY_USE_HTTP: &[&str] =
     &["kvstore-api", "kvstore-client", "kvstore-objects", "kvstore-bench", "kvstore-torture"];
 const MAY_USE_ROCKSDB: &[&str] = &["kvstore-embedded"];
 const MAY_READ_ENVIRONMENT: &[&str] = &["crates/kvstore/", "tools/"];
-/// The crates with backends, each with an `open.rs`.
+/// The crates that contain storage backends, each of which has an `open.rs`.
 const DEPLOYMENTS: [&str; 3] = ["crates/embedded", "crates/cluster", "crates/postgres"];
 
-/// Files that may be longer than the limit, each with its reason.
+/// The files that may exceed the line limit, each with a reason.
 const LONG_FILES: &[(&str, &str)] = &[];
 const LINES_MAX: usize = 400;
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../..")
-        .canonicalize()
-        .expect("the root of the tree")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().expect("the workspace root")
 }
 
 fn read(path: &Path) -> String {
     std::fs::read_to_string(path)
         .map_err(|error| format!("{}: {error}", path.display()))
-        .expect("a file that can be read")
+        .expect("a readable file")
 }
 
 fn manifest(path: &Path) -> Value {
@@ -112,11 +111,11 @@ fn manifest(path: &Path) -> Value {
         .expect("a manifest")
 }
 
-/// The folders of the crates, each with its manifest.
+/// Returns the directory and manifest of every crate.
 pub(crate) fn crates() -> Vec<(PathBuf, Value)> {
     let entries = ["crates", "tools"]
         .into_iter()
-        .flat_map(|parent| std::fs::read_dir(root().join(parent)).expect("a folder of crates"));
+        .flat_map(|parent| std::fs::read_dir(root().join(parent)).expect("a directory of crates"));
     entries
         .map(|entry| entry.expect("an entry").path())
         .map(|dir| (dir.clone(), manifest(&dir.join("Cargo.toml"))))
@@ -135,7 +134,7 @@ fn dependencies<'a>(manifest: &'a Value, sections: &[&str]) -> BTreeSet<&'a str>
 const NORMAL: &[&str] = &["dependencies", "build-dependencies"];
 const ALL: &[&str] = &["dependencies", "build-dependencies", "dev-dependencies"];
 
-/// All Rust files under a folder.
+/// Returns all Rust files under a directory.
 pub(crate) fn rust_files(dir: &Path) -> Vec<PathBuf> {
     let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };
     let paths = entries.map(|entry| entry.expect("an entry").path());
@@ -143,7 +142,7 @@ pub(crate) fn rust_files(dir: &Path) -> Vec<PathBuf> {
     files.filter(|path| path.extension().is_some_and(|extension| extension == "rs")).collect()
 }
 
-/// Files of all crates under this folder of theirs, with their paths from the root.
+/// Returns the relative path and content of every Rust file in this subdirectory of any crate.
 fn sources(dir: &str) -> Vec<(String, String)> {
     let files = crates().into_iter().flat_map(|(path, _)| rust_files(&path.join(dir)));
     let sources: Vec<_> = files
@@ -151,11 +150,7 @@ fn sources(dir: &str) -> Vec<(String, String)> {
             (path.strip_prefix(root()).expect("under the root").display().to_string(), read(&path))
         })
         .collect();
-    assert!(
-        sources.len() > crates().len() / 2,
-        "the walk found only {} files under {dir}",
-        sources.len()
-    );
+    assert!(sources.len() > crates().len() / 2, "found only {} files under {dir}", sources.len());
     sources
 }
 
@@ -164,7 +159,7 @@ fn assert_no_violations(violations: Vec<String>, rule: &str) {
     assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
 }
 
-/// Lines of code that hold a text; comments and unit tests may name what they want.
+/// Returns the lines of code that contain a substring. Comments and unit tests are exempt.
 fn code_lines<'a>(source: &'a str, part: &'a str) -> impl Iterator<Item = (usize, &'a str)> {
     let code = source
         .lines()
@@ -181,7 +176,7 @@ fn crates_have_only_allowed_dependencies() {
     for (_, manifest) in crates() {
         let name = name(&manifest);
         let Some(allowed) = allowed_by_crate.get(name) else {
-            violations.push(format!("{name} has no line in ARROWS"));
+            violations.push(format!("{name} has no entry in ALLOWED_DEPENDENCIES"));
             continue;
         };
         let in_tests = ALLOWED_DEV_DEPENDENCIES
@@ -201,7 +196,7 @@ fn crates_have_only_allowed_dependencies() {
             }
         }
     }
-    assert_no_violations(violations, "arrows that the design does not have");
+    assert_no_violations(violations, "dependencies that the architecture does not allow");
 }
 
 #[test]
@@ -216,7 +211,10 @@ fn only_the_api_the_clients_and_the_tools_depend_on_http() {
             violations.push(format!("{} depends on {http:?}", name(&manifest)));
         }
     }
-    assert_no_violations(violations, "HTTP belongs to api, client and objects");
+    assert_no_violations(
+        violations,
+        "only the api, client and objects crates and the tools may depend on HTTP crates",
+    );
 }
 
 #[test]
@@ -228,11 +226,11 @@ fn only_the_embedded_store_depends_on_rocksdb() {
         .collect();
     assert!(
         dependents.contains(&"kvstore-embedded".to_owned()),
-        "the search is broken: embedded does depend on rocksdb"
+        "the search is broken, because the embedded crate does depend on rocksdb"
     );
     assert_no_violations(
         dependents.into_iter().filter(|name| !MAY_USE_ROCKSDB.contains(&name.as_str())).collect(),
-        "RocksDB belongs to embedded",
+        "only the embedded crate may depend on RocksDB",
     );
 }
 
@@ -241,7 +239,8 @@ fn only_the_rocksdb_module_uses_the_rocksdb_crate() {
     let (mut violations, mut inside) = (Vec::new(), 0);
     for (path, source) in sources("src").into_iter().filter(|(path, _)| path.starts_with("crates/"))
     {
-        // The module of that name is imported by `use crate::`. Unit tests count too.
+        // Skip `use crate::` statements, which import the local module of the same name. Unit tests
+        // are not exempt from this rule.
         let statements = source.split(';').filter(|statement| !statement.contains("use crate::"));
         let lines = statements
             .flat_map(str::lines)
@@ -252,8 +251,11 @@ fn only_the_rocksdb_module_uses_the_rocksdb_crate() {
             violations.extend(lines.map(|line| format!("{path}: {line}")));
         }
     }
-    assert!(inside > 0, "the search is broken: rocksdb/ does name the crate");
-    assert_no_violations(violations, "everything else uses the trait Tables");
+    assert!(inside > 0, "the search is broken, because the rocksdb module does use the crate");
+    assert_no_violations(
+        violations,
+        "code outside the rocksdb module must use the StorageEngine trait",
+    );
 }
 
 #[test]
@@ -268,7 +270,7 @@ fn only_the_binary_and_the_tools_read_the_environment() {
                 .extend(code_lines(&source, part).map(|(at, line)| format!("{path}:{at}: {line}")));
         }
     }
-    assert_no_violations(violations, "settings are values by the time they leave the binary");
+    assert_no_violations(violations, "only the binary and the tools may read the environment");
 }
 
 #[test]
@@ -281,7 +283,7 @@ fn within_the_binary_only_the_settings_read_the_environment() {
             );
         }
     }
-    assert_no_violations(violations, "the environment is read in one place");
+    assert_no_violations(violations, "only the settings module may read the environment");
 }
 
 #[test]
@@ -306,7 +308,7 @@ fn only_backends_create_values_without_validation() {
     }
     assert_no_violations(
         violations,
-        "what a client sends becomes a value by Value::new or Value::json",
+        "values from clients must be validated with Value::new or Value::json",
     );
 }
 
@@ -322,7 +324,7 @@ fn only_open_refers_to_concrete_backends() {
         ]
         .iter()
         .any(|own| path.starts_with(own));
-        // Tools have modules of such names; unit tests may name what they want.
+        // The benchmark has unrelated modules with these names, and unit tests are exempt.
         if backend
             || path.starts_with("tools/bench/")
             || path.ends_with("/tests.rs")
@@ -350,8 +352,8 @@ fn only_open_refers_to_concrete_backends() {
             }
         }
     }
-    assert!(opened > 0, "the search is broken: open.rs does name backends");
-    assert_no_violations(violations, "backends are named in open.rs alone");
+    assert!(opened > 0, "the search is broken, because open.rs does refer to the backends");
+    assert_no_violations(violations, "only open.rs may refer to a concrete backend");
 }
 
 #[test]
@@ -368,7 +370,10 @@ fn every_open_function_is_covered_by_tests() {
                 .map(str::to_owned)
         })
         .collect();
-    assert!(open_functions.len() >= 6, "open.rs opens {open_functions:?}");
+    assert!(
+        open_functions.len() >= 6,
+        "found too few open functions in open.rs: {open_functions:?}"
+    );
     let tests: String = DEPLOYMENTS
         .iter()
         .flat_map(|dir| rust_files(&root().join(dir).join("tests")))
@@ -380,7 +385,7 @@ fn every_open_function_is_covered_by_tests() {
             .filter(|function| !tests.contains(&format!("open_{function}")))
             .map(ToString::to_string)
             .collect(),
-        "backends that the suite does not open",
+        "open functions that no test calls",
     );
 }
 
@@ -397,7 +402,7 @@ fn every_file_has_a_module_comment() {
             .filter(|(_, source)| !source.starts_with("//! "))
             .map(|(path, _)| path),
     );
-    assert_no_violations(violations, "files that do not open with //!");
+    assert_no_violations(violations, "files that do not start with a module comment");
 }
 
 #[test]
@@ -413,11 +418,11 @@ fn files_stay_short() {
             .filter(|(path, _)| !exempt.contains_key(path.as_str()))
             .map(|(path, lines)| format!("{path}: {lines} lines"))
             .collect(),
-        "files to split",
+        "files that are too long and must be split",
     );
     assert_no_violations(
         exempt.keys().filter(|path| !long.contains_key(**path)).map(ToString::to_string).collect(),
-        "excuses that are not needed",
+        "unnecessary entries in LONG_FILES",
     );
 }
 
@@ -443,17 +448,21 @@ fn one_function_decides_outcomes() {
         }
     }
     assert_eq!(definitions, 1, "expected one function named evaluate");
-    assert_no_violations(violations, "outcomes are decided in types/src/evaluate.rs alone");
+    assert_no_violations(
+        violations,
+        "only types/src/evaluate.rs may decide the outcome of a write",
+    );
 }
 
-/// All files under a folder.
+/// Returns all files under a directory.
 fn files(dir: &Path) -> Vec<PathBuf> {
     let paths =
-        std::fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path());
+        std::fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
-/// What a page names, it may load: the pages must work where there is no other network, and tell nobody that they were opened.
+/// The web pages must work offline and must not contact third parties, so they may not refer to any
+/// external host.
 #[test]
 fn served_files_refer_to_no_external_host() {
     let web = root().join("crates/api/web");
@@ -468,7 +477,8 @@ fn served_files_refer_to_no_external_host() {
         seen += 1;
         let text = read(&path);
         if relative_path.contains("/vendor/") {
-            // Bundles name standards and manuals by their URLs; what they would load is another matter, and the browser test watches it.
+            // Vendored bundles contain URLs of standards and manuals, so only look for patterns
+            // that load resources. The browser test checks the actual requests.
             for part in [
                 "cdn.",
                 "fonts.googleapis",
@@ -494,8 +504,8 @@ fn served_files_refer_to_no_external_host() {
             );
         }
     }
-    assert!(seen >= 10, "the search is broken: only {seen} files found");
-    assert_no_violations(violations, "files that name another host");
+    assert!(seen >= 10, "the search is broken, because it found only {seen} files");
+    assert_no_violations(violations, "files that refer to an external host");
 }
 
 #[test]
@@ -514,20 +524,20 @@ fn vendored_files_have_a_license_and_a_documented_version() {
             .expect("a pinned version");
         assert!(
             readme.contains(&format!("{name} {version} ")),
-            "vendor/README.md does not tell {name} {version}"
+            "vendor/README.md does not list {name} {version}"
         );
-        assert!(vendor.join(dir).join("LICENSE").is_file(), "{dir} has no licence");
+        assert!(vendor.join(dir).join("LICENSE").is_file(), "{dir} has no license");
     }
     let dirs = std::fs::read_dir(&vendor)
-        .expect("a folder")
+        .expect("a directory")
         .filter(|entry| entry.as_ref().is_ok_and(|entry| entry.path().is_dir()));
-    assert_eq!(dirs.count(), 3, "a vendored folder that this test does not know");
+    assert_eq!(dirs.count(), 3, "there is a vendored directory that this test does not cover");
     assert_no_violations(
         files(&vendor)
             .iter()
             .filter(|path| path.extension().is_some_and(|kind| kind == "map"))
             .map(|path| path.display().to_string())
             .collect(),
-        "source maps are not shipped",
+        "source maps must not be shipped",
     );
 }

@@ -1,4 +1,5 @@
-//! Certificates as containers and authorities bring them: replaced without a signal, short-lived, in other spellings, and the health check.
+//! Tests certificates as container platforms and CAs deliver them: rotated without a signal,
+//! short-lived, or in unusual encodings. Also tests the container health check over TLS.
 
 use std::{
     fs,
@@ -19,9 +20,10 @@ fn path_string(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// A certificate for another name than any that the server is reached by, and its key, in a new folder.
+/// Issues a certificate for a name that the tests never use to reach the server. Writes it and its
+/// key to a new directory, and returns both paths.
 fn issue(authority: &TestCa, dir: &Path) -> [String; 2] {
-    fs::create_dir(dir).expect("a folder");
+    fs::create_dir(dir).expect("a directory");
     let (certificate, key) =
         authority.issue(&["node-1"]).and_then(|issued| issued.write_to(dir)).expect("files");
     [path_string(&certificate), path_string(&key)]
@@ -43,15 +45,15 @@ fn doctor(dir: &Path, [certificate, key]: &[String; 2]) -> String {
     output
         .lines()
         .find(|line| line.contains(" tls "))
-        .expect("a line on the certificate")
+        .expect("a line about the certificate")
         .to_owned()
 }
 
-/// Kubernetes swaps a link to a folder, and sends no signal: the old certificate was served to its end.
+/// Kubernetes updates a secret by swapping a directory symlink and sends no signal, so the server
+/// must notice the change on its own.
 #[test]
 fn replaced_certificate_and_token_are_reloaded_without_a_signal() {
-    let (dir, authority) =
-        (TempDir::new().expect("a folder"), TestCa::new().expect("an authority"));
+    let (dir, authority) = (TempDir::new().expect("a directory"), TestCa::new().expect("a CA"));
     let [old, new] = ["old", "new"].map(|name| {
         let files = issue(&authority, &dir.path().join(name));
         fs::write(dir.path().join(name).join("token"), name).expect("a file");
@@ -77,17 +79,17 @@ fn replaced_certificate_and_token_are_reloaded_without_a_signal() {
         .and_then(|()| fs::rename(dir.path().join("next"), &secret))
         .expect("the link is swapped");
     eventually(
-        "the new certificate is served, and the new token is taken",
+        "the new certificate is served and the new token is accepted",
         accepts_new_credentials,
     );
     assert!(!server.stop().contains("refused"));
 }
 
-/// Such containers were unhealthy though they served.
+/// A container that serves requests must not be reported as unhealthy because of its TLS
+/// configuration.
 #[test]
 fn container_health_check_passes_with_any_tls_setup() {
-    let (dir, authority) =
-        (TempDir::new().expect("a folder"), TestCa::new().expect("an authority"));
+    let (dir, authority) = (TempDir::new().expect("a directory"), TestCa::new().expect("a CA"));
     let ([certificate, key], [renewed, _]) =
         (issue(&authority, &dir.path().join("a")), issue(&authority, &dir.path().join("b")));
     let server = Server::start(
@@ -111,17 +113,17 @@ fn container_health_check_passes_with_any_tls_setup() {
         assert_eq!(
             run_client("list").status.success(),
             is_trusted,
-            "a token goes to a known server alone: {environment:?}"
+            "a token must be sent only to a verified server: {environment:?}"
         );
     }
     expect_exit(&run(kvstore(&["health", "--url", &server.url, "--ca-file", &ca_file]), b""), 7);
     server.stop();
 }
 
-/// One that lives for a day was warned of from its first minute on.
+/// A fixed warning period would flag a one-day certificate from the moment it is issued.
 #[test]
 fn short_lived_certificate_warns_in_last_fifth_of_its_lifetime() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let now = UNIX_EPOCH
         + Duration::from_secs(SystemClock::default().wall().whole_seconds().unsigned_abs());
     for (hours_elapsed, hours_left, expects_warning) in
@@ -148,8 +150,7 @@ fn short_lived_certificate_warns_in_last_fifth_of_its_lifetime() {
 
 #[test]
 fn byte_order_mark_is_ignored_and_invalid_pem_files_are_explained() {
-    let (dir, authority) =
-        (TempDir::new().expect("a folder"), TestCa::new().expect("an authority"));
+    let (dir, authority) = (TempDir::new().expect("a directory"), TestCa::new().expect("a CA"));
     let [certificate, key] = issue(&authority, &dir.path().join("a"));
     let [leaf, ca_certificate, secret] = [&certificate, &path_string(&authority.file()), &key]
         .map(|file| fs::read_to_string(file).expect("PEM"));
@@ -174,6 +175,6 @@ fn byte_order_mark_is_ignored_and_invalid_pem_files_are_explained() {
     ] {
         fs::write(&certificate, chain).and_then(|()| fs::write(&key, secret)).expect("files");
         let output = doctor(dir.path(), &[certificate.clone(), key.clone()]);
-        assert!(output.contains(part), "{part:?} is missing in {output}");
+        assert!(output.contains(part), "{part:?} is missing from {output}");
     }
 }

@@ -1,4 +1,5 @@
-//! The change feed as clients see it: pages, long polling, server-sent events, and `kvstore watch` over a restart.
+//! Tests the change feed from a client's point of view: pagination, long polling, server-sent
+//! events, and `kvstore watch` across a server restart.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -13,9 +14,9 @@ use tempfile::TempDir;
 
 use crate::support::running::{DEADLINE, Server, expect_exit, kvstore};
 
-/// The JSON of an answer.
+/// Parses the body of a raw HTTP response as JSON.
 fn json_body(text: &str) -> serde_json::Value {
-    let (_, body) = text.split_once("\r\n\r\n").expect("a head and a body");
+    let (_, body) = text.split_once("\r\n\r\n").expect("headers and a body");
     serde_json::from_str(body).expect("JSON")
 }
 
@@ -24,7 +25,7 @@ pub(crate) fn changes(server: &Server, query: &str) -> serde_json::Value {
 }
 
 pub(crate) fn cursor(page: &serde_json::Value) -> String {
-    page["next_cursor"].as_str().expect("it is always there").to_owned()
+    page["next_cursor"].as_str().expect("every page has a cursor").to_owned()
 }
 
 #[test]
@@ -78,16 +79,20 @@ fn head_does_not_wait_for_changes() {
     let position = cursor(&changes(&server, ""));
     let started = Instant::now();
     let mut stream = server.connect();
-    write!(stream, "HEAD /kv-store/v1/changes/?cursor={position}&wait=50 HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-        .expect("sent");
+    write!(
+        stream,
+        "HEAD /kv-store/v1/changes/?cursor={position}&wait=50 HTTP/1.1\r\nHost: localhost\r\n\
+         Connection: close\r\n\r\n"
+    )
+    .expect("sent");
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("an answer");
+    stream.read_to_string(&mut response).expect("a response");
     assert!(response.starts_with("HTTP/1.1 200 ") && response.ends_with("\r\n\r\n"), "{response}");
-    assert!(started.elapsed() < Duration::from_secs(40), "it waited as GET does");
+    assert!(started.elapsed() < Duration::from_secs(40), "HEAD waited for changes like GET");
     server.stop();
 }
 
-/// Reads events until one has data, and gives its id and its data.
+/// Reads server-sent events until one contains data, and returns that event's ID and data.
 pub(crate) fn next_event(stream: &mut impl BufRead) -> (String, serde_json::Value) {
     let mut id = String::new();
     loop {
@@ -102,7 +107,7 @@ pub(crate) fn next_event(stream: &mut impl BufRead) -> (String, serde_json::Valu
     }
 }
 
-/// Asks for events, and reads the head of the answer.
+/// Opens an event stream and consumes the response headers.
 fn open_event_stream(server: &Server, extra_headers: &str) -> BufReader<TcpStream> {
     open_event_stream_with_query(server, "", extra_headers)
 }
@@ -114,14 +119,18 @@ pub(crate) fn open_event_stream_with_query(
 ) -> BufReader<TcpStream> {
     let mut stream = server.connect();
     let headers = format!(
-        "GET /kv-store/v1/changes/{query} HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n"
+        "GET /kv-store/v1/changes/{query} HTTP/1.1\r\nHost: localhost\r\nAccept: \
+         text/event-stream\r\n"
     );
     write!(stream, "{headers}{extra_headers}\r\n").expect("sent");
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
     while line != "\r\n" {
         line.clear();
-        assert!(stream.read_line(&mut line).expect("readable") > 0, "no head");
+        assert!(
+            stream.read_line(&mut line).expect("readable") > 0,
+            "the stream ended before the headers did"
+        );
         assert!(!line.starts_with("HTTP/") || line.contains(" 200 "), "{line}");
     }
     stream
@@ -134,7 +143,8 @@ fn event_stream_sets_no_transform_for_compressing_proxies() {
     let mut stream = server.connect();
     write!(
         stream,
-        "GET /kv-store/v1/changes/ HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n"
+        "GET /kv-store/v1/changes/ HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\
+         \r\n"
     )
     .expect("sent");
     let headers: Vec<_> = BufReader::new(stream)
@@ -154,7 +164,7 @@ fn events_stream_live_resume_by_id_and_end_at_shutdown() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--drain-ms", "600000"]);
     let mut stream = open_event_stream(&server, "");
-    // A JSON document may have line ends, and an event's data may not.
+    // A JSON document can contain line breaks, but an event's `data` line cannot.
     let document = "{\"name\":\n\r\n  \"Ada\\n\"}";
     expect_exit(
         &server.client(&["put", "doc", document, "--content-type", "application/json"], b""),
@@ -170,24 +180,26 @@ fn events_stream_live_resume_by_id_and_end_at_shutdown() {
     assert_eq!(replayed["changes"], second["changes"]);
     let started = Instant::now();
     server.stop();
-    assert!(started.elapsed() < DEADLINE, "a listener kept the server from stopping");
+    assert!(started.elapsed() < DEADLINE, "a watcher blocked the shutdown");
     let mut rest = String::new();
-    stream.read_to_string(&mut rest).expect("the stream ends in order");
+    stream.read_to_string(&mut rest).expect("the stream ends cleanly");
 }
 
-/// Their events took the memory that bodies need, and a stop waited for them until its time was over.
+/// Unsent events must not use up the memory that request bodies need, and shutdown must not wait
+/// for them until the drain timeout.
 #[test]
 fn stalled_watchers_block_neither_writes_nor_shutdown() {
     let dir = TempDir::new().expect("a directory");
     let server =
         Server::start(&dir.path().join("data"), &["--memory-mb", "64", "--drain-ms", "600000"]);
     let stalled: Vec<_> = (0..100).map(|_| open_event_stream(&server, "")).collect();
-    // More than the system takes for all of them.
+    // Write more data than the kernel's socket buffers can hold for these watchers.
     let value = vec![b'x'; 1 << 20];
     for number in 0..60 {
         let mut writer = server.connect();
         let headers = format!(
-            "PUT /kv-store/v1/kv/{number}/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
+            "PUT /kv-store/v1/kv/{number}/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\
+             \r\n",
             value.len()
         );
         writer.write_all(&[headers.as_bytes(), &value].concat()).expect("sent");
@@ -197,14 +209,12 @@ fn stalled_watchers_block_neither_writes_nor_shutdown() {
     }
     let started = Instant::now();
     server.stop();
-    assert!(
-        started.elapsed() < DEADLINE,
-        "listeners that do not read kept the server from stopping"
-    );
+    assert!(started.elapsed() < DEADLINE, "stalled watchers blocked the shutdown");
     drop(stalled);
 }
 
-/// The allocator kept what each reader thread had read, beyond the budget.
+/// The allocator must not keep each reader thread's buffers, because that would exceed the memory
+/// budget.
 #[test]
 fn memory_for_large_changes_is_released_after_sending() {
     const VALUE_BYTES: u64 = 5_000_000;
@@ -238,7 +248,7 @@ fn memory_for_large_changes_is_released_after_sending() {
 #[test]
 fn non_blocking_reads_succeed_at_the_watcher_limit() {
     let dir = TempDir::new().expect("a directory");
-    // Half of the connections are for listeners.
+    // Watchers can use half of the connections.
     let server = Server::start(&dir.path().join("data"), &["--max-connections", "4"]);
     let _waiting = [open_event_stream(&server, ""), open_event_stream(&server, "")];
     let position = cursor(&changes(&server, ""));
@@ -266,12 +276,12 @@ fn watch_misses_no_changes_across_a_server_restart() {
     std::thread::spawn(move || {
         out.lines().map_while(Result::ok).try_for_each(|line| lines.send(line))
     });
-    // It has begun once it says something.
+    // The watch is established once it prints a change.
     let has_started = || {
         expect_exit(&server.client(&["put", "k0", "begun"], b""), 0);
         Ok(printed.recv_timeout(Duration::from_millis(200)).is_ok())
     };
-    wait_until("the watch begins", DEADLINE, has_started).expect("in time");
+    wait_until("the watch starts", DEADLINE, has_started).expect("the watch starts in time");
     server.signal(rustix::process::Signal::KILL);
     server.wait();
     let server = Server::start_command({
@@ -287,8 +297,8 @@ fn watch_misses_no_changes_across_a_server_restart() {
         .take(2)
         .collect();
     assert_eq!(events, ["put\tk1\tafter\\tit", "delete\tk1"]);
-    watch.kill().expect("it runs");
-    watch.wait().expect("it ends");
+    watch.kill().expect("the watch is running");
+    watch.wait().expect("the watch exits");
     server.stop();
 }
 
@@ -302,7 +312,8 @@ fn watch_exits_when_its_stdout_is_closed() {
         .spawn()
         .expect("it starts");
     drop(watch.stdout.take());
-    wait_until("the watch ends", DEADLINE, || Ok(watch.try_wait()?.is_some())).expect("in time");
-    assert!(watch.wait().expect("it has ended").success());
+    wait_until("the watch exits", DEADLINE, || Ok(watch.try_wait()?.is_some()))
+        .expect("the watch exits in time");
+    assert!(watch.wait().expect("the watch has exited").success());
     server.stop();
 }

@@ -1,4 +1,4 @@
-//! Who can read what a store leaves on the disk: its user alone.
+//! Tests that only the owning user can read the files that a store writes.
 
 use std::{
     fs::{self, Permissions},
@@ -16,7 +16,7 @@ use crate::{
 };
 
 fn mode(path: &Path) -> u32 {
-    fs::metadata(path).expect("it is there").permissions().mode() & 0o777
+    fs::metadata(path).expect("the file exists").permissions().mode() & 0o777
 }
 
 #[track_caller]
@@ -29,7 +29,7 @@ fn assert_private(path: &Path) {
     }
 }
 
-/// Every user of the machine could read all data.
+/// Other users of the machine must not be able to read any data.
 #[test]
 fn data_backups_and_restored_stores_are_private_to_their_owner() {
     let dir = TempDir::new().expect("a directory");
@@ -46,7 +46,7 @@ fn data_backups_and_restored_stores_are_private_to_their_owner() {
     }
 }
 
-/// Without the right of root to read what others may not.
+/// Returns a kvstore command that runs without root's capability to bypass file permissions.
 fn without_privileges(arguments: &[&str], directory: &Path) -> Command {
     let mut command = Command::new("setpriv");
     if getuid().is_root() {
@@ -56,7 +56,9 @@ fn without_privileges(arguments: &[&str], directory: &Path) -> Command {
     command
 }
 
-/// A server was run as root once: the next one, and `check`, called sound data damaged, and advised to move them aside.
+/// Running the server as root once leaves files that the normal user cannot read. The server and
+/// `check` must report a permission problem instead of reporting corruption and advising to move
+/// the data aside.
 #[test]
 fn files_of_another_user_are_not_reported_as_corrupt() {
     let dir = TempDir::new().expect("a directory");
@@ -67,15 +69,15 @@ fn files_of_another_user_are_not_reported_as_corrupt() {
     server.stop();
     let assert_permission_error = |directory: &Path, file: &str, arguments: &[&str], exit: i32| {
         let path = directory.join(file);
-        let original = fs::metadata(&path).expect("it is there");
+        let original = fs::metadata(&path).expect("the file exists");
         if getuid().is_root() {
-            chown(&path, Some(65_534), Some(65_534)).expect("root may");
+            chown(&path, Some(65_534), Some(65_534)).expect("root can change the owner");
         } else {
             fs::set_permissions(&path, Permissions::from_mode(0o000)).expect("ours");
         }
         let output = run(without_privileges(arguments, directory), b"");
-        chown(&path, Some(original.uid()), Some(original.gid())).expect("as it was");
-        fs::set_permissions(&path, original.permissions()).expect("as it was");
+        chown(&path, Some(original.uid()), Some(original.gid())).expect("the owner is restored");
+        fs::set_permissions(&path, original.permissions()).expect("the permissions are restored");
         expect_exit(&output, exit);
         let printed = text(&output.stdout) + &text(&output.stderr);
         assert!(

@@ -1,4 +1,5 @@
-//! File systems that can't do all that a store needs. `strace` has the system's calls answer as theirs do.
+//! Tests file systems that lack features that the store needs. `strace` simulates them by injecting
+//! errors into system calls.
 
 use std::process::Command;
 
@@ -7,10 +8,10 @@ use tempfile::TempDir;
 
 use crate::support::running::{Server, expect_exit, run, text};
 
-/// A command of the binary, in which these calls fail with this error.
+/// Returns a kvstore command in which the system calls `calls` fail with `error`.
 fn with_failing_syscalls(calls: &str, error: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new("strace");
-    // The tracer is a grandchild: the process that is started is the binary.
+    // `-D` runs the tracer as a grandchild, so the spawned process is kvstore itself.
     command.args([
         "-D",
         "-f",
@@ -30,7 +31,8 @@ fn with_failing_syscalls(calls: &str, error: &str, arguments: &[&str]) -> Comman
     command
 }
 
-/// `kvstore backup` said "see the server's log", where a file can have one name only (exFAT).
+/// On a file system without hard links, such as exFAT, the error must explain the cause instead of
+/// only referring to the server's log.
 #[test]
 fn backup_without_hard_links_suggests_export() {
     let dir = TempDir::new().expect("a directory");
@@ -56,7 +58,7 @@ fn backup_without_hard_links_suggests_export() {
     server.wait();
 }
 
-/// Users looked for another process, and there was none.
+/// Reporting "in use" would make users look for another process that does not exist.
 #[test]
 fn missing_lock_support_is_not_reported_as_directory_in_use() {
     let dir = TempDir::new().expect("a directory");

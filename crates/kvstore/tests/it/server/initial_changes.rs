@@ -1,4 +1,5 @@
-//! The change feed from the beginning: the entries that are there, then what becomes of them, for readers that go away on the way.
+//! Tests the change feed with `initial=true`, which sends the existing entries and then their
+//! changes, including for readers that disconnect partway through.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +21,7 @@ fn server() -> (Server, TempDir) {
     (Server::start(&dir.path().join("data"), &[]), dir)
 }
 
-/// Stores the numbers of this range, in one batch.
+/// Stores one key for each number in the range, in a single batch.
 fn fill(server: &Server, prefix: &str, numbers: std::ops::Range<usize>) {
     let lines: String = numbers
         .map(|number| format!("{{\"key\": \"{prefix}{number:04}\", \"value\": \"{number}\"}}\n"))
@@ -28,7 +29,7 @@ fn fill(server: &Server, prefix: &str, numbers: std::ops::Range<usize>) {
     expect_exit(&server.client(&["batch", "-"], lines.as_bytes()), 0);
 }
 
-/// What a live list does with a page.
+/// Applies a page of changes to a local copy of the entries, as a live list would.
 fn apply_page(replica: &mut BTreeMap<String, Value>, page: &Value) {
     if page["reset"] == true {
         replica.clear();
@@ -76,7 +77,7 @@ fn small_store_arrives_in_one_response_followed_by_changes() {
         (&json!("delete"), &json!(true)),
         "{second}"
     );
-    // The cursor is one for all readers.
+    // The cursor also works for a request without `initial`.
     let plain = changes(&server, &format!("cursor={}", cursor(&first)));
     assert_eq!(
         (&plain["changes"][0]["type"], plain.get("current")),
@@ -125,10 +126,14 @@ fn reader_that_keeps_reconnecting_catches_up_during_writes() {
             if is_caught_up.load(Ordering::SeqCst) {
                 break id;
             }
-            assert!(pages < 1_000, "it does not get on: {} keys are known", replica.len());
+            assert!(
+                pages < 1_000,
+                "the reader is not making progress: it has {} keys",
+                replica.len()
+            );
         }
     });
-    // What was written since.
+    // Catch up on the writes that happened since the last event.
     let mut page = changes(&server, &format!("initial=true&cursor={id}"));
     apply_page(&mut replica, &page);
     while page["current"] != true {
@@ -155,7 +160,10 @@ fn unavailable_cursor_resets_and_resends_all_entries() {
     }
     assert_eq!(replica, stored_entries(&server, ""));
     let rejected = server.http_get("/kv-store/v1/changes/?cursor=0-1-0-0-1-40");
-    assert!(rejected.starts_with("HTTP/1.1 410 "), "without `initial` as before: {rejected}");
+    assert!(
+        rejected.starts_with("HTTP/1.1 410 "),
+        "without `initial`, an unavailable cursor must be rejected: {rejected}"
+    );
     server.stop();
 }
 
@@ -173,7 +181,7 @@ fn watch_with_initial_prints_existing_entries_first() {
     assert_eq!(lines.by_ref().take(2).collect::<Vec<_>>(), ["put\tk0000\t0", "put\tk0001\t1"]);
     expect_exit(&server.client(&["delete", "k0000"], b""), 0);
     assert_eq!(lines.next().as_deref(), Some("delete\tk0000"));
-    watch.kill().expect("it runs");
-    watch.wait().expect("it ends");
+    watch.kill().expect("the watch is running");
+    watch.wait().expect("the watch exits");
     server.stop();
 }

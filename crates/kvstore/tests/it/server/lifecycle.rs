@@ -1,4 +1,4 @@
-//! Starting, stopping, dying and coming back; exit codes.
+//! Tests startup, shutdown, crashes, restarts and exit codes.
 
 use std::{
     io::{Read, Write},
@@ -66,15 +66,15 @@ fn unusable_data_directory_is_rejected() {
     std::fs::write(foreign.join("thesis.tex"), "words").expect("a file");
     assert!(serve_fails(&foreign, 3).contains("--data-dir"));
     assert_eq!(
-        std::fs::read_dir(&foreign).expect("it is there").count(),
+        std::fs::read_dir(&foreign).expect("the directory exists").count(),
         1,
-        "something was left in a foreign directory"
+        "the server left files in a directory that it does not own"
     );
 
     let file = dir.path().join("file");
     std::fs::write(&file, "").expect("a file");
     assert!(serve_fails(&file, 3).contains("--data-dir"));
-    // Nobody can write there, root included.
+    // Not even root can create a directory there.
     assert!(serve_fails(Path::new("/proc/kvstore-data"), 3).contains("--data-dir"));
 }
 
@@ -86,7 +86,7 @@ fn read_only_directory_is_rejected_and_not_modified() {
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     server.stop();
 
-    // Root may write where the mode forbids it, so the server is run by a user who owns nothing here.
+    // Root ignores file modes, so run the server as a user who owns none of these files.
     let set_mode = |mode: &str| {
         expect_exit(&run(shell(&format!("chmod -R {mode} '{}'", dir.path().display())), b""), 0)
     };
@@ -137,7 +137,10 @@ fn port_in_use_has_a_dedicated_exit_code() {
     let output = run(command, b"");
     expect_exit(&output, 6);
     assert!(text(&output.stderr).contains("--listen"), "{}", text(&output.stderr));
-    assert!(!dir.path().join("data").exists(), "a server that never served left a data directory");
+    assert!(
+        !dir.path().join("data").exists(),
+        "a server that failed to start left a data directory behind"
+    );
 }
 
 #[test]
@@ -167,15 +170,16 @@ fn name_of(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// Sends the head of a PUT and half of its body, and waits until the server counts the request.
+/// Sends the headers of a PUT and half of its body, and waits until the server counts the request
+/// as in flight.
 fn start_partial_put(server: &Server) -> std::net::TcpStream {
     let mut stream = server.connect();
     stream
         .write_all(b"PUT /kv-store/v1/kv/slow/ HTTP/1.1\r\nHost: localhost\r\nContent-Type: text/plain\r\nContent-Length: 10\r\n\r\nfirst")
         .expect("half a request is sent");
-    eventually("the request is under way", || {
+    eventually("the request is in flight", || {
         let metrics = server.http_get("/metrics");
-        // One of them is the request for the metrics themselves.
+        // The request for the metrics is itself one of the two.
         metrics.lines().any(|line| {
             line.strip_prefix("kvstore_requests_in_flight ")
                 .is_some_and(|n| n.trim().parse::<f64>().is_ok_and(|n| n >= 2.0))
@@ -194,7 +198,7 @@ fn shutdown_completes_in_flight_requests() {
     server.wait_for("shutting down");
     stream.write_all(b"again").expect("the rest is sent");
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("an answer");
+    stream.read_to_string(&mut response).expect("a response");
     assert!(response.starts_with("HTTP/1.1 201 "), "{response}");
     assert_eq!(server.wait().code(), Some(0), "{}", server.log());
     let server = Server::start(&data, &[]);
@@ -222,15 +226,16 @@ fn second_signal_exits_immediately() {
     assert_eq!(server.wait().code(), Some(130), "{}", server.log());
 }
 
-/// Until it counts as a second one.
+/// Sends `signal` repeatedly until the server treats it as a second signal.
 fn signal_again(server: &Server, signal: Signal) {
-    eventually("a second signal is taken for one", || {
+    eventually("the server recognizes a second signal", || {
         server.signal(signal);
         server.log().contains("second signal (")
     });
 }
 
-/// `timeout` signals the server, and then its process group: uploads were cut.
+/// `timeout` signals the server and then its process group. The duplicate signal must not abort
+/// uploads that are in flight.
 #[test]
 fn two_simultaneous_signals_count_as_one() {
     let dir = TempDir::new().expect("a directory");
@@ -241,18 +246,20 @@ fn two_simultaneous_signals_count_as_one() {
     server.wait_for("shutting down");
     stream.write_all(b"again").expect("the rest is sent");
     let mut response = String::new();
-    stream.read_to_string(&mut response).expect("an answer");
+    stream.read_to_string(&mut response).expect("a response");
     assert!(response.starts_with("HTTP/1.1 201 "), "{response}");
     assert_eq!(server.wait().code(), Some(0), "{}", server.log());
 }
 
-/// Static destructors ran while threads still closed RocksDB, and some processes ended by SIGABRT. Here they always do.
+/// Static destructors must not run at exit, because they can cause SIGABRT while other threads are
+/// still closing RocksDB. The preloaded destructor always aborts, which makes the failure
+/// deterministic.
 #[test]
 fn two_signals_in_quick_succession_do_not_abort() {
     let dir = TempDir::new().expect("a directory");
     let library = dir.path().join("destructor.so");
-    let source =
-        "#include <stdlib.h>\n__attribute__((destructor)) static void run(void) { abort(); }\n";
+    let source = "#include <stdlib.h>\n__attribute__((destructor)) static void run(void) { \
+        abort(); }\n";
     expect_exit(
         &run(
             shell(&format!("cc -shared -fPIC -x c - -o '{}'", library.display())),
@@ -276,7 +283,8 @@ fn two_signals_in_quick_succession_do_not_abort() {
 fn failed_log_write_exits_and_keeps_acknowledged_writes() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    // No file may grow past 2 MiB: the log's next write fails in the middle, as it would on a broken disk.
+    // Limit files to 2 MiB, so that a log write fails partway through, as it would on a broken
+    // disk.
     let binary = env!("CARGO_BIN_EXE_kvstore");
     let line = format!(
         "trap '' XFSZ; ulimit -f 2048; exec '{binary}' serve --listen 127.0.0.1:0 --data-dir '{}'",
@@ -302,16 +310,16 @@ fn failed_log_write_exits_and_keeps_acknowledged_writes() {
     let present = listed.lines().count();
     assert!(
         acknowledged > 0 && (acknowledged..=acknowledged + 1).contains(&present),
-        "{acknowledged} were acknowledged, {present} are there"
+        "{acknowledged} writes were acknowledged, but {present} exist"
     );
     server.stop();
 }
 
-/// Puts were refused for want of room, and the log had no word of it.
+/// The server must log that it rejects writes because of low disk space.
 #[test]
 fn full_disk_is_logged() {
     let dir = TempDir::new().expect("a directory");
-    // More room than any disk has.
+    // The threshold is larger than any disk.
     let server = Server::start(&dir.path().join("data"), &["--free-space-floor-mb", "1000000000"]);
     let message = server.wait_for("the store refuses writes");
     assert!(message.contains("disk_full") && message.contains("make room"), "{message}");

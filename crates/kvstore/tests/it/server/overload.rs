@@ -1,4 +1,5 @@
-//! More bytes than the budget holds, all at once.
+//! Tests that the server stays within its memory budget when clients send or request more data than
+//! the budget allows.
 
 use std::{
     collections::BTreeMap,
@@ -17,14 +18,16 @@ use crate::support::running::{Server, expect_exit};
 const CONNECTIONS: usize = 256;
 const BODY_BYTES: usize = 64 << 20;
 const MEMORY_MB: u64 = 512;
-/// What the process may hold beyond its budget: code, stacks, and what the allocators have not given back.
+/// The memory that the process may use beyond its budget, for code, stacks, and memory that the
+/// allocators have not released.
 const SLACK_MB: u64 = MEMORY_MB / 5;
-/// Loaders of a bulk load, and what each brings.
+/// The number of concurrent clients in a bulk load. Each one imports `LOAD_BYTES`.
 const LOADERS: usize = 6;
 const LOAD_BYTES: usize = 48 << 20;
 const LOADED_VALUE_BYTES: usize = 3_000;
 
-/// A batch of exactly this many bytes, whose values are all within the limit of a value.
+/// Returns a batch request of exactly `BODY_BYTES` bytes in which every value is within the value
+/// size limit.
 fn body() -> Vec<u8> {
     let mut body = b"{\"items\":[".to_vec();
     for key in ["a", "b", "c", "d"] {
@@ -39,21 +42,24 @@ fn body() -> Vec<u8> {
     body
 }
 
-/// The status of the answer, or `None` where the connection was closed without one.
+/// Sends a batch and returns the response status, or `None` if the connection was closed without a
+/// response.
 fn send(server: &Server, body: &[u8]) -> Option<u16> {
     let mut stream = server.connect();
     let headers = format!(
-        "POST /kv-store/v1/kv/batch/ HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nPrefer: return=minimal\r\nContent-Length: {}\r\n\r\n",
+        "POST /kv-store/v1/kv/batch/ HTTP/1.1\r\nHost: localhost\r\nContent-Type: \
+         application/json\r\nPrefer: return=minimal\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
     let mut reader = stream.try_clone().expect("a second handle");
     stream.write_all(headers.as_bytes()).ok()?;
     thread::scope(|scope| {
-        // The server may answer and close before it has read the body: then writing fails, and the answer counts.
+        // The server may respond and close the connection before it has read the body. The write
+        // then fails, and only the response matters.
         scope.spawn(move || stream.write_all(body));
         let mut response = [0; 12];
         let read = reader.read_exact(&mut response);
-        // Lets the writer go where the server does not read on.
+        // Unblock the writer thread in case the server has stopped reading.
         let _ = reader.shutdown(std::net::Shutdown::Both);
         read.ok()?;
         std::str::from_utf8(response.get(9..12)?).ok()?.parse().ok()
@@ -75,7 +81,10 @@ fn excess_large_bodies_are_rejected_within_the_memory_budget() {
             let mut probes = 0;
             while !done.load(Ordering::Acquire) {
                 let response = server.http_get("/kv-store/v1/health/");
-                assert!(response.starts_with("HTTP/1.1 200 "), "health said {response}");
+                assert!(
+                    response.starts_with("HTTP/1.1 200 "),
+                    "unexpected health response: {response}"
+                );
                 probes += 1;
             }
             probes
@@ -92,27 +101,28 @@ fn excess_large_bodies_are_rejected_within_the_memory_budget() {
     assert_eq!(
         stored + rejected + count(None),
         CONNECTIONS,
-        "answers other than 200 and 503: {statuses:?}"
+        "statuses other than 200 and 503: {statuses:?}"
     );
-    assert!(rejected > 0, "nothing was refused: {statuses:?}");
+    assert!(rejected > 0, "no request was rejected: {statuses:?}");
     assert!(
         count(None) <= CONNECTIONS / 10,
-        "too many were closed without an answer: {statuses:?}"
+        "too many connections were closed without a response: {statuses:?}"
     );
-    assert!(probes > 0, "health was never asked");
+    assert!(probes > 0, "the health endpoint was never probed");
     let peak_mb = server.memory_kib("VmHWM:") >> 10;
     assert!(
         peak_mb <= MEMORY_MB + SLACK_MB,
-        "the server held {peak_mb} MiB of a budget of {MEMORY_MB}; answers {statuses:?}"
+        "the server used {peak_mb} MiB with a budget of {MEMORY_MB} MiB; statuses: {statuses:?}"
     );
     expect_exit(&server.client(&["put", "after", "v"], b""), 0);
     let listed = expect_exit(&server.client(&["list", "--keys-only"], b""), 0);
     let expected = if stored > 0 { "a\nafter\nb\nc\nd\ne\n" } else { "after\n" };
-    assert_eq!(listed, expected, "a batch is whole or not there; answers {statuses:?}");
+    assert_eq!(listed, expected, "a batch must be applied atomically; statuses: {statuses:?}");
     server.stop();
 }
 
-/// They took twice the budget: large blocks that another thread had freed stayed with the thread that had allocated them.
+/// Large blocks that one thread frees must not stay cached for the thread that allocated them,
+/// which would double the memory use.
 #[test]
 fn sequential_large_batches_stay_within_the_memory_budget() {
     const BATCHES: usize = 12;
@@ -125,12 +135,13 @@ fn sequential_large_batches_stay_within_the_memory_budget() {
     let peak_mb = server.memory_kib("VmHWM:") >> 10;
     assert!(
         peak_mb <= MEMORY_MB + SLACK_MB,
-        "the server held {peak_mb} MiB of a budget of {MEMORY_MB}"
+        "the server used {peak_mb} MiB with a budget of {MEMORY_MB} MiB"
     );
     server.stop();
 }
 
-/// It took 1.6 times its budget: freed memory was held back, and write buffers outgrew their share where flushes fell behind.
+/// Freed memory must be released promptly, and write buffers must not outgrow their share of the
+/// budget when flushes fall behind.
 #[test]
 fn bulk_load_stays_within_a_small_memory_budget() {
     const MEMORY_MB: u64 = 256;
@@ -147,7 +158,7 @@ fn bulk_load_stays_within_a_small_memory_budget() {
     let peak_mb = server.memory_kib("VmHWM:").saturating_sub(server.memory_kib("RssFile:")) >> 10;
     assert!(
         peak_mb <= MEMORY_MB + MEMORY_MB / 5,
-        "the server held {peak_mb} MiB of a budget of {MEMORY_MB}"
+        "the server used {peak_mb} MiB with a budget of {MEMORY_MB} MiB"
     );
     server.stop();
 }
@@ -158,7 +169,8 @@ fn lines(loader: usize) -> String {
     (0..LOAD_BYTES / LOADED_VALUE_BYTES).map(line).collect()
 }
 
-/// Small requests from clients that read nothing, or little, of large answers; each once took gigabytes.
+/// Clients send small requests and then read little or none of the large responses. Buffering all
+/// of those responses would take gigabytes.
 #[test]
 fn unread_large_responses_stay_within_a_small_memory_budget() {
     const MEMORY_MB: u64 = 64;
@@ -177,19 +189,23 @@ fn unread_large_responses_stay_within_a_small_memory_budget() {
     let keys = vec!["\"large:1\""; 300].join(",");
     let body = format!("{{\"keys\":[{keys}]}}");
     let many = format!(
-        "POST /kv-store/v1/read/ HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
+        "POST /kv-store/v1/read/ HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n\
+         Content-Length: {}\r\n\r\n{body}",
         body.len()
     );
     let mut response = [0; 12];
-    send(&many).read_exact(&mut response).expect("an answer");
-    assert_eq!(&response, b"HTTP/1.1 413", "one key named 300 times");
+    send(&many).read_exact(&mut response).expect("a response");
+    assert_eq!(
+        &response, b"HTTP/1.1 413",
+        "a request for the same large key 300 times must be rejected"
+    );
     let get =
         |path: &str| format!("GET /kv-store/v1/kv/{path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     for request in [get("large:1?raw=true"), get("large:2"), get("?prefix=large")] {
         let mut unread: Vec<_> = (0..UNREAD).map(|_| send(&request)).collect();
         let mut statuses: BTreeMap<String, usize> = BTreeMap::new();
         for stream in &mut unread {
-            stream.read_exact(&mut response).expect("an answer");
+            stream.read_exact(&mut response).expect("a response");
             *statuses.entry(String::from_utf8_lossy(&response).into_owned()).or_default() += 1;
         }
         assert!(
@@ -200,16 +216,20 @@ fn unread_large_responses_stay_within_a_small_memory_budget() {
         assert_eq!(expect_exit(&server.client(&["get", "small"], b""), 0), "v");
     }
     let peak_mb = server.memory_kib("VmHWM:").saturating_sub(server.memory_kib("RssFile:")) >> 10;
-    assert!(peak_mb <= MEMORY_MB + 128, "the server held {peak_mb} MiB of a budget of {MEMORY_MB}");
+    assert!(
+        peak_mb <= MEMORY_MB + 128,
+        "the server used {peak_mb} MiB with a budget of {MEMORY_MB} MiB"
+    );
     server.stop();
 }
 
-/// Each reader thread kept the memory of the values that it had read: 370 MB at a budget of 64, long after the clients had gone.
+/// Reader threads must not keep the memory of the values that they have read after the clients have
+/// disconnected.
 #[test]
 fn memory_for_large_values_is_released_after_sending() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--memory-mb", "64"]);
-    // What can be compressed takes less memory.
+    // Use incompressible data, because compressible data would take less memory.
     let mut state = 1_u32;
     let noise = std::iter::repeat_with(|| {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
@@ -230,7 +250,7 @@ fn memory_for_large_values_is_released_after_sending() {
             .expect("the request is sent");
         }
         for (client, _) in &mut clients {
-            // The answer has begun. Nobody reads the rest.
+            // Wait until the response starts, and leave the rest unread.
             client.read_exact(&mut [0; 12]).expect("a status");
         }
         peak_mb = peak_mb.max(server.memory_kib("RssAnon:") >> 10);

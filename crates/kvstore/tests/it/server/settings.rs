@@ -1,10 +1,10 @@
-//! Settings: their sources and their order, and what is refused.
+//! Tests the sources of settings, their precedence and their validation.
 
 use tempfile::TempDir;
 
 use crate::support::running::{Server, expect_exit, kvstore, run, text};
 
-/// Flags, the environment, and what the message must say.
+/// The flags, the environment variables, and the text that the error must contain.
 type Case = (&'static [&'static str], &'static [(&'static str, &'static str)], &'static str);
 
 fn startup_error(arguments: &[&str], environment: &[(&str, &str)]) -> String {
@@ -17,7 +17,10 @@ fn startup_error(arguments: &[&str], environment: &[(&str, &str)]) -> String {
         .envs(environment.iter().copied());
     let output = run(command, b"");
     expect_exit(&output, 2);
-    assert!(!dir.path().join("data").exists(), "a server that was refused made its data directory");
+    assert!(
+        !dir.path().join("data").exists(),
+        "a server with invalid settings created its data directory"
+    );
     text(&output.stderr)
 }
 
@@ -53,11 +56,12 @@ fn invalid_settings_are_rejected_with_a_hint() {
     ];
     for (arguments, environment, advice) in cases {
         let stderr = startup_error(arguments, environment);
-        assert!(stderr.contains(advice), "{arguments:?} {environment:?} said {stderr}");
+        assert!(stderr.contains(advice), "{arguments:?} {environment:?} printed: {stderr}");
     }
 }
 
-/// With `--log warning` nothing was logged, errors included.
+/// An unrecognized level must not be parsed as a target name, because that would disable all
+/// logging, including errors.
 #[test]
 fn unknown_log_level_does_not_disable_logging() {
     let dir = TempDir::new().expect("a directory");
@@ -82,12 +86,13 @@ fn unknown_log_level_does_not_disable_logging() {
         let stderr = startup_error(arguments, &[]);
         assert!(
             stderr.contains("the log level") && stderr.contains("KVSTORE_LOG"),
-            "{arguments:?} said {stderr}"
+            "{arguments:?} printed: {stderr}"
         );
     }
 }
 
-/// No pod started beside a Service called `kvstore` or `postgres`, and Compose passes a variable that is not set as an empty one.
+/// Kubernetes sets such variables for a Service named `kvstore` or `postgres`, and Docker Compose
+/// passes unset variables as empty ones. Neither may prevent startup.
 #[test]
 fn empty_and_kubernetes_service_variables_are_ignored() {
     let dir = TempDir::new().expect("a directory");
@@ -111,11 +116,11 @@ fn empty_and_kubernetes_service_variables_are_ignored() {
     );
     assert!(
         startup_error(&[], &[("KVSTORE_PORT", "eighty")]).contains("--port"),
-        "a port that is none"
+        "an invalid port must still be rejected"
     );
 }
 
-/// In a container with another port, its health check asked port 8000 for ever.
+/// In a container that uses a different port, the health check must use that port instead of 8000.
 #[test]
 fn commands_use_the_server_address_from_the_environment() {
     let dir = TempDir::new().expect("a directory");
@@ -136,7 +141,7 @@ fn commands_use_the_server_address_from_the_environment() {
     server.stop();
 }
 
-/// An empty one would open the store, or serve another one that is empty.
+/// Ignoring an empty value here would disable authentication or serve a different, empty store.
 #[test]
 fn empty_token_or_storage_variable_is_rejected() {
     for name in ["KVSTORE_TOKEN", "KVSTORE_STORAGE", "KVSTORE_DATABASE_URL"] {
@@ -154,7 +159,7 @@ fn empty_token_or_storage_variable_is_rejected() {
     );
 }
 
-/// The server did not start after an upgrade.
+/// The obsolete cache mode setting must not prevent startup after an upgrade.
 #[test]
 fn obsolete_cache_mode_is_ignored_with_a_warning() {
     let dir = TempDir::new().expect("a directory");
@@ -177,7 +182,7 @@ fn non_loopback_listener_needs_a_token_or_insecure_no_auth() {
     let stderr = text(&run(command, b"").stderr);
     assert!(stderr.contains("KVSTORE_TOKEN") && stderr.contains("--insecure-no-auth"), "{stderr}");
 
-    // With the word it gets as far as the data directory.
+    // With `--insecure-no-auth`, startup proceeds until it fails on the data directory.
     command = kvstore(&[
         "serve",
         "--listen",
@@ -234,7 +239,7 @@ fn unknown_or_invalid_setting_in_the_file_is_an_error() {
     ] {
         std::fs::write(&file, content).expect("a file");
         let stderr = startup_error(&["--config", file.to_str().expect("UTF-8")], &[]);
-        assert!(stderr.contains(advice), "{content} said {stderr}");
+        assert!(stderr.contains(advice), "{content} printed: {stderr}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Banner, logs and metrics.
+//! Tests the startup banner, logs and metrics.
 
 use std::{
     io::{BufRead, BufReader},
@@ -24,7 +24,7 @@ fn curl_command_in_the_banner_works_unchanged() {
     let line = banner
         .lines()
         .find_map(|line| line.trim_start().strip_prefix("try "))
-        .expect("a line with a curl");
+        .expect("a line with a curl command");
     let mut shell = std::process::Command::new("bash");
     shell.args(["-c", &format!("{} --silent --show-error --fail", line.trim())]);
     let entry: Value = serde_json::from_str(&expect_exit(&run(shell, b""), 0)).expect("an entry");
@@ -50,7 +50,7 @@ fn logs_are_json_if_stderr_is_not_a_terminal() {
     }
 }
 
-/// Whoever reads the log may stop (Ctrl-S, a supervisor that hangs) or end.
+/// The reader of the log may stall (after Ctrl-S, or if a supervisor hangs) or exit.
 #[test]
 fn requests_are_served_while_the_log_is_not_being_read() {
     for reader_exits in [true, false] {
@@ -95,16 +95,16 @@ fn requests_are_served_while_the_log_is_not_being_read() {
         ]);
         expect_exit(&run(requests, b""), 0);
         let pid = Pid::from_child(&child);
-        kill_process(pid, Signal::TERM).expect("the process is there");
+        kill_process(pid, Signal::TERM).expect("the process is running");
         let mut status = None;
-        eventually("the server ends", || {
+        eventually("the server exits", || {
             status = child.try_wait().expect("a child");
             status.is_some()
         });
         assert_eq!(
             status.and_then(|status| status.code()),
             Some(0),
-            "the reader of the log ended: {reader_exits}"
+            "log reader exited: {reader_exits}"
         );
     }
 }
@@ -124,7 +124,7 @@ fn metrics_of_every_layer_are_exported() {
     ] {
         assert!(metrics.contains(part), "{part} is not in {metrics}");
     }
-    // The engine's gauges are published every now and then, the first time soon after the start.
+    // The storage engine's gauges are published periodically, starting shortly after startup.
     for subject in [
         "committer_queue",
         "group_batches_bucket",
@@ -151,7 +151,7 @@ fn idle_server_uses_little_memory() {
     let server = Server::start(&dir.path().join("data"), &[]);
     expect_exit(&server.client(&["health"], b""), 0);
     let resident = server.memory_kib("VmRSS:");
-    assert!(resident < 60 << 10, "an idle server holds {resident} KiB");
+    assert!(resident < 60 << 10, "an idle server uses {resident} KiB");
     server.stop();
 }
 

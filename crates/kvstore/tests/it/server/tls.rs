@@ -1,4 +1,5 @@
-//! HTTPS of the server, met by curl, openssl and the command line: certificates and their renewal, handshakes, and a cluster over TLS.
+//! Tests the server's HTTPS support with curl, openssl and the command-line client: certificates,
+//! certificate renewal, handshakes, and a cluster over TLS.
 
 use std::{
     fs,
@@ -19,7 +20,7 @@ use tempfile::TempDir;
 
 use crate::support::running::{DEADLINE, Server, eventually, expect_exit, kvstore, run, text};
 
-/// An authority, and a server's certificate of it.
+/// A test CA and a server certificate that it has issued.
 struct TlsFixture {
     dir: TempDir,
     authority: TestCa,
@@ -29,8 +30,7 @@ struct TlsFixture {
 
 impl TlsFixture {
     fn new() -> Self {
-        let (dir, authority) =
-            (TempDir::new().expect("a folder"), TestCa::new().expect("an authority"));
+        let (dir, authority) = (TempDir::new().expect("a directory"), TestCa::new().expect("a CA"));
         let (certificate, key) = issue(&authority, dir.path());
         Self { dir, authority, certificate, key }
     }
@@ -46,7 +46,7 @@ impl TlsFixture {
         Server::start_with(&self.path("data"), arguments, &environment)
     }
 
-    /// What curl gets, which trusts the authority.
+    /// Runs curl with the test CA as its trusted certificate.
     fn curl(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new("curl");
         command
@@ -64,13 +64,13 @@ fn issue(authority: &TestCa, dir: &Path) -> (PathBuf, PathBuf) {
         .expect("files")
 }
 
-/// What `openssl s_client` says of a connection to a server.
+/// Connects to the server with `openssl s_client` and returns its output.
 fn s_client(server: &Server, arguments: &[&str]) -> String {
     let mut command = Command::new("openssl");
     command
         .args(["s_client", "-ign_eof", "-connect", server.url.trim_start_matches("https://")])
         .args(arguments);
-    // With an answer come the tickets of TLS 1.3.
+    // Send a request, because the TLS 1.3 session tickets arrive together with the response.
     text(
         &run(command, b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
             .stdout,
@@ -98,11 +98,12 @@ fn curl_openssl_and_the_cli_connect_over_https() {
         r#"{"value": "in secret"}"#,
     ]);
     assert!(expect_exit(&put, 0).contains(r#""version":1"#));
-    // Three requests on one connection, the second of them for hyper.
+    // Send three requests on one connection. The second one is handled by hyper instead of the fast
+    // path.
     let raw = format!("{url}?raw=true");
     let page = expect_exit(&fixture.curl(&["-w", "%{num_connects};", &url, &raw, &url]), 0);
     assert_eq!(page.matches("in secret").count(), 3, "{page}");
-    assert_eq!(page.matches("0;").count(), 2, "one connection is enough: {page}");
+    assert_eq!(page.matches("0;").count(), 2, "all requests must use one connection: {page}");
     let large = fixture.path("large");
     fs::write(&large, vec![b'x'; 3 << 20]).expect("a file");
     let upload = format!("@{}", large.display());
@@ -128,7 +129,7 @@ fn curl_openssl_and_the_cli_connect_over_https() {
     expect_exit(&untrusting, 7);
     assert!(text(&untrusting.stderr).contains("--ca-file"), "{}", text(&untrusting.stderr));
 
-    // The health check of a container knows the server by its certificate.
+    // A container's health check identifies the server by its configured certificate.
     let mut health_check = kvstore(&["health"]);
     health_check
         .env("KVSTORE_LISTEN", server.url.trim_start_matches("https://"))
@@ -142,7 +143,7 @@ fn curl_openssl_and_the_cli_connect_over_https() {
     );
     assert!(
         metric(&metrics, "kvstore_tls_handshakes_failed_total") >= 1.0,
-        "one client did not trust it: {metrics}"
+        "the untrusting client must count as a failed handshake: {metrics}"
     );
 
     for version in ["-tls1_2", "-tls1_3"] {
@@ -177,19 +178,19 @@ fn plain_http_request_gets_a_hint_to_use_https() {
     server.stop();
 }
 
-/// Clients that say little or nothing had all places.
+/// Clients that stall during the handshake must not occupy all connection slots.
 #[test]
 fn stalled_handshake_is_evicted_at_the_connection_limit() {
     let fixture = TlsFixture::new();
     let server = fixture.serve(&["--max-connections", "2"]);
     let address = server.url.trim_start_matches("https://");
     let mut silent: Vec<_> = (0..4)
-        .map(|_| std::net::TcpStream::connect(address).expect("the server listens"))
+        .map(|_| std::net::TcpStream::connect(address).expect("the server is listening"))
         .collect();
     for stream in &mut silent {
-        // The beginning of a record.
-        stream.write_all(&[0x16, 3, 1, 2, 0, 1]).expect("it is sent");
-        stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
+        // Send only the start of a TLS record.
+        stream.write_all(&[0x16, 3, 1, 2, 0, 1]).expect("the bytes are sent");
+        stream.set_read_timeout(Some(DEADLINE)).expect("the timeout is set");
     }
     expect_exit(&fixture.curl(&["-f", &format!("{}/kv-store/v1/kv/", server.url)]), 0);
     let closed = silent
@@ -198,7 +199,7 @@ fn stalled_handshake_is_evicted_at_the_connection_limit() {
         .take(2)
         .filter(|read| *read == 0)
         .count();
-    assert_eq!(closed, 2, "the first ones lost their places");
+    assert_eq!(closed, 2, "the oldest stalled connections must be closed");
     server.stop();
 }
 
@@ -222,7 +223,7 @@ fn certificate_reloads_under_load_and_an_invalid_one_is_rejected() {
             let before = served.load(Ordering::Relaxed);
             eventually(description, || served.load(Ordering::Relaxed) > before + 4);
         };
-        wait_for_requests("requests are answered");
+        wait_for_requests("requests succeed");
         let certificate =
             |text: &str| text.split("-----").nth(2).map(str::to_owned).expect("a certificate");
         let first = certificate(&show_certificates());
@@ -230,14 +231,14 @@ fn certificate_reloads_under_load_and_an_invalid_one_is_rejected() {
         server.signal(Signal::HUP);
         server.wait_for("the TLS certificate was read again");
         let second = certificate(&show_certificates());
-        assert_ne!(first, second, "new connections get the new certificate");
-        wait_for_requests("requests go on");
+        assert_ne!(first, second, "new connections must get the new certificate");
+        wait_for_requests("requests continue to succeed");
         fs::write(&fixture.certificate, "not a certificate").expect("a file");
         server.signal(Signal::HUP);
         let output = server.wait_for("the last one stays");
         assert!(output.contains("holds no certificate"), "{output}");
         assert_eq!(certificate(&show_certificates()), second);
-        wait_for_requests("requests go on with the last one");
+        wait_for_requests("requests continue to succeed with the previous certificate");
         serving.store(false, Ordering::Relaxed);
     });
     server.stop();
@@ -247,7 +248,7 @@ fn certificate_reloads_under_load_and_an_invalid_one_is_rejected() {
 fn unusable_tls_files_are_reported_with_a_hint() {
     let fixture = TlsFixture::new();
     let other = fixture.path("other");
-    fs::create_dir(&other).expect("a folder");
+    fs::create_dir(&other).expect("a directory");
     let (_, other_key) = issue(&fixture.authority, &other);
     let encrypted_key = fixture.path("sealed.pem");
     let mut command = Command::new("openssl");
@@ -287,7 +288,7 @@ fn unusable_tls_files_are_reported_with_a_hint() {
         let output = text(&rejected.stderr);
         assert!(
             output.contains(reason) && output.lines().count() == 1,
-            "{arguments:?} said {output}"
+            "{arguments:?} printed: {output}"
         );
     }
 }
@@ -331,7 +332,7 @@ fn expiring_or_expired_certificate_is_reported() {
 
 #[test]
 fn self_signed_certificate_is_generated_once_and_works_as_ca_file() {
-    let dir = TempDir::new().expect("a folder");
+    let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let mut first_certificate = None;
     for _ in 0..2 {
@@ -357,13 +358,14 @@ fn self_signed_certificate_is_generated_once_and_works_as_ca_file() {
         assert_eq!(
             *first_certificate.get_or_insert_with(|| content.clone()),
             content,
-            "the second start keeps it"
+            "the certificate must be reused after a restart"
         );
         server.stop();
     }
 }
 
-/// Starts a node of a cluster that is known by these URLs, with a certificate or without.
+/// Starts the cluster node at `own_url`, with or without a certificate. `nodes` contains the URLs
+/// of all members.
 fn start_node(
     fixture: &TlsFixture,
     nodes: &[String],
@@ -386,7 +388,7 @@ fn three_node_urls(scheme: &str) -> Vec<String> {
     (0..3).map(|_| format!("{scheme}://127.0.0.1:{}", free_port().expect("a port"))).collect()
 }
 
-/// What the command line gets from a node.
+/// Runs a client command against a node.
 fn run_client(fixture: &TlsFixture, server: &Server, arguments: &[&str]) -> Output {
     let mut command = kvstore(arguments);
     command.env("KVSTORE_URL", &server.url).env("KVSTORE_CA_FILE", fixture.authority.file());
@@ -405,19 +407,21 @@ fn tls_cluster_elects_a_leader_and_accepts_writes_at_a_follower() {
     };
     eventually("there is a leader", || servers.iter().any(is_leader));
     let (leaders, followers): (Vec<_>, Vec<_>) = servers.into_iter().partition(is_leader);
-    let [one, two] = &followers[..] else { panic!("{} nodes do not lead", followers.len()) };
-    eventually("a follower takes a write", || {
+    let [one, two] = &followers[..] else {
+        panic!("expected two followers, found {}", followers.len())
+    };
+    eventually("a follower accepts a write", || {
         run_client(&fixture, one, &["put", "k", "v"]).status.success()
     });
     assert_eq!(expect_exit(&run_client(&fixture, two, &["get", "k"]), 0), "v");
     leaders.into_iter().for_each(|leader| drop(leader.stop()));
-    eventually("the others elect another one", || {
+    eventually("the remaining nodes elect a new leader", || {
         run_client(&fixture, two, &["put", "k", "w"]).status.success()
     });
     assert_eq!(expect_exit(&run_client(&fixture, one, &["get", "k"]), 0), "w");
 }
 
-/// The members of a cluster keep the URLs that it was made with.
+/// Cluster members keep the URLs that the cluster was created with, even after they switch to TLS.
 #[test]
 fn cluster_can_enable_tls_one_node_at_a_time() {
     let fixture = TlsFixture::new();
@@ -427,10 +431,12 @@ fn cluster_can_enable_tls_one_node_at_a_time() {
     for (index, own_url) in nodes.iter().enumerate() {
         let accepts_writes =
             |server: &Server| run_client(&fixture, server, &["put", "k", own_url]).status.success();
-        eventually("each node takes writes", || servers.iter().all(accepts_writes));
+        eventually("every node accepts writes", || servers.iter().all(accepts_writes));
         servers.remove(index).stop();
         servers.insert(index, start_node(&fixture, &nodes, own_url, true));
-        eventually("the node is back", || servers.get(index).is_some_and(accepts_writes));
+        eventually("the restarted node accepts writes", || {
+            servers.get(index).is_some_and(accepts_writes)
+        });
     }
     assert!(servers.iter().all(|server| server.url.starts_with("https://")));
 }

@@ -1,9 +1,10 @@
-//! A headless Chromium that reaches this machine and nothing else, driven over chromedriver's WebDriver protocol. Both are Debian's.
+//! Drives a headless Chromium through chromedriver's WebDriver protocol. The browser can reach only
+//! the local machine. Both programs come from Debian packages.
 
 #![expect(
     clippy::indexing_slicing,
     clippy::panic,
-    reason = "a test may fail loudly, in its helpers too"
+    reason = "test helpers may panic, just like tests"
 )]
 
 use std::{
@@ -25,17 +26,19 @@ use crate::support::running::DEADLINE;
 const WIDTH: u32 = 1280;
 const HEIGHT: u32 = 1000;
 
-/// Where WebDriver puts the name of an element.
+/// The JSON key under which WebDriver returns an element's ID.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-/// Browsers that tests have left, and how many tests use one. Starting one takes longer than most tests of a page.
+/// The idle browsers and the number of tests that currently use a browser. Browsers are reused
+/// because starting one takes longer than most page tests.
 static POOL: Mutex<(Vec<Chromium>, usize)> = Mutex::new((Vec::new(), 0));
 
 fn lock_pool() -> MutexGuard<'static, (Vec<Chromium>, usize)> {
     POOL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A browser for one test. It goes to the next one; those that are left end with the last.
+/// A browser that one test has borrowed from the pool. Dropping it returns it to the pool, and the
+/// last user shuts down all idle browsers.
 pub(crate) struct Browser(Option<Chromium>);
 
 impl Browser {
@@ -45,7 +48,8 @@ impl Browser {
             pool.1 += 1;
             pool.0.pop()
         };
-        // Counted already, it must be given back also where what follows fails.
+        // The user count is already incremented, so create the guard first. It decrements the count
+        // even if the code below panics.
         let mut browser = Self(reused);
         match &browser.0 {
             Some(reused) => reused.reset(),
@@ -59,13 +63,14 @@ impl Deref for Browser {
     type Target = Chromium;
 
     fn deref(&self) -> &Chromium {
-        self.0.as_ref().expect("a browser until it is dropped")
+        self.0.as_ref().expect("the browser is present until it is dropped")
     }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // What a failed test has left may hang, and nobody must wait for its end.
+        // Do not reuse the browser of a failed test, because it may be hung and would block the
+        // next test.
         let reusable = self.0.take().filter(|_| !std::thread::panicking());
         let mut pool = lock_pool();
         pool.1 -= 1;
@@ -85,21 +90,22 @@ pub(crate) struct Chromium {
 }
 
 impl Chromium {
-    /// Starts chromedriver on a free port, and by it a browser with a profile of its own.
+    /// Starts chromedriver on a free port and uses it to launch a browser with a fresh profile.
     fn start() -> Self {
-        let profile = tempfile::tempdir().expect("a folder for the profile");
+        let profile = tempfile::tempdir().expect("a directory for the profile");
         let mut driver = Command::new("chromedriver")
             .args(["--port=0", "--log-level=WARNING"])
-            // Whatever Chromium writes beside its profile goes there too.
+            // Keep any files that Chromium writes outside its profile in the temporary directory
+            // too.
             .env("HOME", profile.path())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
-            .expect("chromedriver starts: `make deps-test` installs it");
+            .expect("chromedriver starts (run `make deps-test` to install it)");
         let mut lines = BufReader::new(driver.stdout.take().expect("a pipe")).lines();
         let port = lines.by_ref().map_while(Result::ok).find_map(|line| parse_port(&line));
-        let address = format!("127.0.0.1:{}", port.expect("chromedriver tells its port"));
+        let address = format!("127.0.0.1:{}", port.expect("chromedriver prints its port"));
         let mut browser = Self { driver, address, session: String::new(), profile };
         let data = format!("--user-data-dir={}", browser.profile.path().join("data").display());
         let size = format!("--window-size={WIDTH},{HEIGHT}");
@@ -116,7 +122,7 @@ impl Chromium {
             &size,
             &data,
         ];
-        // Chromium refuses to run as root with its sandbox.
+        // Chromium does not run as root unless its sandbox is disabled.
         options.extend(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
         let millis = u64::try_from(DEADLINE.as_millis()).expect("a deadline in milliseconds");
         let capabilities = json!({
@@ -133,7 +139,8 @@ impl Chromium {
         browser
     }
 
-    /// Another tab in the place of those that a test has left: it knows no tokens and has no preferences.
+    /// Replaces the previous test's tabs with a new tab that has no stored tokens or emulated
+    /// preferences.
     fn reset(&self) {
         let old_tabs = self.tabs();
         let tab = self.new_tab();
@@ -147,7 +154,7 @@ impl Chromium {
         self.requests();
     }
 
-    /// The handles of all tabs.
+    /// Returns the handles of all tabs.
     pub(crate) fn tabs(&self) -> Vec<String> {
         let handles =
             self.call("GET", &format!("/session/{}/window/handles", self.session), &Value::Null);
@@ -159,7 +166,7 @@ impl Chromium {
             .collect()
     }
 
-    /// Opens an empty tab; gives its handle. It is not shown yet.
+    /// Opens an empty tab in the background and returns its handle.
     fn new_tab(&self) -> String {
         self.send_command("window/new", &json!({ "type": "tab" }))["handle"]
             .as_str()
@@ -167,13 +174,13 @@ impl Chromium {
             .to_owned()
     }
 
-    /// Brings a tab to the front, which hides the others. What follows is done in it.
+    /// Brings a tab to the front, which hides the other tabs. Later commands apply to this tab.
     pub(crate) fn show_tab(&self, handle: &str) {
         self.send_command("window", &json!({ "handle": handle }));
         self.send_command("goog/cdp/execute", &json!({ "cmd": "Page.bringToFront", "params": {} }));
     }
 
-    /// Loads a page in a tab of its own.
+    /// Loads a page in a new tab.
     pub(crate) fn open_tab(&self, url: &str) {
         self.show_tab(&self.new_tab());
         self.open(url);
@@ -184,13 +191,14 @@ impl Chromium {
         self.send_command("url", &json!({ "url": url }));
     }
 
-    /// What a script in the page returns.
+    /// Runs a script in the page and returns its result.
     pub(crate) fn run(&self, script: &str) -> Value {
         self.send_command("execute/sync", &json!({ "script": script, "args": [] }))
     }
 
-    /// Waits until an expression in the page is true, and fails at the deadline. It is asked again and again from outside: a page that is
-    /// left takes its scripts with it.
+    /// Waits until a JavaScript expression is true, and panics at the deadline. The expression is
+    /// polled from outside the page, because a navigation would cancel a script that waits inside
+    /// it.
     #[track_caller]
     pub(crate) fn wait(&self, what: &str, expression: &str) {
         let body = json!({ "script": format!("return Boolean({expression})"), "args": [] });
@@ -201,13 +209,14 @@ impl Chromium {
         });
         if found.is_err() {
             panic!(
-                "not in time: {what}: {response:?}; the page says: {}",
+                "timed out waiting for {what}: {response:?}; page text: {}",
                 self.run("return document.body.innerText.slice(0, 2000)")
             );
         }
     }
 
-    /// Clicks on what a selector finds, as a person would: it must be there and not be covered.
+    /// Clicks the element that matches `selector`. As for a real user, the element must exist and
+    /// must not be covered.
     #[track_caller]
     pub(crate) fn click(&self, selector: &str) {
         self.wait(selector, &format!("document.querySelector({}) !== null", json!(selector)));
@@ -215,26 +224,31 @@ impl Chromium {
         while let Err(error) =
             self.try_send_command(&format!("element/{}/click", self.find(selector)), &json!({}))
         {
-            // The page may have replaced it since it was found, or its dialog may not be open yet.
+            // Retry if the page has replaced the element since it was found, or if its dialog is
+            // not open yet.
             let is_transient =
                 ["stale element", "not interactable"].iter().any(|cause| error.contains(cause));
-            assert!(is_transient && started.elapsed() < DEADLINE, "a click on {selector}: {error}");
+            assert!(
+                is_transient && started.elapsed() < DEADLINE,
+                "clicking {selector} failed: {error}"
+            );
         }
     }
 
-    /// Replaces what is in a field by typing.
+    /// Replaces the contents of a field by typing.
     #[track_caller]
     pub(crate) fn type_into(&self, selector: &str, text: &str) {
         self.wait(selector, &format!("document.querySelector({}) !== null", json!(selector)));
         let element = self.find(selector);
-        // U+E009 is the control key; U+E000 lets go of it. Clearing a field by WebDriver escapes React's notice.
+        // U+E009 presses the Control key and U+E000 releases it. WebDriver's own clear command is
+        // not used because React does not notice it.
         self.send_command(
             &format!("element/{element}/value"),
             &json!({ "text": format!("\u{e009}a\u{e000}\u{e003}{text}") }),
         );
     }
 
-    /// Replaces what is in a field by pasting.
+    /// Replaces the contents of a field by pasting.
     #[track_caller]
     pub(crate) fn paste_into(&self, selector: &str, text: &str) {
         self.type_into(selector, "");
@@ -250,7 +264,7 @@ impl Chromium {
         found[ELEMENT].as_str().expect("an element").to_owned()
     }
 
-    /// Pretends that the reader prefers a dark or a light page.
+    /// Emulates a user preference for the `dark` or `light` color scheme.
     pub(crate) fn set_color_scheme(&self, scheme: &str) {
         let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
         self.send_command(
@@ -263,19 +277,20 @@ impl Chromium {
         self.send_command("window/rect", &json!({ "width": width, "height": height }));
     }
 
-    /// Saves what is seen as `<name>.png` in the folder that `KVSTORE_TEST_SCREENSHOTS` names, if it names one.
+    /// Saves a screenshot as `<name>.png` in the directory `KVSTORE_TEST_SCREENSHOTS`, if that
+    /// variable is set.
     pub(crate) fn screenshot(&self, name: &str) {
         let Some(dir) = std::env::var_os("KVSTORE_TEST_SCREENSHOTS") else { return };
         let encoded =
             self.call("GET", &format!("/session/{}/screenshot", self.session), &Value::Null);
         let path = std::path::Path::new(&dir).join(format!("{name}.png"));
-        let bytes = STANDARD.decode(encoded.as_str().expect("a picture")).expect("base64");
+        let bytes = STANDARD.decode(encoded.as_str().expect("a screenshot")).expect("base64");
         std::fs::write(&path, bytes)
             .map_err(|error| format!("{}: {error}", path.display()))
-            .expect("the picture is saved");
+            .expect("the screenshot is saved");
     }
 
-    /// What the console has said since it was last asked, but for what pages only tell.
+    /// Returns the console errors and warnings that were logged since the last call.
     pub(crate) fn console_errors(&self) -> Vec<String> {
         let entries = self.send_command("se/log", &json!({ "type": "browser" }));
         let entries = entries.as_array().expect("a log").iter();
@@ -285,7 +300,7 @@ impl Chromium {
             .collect()
     }
 
-    /// The URLs that were asked for since it was last asked, those that were refused included.
+    /// Returns the URLs that were requested since the last call, including blocked requests.
     pub(crate) fn requests(&self) -> Vec<String> {
         let entries = self.send_command("se/log", &json!({ "type": "performance" }));
         let events = entries.as_array().expect("a log").iter().map(|entry| {
@@ -298,7 +313,7 @@ impl Chromium {
             .collect()
     }
 
-    /// A command of the session.
+    /// Sends a WebDriver command for this session, and panics if it fails.
     #[track_caller]
     fn send_command(&self, command: &str, body: &Value) -> Value {
         self.try_send_command(command, body)
@@ -314,7 +329,7 @@ impl Chromium {
         self.try_call(method, path, body).unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     }
 
-    /// One exchange with chromedriver, on a connection of its own.
+    /// Sends one request to chromedriver over a new connection.
     fn try_call(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let mut stream = TcpStream::connect(&self.address).map_err(|error| error.to_string())?;
@@ -340,14 +355,14 @@ impl Chromium {
 
 impl Drop for Chromium {
     fn drop(&mut self) {
-        // Ends the browser, which would outlive its driver.
+        // Close the browser first, because it would otherwise outlive its driver.
         let _ = self.try_call("DELETE", &format!("/session/{}", self.session), &Value::Null);
         let _ = self.driver.kill();
         let _ = self.driver.wait();
     }
 }
 
-/// chromedriver keeps the connection, whatever it is told: the length says where the answer ends.
+/// Reads a response body by its `Content-Length`, because chromedriver ignores `Connection: close`.
 fn read_body(stream: TcpStream) -> Result<Vec<u8>, String> {
     let mut reader = BufReader::new(stream);
     let mut length = 0;

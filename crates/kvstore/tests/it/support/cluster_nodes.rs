@@ -1,4 +1,4 @@
-//! `Nodes`: nodes of a cluster that a test starts, each with a directory and a port of its own.
+//! Helpers for starting cluster nodes in tests.
 
 use std::{path::PathBuf, process::Command};
 
@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use crate::support::running::{Server, expect_exit, kvstore, run, text};
 
-/// The nodes that a test starts, each with a directory and a port of its own.
+/// The data directories and ports of a test's cluster nodes.
 pub(crate) struct Nodes {
     dir: TempDir,
     ports: Vec<u16>,
@@ -26,10 +26,10 @@ impl Nodes {
     }
 
     pub(crate) fn address(&self, node: usize) -> String {
-        format!("127.0.0.1:{}", self.ports.get(node).expect("one of the nodes"))
+        format!("127.0.0.1:{}", self.ports.get(node).expect("a valid node index"))
     }
 
-    /// Starts a node that is told of these.
+    /// Starts a node with the nodes `all` in its `REPLICA_NODES`.
     pub(crate) fn start(&self, node: usize, all: &[usize]) -> Server {
         self.start_with(node, all, &[])
     }
@@ -40,12 +40,12 @@ impl Nodes {
         Server::start_command(command)
     }
 
-    /// `kvstore serve` for a node with these in its `REPLICA_NODES`.
+    /// Returns the `kvstore serve` command for a node, with the nodes `all` in its `REPLICA_NODES`.
     pub(crate) fn command(&self, node: usize, all: &[usize]) -> Command {
         self.command_with_binary(kvstore(&[]), node, all)
     }
 
-    /// The same with another binary.
+    /// Like `command`, but uses the given binary.
     pub(crate) fn command_with_binary(
         &self,
         mut command: Command,
@@ -58,7 +58,8 @@ impl Nodes {
         command
     }
 
-    /// Runs `kvstore cluster` on the directory of a stopped node.
+    /// Runs a `kvstore cluster` subcommand on the data directory of a stopped node, and returns its
+    /// stderr.
     pub(crate) fn run_offline(&self, subcommand: &str, node: usize, code: i32) -> String {
         let mut command =
             kvstore(&["cluster", subcommand, "--listen", &self.address(node), "--data-dir"]);

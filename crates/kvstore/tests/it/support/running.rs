@@ -1,4 +1,4 @@
-//! A running server, started and stopped as a user would, and commands that talk to it.
+//! Test helpers that start and stop a real server process and run commands against it.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -15,22 +15,25 @@ use std::{
 use kvstore_testkit::wait_until;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// No test waits longer for anything.
+/// The maximum time that a test waits for any condition.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
-/// No command takes longer, on however busy a machine.
+/// The time limit for one command, which is generous enough for a very busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 const BINARY: &str = env!("CARGO_BIN_EXE_kvstore");
 
-/// The binary with an environment of its own: settings of the machine must not reach it.
+/// Returns a kvstore command with a clean environment, so that this machine's settings cannot
+/// affect it.
 pub(crate) fn kvstore(arguments: &[&str]) -> Command {
     let mut command = Command::new(BINARY);
     command.args(arguments).env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
-    // A refusal is seen at once, and not after the time-out; `retries.rs` tests the default.
+    // Disable retries so that a rejected request fails immediately instead of after the timeout.
+    // `retries.rs` tests the default behavior.
     command.env("KVSTORE_RETRIES", "0");
     command
 }
 
-/// Runs a command to its end. One that does not come to it is killed, so that the test tells what it said.
+/// Runs a command to completion. A command that hangs is killed, so that the test can report its
+/// output.
 pub(crate) fn run(mut command: Command, stdin: &[u8]) -> Output {
     let mut child = command
         .stdin(Stdio::piped())
@@ -41,20 +44,20 @@ pub(crate) fn run(mut command: Command, stdin: &[u8]) -> Output {
     let mut pipe = child.stdin.take().expect("a pipe");
     let bytes = stdin.to_vec();
     let writer = std::thread::spawn(move || {
-        // A command that ends early leaves its input unread.
+        // The write fails if the command exits without reading its input.
         let _ = pipe.write_all(&bytes);
     });
     let pid = Pid::from_child(&child);
     let (finished_sender, finished) = mpsc::channel::<()>();
     let watchdog = std::thread::spawn(move || {
         if finished.recv_timeout(COMMAND_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-            // It may have ended just now.
+            // The process may have exited just before the kill.
             let _ = kill_process(pid, Signal::KILL);
         }
     });
-    let output = child.wait_with_output().expect("the command ends");
+    let output = child.wait_with_output().expect("the command exits");
     drop(finished_sender);
-    watchdog.join().expect("the watcher ends");
+    watchdog.join().expect("the watchdog thread finishes");
     writer.join().expect("the input is written");
     output
 }
@@ -63,7 +66,7 @@ pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Asserts how a command ended, and gives its stdout.
+/// Asserts that a command exited with `code`, and returns its stdout.
 #[track_caller]
 pub(crate) fn expect_exit(output: &Output, code: i32) -> String {
     assert_eq!(
@@ -76,14 +79,14 @@ pub(crate) fn expect_exit(output: &Output, code: i32) -> String {
     text(&output.stdout)
 }
 
-/// What the server has said, and whether it has closed its mouth.
+/// The server's stderr so far, and whether the stream has been closed.
 #[derive(Default)]
 struct CapturedLog {
     text: String,
     closed: bool,
 }
 
-/// A server in a process of its own.
+/// A server that runs in a child process.
 pub(crate) struct Server {
     child: Child,
     log: Arc<(Mutex<CapturedLog>, Condvar)>,
@@ -106,7 +109,7 @@ impl Server {
         Self::start_command(command)
     }
 
-    /// Starts a server by a command of the test's own.
+    /// Starts a server with a custom command and waits for its banner.
     pub(crate) fn start_command(mut command: Command) -> Self {
         let mut child = command
             .stdin(Stdio::null())
@@ -135,23 +138,24 @@ impl Server {
         server
     }
 
-    /// Waits until the server has said this, and gives all that it said.
+    /// Waits until the server's log contains `part`, and returns the whole log.
     pub(crate) fn wait_for(&self, part: &str) -> String {
         let (log, changed) = &*self.log;
-        let guard = log.lock().expect("no panic while listening");
+        let guard = log.lock().expect("the log reader did not panic");
         let waiting = |log: &mut CapturedLog| !log.closed && !log.text.contains(part);
-        let (guard, timeout) =
-            changed.wait_timeout_while(guard, DEADLINE, waiting).expect("no panic while listening");
+        let (guard, timeout) = changed
+            .wait_timeout_while(guard, DEADLINE, waiting)
+            .expect("the log reader did not panic");
         assert!(
             !timeout.timed_out() && guard.text.contains(part),
-            "the server did not say {part:?}, but: {}",
+            "the server did not log {part:?}; its log is: {}",
             guard.text
         );
         guard.text.clone()
     }
 
     pub(crate) fn log(&self) -> String {
-        self.log.0.lock().expect("no panic while listening").text.clone()
+        self.log.0.lock().expect("the log reader did not panic").text.clone()
     }
 
     pub(crate) fn pid(&self) -> Pid {
@@ -159,22 +163,22 @@ impl Server {
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(self.pid(), signal).expect("the process is there");
+        kill_process(self.pid(), signal).expect("the process exists");
     }
 
-    /// Waits for the process to end by itself or by a signal sent before.
+    /// Waits for the process to exit, without sending it a signal.
     pub(crate) fn wait(&mut self) -> ExitStatus {
         let (log, changed) = &*self.log;
-        let guard = log.lock().expect("no panic while listening");
+        let guard = log.lock().expect("the log reader did not panic");
         let (log, timeout) = changed
             .wait_timeout_while(guard, DEADLINE, |log| !log.closed)
-            .expect("no panic while listening");
-        assert!(!timeout.timed_out(), "the server did not end, and said {}", log.text);
+            .expect("the log reader did not panic");
+        assert!(!timeout.timed_out(), "the server did not exit; its log is: {}", log.text);
         drop(log);
         self.child.wait().expect("an exit status")
     }
 
-    /// Asks for an orderly end and asserts that it is one.
+    /// Shuts the server down gracefully, asserts that it exits with code 0, and returns its log.
     pub(crate) fn stop(mut self) -> String {
         self.signal(Signal::TERM);
         let status = self.wait();
@@ -183,7 +187,7 @@ impl Server {
         log
     }
 
-    /// Runs a command of the client against this server.
+    /// Runs a client command against this server.
     pub(crate) fn client(&self, arguments: &[&str], stdin: &[u8]) -> Output {
         let mut command = kvstore(arguments);
         command.env("KVSTORE_URL", &self.url);
@@ -191,26 +195,26 @@ impl Server {
     }
 
     pub(crate) fn connect(&self) -> TcpStream {
-        let stream =
-            TcpStream::connect(self.url.trim_start_matches("http://")).expect("the server listens");
-        stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
+        let stream = TcpStream::connect(self.url.trim_start_matches("http://"))
+            .expect("the server is listening");
+        stream.set_read_timeout(Some(DEADLINE)).expect("the timeout is set");
         stream
     }
 
-    /// The whole answer to a GET, head and body.
+    /// Sends a GET request and returns the raw response, including its headers.
     pub(crate) fn http_get(&self, path: &str) -> String {
         let mut stream = self.connect();
         write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
             .expect("the request is sent");
         let mut bytes = Vec::new();
-        stream.read_to_end(&mut bytes).expect("an answer");
+        stream.read_to_end(&mut bytes).expect("a response");
         text(&bytes)
     }
 
-    /// A line of the process's status in /proc, in KiB.
+    /// Returns a memory field of `/proc/<pid>/status` in KiB.
     pub(crate) fn memory_kib(&self, field: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))
-            .expect("the process is there");
+            .expect("the process exists");
         let line = status
             .lines()
             .find_map(|line| line.strip_prefix(field))
@@ -221,7 +225,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -232,7 +236,7 @@ fn capture_log(mut reader: impl BufRead, (log, changed): &(Mutex<CapturedLog>, C
     loop {
         line.clear();
         let read = reader.read_until(b'\n', &mut line).unwrap_or(0);
-        let mut guard = log.lock().expect("no panic while listening");
+        let mut guard = log.lock().expect("no other thread panicked while holding the log");
         guard.closed = read == 0;
         guard.text.push_str(&String::from_utf8_lossy(&line));
         changed.notify_all();
@@ -242,8 +246,8 @@ fn capture_log(mut reader: impl BufRead, (log, changed): &(Mutex<CapturedLog>, C
     }
 }
 
-/// Waits until a condition holds.
+/// Waits until `condition` returns true, and panics after [`DEADLINE`].
 #[track_caller]
 pub(crate) fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
-    wait_until(description, DEADLINE, || Ok(condition())).expect("in time");
+    wait_until(description, DEADLINE, || Ok(condition())).expect("the condition is met in time");
 }

@@ -1,4 +1,5 @@
-//! Tables in both directions, by the cases that the data browser is tested with too (`tests/tables.json`).
+//! Tests CSV import and export with the cases in `tests/tables.json`, which the data browser's
+//! tests also use.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kvstore_client::{Client, DeleteOptions};
@@ -35,7 +36,7 @@ fn concat_args<'a>(first: &[&'a str], flags: &'a [String]) -> Vec<&'a str> {
     first.iter().copied().chain(flags.iter().map(String::as_str)).collect()
 }
 
-/// All entries in the form of the cases. They are deleted.
+/// Returns all entries in the format of the test cases, and deletes them from the server.
 pub(crate) fn take_entries(server: &Server) -> Vec<Value> {
     let client = Client::new(&server.url, None).expect("a client");
     let runtime =
@@ -45,8 +46,10 @@ pub(crate) fn take_entries(server: &Server) -> Vec<Value> {
         let line: Value = serde_json::from_str(line).expect("JSON");
         let key = Key::new(line.get("key").and_then(Value::as_str).expect("a key")).expect("a key");
         let bytes =
-            runtime.block_on(client.get_raw(&key)).expect("an answer").expect("an entry").value;
-        runtime.block_on(client.delete(&key, &DeleteOptions::default())).expect("it is deleted");
+            runtime.block_on(client.get_raw(&key)).expect("a response").expect("an entry").value;
+        runtime
+            .block_on(client.delete(&key, &DeleteOptions::default()))
+            .expect("the key is deleted");
         let is_json = line.get("content_type").is_some_and(|kind| kind == "application/json");
         let value = match str::from_utf8(&bytes) {
             Ok(text) => (if is_json { "json" } else { "text" }, json!(text)),
@@ -92,7 +95,7 @@ fn each_csv_case_imports_its_entries_or_reports_the_cause() {
         for part in parts {
             assert!(
                 stderr.contains(&part.to_lowercase()),
-                "{name}: {part:?} is missing in {stderr}"
+                "{name}: {part:?} is missing from {stderr}"
             );
         }
         let (code, expected) =
@@ -170,7 +173,8 @@ fn late_fields_get_a_column_and_other_values_use_a_single_cell() {
     );
 }
 
-/// An indented document was base64, which neither jq nor a person reads. Tables of that time have quotes around it.
+/// `--compact` exports a pretty-printed document on one line instead of as base64, which neither jq
+/// nor a person can read. Older CSV exports have extra quotes around the base64.
 #[test]
 fn compact_export_uses_one_line_and_old_quoted_base64_is_imported() {
     let (server, _dir) = server();

@@ -1,4 +1,4 @@
-//! `kvstore export`: what it writes, where, and how it goes on after it broke off.
+//! Tests the output of `kvstore export`, its destination files, and resuming after an interruption.
 
 use base64::Engine;
 use serde_json::Value;
@@ -9,7 +9,7 @@ use crate::{
     support::running::{Server, expect_exit, kvstore, run, text},
 };
 
-/// A server with as many entries, of texts and of bytes.
+/// Starts a server with the given number of entries, which contain both text and binary values.
 fn server(entries: usize) -> (Server, TempDir) {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
@@ -40,7 +40,7 @@ fn export_contains_the_imported_entries_in_key_order() {
     expect_exit(&other.client(&["import", "-"], lines.as_bytes()), 0);
     assert!(
         expect_exit(&other.client(&["export"], b""), 0) == lines,
-        "the export of the import differs"
+        "the export differs after a round trip"
     );
     let part = expect_exit(
         &server.client(&["export", "--prefix", "k00", "--start", "k00990", "--end", "k01005"], b""),
@@ -96,7 +96,8 @@ fn import_ignores_unknown_fields_from_a_later_version() {
     server.stop();
 }
 
-/// The line of such an entry was cut in two, so that no import took the file.
+/// A line break at the end of a document must not split the entry's line, because the file could
+/// then not be imported.
 #[test]
 fn document_with_trailing_newline_round_trips_on_one_line() {
     let (server, dir) = server(0);
@@ -130,7 +131,8 @@ fn document_with_trailing_newline_round_trips_on_one_line() {
 #[test]
 fn import_with_metadata_is_exact_and_requires_an_empty_store() {
     let (server, dir) = server(5_000);
-    // Versions, revisions and times that differ, an expiry, and a hole in the revisions.
+    // Create entries with different versions, revisions and timestamps, an expiry time, and a gap
+    // in the revisions.
     for key in ["k00001", "k00002", "k00001", "zz"] {
         expect_exit(&server.client(&["put", key, "again", "--ttl", "100000"], b""), 0);
     }
@@ -150,7 +152,7 @@ fn import_with_metadata_is_exact_and_requires_an_empty_store() {
         expect_exit(&other.client(&["export", "--with-metadata"], b""), 0) == lines,
         "the restored store differs"
     );
-    // Again: all of it is there.
+    // Repeating the import succeeds, because every entry already exists.
     expect_exit(&other.client(&["import", "--with-metadata", path], b""), 0);
     let put = expect_exit(&other.client(&["put", "k00001", "later"], b""), 0);
     assert!(put.contains("version 4"), "{put}");
@@ -161,7 +163,7 @@ fn import_with_metadata_is_exact_and_requires_an_empty_store() {
         "{}",
         text(&rejected.stderr)
     );
-    // Lines without metadata are no entries.
+    // Lines without metadata are rejected.
     let third = Server::start(&dir.path().join("third"), &[]);
     let rejected =
         third.client(&["import", "--with-metadata", "-"], b"{\"key\":\"a\",\"value\":\"1\"}\n");
@@ -186,11 +188,11 @@ fn large_values_are_exported_across_multiple_pages() {
     }
     let lines = expect_exit(&server.client(&["export"], b""), 0);
     assert_eq!(lines.lines().count(), 7);
-    assert!(lines.lines().all(|line| line.len() > value.len()), "a value is cut");
+    assert!(lines.lines().all(|line| line.len() > value.len()), "a value is truncated");
     server.stop();
 }
 
-/// A server whose entries don't go onto the small disk, compressed or not.
+/// Starts a server whose entries do not fit on the small disk, even when they are compressed.
 fn large_server(dir: &TempDir) -> Server {
     let server = Server::start(&dir.path().join("data"), &[]);
     let mut noise = vec![0; 600];
@@ -204,7 +206,8 @@ fn large_server(dir: &TempDir) -> Server {
     server
 }
 
-/// Runs a shell in a file system of 4 MiB that `disk` is the place of and `$K` the binary.
+/// Runs a shell script in the directory `disk`, which is a 4 MiB file system. `$K` is the path of
+/// the kvstore binary.
 fn run_on_small_disk(dir: &TempDir, server: &Server, script: &str) -> std::process::Output {
     let disk = dir.path().join("disk");
     std::fs::create_dir_all(&disk).expect("a directory");
@@ -216,8 +219,8 @@ fn run_on_small_disk(dir: &TempDir, server: &Server, script: &str) -> std::proce
     run(with_small_disk(&disk, &line, &server.url), b"")
 }
 
-/// The counts were of what had been handed over, not of what was in the file; a part had the name of a whole file; and no advice led on
-/// where the file was compressed.
+/// The reported count must match the entries that reached the file, a partial file must not have
+/// the final name, and resuming must also work for compressed files.
 #[test]
 fn export_to_a_full_disk_reports_an_exact_count_and_can_resume() {
     let dir = TempDir::new().expect("a directory");
@@ -226,8 +229,8 @@ fn export_to_a_full_disk_reports_an_exact_count_and_can_resume() {
     for name in ["all.ndjson", "all.ndjson.gz", "all.ndjson.zst"] {
         let outside = dir.path().join(name);
         let script = format!(
-            "$K export {name}; echo code $?; ls -A; $K import --dry-run - <{name}.part; $K export {name}; echo code $?; \
-             mount -o remount,size=64m \"$PWD\"; printf torn >>{name}.part; \
+            "$K export {name}; echo code $?; ls -A; $K import --dry-run - <{name}.part; $K export \
+             {name}; echo code $?; mount -o remount,size=64m \"$PWD\"; printf torn >>{name}.part; \
              $K export {name} --resume; echo code $?; ls -A; cp {name} '{}'",
             outside.display()
         );
@@ -239,8 +242,8 @@ fn export_to_a_full_disk_reports_an_exact_count_and_can_resume() {
             .expect("a count");
         assert!((1_000..12_000).contains(&counted.parse::<usize>().expect("a number")), "{stderr}");
         let expected = format!(
-            "code 2\n{name}.export-state\n{name}.part\n{counted} read: {counted} would be stored, 0 had expired, 0 can't be stored\n\
-             code 2\n12000 entries exported\ncode 0\n{name}\n"
+            "code 2\n{name}.export-state\n{name}.part\n{counted} read: {counted} would be stored, \
+             0 had expired, 0 can't be stored\ncode 2\n12000 entries exported\ncode 0\n{name}\n"
         );
         assert_eq!(stdout, expected, "{stderr}");
         assert!(
@@ -257,22 +260,24 @@ fn export_to_a_full_disk_reports_an_exact_count_and_can_resume() {
         expect_exit(&other.client(&["import", outside.to_str().expect("UTF-8")], b""), 0);
         assert!(
             expect_exit(&other.client(&["export"], b""), 0) == lines,
-            "{name} differs from an export that did not break off"
+            "{name} differs from an uninterrupted export"
         );
         other.stop();
     }
     server.stop();
 }
 
-/// Lines of one prefix followed those of another, and the file said nothing of it.
+/// Resuming with different options would silently mix the entries of two exports in one file.
 #[test]
 fn export_cannot_be_resumed_with_different_options() {
     let dir = TempDir::new().expect("a directory");
     let server = large_server(&dir);
-    let script = "$K export all --prefix k; before=$(cksum <all.part); for other in '--prefix k01' '--prefix k --start k00001' '--prefix k --end k1' \
-        '--prefix k --with-metadata' '--prefix k --url http://localhost:1' ''; do $K export all --resume $other; echo code $?; done; \
-        [ \"$before\" = \"$(cksum <all.part)\" ] && ls -A; rm all.export-state; $K export all --prefix k --resume; echo code $?";
-    // The server goes by a second name.
+    let script = "$K export all --prefix k; before=$(cksum <all.part); for other in '--prefix \
+        k01' '--prefix k --start k00001' '--prefix k --end k1' '--prefix k --with-metadata' \
+        '--prefix k --url http://localhost:1' ''; do $K export all --resume $other; echo code $?; \
+        done; [ \"$before\" = \"$(cksum <all.part)\" ] && ls -A; rm all.export-state; $K export \
+        all --prefix k --resume; echo code $?";
+    // Use a second host name for the same server.
     let script =
         script.replace("http://localhost:1", &server.url.replace("127.0.0.1", "localhost"));
     let output = run_on_small_disk(&dir, &server, &script);
@@ -285,7 +290,8 @@ fn export_cannot_be_resumed_with_different_options() {
     let url = &server.url;
     for other in [
         format!(
-            "was of {url} --prefix \"k\", and this one is of {url} --prefix \"k01\"; go on with what it was, or begin again with --force"
+            "was of {url} --prefix \"k\", and this one is of {url} --prefix \"k01\"; go on with \
+             what it was, or begin again with --force"
         ),
         format!("this one is of {url} --prefix \"k\" --start \"k00001\""),
         format!("this one is of {url} --prefix \"k\" --end \"k1\""),
@@ -293,12 +299,13 @@ fn export_cannot_be_resumed_with_different_options() {
         format!("this one is of {url};"),
         "there is no ".to_owned(),
     ] {
-        assert!(stderr.contains(&other), "{other} is missing in {stderr}");
+        assert!(stderr.contains(&other), "{other} is missing from {stderr}");
     }
     server.stop();
 }
 
-/// Browsers name what is not whole so too. With --force such a file was emptied, and a link led that to any file.
+/// Browsers also use the `.part` suffix for incomplete downloads. Even `--force` must not truncate
+/// such a file, or the target of a symlink with that name.
 #[test]
 fn partial_file_of_another_program_is_not_modified() {
     let (server, dir) = server(3);
@@ -318,7 +325,7 @@ fn partial_file_of_another_program_is_not_modified() {
         assert!(stderr.contains("move it away"), "{options:?}: {stderr}");
         assert_eq!(std::fs::read_to_string(&part).expect("the file"), "precious", "{options:?}");
     }
-    std::fs::rename(&part, &precious).expect("it is moved away");
+    std::fs::rename(&part, &precious).expect("the file is renamed");
     std::os::unix::fs::symlink(&precious, &part).expect("a link");
     for options in [&["export", "all"][..], &["export", "all", "--force"]] {
         expect_exit(&export(options), 2);
@@ -337,13 +344,15 @@ fn partial_file_of_another_program_is_not_modified() {
 fn existing_file_is_replaced_only_by_a_complete_export() {
     let dir = TempDir::new().expect("a directory");
     let server = large_server(&dir);
-    let script = "echo old >all; chmod 600 all; $K export all; echo code $?; $K export all --resume; echo code $?; \
-        $K export all --force; echo code $?; cat all; mount -o remount,size=64m \"$PWD\"; \
-        $K export all --resume; echo code $?; ls -A; wc -l <all; stat -c %a all; \
-        $K export all --force --prefix k0000; cat all | wc -l; mkdir folder; $K export folder --force; echo code $?";
+    let script = "echo old >all; chmod 600 all; $K export all; echo code $?; $K export all \
+        --resume; echo code $?; $K export all --force; echo code $?; cat all; mount -o \
+        remount,size=64m \"$PWD\"; $K export all --resume; echo code $?; ls -A; wc -l <all; stat \
+        -c %a all; $K export all --force --prefix k0000; cat all | wc -l; mkdir folder; $K export \
+        folder --force; echo code $?";
     let output = run_on_small_disk(&dir, &server, script);
     let stderr = text(&output.stderr);
-    let expected = "code 2\ncode 2\ncode 2\nold\n12000 entries exported\ncode 0\nall\n12000\n600\n10 entries exported\n10\ncode 2\n";
+    let expected = "code 2\ncode 2\ncode 2\nold\n12000 entries exported\ncode 0\nall\n12000\n600\n\
+        10 entries exported\n10\ncode 2\n";
     assert_eq!(expect_exit(&output, 0), expected, "{stderr}");
     assert!(
         stderr.contains("is there already; replace it with --force")
@@ -394,6 +403,6 @@ fn a_dry_run_counts_and_writes_nothing() {
     let file = dir.path().join("nothing");
     let output = server.client(&["export", "--dry-run", file.to_str().expect("UTF-8")], b"");
     assert_eq!(expect_exit(&output, 0), "1000 entries would be exported\n");
-    assert!(!file.exists(), "a dry run made a file");
+    assert!(!file.exists(), "the dry run created a file");
     server.stop();
 }

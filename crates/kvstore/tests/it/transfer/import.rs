@@ -1,4 +1,4 @@
-//! `kvstore import`: good lines, bad lines, and what is stored after each.
+//! Tests what `kvstore import` stores for valid and invalid lines.
 
 use tempfile::TempDir;
 
@@ -19,7 +19,7 @@ fn more_than_one_batch_is_stored_and_later_lines_win() {
     std::fs::write(&file, lines).expect("a file");
     let output = server.client(&["import", file.to_str().expect("UTF-8")], b"");
     assert_eq!(expect_exit(&output, 0), "2502 entries stored\n");
-    assert_eq!(text(&output.stderr), "", "no bar where there is no terminal");
+    assert_eq!(text(&output.stderr), "", "no progress bar may be drawn without a terminal");
     assert_eq!(
         expect_exit(&server.client(&["list", "--keys-only"], b""), 0).lines().count(),
         2_500
@@ -68,7 +68,8 @@ fn last_line_wins_for_duplicate_keys() {
 #[test]
 fn batches_with_the_same_keys_are_applied_in_order() {
     let (server, _dir) = server();
-    // The same thousand keys, batch after batch: were two of them under way together, either could win.
+    // Every batch contains the same 1,000 keys. If two batches were in flight at the same time,
+    // either one could win.
     let lines: String = (0..40_000)
         .map(|n| format!("{{\"key\":\"k{:03}\",\"value\":\"{n}\"}}\n", n % 1_000))
         .collect();
@@ -99,7 +100,7 @@ fn compression_is_detected_by_file_name_or_pipe_content() {
         );
         assert!(
             !dir.path().join(format!("{name}.import-state")).exists(),
-            "the state of a complete import is left behind"
+            "the state file of a completed import was left behind"
         );
     }
     server.stop();
@@ -115,7 +116,7 @@ fn a_dry_run_checks_every_line_and_stores_nothing() {
     )
     .expect("a file");
     let path = file.to_str().expect("UTF-8");
-    // No server is asked.
+    // A dry run does not contact the server.
     let output = run(kvstore(&["import", "--dry-run", path, "--url", "http://127.0.0.1:1"]), b"");
     assert_eq!(
         expect_exit(&output, 2),
@@ -126,7 +127,7 @@ fn a_dry_run_checks_every_line_and_stores_nothing() {
     let output = run(kvstore(&["import", "--dry-run", "-"]), b"{\"key\":\"a\",\"value\":\"1\"}\n");
     expect_exit(&output, 0);
     assert_eq!(
-        std::fs::read_dir(dir.path()).expect("the folder").count(),
+        std::fs::read_dir(dir.path()).expect("the directory").count(),
         1,
         "a dry run left a file"
     );
@@ -184,7 +185,8 @@ fn import_from_a_named_pipe_writes_no_state_file() {
     let binary = env!("CARGO_BIN_EXE_kvstore");
     let mut shell = std::process::Command::new("bash");
     let line = format!(
-        "{binary} import <(echo '{{\"key\":\"a\",\"value\":\"1\"}}') && {binary} import /dev/stdin"
+        "{binary} import <(echo '{{\"key\":\"a\",\"value\":\"1\"}}') && {binary} import \
+         /dev/stdin"
     );
     shell.args(["-c", &line]).env("KVSTORE_URL", &server.url);
     let output = run(shell, b"{\"key\":\"b\",\"value\":\"2\"}\n");

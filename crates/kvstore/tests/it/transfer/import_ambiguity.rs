@@ -1,4 +1,5 @@
-//! `kvstore import` guesses no form from one member: what is not clear is refused before anything is stored, with the option that decides.
+//! Tests that `kvstore import` never guesses the format from a single field. Ambiguous input is
+//! rejected before anything is stored, and the error names the option that resolves the ambiguity.
 
 use tempfile::TempDir;
 
@@ -15,7 +16,7 @@ fn server() -> (Server, TempDir) {
     (Server::start(&dir.path().join("data"), &[]), dir)
 }
 
-/// The keys and values, each as `key=value`.
+/// Removes all entries from the server and returns each one as `key=value`.
 fn take_pairs(server: &Server) -> Vec<String> {
     let entries = take_entries(server);
     let pair = |entry: &serde_json::Value| {
@@ -28,7 +29,8 @@ fn take_pairs(server: &Server) -> Vec<String> {
     entries.iter().map(|entry| pair(entry).expect("text")).collect()
 }
 
-/// The columns of the first row became keys, over those that were there.
+/// The columns of the first row must not be imported as keys, because that could overwrite existing
+/// entries.
 #[test]
 fn ambiguous_input_stores_nothing() {
     let (server, dir) = server();
@@ -68,7 +70,7 @@ fn ambiguous_input_stores_nothing() {
     ] {
         let file = dir.path().join(name);
         std::fs::write(&file, input).expect("a file");
-        // A pipe has no name.
+        // A pipe has no file name from which to infer the format.
         for source in [file.to_str().expect("UTF-8"), "-"]
             .into_iter()
             .take(if name == "one.ndjson" { 1 } else { 2 })
@@ -87,7 +89,7 @@ fn ambiguous_input_stores_nothing() {
     assert_eq!(
         expect_exit(&complete, 0),
         "5001 entries stored\n",
-        "more than memory holds of a pipe"
+        "piped input that exceeds the memory buffer must be imported"
     );
     server.stop();
 }
@@ -108,7 +110,8 @@ fn format_detection_considers_all_fields_of_an_object() {
         (r#"{"expires_at":null,"value":"1","key":"a"}"#, &[], &["a=1"]),
         (r#"{"key":"k","value":"v"}"#, &["--format", "map"], &["key=k", "value=v"]),
         (
-            "{\n \"key\": \"a\",\n \"value\": {\n  \"b\": 1\n }\n}\n{\n \"key\": \"c\",\n \"value\": 2\n}\n",
+            "{\n \"key\": \"a\",\n \"value\": {\n  \"b\": 1\n }\n}\n{\n \"key\": \"c\",\n \
+             \"value\": 2\n}\n",
             &[],
             &[r#"a={"b": 1}"#, "c=2"],
         ),

@@ -1,4 +1,5 @@
-//! `kvstore import` of input that is not what it should be: each fault has its message, and what was stored by then is said.
+//! Tests `kvstore import` with invalid input. Each error must have a specific message that also
+//! reports how many entries were stored before it.
 
 use std::{
     io::Write,
@@ -45,16 +46,19 @@ fn invalid_line_is_reported_and_earlier_lines_are_stored() {
         let stderr = text(&output.stderr);
         assert!(
             stderr.contains(expected) && stderr.contains("2 entries are stored"),
-            "{} said {stderr}",
+            "{} printed: {stderr}",
             text(line)
         );
     }
     assert_eq!(keys(&server), "a\nb\n");
-    // Where nothing was sent there is nothing to go on with.
+    // If nothing was sent, there is nothing to resume.
     let file = dir.path().join("bad");
     std::fs::write(&file, "x").expect("a file");
     expect_exit(&server.client(&["import", file.to_str().expect("UTF-8")], b""), 2);
-    assert!(!dir.path().join("bad.import-state").exists(), "a state was left that says nothing");
+    assert!(
+        !dir.path().join("bad.import-state").exists(),
+        "an unnecessary state file was left behind"
+    );
     server.stop();
 }
 
@@ -62,7 +66,7 @@ fn invalid_line_is_reported_and_earlier_lines_are_stored() {
 fn invalid_lines_can_be_skipped() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &["--max-value-bytes", "10"]);
-    // One line is wrong by itself, two are refused by the server.
+    // The client rejects one line, and the server rejects two.
     let long = "v".repeat(11);
     let lines = format!(
         "{VALID_LINES}x\n{{\"key\":\"long\",\"value\":\"{long}\"}}\n{{\"key\":\"c\",\"value\":\"3\"}}\n{{\"key\":\"longer\",\"value\":\"{long}{long}\"}}\n{{\"key\":\"d\",\"value\":\"4\"}}\n"
@@ -75,7 +79,7 @@ fn invalid_lines_can_be_skipped() {
         "line 4: the value has 11 bytes; the limit is 10",
         "line 6: the value has 22 bytes",
     ] {
-        assert!(stderr.contains(part), "{part:?} is missing in {stderr}");
+        assert!(stderr.contains(part), "{part:?} is missing from {stderr}");
     }
     assert_eq!(keys(&server), "a\nb\nc\nd\n");
     server.stop();
@@ -107,7 +111,7 @@ fn truncated_last_line_is_reported() {
         stderr.contains("line 3: ") && stderr.contains("no line break: the input may be cut off"),
         "{stderr}"
     );
-    // One that is whole but for its line break is an item.
+    // A last line that lacks only its line break is valid.
     expect_exit(
         &server.client(
             &["import", "-"],
@@ -140,7 +144,8 @@ fn line_of_100_mb_is_rejected_in_bounded_memory() {
             for _ in 0..100 {
                 written = written.and_then(|()| pipe.write_all(&megabyte));
             }
-            // An import that stops at the line does not read to its end.
+            // The write can fail, because an import that stops at this line does not read the rest
+            // of it.
             let _ = written
                 .and_then(|()| pipe.write_all(b"\"}\n{\"key\":\"after\",\"value\":\"3\"}\n"));
         });
@@ -151,7 +156,8 @@ fn line_of_100_mb_is_rejected_in_bounded_memory() {
                     line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok()
                 })
             };
-            // Without the pages of the program's file, which depend on how it was compiled.
+            // Exclude the executable's file-backed pages, because their size depends on how it was
+            // compiled.
             while let Some(used_kib) = std::fs::read_to_string(&status)
                 .ok()
                 .and_then(|text| kib(&text, "VmHWM:")?.checked_sub(kib(&text, "RssFile:")?))
@@ -161,9 +167,9 @@ fn line_of_100_mb_is_rejected_in_bounded_memory() {
             }
             peak_kib
         });
-        let output = child.wait_with_output().expect("the import ends");
+        let output = child.wait_with_output().expect("the import exits");
         writer.join().expect("the input is written");
-        let peak_kib: u64 = monitor.join().expect("memory is watched");
+        let peak_kib: u64 = monitor.join().expect("the memory monitor does not panic");
         expect_exit(&output, code);
         let stderr = text(&output.stderr);
         assert!(
@@ -171,13 +177,14 @@ fn line_of_100_mb_is_rejected_in_bounded_memory() {
                 && stderr.contains("--max-body-bytes allow it"),
             "{stderr}"
         );
-        assert!((1..90 << 10).contains(&peak_kib), "{arguments:?} took {peak_kib} KiB");
+        assert!((1..90 << 10).contains(&peak_kib), "{arguments:?} used {peak_kib} KiB");
     }
     assert_eq!(keys(&server), "a\nafter\nb\n");
     server.stop();
 }
 
-/// The advice was a command without the URL, and with a file's name that a shell takes apart; and it met the same line again.
+/// The suggested way to continue must work. It must keep the URL, cope with spaces in the file
+/// name, and not fail on the same line again.
 #[test]
 fn hint_after_an_invalid_line_completes_the_import() {
     let (server, dir) = server();
@@ -210,7 +217,7 @@ fn hint_after_an_invalid_line_completes_the_import() {
     server.stop();
 }
 
-/// "1 would be stored" was said of a value that no server takes as it comes.
+/// A dry run must warn about a value that exceeds the server's default size limit.
 #[test]
 fn dry_run_warns_about_values_that_a_server_may_reject() {
     let line = format!("{{\"key\":\"large\",\"value\":\"{}\"}}\n", "v".repeat(17_000_000));
@@ -240,7 +247,7 @@ fn leading_bom_and_misleading_file_extension_are_accepted() {
     let exported = dir.path().join("all.ZSTD");
     expect_exit(&server.client(&["export", exported.to_str().expect("UTF-8")], b""), 0);
     let zstd = std::fs::read(&exported).expect("the export");
-    assert!(zstd.starts_with(&[0x28, 0xb5, 0x2f, 0xfd]), "it is not compressed");
+    assert!(zstd.starts_with(&[0x28, 0xb5, 0x2f, 0xfd]), "the export is not compressed");
     for (name, bytes) in [
         ("marked", with_bom.as_bytes()),
         ("a.GZ", &gzip),
@@ -254,13 +261,13 @@ fn leading_bom_and_misleading_file_extension_are_accepted() {
         assert_eq!(expect_exit(&output, 0), "2 entries stored\n", "{name}");
     }
     assert_eq!(keys(&server), "a\nb\n");
-    // In the middle it is a fault.
+    // A byte order mark in the middle of the input is an error.
     let output = server.client(&["import", "-"], format!("{VALID_LINES}{with_bom}").as_bytes());
     expect_exit(&output, 2);
     server.stop();
 }
 
-/// What a program of the system makes of these bytes.
+/// Pipes `bytes` through a compression program and returns its output.
 fn compress_with(program: &str, bytes: &[u8]) -> Vec<u8> {
     let output = run(Command::new(program), bytes);
     expect_exit(&output, 0);
@@ -300,7 +307,10 @@ fn truncated_or_corrupt_compressed_input_is_reported() {
         let output = server.client(&["import", file.to_str().expect("UTF-8")], b"");
         expect_exit(&output, 2);
         let stderr = text(&output.stderr);
-        assert!(stderr.contains(expected) && stderr.contains(" stored; "), "{name} said {stderr}");
+        assert!(
+            stderr.contains(expected) && stderr.contains(" stored; "),
+            "{name} printed: {stderr}"
+        );
     }
     server.stop();
 }
@@ -326,14 +336,14 @@ fn unusable_server_is_reported_before_any_file_is_created() {
             expect_exit(&result, exit);
             assert!(
                 text(&result.stderr).contains(advice),
-                "{subcommand:?} at {url} said {}",
+                "{subcommand:?} at {url} printed: {}",
                 text(&result.stderr)
             );
         }
         assert_eq!(
-            std::fs::read_dir(dir.path()).expect("the folder").count(),
+            std::fs::read_dir(dir.path()).expect("the directory").count(),
             2,
-            "a file was made beside the data and the input"
+            "the command created a file"
         );
     }
     server.stop();

@@ -1,4 +1,5 @@
-//! `kvstore import` from other stores: a real Redis, a real etcd, and Consul's export as its documentation shows it.
+//! Tests `kvstore import` from other stores: a real Redis, a real etcd, and a Consul export in its
+//! documented format.
 
 use std::{
     net::TcpListener,
@@ -22,20 +23,22 @@ fn free_port() -> u16 {
         .port()
 }
 
-/// Another store's process, ended with the test.
+/// The process of another store, which is killed when this value is dropped.
 pub(crate) struct ForeignStoreProcess(Child);
 
 impl ForeignStoreProcess {
     fn start(program: &str, arguments: &[&str]) -> Self {
         let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        Self(command.spawn().expect("it is installed: scripts/install-deps.sh test"))
+        Self(
+            command.spawn().expect("the program is installed (run `scripts/install-deps.sh test`)"),
+        )
     }
 }
 
 impl Drop for ForeignStoreProcess {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -48,7 +51,7 @@ pub(crate) fn redis(dir: &Path) -> (ForeignStoreProcess, u16) {
         "redis-server",
         &["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--dir", dir],
     );
-    eventually("the Redis answers", || text(&redis_cli(port, &["PING"], b"")) == "PONG\n");
+    eventually("Redis responds", || text(&redis_cli(port, &["PING"], b"")) == "PONG\n");
     (process, port)
 }
 
@@ -62,7 +65,7 @@ pub(crate) fn redis_cli(port: u16, arguments: &[&str], stdin: &[u8]) -> Vec<u8> 
 fn redis_strings_are_imported_with_their_ttls() {
     let (server, dir) = server();
     let (process, port) = redis(dir.path());
-    // More than one SCAN gives; among them what is text, what is bytes, and what expires.
+    // Create more keys than one SCAN returns, including text, binary and expiring values.
     let sets: String = (0..3_500).map(|n| format!("SET k{n:04} {n}\n")).collect();
     redis_cli(port, &[], sets.as_bytes());
     redis_cli(port, &["-x", "SET", "bytes"], b"\xff\x00\x01");
@@ -82,7 +85,8 @@ fn redis_strings_are_imported_with_their_ttls() {
     let output = server.client(&["import", "--from-redis", &url, "--progress", "json"], b"");
     assert_eq!(expect_exit(&output, 2), "3503 entries stored, 3 skipped\n");
     let stderr = text(&output.stderr);
-    // Keys of every type are counted by DBSIZE, and looked at.
+    // The progress counts keys of every type, because DBSIZE counts them and the import examines
+    // them.
     assert!(stderr.contains("\"keys\":3506,\"keys_total\":3506,"), "{stderr}");
     let output = server.client(&["import", "--from-redis", &url], b"");
     assert_eq!(expect_exit(&output, 2), "3503 entries stored, 3 skipped\n");
@@ -96,7 +100,7 @@ fn redis_strings_are_imported_with_their_ttls() {
     let keys = expect_exit(&server.client(&["list", "--keys-only"], b""), 0);
     assert_eq!(keys.lines().count(), 3_503, "keys");
     assert_eq!(expect_exit(&server.client(&["get", "k0042"], b""), 0), "42");
-    // redis-cli takes what it reads as it is.
+    // `redis-cli -x` stored its input unchanged.
     assert_eq!(server.client(&["get", "bytes"], b"").stdout, b"\xff\x00\x01");
     assert_eq!(server.client(&["get", "large"], b"").stdout.len(), 6 << 20);
     let soon: serde_json::Value =
@@ -104,7 +108,8 @@ fn redis_strings_are_imported_with_their_ttls() {
             .expect("JSON");
     assert!(soon["expires_at"].is_string(), "{soon}");
 
-    // A key that is none here stops the import, or is passed over and told.
+    // A key that is invalid in kvstore stops the import, unless it is skipped and counted with
+    // `--skip-invalid`.
     redis_cli(port, &["SET", &"x".repeat(256), "v"], b"");
     let output = server.client(&["import", "--from-redis", &url], b"");
     expect_exit(&output, 2);
@@ -132,7 +137,8 @@ fn redis_strings_are_imported_with_their_ttls() {
     server.stop();
 }
 
-/// Redis may answer a SCAN with no keys, or with none that is a string; the import then sent an empty pipeline and failed.
+/// A SCAN can return no keys, or no string keys. The import must not send an empty pipeline in that
+/// case, because that fails.
 #[test]
 fn a_redis_without_strings_is_imported() {
     let (server, dir) = server();
@@ -153,7 +159,7 @@ fn a_redis_without_strings_is_imported() {
     server.stop();
 }
 
-/// A part of a cluster's keys was imported, with exit code 0.
+/// Importing only some of a cluster's keys must not exit with code 0.
 #[test]
 fn import_from_one_redis_cluster_node_is_reported_as_partial() {
     let (server, dir) = server();
@@ -172,7 +178,7 @@ fn import_from_one_redis_cluster_node_is_reported_as_partial() {
         &bus,
     ];
     let _node = ForeignStoreProcess::start("redis-server", &arguments);
-    eventually("the Redis answers", || text(&redis_cli(port, &["PING"], b"")) == "PONG\n");
+    eventually("Redis responds", || text(&redis_cli(port, &["PING"], b"")) == "PONG\n");
     let import =
         || server.client(&["import", "--from-redis", &format!("redis://127.0.0.1:{port}")], b"");
     let output = import();
@@ -182,9 +188,9 @@ fn import_from_one_redis_cluster_node_is_reported_as_partial() {
         "{}",
         text(&output.stderr)
     );
-    // The only master has all keys.
+    // A single master that owns every slot has all keys.
     redis_cli(port, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"], b"");
-    eventually("the node is the whole cluster", || import().status.success());
+    eventually("the node owns all slots", || import().status.success());
     server.stop();
 }
 
@@ -209,7 +215,7 @@ fn etcdctl_output_is_imported() {
         ["--initial-cluster", &format!("default={peers}")],
     ];
     let _etcd = ForeignStoreProcess::start("etcd", &arguments.concat());
-    eventually("the etcd answers", || {
+    eventually("etcd responds", || {
         text(&etcdctl(&clients, &["put", "fruit/apple", "red"], b"")) == "OK\n"
     });
     etcdctl(&clients, &["put", "bytes"], b"\xff\x01");
@@ -229,7 +235,7 @@ fn etcdctl_output_is_imported() {
     assert_eq!(server.client(&["get", "bytes"], b"").stdout, b"\xff\x01");
     assert_eq!(expect_exit(&server.client(&["get", "fruit/apple"], b""), 0), "red");
 
-    // One that is cut off is said so, and what came before is stored.
+    // Truncated input is reported, and the entries before the truncation are stored.
     let output =
         server.client(&["import", "--format", "etcd", "-"], &exported[..exported.len() / 2]);
     expect_exit(&output, 2);
@@ -241,7 +247,8 @@ fn etcdctl_output_is_imported() {
     server.stop();
 }
 
-/// The fields and the form of `consul kv export`, as HashiCorp's documentation of the command shows them.
+/// Sample output of `consul kv export`, with the fields and format that HashiCorp's documentation
+/// shows.
 const CONSUL: &str = r#"[
 	{
 		"key": "redis/config/minconns",
@@ -275,9 +282,9 @@ fn consul_export_is_imported() {
     assert_eq!(expect_exit(&server.client(&["get", "redis/config/folder/"], b""), 0), "");
     assert_eq!(server.client(&["get", "redis/config/users/admin"], b"").stdout, b"\xff\x00");
     assert_eq!(
-        std::fs::read_dir(dir.path()).expect("the folder").count(),
+        std::fs::read_dir(dir.path()).expect("the directory").count(),
         2,
-        "a state was left that nobody can use"
+        "a state file was left behind, although this import cannot be resumed"
     );
 
     std::fs::write(&file, CONSUL.replace("redis/config/folder/", "").replace("MQ==", "M"))

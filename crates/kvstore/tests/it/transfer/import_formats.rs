@@ -1,4 +1,5 @@
-//! `kvstore import` of files as people have them: each is recognised, and what can't be stored is said.
+//! Tests that `kvstore import` recognizes common file formats and reports data that it cannot
+//! store.
 
 use tempfile::TempDir;
 
@@ -9,7 +10,7 @@ fn server() -> (Server, TempDir) {
     (Server::start(&dir.path().join("data"), &[]), dir)
 }
 
-/// All that is stored, as lines.
+/// Returns all stored entries as NDJSON.
 fn export_all(server: &Server) -> String {
     expect_exit(&server.client(&["export", "-"], b""), 0)
 }

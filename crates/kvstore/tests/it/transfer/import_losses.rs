@@ -1,4 +1,5 @@
-//! `kvstore import` loses nothing in silence: what can't be taken is named and counted, and decides how the import ends.
+//! Tests that `kvstore import` never drops data silently. Anything that it cannot import is
+//! reported and counted, and affects the exit code.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
@@ -14,7 +15,7 @@ fn server() -> (Server, TempDir) {
     (Server::start(&dir.path().join("data"), &[]), dir)
 }
 
-/// A hash was left out, and the import said that nothing was skipped.
+/// A Redis hash cannot be imported, so it must be counted as skipped.
 #[test]
 fn non_string_redis_keys_are_skipped_and_reported() {
     let (server, dir) = server();
@@ -42,7 +43,8 @@ fn non_string_redis_keys_are_skipped_and_reported() {
     server.stop();
 }
 
-/// A key that "never" expires has a time to live of many years: it stopped the import, without its name.
+/// Applications often use a TTL of many years for a key that should never expire. Such a key must
+/// not stop the import, and the warning must name it.
 #[test]
 fn ttl_above_the_maximum_is_capped_with_a_warning() {
     let (server, dir) = server();
@@ -73,7 +75,7 @@ fn ttl_above_the_maximum_is_capped_with_a_warning() {
     server.stop();
 }
 
-/// "item 1 has no value" was stored as an empty one, over what was there.
+/// An item without a value must not overwrite an existing entry with an empty value.
 #[test]
 fn incomplete_etcd_export_is_reported() {
     let (server, _dir) = server();
@@ -123,12 +125,12 @@ fn incomplete_etcd_export_is_reported() {
     assert_eq!(
         import(&json!({"header": {"revision": 1}}), &[]).1,
         "0 entries stored\n",
-        "an etcd without keys"
+        "an export of an empty etcd must be accepted"
     );
     server.stop();
 }
 
-/// Of an array the last entry alone was stored, and the import had done well.
+/// Every entry of a JSON array must be stored, not only the last one.
 #[test]
 fn json_array_is_imported_completely_and_can_be_resumed() {
     let (server, dir) = server();
@@ -149,7 +151,7 @@ fn json_array_is_imported_completely_and_can_be_resumed() {
         );
         expect_exit(&server.client(&["delete", "--prefix", "k", "--yes"], b""), 0);
     }
-    // One that is wrong in the middle is named, and mended.
+    // An invalid item in the middle is reported, and the import resumes after the item is fixed.
     std::fs::write(&file, pretty.replace("\"k05000\"", "5000000")).expect("a file");
     let output = server.client(&["import", path], b"");
     expect_exit(&output, 2);
@@ -165,7 +167,8 @@ fn json_array_is_imported_completely_and_can_be_resumed() {
         "10001 entries stored\n"
     );
     assert_eq!(expect_exit(&server.client(&["get", "k10000"], b""), 0), "]},\"\\10000");
-    // One that is cut off is told, and so is what is no item. What follows an array is an input of its own.
+    // A truncated array is reported, and so is an element that is not an item. Data after the array
+    // is read as further input.
     let output = server.client(&["import", "-"], pretty.trim_end_matches(']').as_bytes());
     expect_exit(&output, 2);
     assert!(

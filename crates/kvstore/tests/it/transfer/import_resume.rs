@@ -1,4 +1,5 @@
-//! Imports that go on after a while, or after the worst moment to break off.
+//! Tests imports that are resumed after a delay, or after an interruption at the worst possible
+//! time.
 
 use std::{io::Write, process::Child};
 
@@ -11,15 +12,15 @@ use crate::{
 };
 
 fn kill(mut child: Child) {
-    child.kill().expect("the import is there");
-    child.wait().expect("it ended");
+    child.kill().expect("the import is running");
+    child.wait().expect("the import has exited");
 }
 
 fn has_key(server: &Server, key: &str) -> bool {
     server.client(&["get", key], b"").status.success()
 }
 
-/// Puts a key that expires after so many seconds, and tells when.
+/// Stores a key with a TTL of `seconds` and returns its expiry time.
 fn expiry_of(server: &Server, key: &str, seconds: &str) -> String {
     expect_exit(&server.client(&["put", key, "v", "--ttl", seconds], b""), 0);
     let entry: Value =
@@ -28,8 +29,9 @@ fn expiry_of(server: &Server, key: &str, seconds: &str) -> String {
     entry.get("expires_at").and_then(Value::as_str).expect("an expiry").to_owned()
 }
 
-/// Expiries were counted from the first start of an import: what expired before it was resumed came to life again. Nor may a batch that
-/// had arrived be stored again since its entries have less time to live now: others may have written to its keys.
+/// An entry that expires before the import is resumed must not be revived. A batch that was already
+/// stored must also not be stored again just because its remaining TTLs have changed, since other
+/// clients may have written to its keys.
 #[test]
 fn entries_that_expire_before_resuming_are_not_revived() {
     let dir = TempDir::new().expect("a directory");
@@ -39,7 +41,8 @@ fn entries_that_expire_before_resuming_are_not_revived() {
     let later = expiry_of(&server, "later", "3600");
     let soon = expiry_of(&server, "marker", "3");
     let line = |n: usize| match n {
-        // One that expires later, and one whose last word is that it expires before the import goes on.
+        // One entry expires later. The last line for another key expires before the import is
+        // resumed.
         1 => format!("{{\"key\":\"k{n:05}\",\"value\":\"{n}\",\"expires_at\":\"{later}\"}}\n"),
         1_200 => format!(
             "{{\"key\":\"gone\",\"value\":\"old\"}}\n{{\"key\":\"gone\",\"value\":\"new\",\"expires_at\":\"{soon}\"}}\n"
@@ -48,8 +51,8 @@ fn entries_that_expire_before_resuming_are_not_revived() {
     };
     let lines: String = (0..1_500).map(line).collect();
     let (child, mut pipe) = start(&server, &["--state", state_file]);
-    pipe.write_all(lines.as_bytes()).expect("a part is read");
-    eventually("a part is stored", || has_key(&server, "k00999"));
+    pipe.write_all(lines.as_bytes()).expect("the import reads the input");
+    eventually("the first batch is stored", || has_key(&server, "k00999"));
     kill(child);
 
     eventually("the marker expired", || !has_key(&server, "marker"));
@@ -57,12 +60,12 @@ fn entries_that_expire_before_resuming_are_not_revived() {
         server.client(&["import", "-", "--resume", "--state", state_file], lines.as_bytes());
     let stdout = expect_exit(&output, 0);
     assert!(stdout.ends_with(", 1 had expired\n"), "{stdout}");
-    assert!(!has_key(&server, "gone"), "an expired entry was brought back");
+    assert!(!has_key(&server, "gone"), "an expired entry was revived");
     let listed = expect_exit(&server.client(&["list", "--prefix", "k", "-o", "json"], b""), 0);
     assert_eq!(
         listed.lines().filter(|line| line.contains("\"version\":1,")).count(),
         1_499,
-        "none was stored twice: {listed}"
+        "no entry may be stored twice: {listed}"
     );
     server.stop();
 }
@@ -74,7 +77,8 @@ fn entry(n: usize, updated_at: &str) -> String {
     )
 }
 
-/// The batch was sent again with what had been refused of it, which is no repeat: "something else was written".
+/// A resumed import must resend the batch without the rejected entry. Otherwise the server does not
+/// recognize it as a retry and reports a conflicting write.
 #[test]
 fn metadata_import_that_skipped_an_entry_resumes_after_a_kill() {
     let dir = TempDir::new().expect("a directory");
@@ -90,14 +94,15 @@ fn metadata_import_that_skipped_an_entry_resumes_after_a_kill() {
             )
         })
         .collect();
-    // The moment is there when the rest of the batch is stored, and the state does not say so yet. It may be missed.
+    // The kill must happen after the rest of the batch is stored but before the state file records
+    // that. The window is short, so try several times.
     let hit_window = (0..20).any(|attempt| {
         let server = Server::start(&dir.path().join(format!("data-{attempt}")), &[]);
         let state_file = dir.path().join(format!("state-{attempt}"));
         let options =
             ["--with-metadata", "--skip-invalid", "--state", state_file.to_str().expect("UTF-8")];
         let (child, mut pipe) = start(&server, &options);
-        pipe.write_all(lines.as_bytes()).expect("a part is read");
+        pipe.write_all(lines.as_bytes()).expect("the import reads the input");
         eventually("the rest of the batch is stored", || has_key(&server, "k00999"));
         kill(child);
         let state: Value =
@@ -113,5 +118,5 @@ fn metadata_import_that_skipped_an_entry_resumes_after_a_kill() {
         server.stop();
         state["tail"].is_null()
     });
-    assert!(hit_window, "the moment was missed each time");
+    assert!(hit_window, "no attempt killed the import within the critical window");
 }

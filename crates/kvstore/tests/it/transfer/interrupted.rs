@@ -1,4 +1,5 @@
-//! Transfers that are broken off: the server goes away, or the client is killed. Nothing is lost, and nothing stored twice.
+//! Tests that an import neither loses nor duplicates entries if the server becomes unavailable or
+//! the client is killed.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -16,7 +17,7 @@ fn lines(range: std::ops::Range<usize>) -> String {
     range.map(|n| format!("{{\"key\":\"k{n:05}\",\"value\":\"{n}\"}}\n")).collect()
 }
 
-/// An import from a pipe that the test fills.
+/// Starts an import that reads from a pipe that the test writes to.
 pub(crate) fn start(server: &Server, arguments: &[&str]) -> (Child, ChildStdin) {
     let mut command = kvstore(&[&["import", "-"], arguments].concat());
     command
@@ -31,16 +32,16 @@ pub(crate) fn start(server: &Server, arguments: &[&str]) -> (Child, ChildStdin) 
 
 fn finish(child: Child, pipe: ChildStdin) -> Output {
     drop(pipe);
-    child.wait_with_output().expect("the import ends")
+    child.wait_with_output().expect("the import exits")
 }
 
-/// Every key is there with its value, and was written once.
+/// Asserts that every key exists with its value and was written exactly once.
 fn assert_each_once(server: &Server, entries: usize) {
     let listed = expect_exit(&server.client(&["list", "-o", "json"], b""), 0);
     assert_eq!(listed.lines().count(), entries);
     for (n, line) in listed.lines().enumerate() {
         let start = format!("{{\"key\":\"k{n:05}\",\"value\":\"{n}\",\"version\":1,");
-        assert!(line.starts_with(&start), "{line} does not begin with {start}");
+        assert!(line.starts_with(&start), "{line} does not start with {start}");
     }
 }
 
@@ -60,20 +61,20 @@ fn import_continues_after_a_server_restart() {
     let listen = server.url.trim_start_matches("http://").to_owned();
     let (mut child, mut pipe) = start(&server, &[]);
     let mut stderr = BufReader::new(child.stderr.take().expect("a pipe"));
-    pipe.write_all(lines(0..10_000).as_bytes()).expect("a part is read");
-    eventually("a first part is stored", || has_key(&server, 4_000));
+    pipe.write_all(lines(0..10_000).as_bytes()).expect("the import reads the input");
+    eventually("the first part is stored", || has_key(&server, 4_000));
     server.signal(Signal::KILL);
     server.wait();
-    // No more than the client takes while nothing is answered.
-    pipe.write_all(lines(10_000..13_000).as_bytes()).expect("a part is read");
-    // The client must have met its absence before it is back.
+    // Write no more than the client can buffer while the server is down.
+    pipe.write_all(lines(10_000..13_000).as_bytes()).expect("the import reads the input");
+    // Wait until the client has noticed the outage before restarting the server.
     let mut line = String::new();
     stderr.read_line(&mut line).expect("a line");
     assert!(line.contains("trying again for up to 120 s"), "{line}");
     let mut command = kvstore(&["serve", "--listen", &listen, "--data-dir"]);
     command.arg(&data);
     let server = Server::start_command(command);
-    pipe.write_all(lines(13_000..30_000).as_bytes()).expect("the rest is read");
+    pipe.write_all(lines(13_000..30_000).as_bytes()).expect("the import reads the remaining input");
     let output = finish(child, pipe);
     assert_eq!(expect_exit(&output, 0), "30000 entries stored\n");
     line.clear();
@@ -91,11 +92,12 @@ fn import_fails_with_a_hint_if_the_server_stays_unavailable() {
         &server,
         &["--retry-for", "1", "--state", dir.path().join("state").to_str().expect("UTF-8")],
     );
-    pipe.write_all(lines(0..2_000).as_bytes()).expect("a part is read");
-    eventually("a first part is stored", || has_key(&server, 999));
+    pipe.write_all(lines(0..2_000).as_bytes()).expect("the import reads the input");
+    eventually("the first part is stored", || has_key(&server, 999));
     server.signal(Signal::KILL);
     server.wait();
-    // More than a pipe holds: the import may have ended before it has read it.
+    // Ignore a write error, because this exceeds the pipe buffer and the import may exit before
+    // reading it.
     let _ = pipe.write_all(lines(2_000..10_000).as_bytes());
     let output = finish(child, pipe);
     expect_exit(&output, 7);
@@ -114,24 +116,24 @@ fn killed_import_resumes_without_loss_or_duplicates() {
     std::fs::write(&full_input, lines(0..20_000)).expect("a file");
 
     let (mut child, mut pipe) = start(&server, &["--state", saved_path]);
-    pipe.write_all(lines(0..10_000).as_bytes()).expect("a part is read");
-    eventually("a part is confirmed", || {
+    pipe.write_all(lines(0..10_000).as_bytes()).expect("the import reads the input");
+    eventually("the state file records some progress", || {
         state(&saved).is_some_and(|state| state["totals"]["lines"].as_u64() > Some(0))
     });
-    // What is confirmed in the file lags behind what is stored.
-    pipe.write_all(lines(10_000..15_000).as_bytes()).expect("a part is read");
-    eventually("more is stored", || has_key(&server, 13_000));
-    child.kill().expect("the import is there");
-    child.wait().expect("it ended");
+    // The state file lags behind what has been stored.
+    pipe.write_all(lines(10_000..15_000).as_bytes()).expect("the import reads the input");
+    eventually("more entries are stored", || has_key(&server, 13_000));
+    child.kill().expect("the import is running");
+    child.wait().expect("the import has exited");
 
-    // The same bytes, from a file this time.
+    // Resume with the same input, this time from a file.
     let output =
         server.client(&["import", full_input_path, "--resume", "--state", saved_path], b"");
     assert_eq!(expect_exit(&output, 0), "20000 entries stored\n");
     assert!(text(&output.stderr).contains("going on after line "), "{}", text(&output.stderr));
-    assert!(!saved.exists(), "the state of a complete import is left behind");
+    assert!(!saved.exists(), "the state file of a completed import was not removed");
     assert_each_once(&server, 20_000);
-    // Without a state an import begins at the beginning.
+    // Without a state file, the import starts from the beginning.
     expect_exit(
         &server.client(&["import", full_input_path, "--resume", "--state", saved_path], b""),
         0,
@@ -145,7 +147,7 @@ fn resume_requires_the_same_input_and_server() {
     let server = Server::start(&dir.path().join("data"), &[]);
     let (saved, input) = (dir.path().join("state"), dir.path().join("input"));
     let (saved_path, path) = (saved.to_str().expect("UTF-8"), input.to_str().expect("UTF-8"));
-    // A wrong line leaves the state.
+    // An invalid line stops the import and leaves the state file in place.
     std::fs::write(&input, format!("{}x\n{}", lines(0..3_000), lines(3_000..4_000)))
         .expect("a file");
     let output = server.client(&["import", path, "--state", saved_path], b"");
@@ -168,7 +170,7 @@ fn resume_requires_the_same_input_and_server() {
     assert!(text(&output.stderr).contains(&server.url), "{}", text(&output.stderr));
     other.stop();
 
-    // The line is mended; what was stored before it is as it was.
+    // Fix the invalid line without changing the lines that were already stored.
     std::fs::write(&input, lines(0..4_000)).expect("a file");
     assert_eq!(expect_exit(&resume(&server), 0), "4000 entries stored\n");
     assert_each_once(&server, 4_000);
@@ -187,12 +189,12 @@ fn interrupted_import_explains_how_to_resume() {
     let saved = dir.path().join("state");
     let saved_path = saved.to_str().expect("UTF-8");
     let (child, mut pipe) = start(&server, &["--state", saved_path]);
-    pipe.write_all(lines(0..5_000).as_bytes()).expect("a part is read");
-    eventually("a part is stored", || has_key(&server, 3_000));
+    pipe.write_all(lines(0..5_000).as_bytes()).expect("the import reads the input");
+    eventually("the first part is stored", || has_key(&server, 3_000));
     let pid =
         rustix::process::Pid::from_raw(i32::try_from(child.id()).expect("a pid")).expect("a pid");
-    rustix::process::kill_process(pid, Signal::INT).expect("the import is there");
-    let output = child.wait_with_output().expect("the import ends");
+    rustix::process::kill_process(pid, Signal::INT).expect("the import is running");
+    let output = child.wait_with_output().expect("the import exits");
     drop(pipe);
     expect_exit(&output, 130);
     assert!(text(&output.stderr).contains("--resume"), "{}", text(&output.stderr));

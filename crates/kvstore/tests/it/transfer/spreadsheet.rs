@@ -1,6 +1,8 @@
-//! Exports that LibreOffice opened and saved again give the same entries.
+//! Tests that a CSV export still imports as the same entries after LibreOffice has opened and saved
+//! it.
 //!
-//! `tests/spreadsheet/` keeps each export and what LibreOffice made of it; `make test-spreadsheet` makes both again with the real program.
+//! `tests/spreadsheet/` contains each export and the version that LibreOffice saved.
+//! `make test-spreadsheet` regenerates both with the real program.
 
 use std::{fs, path::PathBuf, process::Command};
 
@@ -12,7 +14,7 @@ use crate::{
     transfer::csv_files::take_entries,
 };
 
-/// A name, the options of the export, and the delimiter and language of the spreadsheet.
+/// Each variant has a name, the export options, and the spreadsheet's delimiter and locale.
 const VARIANTS: [(&str, &[&str], u8, &str); 4] = [
     ("values-en", &[], b',', "en-US"),
     ("values-de", &["--delimiter", ";"], b';', "de-DE"),
@@ -47,7 +49,7 @@ fn csv_saved_by_libreoffice_imports_as_the_same_entries() {
         );
         let mut expected = take_entries(&server);
         if options.contains(&"--columns") {
-            // The layout of a document is in no column.
+            // The columns do not preserve a JSON document's whitespace.
             let indented = expected
                 .iter_mut()
                 .find(|entry| entry["key"] == "indented")
@@ -61,7 +63,7 @@ fn csv_saved_by_libreoffice_imports_as_the_same_entries() {
 }
 
 #[test]
-#[ignore = "it needs LibreOffice, and rewrites the fixtures: make test-spreadsheet"]
+#[ignore = "needs LibreOffice and rewrites the fixtures; run `make test-spreadsheet`"]
 fn libreoffice_opens_adds_up_and_saves_each_form() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
@@ -74,7 +76,7 @@ fn libreoffice_opens_adds_up_and_saves_each_form() {
                 .current_dir(dir.path())
                 .env("LC_ALL", format!("{}.UTF-8", language.replace('-', "_")));
             office.arg(format!("-env:UserInstallation=file://{}/{language}", dir.path().display()));
-            // UTF-8, in the language of the program, with dates and formulas recognised.
+            // Read the file as UTF-8 in the program's locale, and detect dates and formulas.
             office.args([
                 "--headless",
                 &format!(
@@ -89,12 +91,13 @@ fn libreoffice_opens_adds_up_and_saves_each_form() {
                 "table.csv",
             ]);
             expect_exit(&run(office, b""), 0);
-            text(&fs::read(dir.path().join("saved/table.csv")).expect("LibreOffice saved it"))
+            text(&fs::read(dir.path().join("saved/table.csv")).expect("LibreOffice saved the file"))
         };
         let csv = export(&server, options);
         fs::write(fixture(&format!("{name}.saved.csv")), resaved(&csv)).expect("a file");
         fs::write(fixture(&format!("{name}.exported.csv")), csv).expect("a file");
-        // 12.5, -5 and -40.10 in the column `total`; -5, 12.5 and -7.25 in the column `value`.
+        // The `total` column contains 12.5, -5 and -40.10. The `value` column contains -5, 12.5 and
+        // -7.25.
         let (prefix, column, sum) = if options.contains(&"--columns") {
             ("order:", 'C', "-32.6")
         } else {

@@ -1,4 +1,5 @@
-//! The pages in a real browser: they render, they work, and they ask no other host for anything.
+//! Tests in a real browser that the documentation and landing pages render, work, and make no
+//! requests to other hosts.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -16,13 +17,14 @@ use crate::{
     },
 };
 
-/// Asserts that the pages opened so far complained of nothing and asked this server only.
+/// Asserts that the pages opened so far logged no console errors or warnings and sent requests only
+/// to this server.
 #[track_caller]
 fn assert_no_errors_or_external_requests(browser: &Browser, server: &Server, page: &str) {
     let console_errors = browser.console_errors();
-    assert!(console_errors.is_empty(), "{page}: the console says {console_errors:#?}");
+    assert!(console_errors.is_empty(), "{page} logged console errors: {console_errors:#?}");
     let requests = browser.requests();
-    // The browser's own first page is there before ours.
+    // The browser loads its own start page first, so allow its internal URL schemes.
     let is_local = |url: &String| {
         [&*server.url, "data:", "blob:", "chrome:", "about:"]
             .iter()
@@ -30,17 +32,18 @@ fn assert_no_errors_or_external_requests(browser: &Browser, server: &Server, pag
     };
     assert!(
         requests.iter().filter(|url| url.starts_with(&server.url)).count() >= 3,
-        "{page}: only {requests:?} were asked for"
+        "{page} made too few requests: {requests:?}"
     );
     let external: Vec<_> = requests.into_iter().filter(|url| !is_local(url)).collect();
-    assert!(external.is_empty(), "{page} asked {external:?}");
+    assert!(external.is_empty(), "{page} sent requests to other hosts: {external:?}");
 }
 
-/// Runs code that a page offers to copy, as if the clients were installed; gives what it prints.
+/// Runs a code example from a page as if the client libraries were installed, and returns its
+/// stdout.
 pub(crate) fn run_example(language: &str, code: &str, token: &str) -> String {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let scope = dir.path().join("node_modules/@kvstore");
-    std::fs::create_dir_all(&scope).expect("a folder");
+    std::fs::create_dir_all(&scope).expect("a directory");
     std::os::unix::fs::symlink(libraries::client_path("js"), scope.join("client")).expect("a link");
     let (program, arguments) = match language {
         "javascript" => ("node".into(), &["--input-type=module", "--eval"][..]),
@@ -57,7 +60,8 @@ pub(crate) fn run_example(language: &str, code: &str, token: &str) -> String {
     expect_exit(&run(command, b""), 0)
 }
 
-/// Opens an operation in Swagger UI, fills its form in, and executes it; gives the status of the answer.
+/// Opens an operation in Swagger UI, fills in its form and executes it. Returns the response's
+/// status code.
 fn try_out(
     browser: &Browser,
     operation: &str,
@@ -80,23 +84,25 @@ fn try_out(
     browser.run(&format!("document.querySelector('{block} .btn-clear')?.click()"));
     browser.click(&format!("{block} .execute"));
     let status = format!(
-        "document.querySelector('{block} .live-responses-table .response .response-col_status')?.innerText"
+        "document.querySelector('{block} .live-responses-table .response \
+         .response-col_status')?.innerText"
     );
-    browser.wait(&format!("an answer to {operation}"), &format!("/^\\d+/.test({status} ?? '')"));
+    browser.wait(&format!("a response to {operation}"), &format!("/^\\d+/.test({status} ?? '')"));
     let status = browser.run(&format!("return {status}"));
     status.as_str().expect("a status").split_whitespace().next().expect("a status").to_owned()
 }
 
 fn response_body(browser: &Browser, operation: &str) -> String {
     let text = format!(
-        "return document.querySelector('#operations-values-{operation} .live-responses-table .highlight-code').innerText"
+        "return document.querySelector('#operations-values-{operation} .live-responses-table \
+         .highlight-code').innerText"
     );
     browser.run(&text).as_str().expect("a body").to_owned()
 }
 
 #[test]
 fn swagger_ui_lists_all_operations_and_runs_them_with_a_token() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/docs/", server.url));
@@ -113,7 +119,7 @@ fn swagger_ui_lists_all_operations_and_runs_them_with_a_token() {
     assert_eq!(
         browser.run("return document.querySelectorAll('.opblock').length"),
         operations,
-        "an operation each, and no GET again as HEAD"
+        "each operation must appear once, and HEAD must not duplicate GET"
     );
     browser.screenshot("swagger");
 
@@ -148,7 +154,11 @@ fn swagger_ui_lists_all_operations_and_runs_them_with_a_token() {
         );
         let mut get = kvstore(&["get", key]);
         get.env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", "s3cret");
-        assert_eq!(expect_exit(&run(get, b""), 0), value, "what the page stored under {key}");
+        assert_eq!(
+            expect_exit(&run(get, b""), 0),
+            value,
+            "the value that the page stored under {key}"
+        );
     }
     browser.run("document.querySelector('#operations-values-put_value').scrollIntoView()");
     browser.screenshot("swagger-try-it-out");
@@ -162,7 +172,7 @@ fn swagger_ui_lists_all_operations_and_runs_them_with_a_token() {
 
 #[test]
 fn redoc_and_the_landing_page_render() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/redoc/", server.url));
@@ -171,12 +181,12 @@ fn redoc_and_the_landing_page_render() {
         "document.querySelector('[data-section-id=\"tag/values/operation/put_value\"]') !== null",
     );
     browser.wait(
-        "the search of ReDoc",
+        "ReDoc's search box",
         "document.querySelector('input[type=text], input[type=search]') !== null",
     );
     browser.type_into("input[type=text], input[type=search]", "expiry");
     browser.wait(
-        "an answer of the search, which runs in a worker",
+        "results from the search, which runs in a web worker",
         "document.querySelector('[data-role=\"search:results\"] li') !== null",
     );
     browser.screenshot("redoc-search");
@@ -185,10 +195,11 @@ fn redoc_and_the_landing_page_render() {
     assert_eq!(
         browser.run("return document.querySelector('.operation-type.head')"),
         Value::Null,
-        "no GET again as HEAD"
+        "HEAD must not duplicate GET"
     );
     browser.set_color_scheme("dark");
-    let colors = "[getComputedStyle(document.body).backgroundColor, getComputedStyle(document.querySelector('.redoc-wrap')).color]";
+    let colors = "[getComputedStyle(document.body).backgroundColor, \
+        getComputedStyle(document.querySelector('.redoc-wrap')).color]";
     browser.wait(
         "light text on a dark page",
         &format!("{colors}.join() === 'rgb(26, 34, 33),rgb(230, 237, 236)'"),
@@ -211,7 +222,7 @@ fn redoc_and_the_landing_page_render() {
     assert_eq!(
         output.matches("\"value\":\"world\"").count(),
         2,
-        "what is to copy stores and reads: {output}"
+        "the example must write and read the value: {output}"
     );
     assert_eq!(browser.run("return document.querySelector('h1').innerText"), "kvstore");
     browser.screenshot("landing");
@@ -221,12 +232,15 @@ fn redoc_and_the_landing_page_render() {
     assert_eq!(
         browser.run("return document.documentElement.scrollWidth <= innerWidth"),
         true,
-        "it fits on a telephone"
+        "the page must fit on a phone screen"
     );
     assert_eq!(
-        browser.run("const { scrollWidth, clientWidth } = command.parentElement; return scrollWidth <= clientWidth"),
+        browser.run(
+            "const { scrollWidth, clientWidth } = command.parentElement; return scrollWidth <= \
+             clientWidth"
+        ),
         true,
-        "it is cut"
+        "the example command is clipped"
     );
     browser.screenshot("landing-narrow");
     assert_no_errors_or_external_requests(&browser, &server, "the landing page");
@@ -236,7 +250,7 @@ fn redoc_and_the_landing_page_render() {
 
 #[test]
 fn landing_page_examples_and_recipes_run() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
     let browser = Browser::start();
     browser.open(&server.url);
@@ -249,8 +263,10 @@ fn landing_page_examples_and_recipes_run() {
         let output = run_example(language, code.as_str().expect("code"), "s3cret");
         assert!(output.contains(printed) && !output.contains("problem"), "{language}: {output}");
     }
-    let code =
-        browser.run("return [...document.querySelectorAll('#javascript, .recipes code')].map((code) => code.textContent).join('\\n')");
+    let code = browser.run(
+        "return [...document.querySelectorAll('#javascript, .recipes code')].map((code) => \
+         code.textContent).join('\\n')",
+    );
     run_example("javascript", code.as_str().expect("code"), "s3cret");
     assert_eq!(
         expect_exit(&server.client(&["get", "session:1", "--token", "s3cret"], b""), 0),
@@ -260,7 +276,7 @@ fn landing_page_examples_and_recipes_run() {
     server.stop();
 }
 
-/// Serves an empty page from a port of its own, for as long as the process runs; gives its URL.
+/// Serves an empty page on a separate port until the process exits, and returns its URL.
 fn serve_other_origin() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}/", listener.local_addr().expect("an address"));
@@ -271,7 +287,7 @@ fn serve_other_origin() -> String {
             while stream.read_line(&mut line).is_ok_and(|length| length > 2) {
                 line.clear();
             }
-            // The browser opens connections that it does not use.
+            // The write can fail because the browser opens connections that it never uses.
             let _ = stream
                 .get_mut()
                 .write_all(b"HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nContent-Length: 15\r\nConnection: close\r\n\r\n<!doctype html>");
@@ -282,16 +298,20 @@ fn serve_other_origin() -> String {
 
 #[test]
 fn cross_origin_page_cannot_write() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
     let batch = |key| {
         let body = format!("{{\"items\":[{{\"key\":\"{key}\",\"value\":\"x\"}}]}}");
-        // A Blob without a type: no Content-Type, and no preflight.
+        // A `Blob` without a type sends no `Content-Type` header, so the browser skips the
+        // preflight request.
         let options = format!("{{method: 'POST', mode: 'no-cors', body: new Blob(['{body}'])}}");
-        browser
-            .run(&format!("window.sent = false; fetch('{}/kv-store/v1/kv/batch/', {options}).then(() => window.sent = true)", server.url));
-        browser.wait("an answer", "window.sent");
+        browser.run(&format!(
+            "window.sent = false; fetch('{}/kv-store/v1/kv/batch/', {options}).then(() => \
+             window.sent = true)",
+            server.url
+        ));
+        browser.wait("a response", "window.sent");
     };
     browser.open(&serve_other_origin());
     batch("forged");
@@ -302,7 +322,7 @@ fn cross_origin_page_cannot_write() {
     ));
     browser.click("button");
     browser.wait(
-        "the answer to the form",
+        "the response to the form",
         "document.body.innerText.includes('urn:kvstore:problem:cross-origin')",
     );
     browser.open(&format!("{}/kv-store/admin/", server.url));

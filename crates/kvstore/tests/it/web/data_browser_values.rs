@@ -1,4 +1,5 @@
-//! Values in the data browser, driven as a person would: made, edited as they are shown, renamed, imported, deleted.
+//! Tests creating, editing, renaming, importing and deleting values through the data browser's user
+//! interface.
 
 use kvstore_testkit::Postgres;
 use serde_json::json;
@@ -20,13 +21,13 @@ fn wait_for_value(browser: &Browser, value: &str) {
 
 #[test]
 fn values_are_created_viewed_edited_and_deleted() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     exercise_value_editor(Server::start(dir.path(), &[]), true);
 }
 
 #[test]
 fn values_are_created_viewed_edited_and_deleted_on_postgres() {
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
     let database = postgres.database().expect("a database");
     let command = kvstore(&[
         "serve",
@@ -48,7 +49,7 @@ fn exercise_value_editor(server: Server, has_feed: bool) {
     assert_eq!(
         browser.run("return document.getElementById('reload') === null"),
         has_feed,
-        "without a feed there is a button"
+        "the reload button must appear only if there is no change feed"
     );
     browser.click("#new");
     browser.type_into("#key", "docs/ada");
@@ -58,7 +59,7 @@ fn exercise_value_editor(server: Server, has_feed: bool) {
     wait_for_value(&browser, "{\n  \"born\": 1815.0,\n  \"big\": 12345678901234567890\n}");
     wait_for(&browser, "expires in 1 hour");
 
-    // A mistake stands there until it is mended.
+    // The syntax error stays visible until it is fixed.
     browser.paste_into("#text", "{\n  \"born\": 1.10,\n  \"big\" 2\n}");
     wait_for(&browser, "Line 3, column 9: expected \":\" after the name");
     browser.click("#save");
@@ -69,15 +70,19 @@ fn exercise_value_editor(server: Server, has_feed: bool) {
     assert_eq!(
         get("docs/ada"),
         r#"{"born": 1.10, "big": 12345678901234567891}"#,
-        "on one line, as it was, with its digits"
+        "the document must stay on one line and keep its exact digits"
     );
     wait_for(&browser, "expires in 1 hour");
 
     browser.paste_into("#text", "[1]");
-    // Somebody else is faster.
+    // Another client writes the key before the user saves.
     expect_exit(&server.client(&["put", "docs/ada", "theirs"], b""), 0);
     browser.click("#save");
-    browser.wait("both values", "document.getElementById('theirs')?.value === 'theirs' && document.getElementById('mine').value === '[1]'");
+    browser.wait(
+        "both values",
+        "document.getElementById('theirs')?.value === 'theirs' && \
+         document.getElementById('mine').value === '[1]'",
+    );
     browser.screenshot("data-conflict");
     browser.click("#conflict button[value=mine]");
     wait_for(&browser, "version 4");
@@ -96,7 +101,8 @@ fn exercise_value_editor(server: Server, has_feed: bool) {
     click_row(&browser, "lovelace");
     browser.wait(
         "its preview and count",
-        "document.querySelector('.key .preview')?.innerText === '[1]' && total.innerText.trim() === '1 key'",
+        "document.querySelector('.key .preview')?.innerText === '[1]' && total.innerText.trim() \
+         === '1 key'",
     );
     browser.wait("the value", "document.getElementById('text') !== null");
     browser.click("#key-menu summary");
@@ -115,7 +121,7 @@ fn exercise_value_editor(server: Server, has_feed: bool) {
 
 #[test]
 fn changes_by_other_clients_are_shown_live() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let put = |key: &str, value: &str| expect_exit(&server.client(&["put", key, value], b""), 0);
     put("orders/1", "first");
@@ -127,19 +133,19 @@ fn changes_by_other_clients_are_shown_live() {
     put("orders/1", "second");
     wait_for_value(&browser, "second");
     put("orders/2", "another");
-    browser.wait("its line", &format!("{} !== undefined", row_link("2")));
+    browser.wait("the new row", &format!("{} !== undefined", row_link("2")));
     browser.screenshot("data-changes");
-    // What somebody types stays.
+    // A concurrent change must not overwrite what the user is typing.
     browser.type_into("#text", "mine");
     put("orders/1", "third");
     put("orders/3", "later");
-    browser.wait("its line", &format!("{} !== undefined", row_link("3")));
+    browser.wait("the new row", &format!("{} !== undefined", row_link("3")));
     wait_for_value(&browser, "mine");
     browser.click("#cancel");
     wait_for_value(&browser, "third");
     expect_exit(&server.client(&["delete", "orders/1"], b""), 0);
     wait_for(&browser, "There is no such key any more.");
-    browser.wait("no line", &format!("{} === undefined", row_link("1")));
+    browser.wait("the deleted row to disappear", &format!("{} === undefined", row_link("1")));
     assert_no_errors_or_external_requests(&browser, &server, "");
     drop(browser);
     server.stop();
@@ -150,10 +156,11 @@ fn import(browser: &Browser, name: &str, text: &str) {
     transfer::confirm_import(browser, "1 entry");
 }
 
-/// Numbers came in with the digits that JavaScript has, Windows' line breaks were changed, and what was not saved was gone.
+/// Numbers must not be rounded to JavaScript's precision, CRLF line endings must be preserved, and
+/// unsaved edits must not be lost without a prompt.
 #[test]
 fn import_and_edit_preserve_digits_line_endings_and_unsaved_text() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let get = |key: &str| expect_exit(&server.client(&["get", key], b""), 0);
     expect_exit(&server.client(&["put", "lines", "a\r\nb"], b""), 0);
@@ -212,14 +219,16 @@ fn import_and_edit_preserve_digits_line_endings_and_unsaved_text() {
 
 #[test]
 fn stored_markup_is_not_executed_and_images_are_shown() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let script = "<img src=x onerror='window.ran = true'><script>window.ran = true</script>";
     expect_exit(&server.client(&["put", script, script], b""), 0);
-    // A GIF of one pixel.
+    // A one-pixel GIF.
     let gif = "R0lGODlhAQABAIAAAAAAAP///yH5BAEAAAAALAAAAAABAAEAAAIBRAA7";
     let items = format!(
-        "{{\"key\":\"pixel\",\"value\":\"{gif}\",\"encoding\":\"base64\",\"content_type\":\"image/gif\"}}\n{{\"key\":\"page\",\"value\":\"<script>window.ran = true</script>\",\"content_type\":\"text/html\"}}\n"
+        "{{\"key\":\"pixel\",\"value\":\"{gif}\",\"encoding\":\"base64\",\"content_type\":\"image/gif\"}}\n\
+         {{\"key\":\"page\",\"value\":\"<script>window.ran = \
+         true</script>\",\"content_type\":\"text/html\"}}\n"
     );
     expect_exit(&server.client(&["import", "-"], items.as_bytes()), 0);
     let browser = Browser::start();
@@ -233,11 +242,15 @@ fn stored_markup_is_not_executed_and_images_are_shown() {
     assert_eq!(
         browser.run("return window.ran === undefined"),
         true,
-        "something that is stored was run"
+        "a stored script was executed"
     );
-    // The value itself, opened by its address.
+    // Also open the raw value directly by its URL.
     browser.open(&format!("{}/kv-store/v1/kv/page/?raw=true", server.url));
-    assert_eq!(browser.run("return window.ran === undefined"), true, "a stored page was run");
+    assert_eq!(
+        browser.run("return window.ran === undefined"),
+        true,
+        "a script in a stored HTML page was executed"
+    );
     drop(browser);
     server.stop();
 }

@@ -1,4 +1,5 @@
-//! A browser that follows the changes of a cluster through HAProxy, while leaders are killed under writes.
+//! Tests a browser that watches a cluster's change feed through HAProxy while leaders are killed
+//! under write load.
 
 use bytes::Bytes;
 use kvstore_client::PutOptions;
@@ -18,11 +19,14 @@ use crate::{
 
 const WRITERS: usize = 4;
 const KILLS: usize = 3;
-/// Acknowledged writes from the death of a leader to its restart, at least.
+/// The minimum number of writes that must be acknowledged between killing a leader and restarting
+/// it.
 const WRITES_PER_OUTAGE: u64 = 20;
 
-/// HAProxy gives each of three streams to another node, so that one of them ends with each leader. `seen` keeps the order of the first
-/// time: a change may come again. A stream that a proxy refused is one that browsers give up.
+/// Opens three event streams. HAProxy sends each to a different node, so killing a leader always
+/// interrupts one of them. A change can be delivered twice, so `seen` keeps the order of first
+/// delivery. The script reconnects explicitly because browsers do not retry a stream that a proxy
+/// has rejected.
 const WATCH_SCRIPT: &str = "
     window.streams = [0, 1, 2].map(() => ({ opened: 0, seen: new Map() }));
     fetch('/kv-store/v1/changes/').then((answer) => answer.json()).then(({ next_cursor }) => {
@@ -39,7 +43,8 @@ const WATCH_SCRIPT: &str = "
       for (const stream of streams) follow(stream, next_cursor);
     });";
 
-/// Writes one key after the other until it is stopped; gives the revision and the key of each.
+/// Writes new keys one at a time until `stop` is canceled. Returns the revision and key of each
+/// write.
 async fn write(
     writer: usize,
     example: &Example,
@@ -74,7 +79,9 @@ fn kill_leaders(example: &Example, completed: &watch::Receiver<u64>) {
         let leader = example.leader();
         example.signal(&leader, Signal::KILL);
         let before = *completed.borrow();
-        eventually("the others take writes", || *completed.borrow() >= before + WRITES_PER_OUTAGE);
+        eventually("the remaining nodes accept writes", || {
+            *completed.borrow() >= before + WRITES_PER_OUTAGE
+        });
         let output = example.run(&["restart", &leader]);
         assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
     }
@@ -123,5 +130,5 @@ async fn a_tab_sees_every_write_in_order_while_leaders_are_killed() {
         Value::from(vec![written.len(); 3])
     );
     let opened = browser.run("return streams.reduce((sum, { opened }) => sum + opened, 0)");
-    assert!(opened.as_u64() > Some(3), "no stream was cut: {opened}");
+    assert!(opened.as_u64() > Some(3), "no stream was interrupted: {opened}");
 }

@@ -1,4 +1,4 @@
-//! The page of nodes in the data browser.
+//! Tests the data browser's page of cluster nodes.
 
 use crate::support::{
     chromium::Browser,
@@ -16,7 +16,7 @@ fn fits_viewport(browser: &Browser) -> bool {
 fn lost_node_is_highlighted_with_a_working_replace_command() {
     let nodes = Nodes::new(4);
     let mut running: Vec<_> = (0..3).map(|node| nodes.start(node, &[0, 1, 2])).collect();
-    eventually("the cluster is made", || {
+    eventually("the cluster accepts writes", || {
         running[0].client(&["put", "a", "1"], b"").status.success()
     });
     let browser = Browser::start();
@@ -30,7 +30,8 @@ fn lost_node_is_highlighted_with_a_working_replace_command() {
     );
     assert_eq!(
         browser.run(
-            "return document.querySelector('#nodes-list .tag').parentElement.firstChild.textContent"
+            "return document.querySelector('#nodes-list \
+             .tag').parentElement.firstChild.textContent"
         ),
         nodes.address(0)
     );
@@ -44,16 +45,22 @@ fn lost_node_is_highlighted_with_a_working_replace_command() {
 
     let lost = nodes.address(2);
     drop(running.remove(2));
-    browser.wait("the lost node", &format!("{ROWS}.some((row) => row.classList.contains('lost') && row.innerText.includes({lost:?}))"));
+    browser.wait(
+        "the lost node",
+        &format!(
+            "{ROWS}.some((row) => row.classList.contains('lost') && \
+             row.innerText.includes({lost:?}))"
+        ),
+    );
     browser.wait("the command", "document.querySelector('#nodes-lost code') !== null");
     browser.screenshot("nodes-lost");
     browser.set_color_scheme("dark");
     browser.screenshot("nodes-lost-dark");
     browser.resize(400, 900);
-    assert!(fits_viewport(&browser), "it fits on a telephone");
+    assert!(fits_viewport(&browser), "the page must fit on a phone screen");
     browser.screenshot("nodes-lost-narrow");
 
-    // The command does what the page says.
+    // Check that the command shown on the page works.
     let new = nodes.start(3, &[0, 1, 3]);
     let command = browser.run("return document.querySelector('#nodes-lost code').innerText");
     let command = command.as_str().expect("a command").replace("NEW_NODE_URL", &new.url);
@@ -61,27 +68,35 @@ fn lost_node_is_highlighted_with_a_working_replace_command() {
     expect_exit(&running[0].client(&arguments, b""), 0);
     browser.wait(
         "no lost node",
-        "document.querySelector('#nodes-lost code') === null && document.querySelector('#nodes-list .lost') === null",
+        "document.querySelector('#nodes-lost code') === null && \
+         document.querySelector('#nodes-list .lost') === null",
     );
 
     running.remove(1);
     drop(new);
-    browser.wait("the reason", "document.getElementById('nodes-problem').innerText.includes('A majority of the nodes is gone')");
+    browser.wait(
+        "the reason",
+        "document.getElementById('nodes-problem').innerText.includes('A majority of the nodes is \
+         gone')",
+    );
     assert_eq!(
         browser.run("return document.querySelector('#nodes-lost code')"),
         serde_json::Value::Null,
-        "nobody could take a node in"
+        "a node cannot be replaced without a quorum, so no command may be shown"
     );
     browser.screenshot("nodes-majority");
 }
 
 #[test]
 fn single_node_has_no_nodes_page() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/", server.url));
-    browser.wait("its health", "document.getElementById('health').innerText.startsWith('healthy')");
+    browser.wait(
+        "the health status",
+        "document.getElementById('health').innerText.startsWith('healthy')",
+    );
     assert_eq!(browser.run("return document.getElementById('nodes-link').hidden"), true);
     browser.open(&format!("{}/kv-store/admin/#nodes", server.url));
     browser.wait(

@@ -1,4 +1,4 @@
-//! The page of tokens in the data browser.
+//! Tests the token management page of the data browser.
 
 use crate::{
     support::{
@@ -10,11 +10,11 @@ use crate::{
 
 #[test]
 fn token_is_created_shown_once_and_revoked() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/#tokens", server.url));
-    browser.wait("the question", "document.querySelector('#token') !== null");
+    browser.wait("the login prompt", "document.querySelector('#token') !== null");
     browser.type_into("#token", "s3cret");
     browser.click("#login button");
     browser.wait("the link", "!document.querySelector('#tokens-link').hidden");
@@ -37,28 +37,34 @@ fn token_is_created_shown_once_and_revoked() {
         run(command, b"")
     };
     expect_exit(&put("web:a"), 0);
-    assert!(!put("other").status.success(), "it may write other keys");
+    assert!(!put("other").status.success(), "the token should not be able to write other keys");
 
     browser.click("dialog .filled");
-    browser.wait("its line", "document.querySelector('#tokens tr')?.innerText.match(/read on all keys\\s+write on web:/)");
+    browser.wait(
+        "the token's row",
+        "document.querySelector('#tokens tr')?.innerText.match(/read on all keys\\s+write on \
+         web:/)",
+    );
     browser.screenshot("tokens");
     assert!(
         !browser
             .run("return document.body.innerHTML")
             .as_str()
-            .expect("a text")
+            .expect("a string")
             .contains(token.as_str().expect("a token"))
     );
     browser.resize(400, 900);
     assert_eq!(browser.run("return document.documentElement.scrollWidth <= innerWidth"), true);
-    let lines = "const name = new Range(); name.selectNodeContents(document.querySelector('#tokens th')); return name.getClientRects().length";
-    assert_eq!(browser.run(lines), 1, "the name is not broken");
+    let lines = "const name = new Range(); \
+        name.selectNodeContents(document.querySelector('#tokens th')); return \
+        name.getClientRects().length";
+    assert_eq!(browser.run(lines), 1, "the token name should not wrap");
     browser.screenshot("tokens-narrow");
     browser.click("#tokens button");
-    browser.wait("the question", "document.querySelector('#ask-ok') !== null");
+    browser.wait("the confirmation dialog", "document.querySelector('#ask-ok') !== null");
     browser.click("#ask-ok");
     wait_for(&browser, "web-reader was revoked.");
-    assert!(!put("web:a").status.success(), "a revoked token is good");
+    assert!(!put("web:a").status.success(), "a revoked token should be rejected");
     drop(browser);
     server.stop();
 }

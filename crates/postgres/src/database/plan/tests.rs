@@ -1,4 +1,4 @@
-//! What a plan writes, and what it leaves, without any database.
+//! Tests which rows a plan writes and which batches it defers. No database is needed.
 
 use kvstore_types::{Condition, Item, Mutation, Ttl};
 
@@ -73,7 +73,8 @@ fn multiple_writes_to_a_key_produce_one_row() {
     assert_eq!(plan.applied, Some(Revision(103)));
 }
 
-/// A delete of an absent key rests on its absence: were it not written, another node could create the key unseen.
+/// The batch depends on the key being missing. Without a tombstone, another node could create the
+/// key without causing a conflict.
 #[test]
 fn missing_key_that_batch_depends_on_is_written_as_tombstone() {
     let batches = [batch(vec![put("b"), delete("a")])];
@@ -94,7 +95,7 @@ fn no_op_batches_write_nothing() {
     );
 }
 
-/// It would rest on the key that the group changes as of the commit, and on the other as of the snapshot.
+/// The second batch would depend on one key as of the commit and on another key as of the snapshot.
 #[test]
 fn no_op_depending_on_both_group_and_snapshot_is_deferred() {
     let fails = |name: &str| Item { condition: Some(Condition::Absent), ..put(name) };
@@ -119,7 +120,7 @@ fn failed_condition_on_just_expired_key_writes_tombstone() {
     let batches = [batch(vec![conditional])];
     let plan =
         CommitPlan::new(batches.iter(), &snapshot(&[("a", stored(7, Some(just_expired)))], 1));
-    // It keeps its revision: nobody can tell it from a key that was reclaimed.
+    // The tombstone keeps the revision, so it is indistinguishable from a reclaimed key.
     assert_eq!(written(&plan), [("a".to_owned(), None, 7, 7)]);
     let long_ago = Timestamp::from_micros(NOW.as_micros() - 1_000_000 * 601);
     let plan = CommitPlan::new(batches.iter(), &snapshot(&[("a", stored(7, Some(long_ago)))], 1));
@@ -135,7 +136,7 @@ fn entries_treated_as_live_set_commit_deadline() {
         &snapshot(&[("a", stored(7, Some(soon.plus_seconds(1)))), ("b", stored(8, Some(soon)))], 1),
     );
     assert_eq!(plan.deadline, Some(soon));
-    // The expiry of what the group itself writes is no matter.
+    // The expiry of an entry that the group itself writes does not set a deadline.
     let ttl = Ttl::from_seconds(1).ok();
     let fresh = Item {
         key: key("c"),

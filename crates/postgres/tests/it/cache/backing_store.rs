@@ -1,4 +1,5 @@
-//! A backing store in memory: the specification, with a fence beside it. Shared by several caches, it is the database of several nodes.
+//! An in-memory backing store that adds a fence to the reference implementation. Several caches can
+//! share it to simulate nodes on one database.
 
 use std::{
     collections::BTreeMap,
@@ -24,16 +25,15 @@ use kvstore_types::{
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// The store and its fence.
 pub(crate) struct MemoryBackingStore {
     pub(crate) clock: Arc<ManualClock>,
     store: Arc<dyn Store>,
     fence: Mutex<FenceRecord>,
-    /// Reads of single keys, with their values or without.
+    /// The number of single-key reads, including header-only reads.
     pub(crate) reads: AtomicUsize,
-    /// While this is true, writes that came in wait before they are applied.
+    /// While this is true, incoming writes block before they are applied.
     pub(crate) writes_wait: watch::Sender<bool>,
-    /// While this is true, reads that have their answer wait before they give it.
+    /// While this is true, reads block after reading their result and before returning it.
     pub(crate) reads_wait: watch::Sender<bool>,
 }
 
@@ -79,7 +79,7 @@ impl MemoryBackingStore {
 }
 
 async fn wait_for_gate(gate: &watch::Sender<bool>) {
-    gate.subscribe().wait_for(|is_blocked| !is_blocked).await.expect("the gate is there");
+    gate.subscribe().wait_for(|is_blocked| !is_blocked).await.expect("the gate should still exist");
 }
 
 impl FenceRecord {
@@ -136,7 +136,7 @@ impl BackingStore for MemoryBackingStore {
         })
     }
 
-    /// A caller that goes away takes the write along: what becomes of it is never known.
+    /// Canceling the caller also cancels the write, so the guard never learns its outcome.
     async fn write_guarded(
         &self,
         batch: Arc<WriteBatch>,

@@ -1,4 +1,4 @@
-//! The conformance suite on the specification behind a cache.
+//! The conformance fixture for the in-memory reference store behind a cache.
 
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ use super::{
     redis::PooledRedis,
 };
 
-/// A store with a cache of its own: cases begin with an empty one.
+/// A store with a dedicated cache, so that each case starts with an empty cache.
 pub(crate) struct CachedMemory {
     backing_store: Arc<MemoryBackingStore>,
     node: tokio::sync::Mutex<Option<CacheNode>>,
-    /// Last: the next case gets it once this one's node has ended.
+    /// Dropped last, so that the next case gets the server only after this case's node has stopped.
     redis: PooledRedis,
 }
 

@@ -1,4 +1,5 @@
-//! Hits without the backing store, and none that is stale, whatever happens to Redis.
+//! Tests that cache hits do not query the backing store and are never stale, whatever happens to
+//! Redis.
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,7 +40,7 @@ async fn cache_hit_does_not_query_backing_store() {
         .expect("a read")
         .expect("an entry");
     assert_eq!((header.value, header.header.value_len), (None, 1), "a header from the cache");
-    assert_eq!(backing_store.reads(), reads, "questions to the backing store at two hits");
+    assert_eq!(backing_store.reads(), reads, "two hits must not query the backing store");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,7 +53,11 @@ async fn write_on_one_node_is_visible_on_the_other() {
         assert_eq!(other.value("k").await, Some(value.clone()), "right after the write");
         assert_eq!(other.warm(&backing_store, "k").await, Some(value), "from the cache");
     }
-    assert_eq!(backing_store.epoch(), (2, true), "no write needed more than its mark");
+    assert_eq!(
+        backing_store.epoch(),
+        (2, true),
+        "markers should have been enough, without closing the fence"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,7 +65,7 @@ async fn fill_overtaken_by_a_write_is_rejected() {
     let redis = start(&[]);
     let (backing_store, one, other) = two_nodes(&redis).await;
     one.put("k", "old").await;
-    eventually("no mark stands", async || {
+    eventually("the marker is removed", async || {
         redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 0
     })
     .await;
@@ -70,13 +75,13 @@ async fn fill_overtaken_by_a_write_is_rejected() {
         let other = other.clone();
         async move { other.value("k").await }
     });
-    eventually("the reader has its answer", async || backing_store.reads() > reads).await;
+    eventually("the reader has read the old value", async || backing_store.reads() > reads).await;
     one.put("k", "new").await;
     backing_store.reads_wait.send_replace(false);
     assert_eq!(
         reader.await.expect("a reader").as_deref(),
         Some("old"),
-        "it began before the write"
+        "the read started before the write"
     );
     assert_eq!(other.value("k").await.as_deref(), Some("new"));
     assert_eq!(other.warm(&backing_store, "k").await.as_deref(), Some("new"));
@@ -93,14 +98,18 @@ async fn key_is_not_cached_while_a_write_is_in_flight() {
         let one = one.clone();
         async move { one.put("k", "new").await }
     });
-    eventually("the mark stands", async || {
+    eventually("the marker is set", async || {
         redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 1
     })
     .await;
     for _ in 0..20 {
         assert_eq!(other.value("k").await.as_deref(), Some("old"));
     }
-    assert_eq!(redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await, 0, "values under a mark");
+    assert_eq!(
+        redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await,
+        0,
+        "a marked key must not be cached"
+    );
     backing_store.writes_wait.send_replace(false);
     writer.await.expect("a writer");
     assert_eq!(other.value("k").await.as_deref(), Some("new"));
@@ -117,13 +126,13 @@ async fn abandoned_write_keeps_its_key_from_being_cached() {
         let one = one.clone();
         async move { one.put("k", "new").await }
     });
-    eventually("the write has begun under its mark", async || {
+    eventually("the write has set its marker and started", async || {
         backing_store.writes_wait.receiver_count() == 1
     })
     .await;
     assert_eq!(redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await, 1);
     writer.abort();
-    assert!(writer.await.expect_err("it was aborted").is_cancelled());
+    assert!(writer.await.expect_err("the task was aborted").is_cancelled());
     backing_store.writes_wait.send_replace(false);
     for _ in 0..20 {
         other.value("k").await;
@@ -131,11 +140,19 @@ async fn abandoned_write_keeps_its_key_from_being_cached() {
     assert_eq!(
         redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await,
         1,
-        "nobody knows what became of the write"
+        "the marker must stay because the outcome is unknown"
     );
-    assert_eq!(redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await, 0, "so nothing is cached");
+    assert_eq!(
+        redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await,
+        0,
+        "the marked key must not be cached"
+    );
     one.put("other", "v").await;
-    assert_eq!(other.warm(&backing_store, "other").await.as_deref(), Some("v"), "other keys are");
+    assert_eq!(
+        other.warm(&backing_store, "other").await.as_deref(),
+        Some("v"),
+        "other keys are still cached"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -163,34 +180,44 @@ async fn entry_near_expiry_is_read_from_backing_store() {
     );
     node.wait_for_state("on").await;
     node.write(item_with_ttl("k", "v", 3_600)).await.expect("a put");
-    assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"), "an hour is far off");
+    assert_eq!(
+        node.warm(&backing_store, "k").await.as_deref(),
+        Some("v"),
+        "an expiry in an hour is beyond the margin"
+    );
     node.write(item_with_ttl("k", "v", 20)).await.expect("a put");
     let now = backing_store.clock.now();
     for _ in 0..20 {
         let reads = backing_store.reads();
         assert_eq!(node.value("k").await.as_deref(), Some("v"));
-        assert_eq!(backing_store.reads(), reads + 1, "20 seconds are within the margin");
+        assert_eq!(
+            backing_store.reads(),
+            reads + 1,
+            "an expiry in 20 seconds is within the margin"
+        );
     }
-    assert_eq!(backing_store.clock.now(), now, "the clock of this test stands");
+    assert_eq!(backing_store.clock.now(), now, "the test clock should not have moved");
     backing_store.clock.advance(Duration::from_secs(21));
     assert_eq!(node.value("k").await, None);
 }
 
-/// Where the backing store's clock was set back, an entry that others had seen to end was answered from the cache again.
+/// Otherwise, after the backing store's clock was set back, the cache could serve an entry that
+/// other clients had seen as expired.
 #[tokio::test(flavor = "multi_thread")]
 async fn entry_leaves_the_cache_when_it_expires() {
     let (backing_store, redis) = (MemoryBackingStore::new(), start(&[]));
     let node = CacheNode::ready(&backing_store, &redis.url()).await;
     node.write(item_with_ttl("k", "v", 3)).await.expect("a put");
     assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
-    // The clock of this test stands: it is Redis that counts.
-    eventually("Redis has forgotten it", async || {
+    // The test clock does not move, so only the TTL in Redis can remove the entry.
+    eventually("the entry has expired in Redis", async || {
         redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await == 0
     })
     .await;
 }
 
-/// Puts, and checks that the other node sees it, while Redis is broken in some way.
+/// Writes through each node and checks that the other node sees the write. Returns the longest time
+/// that a write and its read took.
 async fn write_and_verify(
     one: &CacheNode,
     other: &CacheNode,
@@ -217,7 +244,7 @@ async fn stays_consistent_when_redis_restarts_empty() {
     let redis = start(&[]);
     let (backing_store, one, other) = two_nodes(&redis).await;
     write_and_verify(&one, &other, 5, "before").await;
-    redis.kill().expect("Redis ends");
+    redis.kill().expect("Redis should stop");
     let stalled = write_and_verify(&one, &other, 20, "without Redis").await;
     assert!(stalled < STALL, "the longest stall was {stalled:?}");
     assert_eq!(one.state(), "off");
@@ -236,14 +263,14 @@ async fn stays_consistent_when_redis_restarts_with_old_data() {
     let (backing_store, one, other) = two_nodes(&redis).await;
     one.put("k", "old").await;
     assert_eq!(other.warm(&backing_store, "k").await.as_deref(), Some("old"));
-    // It must not expire while Redis is down.
+    // The cached entry must not expire while Redis is down.
     redis_command::<()>(&redis, &["PERSIST", "kv:k"]).await;
     redis_command::<()>(&redis, &["SAVE"]).await;
     one.put("k", "new").await;
-    redis.kill().expect("Redis ends");
+    redis.kill().expect("Redis should stop");
     redis.restart().expect("Redis starts");
     let old: Option<Vec<u8>> = redis_command(&redis, &["GET", "kv:k"]).await;
-    assert!(old.is_some(), "Redis has the old entry again");
+    assert!(old.is_some(), "Redis should have the old entry again");
     for _ in 0..20 {
         assert_eq!(other.value("k").await.as_deref(), Some("new"));
         assert_eq!(one.value("k").await.as_deref(), Some("new"));
@@ -276,7 +303,7 @@ async fn flush_is_detected_without_further_writes() {
     one.put("k", "v").await;
     one.warm(&backing_store, "k").await;
     redis_command::<()>(&redis, &["FLUSHALL"]).await;
-    eventually("the flush is noticed", async || backing_store.epoch().0 > 2).await;
+    eventually("the flush is detected", async || backing_store.epoch().0 > 2).await;
     for node in [&one, &other] {
         node.wait_for_state("on").await;
         assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
@@ -311,12 +338,16 @@ async fn stays_consistent_when_redis_is_out_of_memory() {
     assert_eq!(
         (one.state(), other.state()),
         ("on", "on"),
-        "marks need no memory that is not there"
+        "markers must work even when Redis is out of memory"
     );
     let reads = backing_store.reads();
     assert_eq!(other.value("cached").await.as_deref(), Some("v"));
-    assert_eq!(backing_store.reads(), reads, "what is cached is answered");
-    assert_eq!(redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await, 0, "nothing more is cached");
+    assert_eq!(backing_store.reads(), reads, "cached entries must still be served");
+    assert_eq!(
+        redis_command::<u8>(&redis, &["EXISTS", "kv:k"]).await,
+        0,
+        "nothing new may be cached"
+    );
     redis_command::<()>(&redis, &["CONFIG", "SET", "maxmemory", "100mb"]).await;
     let value = one.value("k").await;
     assert_eq!(one.warm(&backing_store, "k").await, value);
@@ -361,5 +392,5 @@ async fn crashed_node_is_removed_from_the_fence() {
     redis_command::<()>(&redis, &["FLUSHALL"]).await;
     one.put("k", "v").await;
     assert_eq!(one.warm(&backing_store, "k").await.as_deref(), Some("v"));
-    assert_eq!(backing_store.nodes(), 1, "the other was removed");
+    assert_eq!(backing_store.nodes(), 1, "the other node should have been removed");
 }

@@ -1,4 +1,4 @@
-//! What lies in Redis and is not this store's, or not any more: none of it is believed.
+//! Tests that the cache ignores data in Redis that is foreign or out of date.
 
 use super::{
     backing_store::MemoryBackingStore,
@@ -18,14 +18,19 @@ async fn foreign_data_in_redis_is_ignored() {
         redis_command::<()>(&redis, foreign).await;
         assert_eq!(node.value("k").await.as_deref(), Some("v"), "with {foreign:?}");
     }
-    // At once: a read that is just ending may cache the entry anew in between.
+    // Replace the key atomically, because a pending fill could otherwise cache the entry again in
+    // between.
     redis_command::<()>(
         &redis,
         &["EVAL", "redis.call('DEL', KEYS[1]) redis.call('LPUSH', KEYS[1], 'a list')", "1", "kv:k"],
     )
     .await;
     assert_eq!(node.value("k").await.as_deref(), Some("v"), "with a list under the key");
-    assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"), "it is cached anew");
+    assert_eq!(
+        node.warm(&backing_store, "k").await.as_deref(),
+        Some("v"),
+        "the entry should be cached again"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,7 +64,8 @@ async fn expired_entry_is_not_served_from_cache() {
     node.write(item_with_ttl("k", "v", 60)).await.expect("a put");
     node.warm(&backing_store, "k").await;
     backing_store.clock.advance(std::time::Duration::from_secs(60));
-    // A hit may be as old as the lease: the clock of a database does not jump.
+    // Expiry may be noticed up to one lease period late, because the cache assumes that the
+    // database's clock does not jump.
     super::node::eventually("the entry has expired", async || node.value("k").await.is_none())
         .await;
 }

@@ -1,4 +1,5 @@
-//! The cache over real Redis: what it saves, and that no fault of Redis is seen by a reader or a writer.
+//! Tests of the cache against a real Redis server. They check that it saves database reads, and
+//! that no Redis failure is visible to readers or writers.
 
 pub(crate) mod backing_store;
 pub(crate) mod conforms;

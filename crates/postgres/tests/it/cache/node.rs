@@ -1,5 +1,5 @@
-//! `CacheNode`: a cache over a shared backing store and a shared Redis, with short words for what
-//! tests do to it.
+//! Defines `CacheNode`, a cache on a shared backing store and a shared Redis server, with helper
+//! methods for tests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use kvstore_types::{
 
 use super::backing_store::MemoryBackingStore;
 
-/// A test that waits longer for something has failed.
+/// A test fails if it has to wait longer than this.
 const DEADLINE: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -21,12 +21,14 @@ pub(crate) struct CacheNode {
     pub(crate) store: Arc<dyn Store>,
 }
 
-/// No hit is compared: tests count what the backing store is asked.
+/// Disables the sampled audit, because tests count the reads of the backing store.
 pub(crate) fn times() -> CacheTimes {
     CacheTimes { compare_one_in: 0, ..CacheTimes::default() }
 }
 
-/// For cases that set the clock by hand, which no time that has passed can tell: what expires is asked for.
+/// Returns the settings for conformance cases, which move the clock manually. The cache cannot
+/// infer such jumps from elapsed time, so entries with a TTL are always read from the backing
+/// store.
 pub(crate) fn conformance_times() -> CacheTimes {
     CacheTimes { clock_margin: Duration::from_secs(1 << 33), ..times() }
 }
@@ -45,7 +47,7 @@ impl CacheNode {
         Self { store: open_cached(backing_store.clone(), &config).expect("a URL that can be used") }
     }
 
-    /// A node whose cache answers.
+    /// Starts a node and waits until its cache is on.
     pub(crate) async fn ready(backing_store: &Arc<MemoryBackingStore>, url: &str) -> Self {
         let node = Self::start(backing_store, url);
         node.wait_for_state("on").await;
@@ -56,7 +58,7 @@ impl CacheNode {
         self.store.status().cache.expect("a cache").state
     }
 
-    /// Waits for a state.
+    /// Waits until the cache is in `state`.
     pub(crate) async fn wait_for_state(&self, state: &str) {
         let waited = tokio::time::timeout(DEADLINE, async {
             let mut poll = tokio::time::interval(POLL_INTERVAL);
@@ -78,7 +80,7 @@ impl CacheNode {
             .expect("a read")
     }
 
-    /// `None` where the read failed.
+    /// Reads a value, or returns `None` if the read fails.
     pub(crate) async fn try_value(&self, text: &str) -> Option<Option<String>> {
         let read =
             self.store.read(&key(text), Projection::Full, Consistency::Linearizable).await.ok()?;
@@ -102,14 +104,14 @@ impl CacheNode {
         self.store.write(Arc::new(WriteBatch::one(item, None))).await
     }
 
-    /// Reads until a read is answered without the backing store.
+    /// Reads a key repeatedly until it is served from the cache.
     pub(crate) async fn warm(
         &self,
         backing_store: &MemoryBackingStore,
         text: &str,
     ) -> Option<String> {
         let mut value = None;
-        eventually("the cache answers", async || {
+        eventually("the read is served from the cache", async || {
             let before = backing_store.reads();
             value = self.value(text).await;
             backing_store.reads() == before
@@ -119,7 +121,7 @@ impl CacheNode {
     }
 }
 
-/// Asks until it holds.
+/// Polls until `condition` is true.
 pub(crate) async fn eventually(description: &str, mut condition: impl AsyncFnMut() -> bool) {
     let waited = tokio::time::timeout(DEADLINE, async {
         let mut poll = tokio::time::interval(POLL_INTERVAL);
@@ -127,7 +129,7 @@ pub(crate) async fn eventually(description: &str, mut condition: impl AsyncFnMut
             poll.tick().await;
         }
     });
-    assert!(waited.await.is_ok(), "{description}: not within {DEADLINE:?}");
+    assert!(waited.await.is_ok(), "timed out after {DEADLINE:?} waiting until {description}");
 }
 
 pub(crate) fn key(text: &str) -> Key {
@@ -146,7 +148,7 @@ pub(crate) fn item(text: &str, value: &str) -> Item {
 }
 
 pub(crate) fn item_with_ttl(text: &str, value: &str, seconds: u64) -> Item {
-    let ttl = Some(Ttl::from_seconds(seconds).expect("a time to live"));
+    let ttl = Some(Ttl::from_seconds(seconds).expect("a valid TTL"));
     Item {
         key: key(text),
         mutation: Mutation::Put { value: Bytes::copy_from_slice(value.as_bytes()).into(), ttl },

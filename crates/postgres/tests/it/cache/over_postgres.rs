@@ -1,4 +1,4 @@
-//! The cache before a real PostgreSQL: what only the two together can get wrong.
+//! Tests for the interaction of the cache with a real PostgreSQL server.
 
 use std::{process::Command, sync::Arc};
 
@@ -29,7 +29,7 @@ async fn node(url: &str, redis: &Redis) -> CacheNode {
     node_with_redis_port(url, redis.port()).await
 }
 
-/// The same, with Redis behind this port.
+/// Starts a node that uses the Redis server on the given port.
 async fn node_with_redis_port(url: &str, redis: u16) -> CacheNode {
     let backing_store =
         open_postgres(PostgresConfig::from_url(url).expect("a URL")).await.expect("a store");
@@ -41,19 +41,19 @@ async fn node_with_redis_port(url: &str, redis: u16) -> CacheNode {
     node
 }
 
-/// A node that has no Redis.
+/// Starts a node without Redis.
 async fn plain_node(url: &str) -> CacheNode {
     let backing_store =
         open_postgres(PostgresConfig::from_url(url).expect("a URL")).await.expect("a store");
     CacheNode { store: open_cached(backing_store, &CacheConfig::none()).expect("no URL") }
 }
 
-/// A cluster of its own, reached through a link that can lead to another one.
+/// Starts a dedicated PostgreSQL server behind a proxy that can be redirected to another server.
 async fn proxied_postgres() -> (Arc<Postgres>, Proxy, String) {
     let postgres = Arc::new(
         blocking(|| Postgres::start(PostgresOptions::default()).expect("a cluster")).await,
     );
-    let proxy = Proxy::start(postgres.port()).expect("a link");
+    let proxy = Proxy::start(postgres.port()).expect("a proxy");
     let url = postgres
         .database()
         .expect("a database")
@@ -65,13 +65,14 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work).await.expect("a task")
 }
 
-/// A copy of the files, started as a cluster of its own. The original is restarted.
+/// Copies the database files and starts a separate server on them. This restarts the original
+/// server.
 async fn copy(postgres: &Arc<Postgres>) -> Postgres {
     let original = Arc::clone(postgres);
     blocking(move || original.copy().expect("a copy")).await
 }
 
-/// Writes until the database has taken it: it may have been restarted.
+/// Retries a write until it is applied, because the database may have been restarted.
 async fn put(node: &CacheNode, key: &str, value: &str) {
     eventually("a write is applied", async || {
         matches!(node.write(item(key, value)).await, Ok(Outcome::Applied(_)))
@@ -79,7 +80,7 @@ async fn put(node: &CacheNode, key: &str, value: &str) {
     .await;
 }
 
-/// Another session of the database.
+/// Opens a separate database session.
 async fn session(url: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await.expect("a session");
     tokio::spawn(connection);
@@ -87,10 +88,10 @@ async fn session(url: &str) -> Client {
 }
 
 async fn count(session: &Client, sql: &str) -> i64 {
-    session.query_one(sql, &[]).await.expect("an answer").get(0)
+    session.query_one(sql, &[]).await.expect("a query result").get(0)
 }
 
-/// Reads until the entry lies in Redis.
+/// Reads a key repeatedly until it is cached in Redis.
 async fn wait_until_cached(node: &CacheNode, redis: &Redis, key: &str) {
     eventually("the entry is cached", async || {
         node.value(key).await;
@@ -99,7 +100,8 @@ async fn wait_until_cached(node: &CacheNode, redis: &Redis, key: &str) {
     .await;
 }
 
-/// Its key was not cached for ten minutes, on any node, and its node's row stayed at the fence after a stop.
+/// Otherwise no node could cache the key for ten minutes, and the node's row would remain in the
+/// fence after shutdown.
 #[test]
 fn abandoned_put_leaves_no_marker_or_fence_row() {
     run(async {
@@ -113,13 +115,16 @@ fn abandoned_put_leaves_no_marker_or_fence_row() {
             let one = one.clone();
             async move { one.write(item("k", "new")).await }
         });
-        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
-        eventually("the write waits for its row", async || count(&watcher, waiting).await > 0)
-            .await;
+        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() \
+            AND wait_event_type = 'Lock'";
+        eventually("the write is waiting for its row lock", async || {
+            count(&watcher, waiting).await > 0
+        })
+        .await;
         writer.abort();
-        assert!(writer.await.expect_err("it was given up").is_cancelled());
-        held.rollback().await.expect("the end of the lock");
-        eventually("its mark is gone", async || {
+        assert!(writer.await.expect_err("the task was aborted").is_cancelled());
+        held.rollback().await.expect("a rollback");
+        eventually("the write's marker is removed", async || {
             redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 0
         })
         .await;
@@ -128,12 +133,12 @@ fn abandoned_put_leaves_no_marker_or_fence_row() {
         assert_eq!(
             count(&watcher, "SELECT count(*) FROM kv_fence_nodes").await,
             1,
-            "rows at the fence: the other node's"
+            "only the other node's row should remain in the fence"
         );
     });
 }
 
-/// For up to five minutes, from the cache.
+/// Otherwise the cache would serve the lost writes for up to five minutes.
 #[test]
 fn cache_does_not_serve_writes_lost_in_failover() {
     run(async {
@@ -146,7 +151,7 @@ fn cache_does_not_serve_writes_lost_in_failover() {
         assert_eq!(other.value("k").await.as_deref(), Some("lost"));
         proxy.fail_over_to(standby.port());
         for node in [&one, &other] {
-            // What a lease vouched for before it vouches for until it ends.
+            // A lease that was granted before the failover stays valid until it expires.
             eventually("the lost write is gone", async || {
                 node.try_value("k").await == Some(Some("kept".into()))
             })
@@ -164,27 +169,29 @@ fn cache_does_not_serve_writes_lost_in_failover() {
     });
 }
 
-/// A node that can't reach Redis had closed the fence, which the new primary did not know.
+/// A node that cannot reach Redis has closed the fence, but the new primary does not have that
+/// change.
 #[test]
 fn fence_is_closed_again_after_failover_reverts_it() {
     run(async {
         let ((postgres, proxy, url), redis) = (proxied_postgres().await, start(&[]));
-        let to_redis = Proxy::start(redis.port()).expect("a link");
+        let to_redis = Proxy::start(redis.port()).expect("a proxy");
         let (one, cut_off) =
             (node(&url, &redis).await, node_with_redis_port(&url, to_redis.port()).await);
         one.put("k", "0").await;
         let standby = copy(&postgres).await;
         to_redis.refuse();
-        // Until then its mark for this key may still arrive, which would keep it from being cached.
+        // Wait for the cache to be off. Until then, this node's marker could still arrive and
+        // prevent the key from being cached.
         cut_off.wait_for_state("off").await;
         put(&cut_off, "k", "1").await;
         one.wait_for_state("closed").await;
         proxy.fail_over_to(standby.port());
-        eventually("the new primary is seen", async || {
+        eventually("the node reads from the new primary", async || {
             one.try_value("k").await == Some(Some("0".into()))
         })
         .await;
-        // There the fence is open.
+        // The fence is open on the new primary.
         one.wait_for_state("on").await;
         wait_until_cached(&one, &redis, "k").await;
         for round in 2..10 {
@@ -202,11 +209,12 @@ fn fence_is_closed_again_after_failover_reverts_it() {
 }
 
 fn assert_succeeds(command: &mut Command) {
-    let output = command.output().expect("it runs");
+    let output = command.output().expect("the command should run");
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// A staging copy of the database answered with production's values, which it found in a Redis that both used.
+/// For example, a staging copy of the database that shares a Redis server with production must not
+/// serve production's values.
 #[test]
 fn database_copy_does_not_serve_cached_values_of_original() {
     run(async {
@@ -218,8 +226,8 @@ fn database_copy_does_not_serve_cached_values_of_original() {
         drop(node_before);
         let sessions =
             format!("SELECT count(*) FROM pg_stat_activity WHERE datname = '{original}'");
-        eventually("its connections are closed", async || {
-            postgres.sql("postgres", &sessions).expect("an answer") == "0"
+        eventually("the node's connections are closed", async || {
+            postgres.sql("postgres", &sessions).expect("a query result") == "0"
         })
         .await;
         let (dumped, cloned) = (postgres.database().expect("a database"), postgres.url("cloned"));
@@ -250,13 +258,17 @@ fn database_copy_does_not_serve_cached_values_of_original() {
             let staging = node(&url, &redis).await;
             for _ in 0..20 {
                 assert_eq!(staging.value("k").await.as_deref(), Some("old"), "{method}");
-                assert_eq!(production.value("k").await.as_deref(), Some("new"), "beside {method}");
+                assert_eq!(
+                    production.value("k").await.as_deref(),
+                    Some("new"),
+                    "alongside {method}"
+                );
             }
         }
     });
 }
 
-/// The others answered with what it had replaced, for up to five minutes.
+/// Otherwise the other nodes would serve the values that it replaced for up to five minutes.
 #[test]
 fn node_without_redis_disables_cache_of_other_nodes() {
     run(async {
@@ -266,7 +278,10 @@ fn node_without_redis_disables_cache_of_other_nodes() {
             put(&cached, "k", "old").await;
             wait_until_cached(&cached, &redis, "k").await;
             let plain = plain_node(&url).await;
-            assert!(plain.store.status().cache.is_none(), "it has no cache to tell of");
+            assert!(
+                plain.store.status().cache.is_none(),
+                "a node without Redis must not report a cache"
+            );
             for number in 0..20 {
                 let value = format!("{round}, {number}");
                 put(&plain, "k", &value).await;
@@ -293,7 +308,7 @@ fn cache_stays_closed_if_node_without_redis_started_first() {
         };
         cached.wait_for_state("closed").await;
         let agreed = session(&url).await;
-        eventually("it agrees, and the other does not", async || {
+        eventually("only the node with Redis has agreed", async || {
             count(&agreed, "SELECT count(*) FROM kv_fence_nodes WHERE agreed_epoch IS NOT NULL")
                 .await
                 == 1

@@ -1,4 +1,4 @@
-//! A Redis for tests, and a way to talk to it past the cache.
+//! Starts Redis servers for tests and sends commands to them directly, bypassing the cache.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -9,12 +9,12 @@ pub(crate) fn start(arguments: &[&str]) -> Redis {
     Redis::start(arguments).expect("Redis starts")
 }
 
-/// A command from the side.
+/// Runs a command on a separate connection.
 pub(crate) async fn redis_command<T: FromRedisValue>(redis: &Redis, arguments: &[&str]) -> T {
     let mut connection = connect(redis).await;
     let mut command = redis::Cmd::new();
     command.arg(arguments);
-    command.query_async(&mut connection).await.expect("an answer of Redis")
+    command.query_async(&mut connection).await.expect("a reply from Redis")
 }
 
 async fn connect(redis: &Redis) -> MultiplexedConnection {
@@ -22,7 +22,8 @@ async fn connect(redis: &Redis) -> MultiplexedConnection {
     client.get_multiplexed_async_connection().await.expect("a connection to Redis")
 }
 
-/// An empty server that one case has to itself. The next case gets it afterwards: starting one takes longer than most cases.
+/// An empty Redis server for the exclusive use of one case. It is reused afterwards, because
+/// starting a server takes longer than most cases.
 pub(crate) struct PooledRedis(Arc<Redis>);
 
 impl PooledRedis {
@@ -46,7 +47,7 @@ impl Drop for PooledRedis {
     }
 }
 
-/// Servers that cases have left.
+/// Returns the servers that are available for reuse.
 fn idle_servers() -> MutexGuard<'static, Vec<Arc<Redis>>> {
     static IDLE_SERVERS: Mutex<Vec<Arc<Redis>>> = Mutex::new(Vec::new());
     IDLE_SERVERS.lock().unwrap_or_else(PoisonError::into_inner)

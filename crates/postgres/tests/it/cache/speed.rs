@@ -1,5 +1,9 @@
-//! A measurement, run by hand: how many cached reads a second one node answers inside its process.
-//! `cargo test --release -p kvstore-postgres --locked --test it -- --ignored --nocapture cached_reads_a_second`
+//! A manual benchmark of the cached reads per second that one node serves in-process. Run it with:
+//!
+//! ```sh
+//! cargo test --release -p kvstore-postgres --locked --test it -- \
+//!     --ignored --nocapture cached_reads_per_second
+//! ```
 
 use std::{
     io::Write as _,
@@ -46,7 +50,7 @@ async fn measure(url: &str) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a measurement"]
+#[ignore = "manual benchmark"]
 async fn cached_reads_per_second() {
     let redis = start(&[]);
     let port = redis.port().to_string();
@@ -72,5 +76,5 @@ async fn cached_reads_per_second() {
         .expect("redis-benchmark runs");
     let mut report = String::from_utf8_lossy(&benchmark.stdout).into_owned();
     report += &format!("kvstore: {:.0} reads/s\n", measure(&redis.url()).await);
-    std::io::stderr().write_all(report.as_bytes()).expect("a place to report to");
+    std::io::stderr().write_all(report.as_bytes()).expect("stderr should be writable");
 }

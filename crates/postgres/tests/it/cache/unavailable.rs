@@ -1,4 +1,4 @@
-//! What is given as Redis and is none, or lets nobody in: no error reaches a client.
+//! Tests that clients see no errors if the configured server is not Redis or rejects connections.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use super::{
     redis::{redis_command, start},
 };
 
-/// Reads and writes while there is no cache, and none of it takes long.
+/// Checks that reads and writes succeed quickly while the cache is unavailable.
 async fn assert_serves_without_cache(url: &str) {
     let backing_store = MemoryBackingStore::new();
     let node = CacheNode::start(&backing_store, url);
@@ -43,10 +43,12 @@ async fn serves_without_cache_if_password_is_wrong() {
     CacheNode::ready(&backing_store, &redis.url().replace("redis://", "redis://:secret@")).await;
 }
 
-/// Each write took a second more: its mark failed, and it waited for leases.
+/// If the cache were used, every write would fail to set its marker and wait a second for leases to
+/// expire.
 #[tokio::test(flavor = "multi_thread")]
 async fn serves_without_cache_if_redis_is_in_cluster_mode() {
-    // By itself it takes the port 10,000 above its own, which an outgoing connection may have.
+    // The default cluster port is 10,000 above the server's port, and an outgoing connection may be
+    // using it.
     let cluster_port = kvstore_testkit::free_port().expect("a port").to_string();
     assert_serves_without_cache(
         &start(&["--cluster-enabled", "yes", "--cluster-port", &cluster_port]).url(),
@@ -54,7 +56,8 @@ async fn serves_without_cache_if_redis_is_in_cluster_mode() {
     .await;
 }
 
-/// What docs/operations/postgres.md lists is enough. A user who may use fewer keys is found out before the first write.
+/// The ACL rule in the manual must be sufficient. A user with access to fewer keys must be detected
+/// before the first write.
 #[tokio::test(flavor = "multi_thread")]
 async fn documented_acl_is_sufficient_and_narrower_acl_disables_cache() {
     let redis = start(&[]);
@@ -62,9 +65,9 @@ async fn documented_acl_is_sufficient_and_narrower_acl_disables_cache() {
     let listed = page
         .lines()
         .find_map(|line| line.strip_prefix("ACL SETUSER kvstore "))
-        .expect("the user's line");
+        .expect("the manual should contain the ACL rule");
     for (name, rules) in [("whole", listed.to_owned()), ("fewer", listed.replace("~kvm:* ", ""))] {
-        assert_eq!(name == "whole", rules == listed, "the line names the keys of marks");
+        assert_eq!(name == "whole", rules == listed, "the rule should include the marker keys");
         let arguments: Vec<_> =
             ["ACL", "SETUSER", name].into_iter().chain(rules.split(' ')).collect();
         redis_command::<()>(&redis, &arguments).await;
@@ -77,7 +80,8 @@ async fn documented_acl_is_sufficient_and_narrower_acl_disables_cache() {
     assert_serves_without_cache(&url("fewer")).await;
 }
 
-/// It takes connections, and answers everything with the same bytes, or with nothing.
+/// Starts a server that replies to everything with `reply`, which may be empty, and returns its
+/// URL.
 async fn listen(reply: &'static [u8]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("redis://{}", listener.local_addr().expect("an address"));
@@ -108,7 +112,7 @@ async fn invalid_redis_url_is_rejected() {
     {
         let error = open_cached(MemoryBackingStore::new(), &CacheConfig::new(url)).err();
         let Some(OpenError::Cache(reason)) = error else {
-            panic!("{url:?} was taken, or gave {error:?}")
+            panic!("{url:?} was accepted or failed with {error:?}")
         };
         assert!(!reason.is_empty());
     }

@@ -1,4 +1,4 @@
-//! Dated backups beside each other: which count, and which go.
+//! Tests for listing and pruning timestamped backups.
 
 use kvstore_types::backup::FOLDER;
 use tempfile::TempDir;
@@ -13,7 +13,7 @@ fn collection(dir: &TempDir) -> BackupCollection {
     BackupCollection::new(dir.path(), IDENTITY)
 }
 
-/// A backup of one file. What it holds is for others to check.
+/// Creates a backup with one data file, whose contents are irrelevant here.
 fn create_backup(collection: &BackupCollection, seconds: u64, revision: u64) -> PathBuf {
     let files = vec![BackupFile { name: "000012.sst".into(), bytes: 3 }];
     let manifest = Manifest::new("0.1.0", &collection.identity, Revision(revision), NOW, files);
@@ -27,7 +27,7 @@ fn create_backup(collection: &BackupCollection, seconds: u64, revision: u64) -> 
             .filter(|backup| backup.path == new.target)
             .count(),
         0,
-        "it has no name yet"
+        "an unfinished backup must not be listed"
     );
     new.finish().expect("named")
 }
@@ -67,21 +67,25 @@ fn pruning_keeps_highest_revisions_after_clock_is_set_back() {
     assert_eq!(folder.remove_old(3, &newest).expect("read"), 1);
     assert_eq!(revisions(&folder), [4, 3, 2]);
     assert_eq!(folder.remove_old(1, &newest).expect("read"), 2);
-    assert_eq!(folder.remove_old(0, &newest).expect("read"), 0, "the last one stays");
+    assert_eq!(folder.remove_old(0, &newest).expect("read"), 0, "the newest backup is always kept");
     assert_eq!(revisions(&folder), [4]);
 }
 
-/// It would have taken the place of a sound one.
+/// Counting an incomplete backup would cause an intact one to be removed in its place.
 #[test]
 fn incomplete_backup_is_not_counted_and_is_pruned_by_age() {
     let dir = TempDir::new().expect("a directory");
     let folder = collection(&dir);
     let paths = [0, 10, 20, 30].map(|seconds| create_backup(&folder, seconds, seconds));
     fs::remove_file(paths[2].join(FOLDER).join("000012.sst")).expect("removed");
-    assert_eq!(folder.remove_old(3, &paths[3]).expect("read"), 0, "three sound ones are left");
+    assert_eq!(
+        folder.remove_old(3, &paths[3]).expect("read"),
+        0,
+        "only three intact backups exist"
+    );
     let newest = create_backup(&folder, 40, 40);
     assert_eq!(folder.remove_old(2, &newest).expect("read"), 2);
-    assert!(paths[2].exists(), "it is newer than the oldest that went");
+    assert!(paths[2].exists(), "the incomplete backup is newer than all removed ones");
     assert_eq!(revisions(&folder), [40, 30]);
 }
 
@@ -105,7 +109,10 @@ fn next_backup_removes_leftovers_but_not_unrelated_entries() {
     let left = names.map(|name| dir.path().join(name).exists());
     assert_eq!(left, [false, true, true, true]);
     drop(folder.begin(NOW).expect("begun"));
-    assert!(folder.list(PARTIAL).expect("read").is_empty(), "one that was given up left something");
+    assert!(
+        folder.list(PARTIAL).expect("read").is_empty(),
+        "an abandoned backup left files behind"
+    );
 }
 
 #[test]
@@ -116,6 +123,6 @@ fn backup_fails_before_filling_the_disk() {
     let manifest = Manifest::new("0.1.0", IDENTITY, Revision(1), NOW, Vec::new());
     let error = new
         .write(&manifest, u64::MAX, |_| Ok(io::empty()), &mut |_| Ok(()))
-        .expect_err("there is no such disk");
+        .expect_err("no disk has that much free space");
     assert!(error.to_string().contains("stay free"), "{error}");
 }

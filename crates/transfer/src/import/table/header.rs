@@ -1,5 +1,4 @@
-//! `CsvHeader`: where a table's header is, what its delimiter is, and which kind of table its names
-//! make.
+//! Finds the header of a CSV file and detects the delimiter and the layout from it.
 
 use std::collections::HashSet;
 
@@ -11,30 +10,31 @@ use crate::{limits::IMPORT_HEADER_LINES_MAX, text_encoding::strip_bom};
 const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
 
 pub(crate) struct CsvHeader {
-    /// Bytes and rows before it: a mark, titles, empty lines.
+    /// The number of bytes before the header, such as a byte order mark, titles and empty lines.
     pub(super) bytes_before: usize,
     pub(super) rows_before: u64,
     pub(super) delimiter: u8,
     pub(super) blanks: WhitespaceMode,
-    /// Trimmed.
+    /// The column names, with surrounding whitespace removed.
     pub(super) names: Vec<String>,
     pub(super) kind: CsvKind,
-    /// The column of the key.
+    /// The index of the key column.
     pub(super) key: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CsvKind {
-    /// A key and a value in each row.
+    /// Each row has a key and a value.
     Entries,
-    /// What `export --columns` writes.
+    /// The output of `export --columns`.
     Columns,
-    /// Any table: each row becomes a document.
+    /// Arbitrary columns. Each row becomes a document.
     Rows,
 }
 
 impl CsvHeader {
-    /// The header among the first lines. `key` names the column of the key, in a table whose rows are to become documents.
+    /// Searches the first lines for a header. If rows are imported as documents, `key` is the name
+    /// of the key column.
     pub(crate) fn find(beginning: &[u8], key: Option<&str>, delimiter: Option<u8>) -> Option<Self> {
         line_starts(beginning).zip(0..).find_map(|(bytes_before, rows_before)| {
             let line = beginning.get(bytes_before..)?;
@@ -52,7 +52,8 @@ impl CsvHeader {
         })
     }
 
-    /// Why a text has no header, if it looks like a table.
+    /// Returns an error that explains why no usable header was found, unless the input does not
+    /// look like CSV at all.
     pub(crate) fn explain_missing(
         beginning: &[u8],
         key: Option<&str>,
@@ -63,7 +64,7 @@ impl CsvHeader {
             lines.flat_map(|line| candidates(line, delimiter)).map(|(_, names)| names).collect();
         let widest = readings.into_iter().rev().max_by_key(|names| non_empty(names).count());
         if str::from_utf8(beginning).is_err_and(|error| error.error_len().is_some()) {
-            bail!("the input can't be read: {NOT_UTF_8}");
+            bail!("cannot read the input: {NOT_UTF_8}");
         }
         let Some(names) = widest else { return Ok(()) };
         let listed = non_empty(&names)
@@ -72,19 +73,26 @@ impl CsvHeader {
             .collect::<Vec<_>>()
             .join(", ");
         if let Some(key) = key {
-            bail!("the table has no column {key:?}, but {listed}; name one of them with --key");
+            bail!(
+                "the header has no column {key:?}; its columns are {listed}; specify one of them \
+                 with --key"
+            );
         }
         let missing = if position(&names, "key").is_some() { "value" } else { "key" };
         bail!(
-            "the table has no column `{missing}`, but {listed}; to make a document of each row, name the column of the key with --key"
+            "the header has no column `{missing}`; its columns are {listed}; to store each row as \
+             a document, specify the key column with --key"
         );
     }
 
-    /// Refuses a name that occurs twice: one of its cells would be lost.
+    /// Rejects duplicate column names, because one of the cells would be lost.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         let mut seen = HashSet::new();
         for name in non_empty(&self.names) {
-            ensure!(seen.insert(name), "the table has the column {name:?} twice; rename one");
+            ensure!(
+                seen.insert(name),
+                "the header contains the column {name:?} twice; rename one of them"
+            );
         }
         Ok(())
     }
@@ -93,7 +101,7 @@ impl CsvHeader {
         position(&self.names, name)
     }
 
-    /// A fault of a cell, with the name of its column.
+    /// Formats an error in a cell, prefixed with the column name.
     pub(super) fn cell_error(&self, column: usize, reason: &str) -> String {
         format!("column {:?}: {reason}", self.names.get(column).map_or("", String::as_str))
     }
@@ -121,7 +129,8 @@ fn non_empty(names: &[String]) -> impl Iterator<Item = &String> {
     names.iter().filter(|name| !name.is_empty())
 }
 
-/// The names that a line has under each delimiter that gives two at least.
+/// Splits a line with each candidate delimiter, and returns the results that have at least two
+/// column names.
 fn candidates(
     line: &[u8],
     configured: Option<u8>,

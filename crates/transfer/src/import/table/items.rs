@@ -1,4 +1,4 @@
-//! `ColumnLayout`: what each column of a table means, and the item that a row makes.
+//! Assigns a meaning to each CSV column and converts rows to items.
 
 use anyhow::{Context, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -21,13 +21,13 @@ use crate::{
     },
 };
 
-const OTHER_COLUMNS: &str = "had cells in other columns, which are not kept";
-const SUM_ROW: &str = "came from what may be a row of sums";
+const OTHER_COLUMNS: &str = "had cells in unrecognized columns, which were not kept";
+const SUM_ROW: &str = "came from a row that looks like a totals row";
 const SUM_LABELS: [&str; 7] =
     ["total", "totals", "subtotal", "grand total", "sum", "summe", "gesamt"];
-const NO_ZONE: &str = "had a time without a zone, which is taken as UTC";
+const NO_ZONE: &str = "had an expiry time without a time zone, which was interpreted as UTC";
 
-/// An item, and what is to be reported of its row.
+/// An item as JSON, and the warnings about its row.
 pub(super) struct RowItem {
     pub(super) json: String,
     pub(super) warnings: Vec<&'static str>,
@@ -44,9 +44,9 @@ pub(super) struct ColumnLayout<'a> {
     expires_at: Option<usize>,
     guard: Option<usize>,
     fields: Vec<FieldColumn>,
-    /// Columns that mean nothing.
+    /// The columns that are ignored.
     ignored: Vec<usize>,
-    /// Cells that a row has at least.
+    /// The minimum number of cells in a valid row.
     cells_min: usize,
 }
 
@@ -56,7 +56,7 @@ struct FieldColumn {
     has_numbers: bool,
 }
 
-/// The members of an item, as JSON texts.
+/// The fields of an item, as names and JSON-encoded values.
 type ItemFields = Vec<(&'static str, String)>;
 
 impl<'a> ColumnLayout<'a> {
@@ -69,12 +69,12 @@ impl<'a> ColumnLayout<'a> {
         header.check()?;
         ensure!(
             numbers.is_empty() || header.kind == CsvKind::Rows,
-            "an export knows its numbers; leave out --numbers"
+            "--numbers is not needed for an export, which already preserves number types; omit it"
         );
         let number = |name: &String| {
             header
                 .position(name.trim())
-                .with_context(|| format!("the table has no column {name:?} for --numbers"))
+                .with_context(|| format!("the column {name:?} in --numbers is not in the header"))
         };
         let numbers = numbers.iter().map(number).collect::<anyhow::Result<Vec<_>>>()?;
         let reserved =
@@ -129,17 +129,19 @@ impl<'a> ColumnLayout<'a> {
         })
     }
 
-    /// The item of a row that is not empty.
+    /// Converts a non-empty row to an item.
     pub(super) fn item(&self, cells: &[String]) -> Result<RowItem, String> {
         let (count, columns) = (cells.len(), self.header.names.len());
         if cells.iter().skip(columns).any(|cell| !cell.trim().is_empty()) {
             return Err(format!(
-                "it has {count} cells under {columns} columns; what holds a delimiter needs quotes"
+                "the row has {count} cells but the header has {columns} columns; a cell that \
+                 contains the delimiter must be quoted"
             ));
         }
         if count < self.cells_min {
             return Err(format!(
-                "it has {count} cells under {columns} columns; the input may be cut off, or a cell may need quotes"
+                "the row has {count} cells but the header has {columns} columns; the input may be \
+                 truncated, or a cell may need quotes"
             ));
         }
         let row = CsvRow::new(self.header, cells, self.guard);
@@ -172,7 +174,7 @@ impl<'a> ColumnLayout<'a> {
 
     fn key(&self, row: &CsvRow<'_>) -> Result<String, String> {
         let cell = row.text("key", Some(self.header.key))?;
-        // The blanks in an export are a part of the key.
+        // In an export, surrounding whitespace is part of the key.
         let key = if self.guard.is_some() { &cell } else { cell.trim() };
         let invalid = |reason: &str| Err(self.header.cell_error(self.header.key, reason));
         if key.is_empty() {
@@ -180,17 +182,20 @@ impl<'a> ColumnLayout<'a> {
         }
         if self.header.kind == CsvKind::Rows && is_rounded_integer(key) {
             return invalid(&format!(
-                "{key} is a number whose last digits a spreadsheet has dropped; format the column as text, and save again"
+                "{key} looks like a number that a spreadsheet has rounded; format the column as \
+                 text and save the file again"
             ));
         }
         Ok(format!("{}{key}", self.prefix))
     }
 
-    /// The object that the columns of members make; `None` where the row has its value in one cell.
+    /// Builds a document from the field columns. Returns `None` if the row has its value in a
+    /// single cell.
     fn document(&self, row: &CsvRow<'_>) -> Result<Option<String>, String> {
         let notes = match (row.field_hints(), self.guard) {
-            (Some(notes), Some(at)) => RawFields::parse(notes)
-                .ok_or_else(|| self.header.cell_error(at, "its notes are not a JSON object"))?,
+            (Some(notes), Some(at)) => RawFields::parse(notes).ok_or_else(|| {
+                self.header.cell_error(at, "the hints are not a valid JSON object")
+            })?,
             _ => RawFields::default(),
         };
         let notes: HashMap<_, _> =
@@ -205,7 +210,7 @@ impl<'a> ColumnLayout<'a> {
                 _ if !has_numbers => Ok(Some(json::string(cell))),
                 _ if cell.trim().is_empty() => Ok(Some("null".to_owned())),
                 _ => self.decimal.read(cell).and_then(|number| {
-                    number.map(Some).ok_or_else(|| format!("{cell:?} is no number"))
+                    number.map(Some).ok_or_else(|| format!("{cell:?} is not a number"))
                 }),
             };
             fields.extend(
@@ -216,9 +221,10 @@ impl<'a> ColumnLayout<'a> {
         }
         match self.value {
             Some(_) if fields.is_empty() && notes.is_empty() => Ok(None),
-            Some(at) if !row.cell(self.value).is_empty() => {
-                Err(self.header.cell_error(at, "the row has members too; empty it, or them"))
-            }
+            Some(at) if !row.cell(self.value).is_empty() => Err(self.header.cell_error(
+                at,
+                "the row has both a value and document fields; clear one or the other",
+            )),
             _ => Ok(Some(json::object(fields))),
         }
     }
@@ -236,9 +242,10 @@ impl<'a> ColumnLayout<'a> {
         let is_json = MediaType::new(content_type).is_ok_and(|kind| kind.is_json());
         let value = match serde_json::from_str::<&RawValue>(&value).map(RawValue::get) {
             _ if !is_json => json::string(&value),
-            // Earlier exports have quotes around the base64 of a document.
+            // Older exports put quotes around a base64-encoded document.
             _ if !encoding.is_empty() => json::string(value.trim_matches('"')),
-            // An item's JSON can't carry the white space around a document.
+            // Use base64, because embedding the document in the item's JSON would lose its
+            // surrounding whitespace.
             Ok(document) if document != value && value.contains('\n') => {
                 encoding = "base64";
                 json::string(&STANDARD.encode(&value))
@@ -249,8 +256,9 @@ impl<'a> ColumnLayout<'a> {
                     || self.decimal.read(&value),
                     |boolean| Ok(Some(boolean.to_owned())),
                 );
-                let normalized = normalized
-                    .and_then(|json| json.ok_or_else(|| format!("the value is not JSON: {error}")));
+                let normalized = normalized.and_then(|json| {
+                    json.ok_or_else(|| format!("the value is not valid JSON: {error}"))
+                });
                 normalized.map_err(|reason| {
                     self.header.cell_error(self.value.unwrap_or_default(), &reason)
                 })?
@@ -265,7 +273,7 @@ impl<'a> ColumnLayout<'a> {
     }
 }
 
-/// A time, and what was assumed of it.
+/// Parses an expiry time. Also returns a warning if the time zone had to be assumed.
 fn expiry(cell: &str) -> Result<(Timestamp, Option<&'static str>), String> {
     if let Ok(time) = cell.parse() {
         return Ok((time, None));
@@ -275,6 +283,7 @@ fn expiry(cell: &str) -> Result<(Timestamp, Option<&'static str>), String> {
         .ok()
         .filter(|_| cell.contains('-'))
         .and_then(|time| TimeZone::UTC.to_timestamp(time).ok());
-    time.map(|time| (time, Some(NO_ZONE)))
-        .ok_or_else(|| format!("{cell:?} is no time like 2026-11-22T21:00:00Z or 2026-11-22 21:00"))
+    time.map(|time| (time, Some(NO_ZONE))).ok_or_else(|| {
+        format!("{cell:?} is not a valid time, such as 2026-11-22T21:00:00Z or 2026-11-22 21:00")
+    })
 }

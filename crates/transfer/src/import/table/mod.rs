@@ -1,4 +1,5 @@
-//! CSV with a header as a source: a key and a value in each row, what `export --columns` writes, or any table with `--key`.
+//! Imports CSV with a header row. Three layouts are supported: a key and a value in each row, the
+//! output of `export --columns`, and arbitrary rows with `--key`.
 
 mod header;
 mod items;
@@ -22,7 +23,7 @@ use super::{
     row_options::RowOptions,
 };
 
-/// Gives every row to the batcher.
+/// Passes every row to the batcher.
 pub(super) fn read(
     reader: &mut dyn BufRead,
     header: &CsvHeader,
@@ -56,7 +57,7 @@ pub(super) fn read(
             {
                 if !std::mem::replace(&mut has_repeated_header, true) {
                     batcher.note(format!(
-                        "row {} repeats the header; such rows are passed over",
+                        "row {} repeats the header; repeated headers are skipped",
                         batcher.next_line()
                     ))?;
                 }
@@ -66,10 +67,10 @@ pub(super) fn read(
                 Some(record.map_err(str::to_owned).and_then(|cells| layout.item(&cells)))
             }
             Err(error) => {
-                // What came before is whole, and is stored.
+                // The rows before the error are valid, so store them.
                 batcher.flush()?;
                 return Err(anyhow!(
-                    "row {}: the table can't be read: {error}",
+                    "row {}: cannot read the CSV input: {error}",
                     batcher.next_line()
                 ));
             }

@@ -1,19 +1,20 @@
-//! `CsvReader`: the rows of CSV (RFC 4180), each of bounded size.
+//! A CSV (RFC 4180) parser that limits the size of each row.
 //!
-//! The `csv` crate reads every input as some table. A stray quote would join rows or drop out of a
-//! cell unnoticed; here it is a fault.
+//! The `csv` crate is not used, because it accepts any input. A stray quote would silently merge
+//! rows or disappear from a cell, whereas this parser reports an error.
 
 use std::io::{self, BufRead};
 
 use crate::limits::{IMPORT_CELLS_MAX, IMPORT_LINE_BYTES_MAX};
 
-/// What is said of text in another encoding.
-pub(super) const NOT_UTF_8: &str = "it is not UTF-8, but probably in an encoding of Windows: save it as \"CSV UTF-8\", or convert it with iconv -f WINDOWS-1252 -t UTF-8";
+/// The error message for input that is not UTF-8.
+pub(super) const NOT_UTF_8: &str = "the text is not UTF-8 and probably uses a Windows encoding; \
+    save it as \"CSV UTF-8\", or convert it with iconv -f WINDOWS-1252 -t UTF-8";
 
-/// The cells of a row, or why they are not known.
+/// The cells of a row, or the reason why the row is invalid.
 pub(super) type CsvRecord = Result<Vec<String>, &'static str>;
 
-/// What blanks around a cell are.
+/// Whether whitespace around a cell is part of its text or is padding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WhitespaceMode {
     Text,
@@ -24,7 +25,7 @@ pub(super) struct CsvReader<'r> {
     reader: &'r mut dyn BufRead,
     delimiter: u8,
     whitespace: WhitespaceMode,
-    /// The last row ended in CR: an LF belongs to it.
+    /// Whether the last row ended with CR, in which case a following LF must be skipped.
     is_after_cr: bool,
 }
 
@@ -34,12 +35,12 @@ enum ParserState {
     BeforeCell,
     InBareCell,
     InQuotes,
-    /// The closing quote, or the first of two.
+    /// After a quote inside a quoted cell, which either closes the cell or starts an escaped quote.
     AfterQuote,
     InPaddingAfterQuote,
 }
 
-/// A row that is being read.
+/// A partially parsed row.
 #[derive(Default)]
 struct PartialRow {
     cells: Vec<String>,
@@ -57,7 +58,7 @@ impl<'r> CsvReader<'r> {
         Self { reader, delimiter, whitespace, is_after_cr: false }
     }
 
-    /// The next row; `None` at the end.
+    /// Returns the next row, or `None` at the end of the input.
     pub(super) fn next(&mut self) -> io::Result<Option<CsvRecord>> {
         if std::mem::take(&mut self.is_after_cr) && self.reader.fill_buf()?.starts_with(b"\n") {
             self.reader.consume(1);
@@ -76,7 +77,8 @@ impl<'r> CsvReader<'r> {
             bytes += consumed;
             if bytes > IMPORT_LINE_BYTES_MAX {
                 return Err(io::Error::other(format!(
-                    "a row is longer than {IMPORT_LINE_BYTES_MAX} bytes; is a quote missing?"
+                    "a row is longer than {IMPORT_LINE_BYTES_MAX} bytes; check for a missing \
+                     closing quote"
                 )));
             }
             if end.is_some() {
@@ -87,7 +89,7 @@ impl<'r> CsvReader<'r> {
 }
 
 impl PartialRow {
-    /// Takes the next byte, and says whether it ends the row.
+    /// Processes the next byte and returns whether it ends the row.
     fn push_byte(&mut self, byte: u8, delimiter: u8, whitespace: WhitespaceMode) -> bool {
         let is_padding = whitespace == WhitespaceMode::Padding && matches!(byte, b' ' | b'\t');
         match (self.state, byte) {
@@ -107,7 +109,8 @@ impl PartialRow {
             _ if is_padding => self.state = ParserState::InPaddingAfterQuote,
             _ => {
                 self.error = Some(
-                    "text follows a closing quote; a cell with quotes needs quotes around it, and each of its own twice",
+                    "unexpected text after a closing quote; enclose a cell that contains quotes \
+                     in quotes, and double each quote inside it",
                 );
                 self.state = ParserState::InBareCell;
             }
@@ -124,14 +127,14 @@ impl PartialRow {
         }
         match String::from_utf8(cell) {
             Ok(cell) if self.cells.len() < IMPORT_CELLS_MAX => self.cells.push(cell),
-            Ok(_) => self.error = Some("it has more cells than a spreadsheet has columns"),
+            Ok(_) => self.error = Some("the row has more cells than a spreadsheet supports"),
             Err(_) => self.error = Some(NOT_UTF_8),
         }
     }
 
     fn end(mut self, whitespace: WhitespaceMode) -> CsvRecord {
         if self.state == ParserState::InQuotes {
-            return Err("a quote is not closed, so the cell goes on to the end of the input");
+            return Err("a quoted cell is not closed before the end of the input");
         }
         self.end_cell(whitespace);
         self.error.map_or(Ok(self.cells), Err)

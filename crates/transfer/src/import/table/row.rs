@@ -1,4 +1,4 @@
-//! `CsvRow`: the cells of a row by their columns, without the guards that an export put in.
+//! Provides access to the cells of a CSV row and removes the escapes that an export added.
 
 use super::header::{CsvHeader, CsvKind};
 use crate::table::{
@@ -9,7 +9,8 @@ use crate::table::{
 pub(super) struct CsvRow<'a> {
     pub(super) header: &'a CsvHeader,
     cells: &'a [String],
-    /// The cell of the column `guard`: words, and perhaps an object of notes.
+    /// The content of the `guard` column: space-separated hints, optionally followed by a JSON
+    /// object with per-field hints.
     guard: String,
 }
 
@@ -25,12 +26,13 @@ impl<'a> CsvRow<'a> {
         }
     }
 
-    /// A cell as it is written; empty where there is none.
+    /// Returns the raw content of a cell, or an empty string if the cell does not exist.
     pub(super) fn cell(&self, column: Option<usize>) -> &'a str {
         column.and_then(|at| self.cells.get(at)).map_or("", String::as_str)
     }
 
-    /// The text of the cell that guards know by this name.
+    /// Returns the unescaped content of a cell. `name` is the name that the `guard` column uses for
+    /// the cell.
     pub(super) fn text(&self, name: &str, column: Option<usize>) -> Result<String, String> {
         let cell = self.cell(column);
         let text = if self.header.kind == CsvKind::Columns {
@@ -43,11 +45,16 @@ impl<'a> CsvRow<'a> {
                 cell.to_owned()
             }
         };
-        match self.hint(&format!("{name}-length")).filter(|exported| exported.parse() != Ok(length(&text))) {
+        match self
+            .hint(&format!("{name}-length"))
+            .filter(|exported| exported.parse() != Ok(length(&text)))
+        {
             Some(exported) => Err(self.header.cell_error(
                 column.unwrap_or_default(),
                 &format!(
-                    "it had {exported} characters and has {}, as if a spreadsheet had cut it; if that is meant, remove {name}-length from the last column",
+                    "the cell was exported with {exported} characters but now has {}, so a \
+                     spreadsheet may have truncated it; if the change is intended, remove \
+                     {name}-length from the last column",
                     length(&text)
                 ),
             )),
@@ -55,7 +62,8 @@ impl<'a> CsvRow<'a> {
         }
     }
 
-    /// What follows a word of the guard after its colon, if the word is there.
+    /// Looks up a hint in the `guard` column. Returns the part after its colon, which is empty if
+    /// the hint has no value.
     pub(super) fn hint(&self, name: &str) -> Option<&str> {
         let hints = self.guard.split('{').next().unwrap_or_default().split_whitespace();
         hints
@@ -64,7 +72,7 @@ impl<'a> CsvRow<'a> {
             .map(|(_, rest)| rest)
     }
 
-    /// The object of notes, if there is one.
+    /// Returns the JSON object with per-field hints, if there is one.
     pub(super) fn field_hints(&self) -> Option<&str> {
         self.guard.get(self.guard.find('{')?..)
     }

@@ -1,5 +1,5 @@
-//! Encodes requests for etcd's JSON gateway: every request is a POST, and keys and values are base64. Reads are linearizable, which is
-//! etcd's default.
+//! Encodes requests for etcd's JSON gateway, where every request is a POST and keys and values are
+//! base64-encoded. Reads are linearizable, which is etcd's default.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 
@@ -19,7 +19,8 @@ pub(super) fn put(key: u64, value: &[u8], body: &mut Vec<u8>, out: &mut Vec<u8>)
     push_request(b"POST /v3/kv/put", body, out);
 }
 
-/// A range from `key` to the end of the key space, which etcd encodes as a zero byte.
+/// Encodes a range request from `key` to the end of the key space, which etcd represents as a zero
+/// byte.
 pub(super) fn page(key: u64, entries: usize, body: &mut Vec<u8>, out: &mut Vec<u8>) {
     body.clear();
     body.extend_from_slice(br#"{"key":""#);
@@ -69,7 +70,7 @@ fn push_base64(bytes: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
     out.resize(start + bytes.len().div_ceil(3) * 4, 0);
     let buffer = out.get_mut(start..).unwrap_or_default();
-    // The buffer has the length of the base64 text with its padding, so encoding can't fail.
+    // The buffer is exactly as long as the padded base64 output, so encoding cannot fail.
     let written = BASE64_STANDARD.encode_slice(bytes, buffer).unwrap_or(0);
     out.truncate(start + written);
 }

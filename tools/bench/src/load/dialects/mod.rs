@@ -1,5 +1,5 @@
-//! The wire protocols of the servers: encodes requests for kvstore, Redis and etcd. Requests are appended to `out`; `body` is a
-//! scratch buffer that is reused.
+//! Encodes requests in the wire protocols of kvstore, Redis and etcd. Requests are appended to
+//! `out`, and `body` is a reusable scratch buffer.
 
 mod etcd;
 mod kvstore;
@@ -15,7 +15,7 @@ use super::{
 /// The protocol and API of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Dialect {
-    /// kvstore's REST API. The HTTP baselines support its GET.
+    /// kvstore's REST API. The HTTP baselines implement only its GET request.
     Kvstore,
     /// The Redis protocol (RESP).
     Redis,
@@ -31,7 +31,7 @@ impl Dialect {
         }
     }
 
-    /// Whether the server supports this operation.
+    /// Returns whether the server supports `operation`.
     pub(super) const fn supports(self, operation: Operation) -> bool {
         !matches!((self, operation), (Self::Redis, Operation::Page { .. }))
     }
@@ -56,7 +56,7 @@ impl Dialect {
         match self {
             Self::Kvstore => kvstore::page(key, entries, out),
             Self::Etcd => etcd::page(key, entries, body, out),
-            // Not supported, which `knows` says.
+            // Redis has no page operation, which `supports` reports.
             Self::Redis => {}
         }
     }

@@ -1,4 +1,4 @@
-//! Building blocks for encoding requests without formatting or allocation: keys, numbers, values and JSON bodies.
+//! Helpers that encode keys, numbers, values and JSON bodies without formatting or allocation.
 
 use std::ops::Range;
 
@@ -6,12 +6,12 @@ use rand::{Rng, rngs::SmallRng};
 
 use crate::workload::ALPHABET;
 
-/// Digits of a key's number.
+/// The number of digits in a key.
 const KEY_DIGITS: usize = 12;
-/// The end of the request line, and the first header.
+/// The end of the request line and the `Host` header.
 pub(super) const HOST: &[u8] = b" HTTP/1.1\r\nHost: 127.0.0.1\r\n";
 
-/// Random values, as slices of one random text.
+/// Provides random values as slices of one random string.
 pub(in crate::load) struct ValuePool {
     text: Vec<u8>,
     bytes: usize,
@@ -30,7 +30,7 @@ impl ValuePool {
         }
     }
 
-    /// Chooses new values at random.
+    /// Picks a new random offset for the next values.
     pub(in crate::load) fn choose(&mut self, random: &mut SmallRng) {
         self.offset = random.random_range(0..=self.text.len() - self.bytes);
     }
@@ -39,7 +39,8 @@ impl ValuePool {
         self.nth(0)
     }
 
-    /// The value of item `number` of a batch. Consecutive slices of the text, which wrap around at its end.
+    /// Returns the value for item `number` of a batch. The items use consecutive slices, which wrap
+    /// around at the end of the string.
     pub(in crate::load) fn nth(&self, number: usize) -> &[u8] {
         let starts = self.text.len() - self.bytes + 1;
         let start = (self.offset + number * self.bytes) % starts;

@@ -1,5 +1,6 @@
-//! The deployment for the PostgreSQL benchmark: a PostgreSQL server with a database per kvstore node and one for pgbench, a Redis cache
-//! for one of the nodes, and a Redis for redis-benchmark.
+//! Starts the servers for the PostgreSQL benchmark. One PostgreSQL server has a database for each
+//! kvstore node and one for pgbench. One Redis server is the cache for one of the nodes, and
+//! another is the target of redis-benchmark.
 
 use std::{path::PathBuf, process::Command};
 
@@ -16,20 +17,21 @@ use crate::{
     workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, VALUE_BYTES, keys},
 };
 
-/// Enough for pgbench and the connection pools of two nodes.
+/// Enough connections for pgbench and the connection pools of two nodes.
 const CONNECTIONS_MAX: &str = "200";
-const PLAIN_TABLE: &str = "CREATE TABLE plain (key text COLLATE \"C\" PRIMARY KEY, value bytea NOT NULL, version bigint NOT NULL, updated_at timestamptz NOT NULL)";
+const PLAIN_TABLE: &str = "CREATE TABLE plain (key text COLLATE \"C\" PRIMARY KEY, value bytea \
+    NOT NULL, version bigint NOT NULL, updated_at timestamptz NOT NULL)";
 
-/// The measured servers and their databases. They are stopped when this is dropped.
+/// The measured servers and their databases. They are stopped on drop.
 pub(super) struct Deployment {
-    /// Without a cache.
+    /// The node without a cache.
     pub(super) plain: Kvstore,
     pub(super) cached: Kvstore,
     /// The server for redis-benchmark, with all keys loaded.
     pub(super) redis: peers::redis::Redis,
     cache: Redis,
     postgres: Postgres,
-    /// pgbench's database.
+    /// The name of pgbench's database.
     database: String,
     work_dir: PathBuf,
 }
@@ -53,7 +55,7 @@ impl Deployment {
         })
     }
 
-    /// pgbench with a script. It connects over TCP, as kvstore does.
+    /// Returns a pgbench runner for `script`. It connects over TCP, as kvstore does.
     pub(super) fn pgbench(&self, script: &'static str) -> Pgbench {
         let program = self
             .postgres
@@ -94,7 +96,7 @@ fn start_postgres() -> Result<Postgres> {
     let directory = std::env::temp_dir();
     ensure!(
         !is_in_memory(&directory)?,
-        "{} is in memory; let TMPDIR name a folder on a disk",
+        "{} is on an in-memory file system; set TMPDIR to a directory on a disk",
         directory.display()
     );
     let settings = vec![("max_connections".into(), CONNECTIONS_MAX.into())];
@@ -107,7 +109,7 @@ fn start_postgres() -> Result<Postgres> {
     Ok(postgres)
 }
 
-/// Starts a kvstore node with a database of its own, and loads the keys.
+/// Starts a kvstore node with a dedicated database and loads the keys.
 async fn node(
     bench: &StandardBench<'_>,
     postgres: &Postgres,
@@ -126,10 +128,12 @@ async fn node(
 
 fn create_pgbench_database(postgres: &Postgres) -> Result<String> {
     let url = postgres.database()?;
-    let database = url.rsplit('/').next().context("a database")?.to_owned();
+    let database =
+        url.rsplit('/').next().context("the database URL has no database name")?.to_owned();
     postgres.sql(&database, PLAIN_TABLE)?;
     let rows = format!(
-        "INSERT INTO plain SELECT 'key:' || lpad(n::text, 12, '0'), convert_to('{}', 'UTF8'), 1, now() FROM generate_series(0, {}) n",
+        "INSERT INTO plain SELECT 'key:' || lpad(n::text, 12, '0'), convert_to('{}', 'UTF8'), 1, \
+         now() FROM generate_series(0, {}) n",
         crate::workload::value(0, VALUE_BYTES),
         keys() - 1
     );
@@ -143,12 +147,12 @@ fn vacuum(postgres: &Postgres, database: &str, table: &str) -> Result<()> {
     postgres.sql(database, &format!("VACUUM ANALYZE {table}")).map(drop)
 }
 
-/// A metric that must exist.
+/// Returns a metric, or fails if it does not exist.
 pub(super) async fn metric(server: &Kvstore, name: &str) -> Result<f64> {
     server.metric(name).await?.with_context(|| format!("the server has no metric {name}"))
 }
 
-/// The cache hits, and all reads that could have been hits.
+/// Returns the number of cache hits and the total number of reads that could have been hits.
 pub(super) async fn hits(server: &Kvstore) -> Result<(f64, f64)> {
     let hits = metric(server, "kvstore_cache_hits_total").await?;
     let others = metric(server, "kvstore_cache_misses_total").await?

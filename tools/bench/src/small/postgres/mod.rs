@@ -1,5 +1,8 @@
-//! kvstore over PostgreSQL, with and without a Redis cache, compared with pgbench (the same statements, prepared) and redis-benchmark.
-//! All use the same PostgreSQL over TCP on loopback, with its default durability: a commit waits for the fsync of the log.
+//! Compares kvstore on PostgreSQL, with and without a Redis cache, with pgbench running equivalent
+//! prepared statements and with redis-benchmark.
+//!
+//! All use the same PostgreSQL server over TCP on loopback. It has its default durability, so each
+//! commit waits for the WAL to be synced.
 
 mod deployment;
 
@@ -19,7 +22,7 @@ use crate::{
     workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, keys},
 };
 
-/// The targets of the group.
+/// The targets that this group measures.
 pub(super) const TARGETS: &[Target] = &[
     targets::POSTGRES_GET,
     targets::POSTGRES_CACHED_GET,
@@ -28,11 +31,11 @@ pub(super) const TARGETS: &[Target] = &[
     targets::POSTGRES_HOT_PUT,
 ];
 
-/// The number of connections for which the targets are set.
+/// The connection count to which the targets apply.
 const CONNECTIONS: usize = 64;
-/// The cached GET reads one key in ten, so that the cache warms up quickly.
+/// The cached GET workload reads only one key in ten, so that the cache warms up quickly.
 const CACHED_ONE_IN: u64 = 10;
-/// The minimum hit rate of the cached GET.
+/// The minimum hit rate for the cached GET workload.
 const HIT_RATE_MIN: f64 = 0.95;
 
 const PLAIN: &str = "kvstore";
@@ -51,24 +54,28 @@ const MIX_READS: &str = "PostgreSQL: 95 % GET, 5 % PUT, zipfian keys";
 
 const ITEMS: RateUnit = RateUnit { name: "items", per_request: BATCH_ITEMS as f64 };
 
-const SELECT: &str = "\\set n random(0, :keys - 1)\nSELECT value FROM plain WHERE key = 'key:' || lpad(:n::text, 12, '0');\n";
-const SELECT_PAGE: &str = "\\set n random(0, :keys - 101)\n\
-    SELECT key, value, version, updated_at FROM plain WHERE key >= 'key:' || lpad(:n::text, 12, '0') ORDER BY key LIMIT 100;\n";
+const SELECT: &str = "\\set n random(0, :keys - 1)\nSELECT value FROM plain WHERE key = 'key:' || \
+    lpad(:n::text, 12, '0');\n";
+const SELECT_PAGE: &str = "\\set n random(0, :keys - 101)\nSELECT key, value, version, updated_at \
+    FROM plain WHERE key >= 'key:' || lpad(:n::text, 12, '0') ORDER BY key LIMIT 100;\n";
 
-/// The statement of an application that stores its values in PostgreSQL without kvstore.
+/// Builds the upsert that an application would use to store its values in PostgreSQL without
+/// kvstore.
 macro_rules! upsert {
     ($choose:literal) => {
         concat!(
             $choose,
-            "INSERT INTO plain (key, value, version, updated_at) VALUES ('key:' || lpad(:n::text, 12, '0'), :value, 1, now())\n",
-            "ON CONFLICT (key) DO UPDATE SET value = excluded.value, version = plain.version + 1, updated_at = excluded.updated_at;\n"
+            "INSERT INTO plain (key, value, version, updated_at) VALUES ('key:' || lpad(:n::text, \
+             12, '0'), :value, 1, now())\n",
+            "ON CONFLICT (key) DO UPDATE SET value = excluded.value, version = plain.version + 1, \
+             updated_at = excluded.updated_at;\n"
         )
     };
 }
 const UPSERT: &str = upsert!("\\set n random(0, :keys - 1)\n");
 const UPSERT_HOT: &str = upsert!("\\set n :hot\n");
 
-/// Measures the group, and compares the results with its targets.
+/// Measures this group and compares the results with its targets.
 pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> Result<()> {
     let deployment = Deployment::start(bench).await?;
     let hits = measure_cached(bench, &deployment, report).await?;
@@ -84,7 +91,7 @@ fn pgbench(load: &str, deployment: &Deployment, script: &'static str) -> Contend
     Contender::new(PGBENCH, load, Runner::Pgbench(deployment.pgbench(script)))
 }
 
-/// Measures GET with a warm cache. Returns the hit rate as text for the report.
+/// Measures GET with a warm cache and returns the hit rate as text for the report.
 async fn measure_cached(
     bench: &StandardBench<'_>,
     deployment: &Deployment,
@@ -113,7 +120,7 @@ async fn measure_cached(
     run_interleaved(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
     let after = hits(&deployment.cached).await?;
     let hit_rate = (after.0 - before.0) / (after.1 - before.1).max(1.0);
-    // A smoke test only shows that there are hits.
+    // A smoke test only checks that there are some hits.
     if hit_rate < if bench.is_quick() { 0.01 } else { HIT_RATE_MIN } {
         report.record_skipped(
             CACHED_GET,
@@ -123,7 +130,7 @@ async fn measure_cached(
     Ok(format!("; {:.1} % of all reads were hits", hit_rate * 100.0))
 }
 
-/// The workloads of the group, each with the servers that run it.
+/// Returns this group's workloads, each with the servers that run it.
 fn contenders(deployment: &Deployment) -> Vec<Vec<Contender>> {
     let plain = (PLAIN, deployment.plain.server());
     let both = [plain, (CACHED, deployment.cached.server())];
@@ -179,7 +186,7 @@ fn evaluate_targets(hits: &str, report: &mut Report) -> Result<()> {
         let ratio = ratio_for(ours)?;
         let note = match load {
             CACHED_GET => hits.to_owned(),
-            PUT => format!("; {:.3} x behind a cache", ratio_for(CACHED)?.median()),
+            PUT => format!("; {:.3} x with a cache", ratio_for(CACHED)?.median()),
             _ => String::new(),
         };
         report.evaluate(target, ratio.median(), format!("{ratio}{note}"));

@@ -1,4 +1,4 @@
-//! A Store that wraps a Store and does one thing wrong.
+//! A `Store` wrapper that introduces one deliberate fault.
 
 use std::{
     collections::HashMap,
@@ -21,7 +21,7 @@ use kvstore_types::{
 };
 use tokio::sync::Mutex;
 
-/// What is wrong with a store.
+/// The deliberate fault of a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StoreFault {
     None,
@@ -60,7 +60,7 @@ pub(super) enum StoreFault {
     RestoresAsIfWrittenNow,
 }
 
-/// The specification on a clock of its own, behind a fault.
+/// A fixture that wraps the reference model with a fault and has its own clock.
 pub(super) struct FaultyFixture {
     fault: StoreFault,
     clock: Arc<ManualClock>,
@@ -108,7 +108,7 @@ struct StoreWithFault {
     writes: AtomicUsize,
     old: Mutex<HashMap<Key, Option<Entry>>>,
     remembered: Mutex<HashMap<String, Outcome>>,
-    /// Items of a batch that are not shown yet.
+    /// Serializes writes while a batch is only partly visible.
     partial_batch_lock: Mutex<()>,
 }
 
@@ -124,7 +124,7 @@ impl StoreWithFault {
         self.fault == fault
     }
 
-    /// Lets the writers of a case get in between two steps that a correct store does as one.
+    /// Lets the case's writers run between two steps that a correct store performs atomically.
     async fn yield_to_writers(&self) {
         let before = self.inner.applied_revision();
         for _ in 0..2_000 {
@@ -174,7 +174,7 @@ impl StoreWithFault {
         result
     }
 
-    /// The batch as the faulty store understands it.
+    /// Returns the items as the faulty store misinterprets them.
     async fn distort_items(&self, items: &[Item]) -> Result<Vec<Item>, StoreError> {
         let mut distorted = items.to_vec();
         for item in &mut distorted {
@@ -188,7 +188,8 @@ impl StoreWithFault {
             {
                 item.condition = None;
             }
-            // What callers hold is the version of the key: find the revision that it stands for, in whichever life.
+            // The caller's revision is really a version, so map it to the current revision even if
+            // the key was recreated.
             if self.has(StoreFault::UsesTheVersionAsRevision)
                 && let (Some(Condition::Revision(expected)), Some(header)) =
                     (item.condition, current)
@@ -233,7 +234,7 @@ impl StoreWithFault {
         Ok(false)
     }
 
-    /// Writes the items one by one, each as a batch of its own, and answers as if they had been one.
+    /// Writes each item as a separate batch, but returns the outcome of a single batch.
     async fn write_separately(&self, batch: &WriteBatch) -> Result<Outcome, StoreError> {
         let mut together: Option<Applied> = None;
         for item in batch.items() {
@@ -276,7 +277,8 @@ impl StoreWithFault {
             .filter(|_| !self.has(StoreFault::IgnoresIdempotencyKeys))
             .map(|(key, _)| key.clone());
         let distorted = Arc::new(
-            WriteBatch::new(items, idempotency).expect("as valid as the batch that it is made of"),
+            WriteBatch::new(items, idempotency)
+                .expect("the batch should be as valid as the original"),
         );
         let is_split = self.has(StoreFault::SplitsBatches) || self.has(StoreFault::ShowsHalfABatch);
         let outcome = if is_split && distorted.items().len() > 1 {
@@ -310,7 +312,7 @@ impl StoreWithFault {
         })
     }
 
-    /// A put that is acknowledged with what it would have done, and not done.
+    /// Acknowledges a put without applying it.
     async fn drop_put(&self, batch: &WriteBatch) -> Result<Option<Outcome>, StoreError> {
         let [Item { key, mutation: Mutation::Put { value, .. }, condition: None }] = batch.items()
         else {
@@ -513,7 +515,7 @@ impl Store for StoreWithFault {
             self.inner
                 .write(Arc::new(
                     WriteBatch::new(items.collect(), None)
-                        .expect("as valid as the batch that it is made of"),
+                        .expect("the batch should be as valid as the original"),
                 ))
                 .await?;
             return Ok(RestoreOutcome::Restored { applied: self.inner.applied_revision() });

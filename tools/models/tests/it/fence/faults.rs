@@ -1,4 +1,4 @@
-//! What goes wrong: with Redis, and with the backing store's server.
+//! Models failures of Redis and of the database server.
 
 use super::{
     Flaw,
@@ -7,7 +7,8 @@ use super::{
 };
 
 impl FenceModel {
-    /// A standby takes over that has nothing but what was there at first. That takes longer than a lease lasts.
+    /// Fails over to a standby that has only the initial state. A failover takes longer than a
+    /// lease, so all leases expire.
     pub(super) fn fail_over(&self, state: &mut State) -> Option<()> {
         if state.fence.server > 0 {
             return None;
@@ -25,7 +26,7 @@ impl FenceModel {
             }
         }
         if self.flaw != Flaw::TrustsProtectionFromPreviousServer {
-            // What was under way is refused there.
+            // The new server rejects writes that were in flight.
             for write in &mut state.writes {
                 if let Some((_, protected_by)) = write.in_flight() {
                     *write = WriteState::Acknowledged { marker_instance: protected_by };
@@ -38,7 +39,7 @@ impl FenceModel {
     }
 }
 
-/// What goes wrong with Redis, or with the way to it.
+/// Applies a failure of Redis or of the connection to it.
 pub(super) fn break_redis(state: &mut State, action: Action) -> Option<()> {
     match action {
         Action::Flush => {

@@ -1,9 +1,10 @@
-//! A model of the fenced cache's protocol, checked through all its interleavings within its bounds: two nodes, one key, two writes,
-//! some reads, and any faults at any moment. The model follows `redis_cache/fencing.rs`, `write_guard.rs`, `fence_keeper.rs` and the
-//! scripts step by step; a change there is a change here.
+//! A model of the Redis cache's fencing protocol. The checker explores all interleavings within
+//! fixed bounds: two nodes, one key, up to two writes, a few reads, and faults at any point. The
+//! model mirrors `redis_cache/fencing.rs`, `write_guard.rs`, `fence_keeper.rs` and the Lua scripts
+//! step by step, so update it whenever they change.
 //!
-//! Each deliberate fault leaves out one thing that the protocol does. That the checker finds a stale read then shows that this thing is
-//! needed, and that the checker looks.
+//! Each deliberate flaw omits one safeguard from the protocol. The checker must then find a stale
+//! read, which shows both that the safeguard is necessary and that the checker is effective.
 
 mod faults;
 mod protocol;
@@ -14,7 +15,7 @@ use stateright::Checker as _;
 use self::protocol::FenceModel;
 use crate::{check, print_report};
 
-/// What the protocol leaves out.
+/// The safeguard that is deliberately omitted from the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Flaw {
     None,
@@ -35,26 +36,27 @@ enum Flaw {
     BypassesFence,
 }
 
-/// What takes over where the backing store's server fails.
+/// The standby that takes over if the database server fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standby {
     None,
-    /// One that lacks what was written last.
+    /// A standby that is missing the most recent writes.
     Lagging,
 }
 
-/// How it is when the model begins.
+/// The initial state of the model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InitialState {
-    /// The fence is open and both nodes are at work.
+    /// The fence is open and both nodes are running.
     Open,
-    /// Or somebody has just closed it.
+    /// The fence is either open or has just been closed.
     OpenOrClosed,
-    /// The same beside a node without Redis.
+    /// Like `OpenOrClosed`, but one node runs without Redis.
     WithNonCachingNode,
 }
 
-/// Each with where, and within which bounds, it is found: writes, reads, faults.
+/// Each flaw, with the initial state, the standby and the bounds (writes, reads, faults) that
+/// expose it.
 const FLAWS: &[(Flaw, InitialState, Standby, usize, u8, u8)] = &[
     (Flaw::FillsWithoutToken, InitialState::OpenOrClosed, Standby::None, 1, 2, 0),
     (Flaw::SkipsInvalidationMarker, InitialState::OpenOrClosed, Standby::None, 1, 2, 0),
@@ -97,7 +99,7 @@ fn assert_no_stale_read(
     let (checker, report) =
         check(FenceModel { flaw: Flaw::None, initial_state, standby, writes, reads, faults });
     print_report(&report);
-    assert!(checker.is_done(), "the checker went through all states");
+    assert!(checker.is_done(), "the checker did not explore all states");
     checker.assert_properties();
 }
 
@@ -113,7 +115,7 @@ fn failover_never_exposes_stale_or_lost_values() {
 }
 
 #[test]
-#[ignore = "make models: it takes minutes, and gigabytes of memory"]
+#[ignore = "takes minutes and gigabytes of memory; run it with `make models`"]
 fn no_stale_read_within_wider_bounds() {
     assert_no_stale_read(InitialState::OpenOrClosed, Standby::None, 2, 2, 1);
     assert_no_stale_read(InitialState::OpenOrClosed, Standby::None, 1, 2, 2);
@@ -127,8 +129,8 @@ fn every_flaw_causes_a_stale_read() {
     for (flaw, initial_state, standby, writes, reads, faults) in FLAWS.iter().copied() {
         let (checker, report) =
             check(FenceModel { flaw, initial_state, standby, writes, reads, faults });
-        let path = checker.discovery("no read is older than what was told before it began");
-        assert!(path.is_some(), "{flaw:?} was not found: {report}");
+        let path = checker.discovery("no read is stale");
+        assert!(path.is_some(), "{flaw:?} was not detected: {report}");
         print_report(&format!("{report}  {:?}\n", path.map(stateright::Path::into_actions)));
     }
 }

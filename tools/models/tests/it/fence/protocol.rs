@@ -1,4 +1,5 @@
-//! The steps of the protocol. Each is one action: what happens in one place, at once.
+//! The steps of the protocol. Each step is one action that happens atomically in a single
+//! component.
 
 use stateright::{Model, Property};
 
@@ -10,7 +11,7 @@ use super::{
     },
 };
 
-/// The model, with its bounds, and perhaps a deliberate fault.
+/// The model, with its bounds and an optional deliberate flaw.
 #[derive(Debug, Clone)]
 pub(super) struct FenceModel {
     pub(super) flaw: Flaw,
@@ -23,16 +24,17 @@ pub(super) struct FenceModel {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
-    // The backing store.
+    // Fence operations in the backing store.
     ReadFence(usize),
     LeaseExpires(usize),
     Agree(usize),
     SendAgreement(usize),
     OpenFence(usize),
     CloseForNewInstance(usize),
-    // Links.
+    // Connections to Redis.
     Connect(usize),
-    // A write: which one, and of which node.
+    // The steps of a write. The first index identifies the write, and the second identifies its
+    // node.
     BeginWrite(usize, usize),
     SetMarker(usize),
     MarkerFails(usize),
@@ -42,7 +44,7 @@ pub(super) enum Action {
     Commit(usize),
     RemoveMarker(usize),
     ResetMarker(usize),
-    // A read.
+    // The steps of a read.
     SendLookup(usize),
     ExecuteLookup(usize),
     ReceiveReply(usize),
@@ -58,7 +60,8 @@ pub(super) enum Action {
     Failover,
 }
 
-/// Where a search for a flaw ends: with some of them the fence is closed and opened for ever. The protocol itself has no such boundary.
+/// Bounds the search in flawed models, because some flaws close and reopen the fence forever. The
+/// correct protocol is checked without this bound.
 const FLAWED_EPOCHS_MAX: u8 = 6;
 
 impl Model for FenceModel {
@@ -79,7 +82,8 @@ impl Model for FenceModel {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         use Action::*;
-        // Nobody reads any more, or waits for an answer of the cache: nothing that follows can be stale.
+        // If no reads remain and none is waiting for a cache reply, no later state can contain a
+        // stale read.
         let awaits_reply = |read: ReadState| {
             matches!(read, ReadState::LookupSent { .. } | ReadState::ReplySent { .. })
         };
@@ -156,7 +160,7 @@ impl Model for FenceModel {
             Action::Failover => self.fail_over(&mut state),
             _ => self.maintain_fence(&mut state, action),
         };
-        // An action that changes nothing is none.
+        // Ignore actions that do not change the state.
         (applied.is_some() && state != *last).then(|| state.canonicalize())
     }
 
@@ -166,11 +170,8 @@ impl Model for FenceModel {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(
-                "no read is older than what was told before it began",
-                |_, state: &State| !state.stale,
-            ),
-            Property::sometimes("the cache answers again after a fault", |_, state: &State| {
+            Property::always("no read is stale", |_, state: &State| !state.stale),
+            Property::sometimes("the cache serves hits again after a fault", |_, state: &State| {
                 let payload = Some((state.fence.era(), state.value));
                 let is_cached = state.redis.iter().any(|redis| {
                     redis.data.instance == Some(state.fence.instance)
@@ -181,7 +182,7 @@ impl Model for FenceModel {
                     && is_cached
                     && state.value > 0
                     && state.faults_left == 0;
-                // Beside a node without Redis it never does.
+                // The cache never serves hits while a node without Redis is running.
                 serves_hits || state.nodes.iter().any(|node| !node.has_redis)
             }),
         ]
@@ -189,7 +190,8 @@ impl Model for FenceModel {
 }
 
 impl FenceModel {
-    /// The keeper's steps, and those that nobody does.
+    /// Applies the steps of the fence keeper and the passage of time, such as lease and token
+    /// expiration.
     fn maintain_fence(&self, state: &mut State, action: Action) -> Option<()> {
         match action {
             Action::ReadFence(index) => self.observe_fence(state, index),
@@ -210,7 +212,8 @@ impl FenceModel {
                 {
                     return None;
                 }
-                // It has agreed to another instance: marks were set there since.
+                // The node has already agreed to another instance in this epoch, and has set
+                // markers there since.
                 if node.agreed.is_some_and(|agreed| agreed.epoch >= agreement.epoch)
                     && self.flaw != Flaw::AgreesTwiceInOneEpoch
                 {
@@ -221,7 +224,8 @@ impl FenceModel {
             }
             Action::SendAgreement(index) => {
                 let node = &state.nodes[index];
-                // The first beat on another server may carry what was agreed to before. That is taken back by the next.
+                // The first heartbeat to a new server may still carry the previous agreement. The
+                // next heartbeat withdraws it.
                 let (agreed, is_new_server) =
                     (node.agreed, node.observed.server != state.fence.server);
                 state.rows[index] = agreed.map_or(FenceRow::Waiting, FenceRow::Agreed);
@@ -275,7 +279,8 @@ impl FenceModel {
     fn write(&self, state: &mut State, action: Action) -> Option<()> {
         match action {
             Action::BeginWrite(index, node) => {
-                // Writes are told apart by their places alone, so they begin in order.
+                // Writes differ only in their index, so starting them in order avoids symmetric
+                // states.
                 if index >= self.writes
                     || state.writes[index] != WriteState::None
                     || (index > 0 && state.writes[index - 1] == WriteState::None)
@@ -283,7 +288,8 @@ impl FenceModel {
                     return None;
                 }
                 let owner = &state.nodes[node];
-                // What is brought under cover at another server's fence is not written here; nor is anything before its node has joined.
+                // A write is not performed if it was protected by another server's fence, or if its
+                // node has not joined the fence yet.
                 let is_current_server = owner.observed.server == state.fence.server
                     || self.flaw == Flaw::TrustsProtectionFromPreviousServer;
                 if !is_current_server || !(owner.joined || self.flaw == Flaw::WritesBeforeJoining) {
@@ -346,7 +352,8 @@ impl FenceModel {
                 let WriteState::SettingMarker { node, connection, .. } = state.writes[index] else {
                     return None;
                 };
-                // Where the instance is gone it must fail; elsewhere it takes a fault: the way there is cut.
+                // Setting the marker always fails if the instance is gone. Otherwise it fails only
+                // if the connection breaks, which uses up a fault.
                 if self.script_target(state, connection).is_some() {
                     state.faults_left = state.faults_left.checked_sub(1)?;
                 }
@@ -394,7 +401,8 @@ impl FenceModel {
                     WriteState::Ready { protected_by, .. } => {
                         WriteState::Acknowledged { marker_instance: protected_by }
                     }
-                    // Nobody waits for it. Its mark, if there is one, stands until its time is over.
+                    // No caller is waiting for this write. Its marker, if it has one, stays until
+                    // it expires.
                     WriteState::Unknown { .. } => WriteState::Finished,
                     _ => return None,
                 };
@@ -462,7 +470,8 @@ impl FenceModel {
                         if valid_era(connection)
                             .is_some_and(|current| self.is_same_era(current, era)) =>
                     {
-                        // What a failover lost was never written.
+                        // A value that was lost in a failover counts as never written, so reading
+                        // it is also a violation.
                         state.stale |= value < min_value || era.server != state.fence.server;
                         ReadState::None
                     }
@@ -508,7 +517,8 @@ impl FenceModel {
                 {
                     data.payload = Some((era, value));
                     data.token = None;
-                    // Redis saves its data now and then; this moment is as bad as any.
+                    // Redis saves its data periodically. Saving right after a fill is the worst
+                    // case.
                     let saved = *data;
                     state.saved_data.get_or_insert(saved);
                 }
@@ -520,7 +530,8 @@ impl FenceModel {
         Some(())
     }
 
-    /// What a script that is sent on this link works on, if it finds the instance that it names.
+    /// Returns the data on which a script sent over this connection operates, or `None` if the
+    /// instance has changed.
     fn script_target<'a>(
         &self,
         state: &'a mut State,
@@ -531,7 +542,7 @@ impl FenceModel {
         })
     }
 
-    /// Whether what was cached in one era counts in the other.
+    /// Returns whether an entry that was cached in one era is valid in the other.
     fn is_same_era(&self, current: Era, other: Era) -> bool {
         current.epoch == other.epoch
             && (current.server == other.server

@@ -1,14 +1,17 @@
-//! The state of the model: the backing store, a Redis, and two nodes with what each knows and has under way.
+//! The state of the model: the backing store, Redis, and two nodes with their local knowledge and
+//! in-flight operations.
 //!
-//! There is one key, and its value is the number of writes that were committed. Time is left out: a lease ends at any moment by an
-//! action, and a wait for leases ends once every older one has. Epochs, runs and names are small numbers.
+//! There is one key, and its value is the number of committed writes. Time is not modeled. Instead,
+//! an action can expire a lease at any point, and a wait for leases finishes once all older leases
+//! have expired. Epochs, incarnations and instance identifiers are small integers.
 
 pub(super) const NODES: usize = 2;
 pub(super) const WRITES: usize = 2;
-/// The first run of the second process.
+/// The first incarnation number of the second Redis process.
 pub(super) const SECOND_REDIS_INCARNATION: u8 = 100;
 
-/// Which data a Redis holds: its run, and what is lost when the data is.
+/// Identifies a Redis instance by its incarnation and by an identifier that is lost together with
+/// its data.
 pub(super) type Instance = (u8, u8);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -17,29 +20,31 @@ pub(super) struct State {
     pub(super) value: u8,
     pub(super) fence: Fence,
     pub(super) rows: [FenceRow; NODES],
-    /// Two processes, of which the second is what a failover leads to: nodes may for a while be divided between them.
+    /// Two Redis processes. The second is the target of a Redis failover, during which the nodes
+    /// may be split between the two.
     pub(super) redis: [RedisProcess; 2],
-    /// What Redis had at some time: it starts again with that, and the second process begins with it.
+    /// A past snapshot of Redis's data. Redis restarts from it, and the second process starts from
+    /// it.
     pub(super) saved_data: Option<RedisData>,
     pub(super) nodes: [CacheNode; NODES],
     pub(super) writes: [WriteState; WRITES],
     pub(super) reads_left: u8,
     pub(super) faults_left: u8,
-    /// A read gave less than was its floor.
+    /// Whether a read returned a value older than its `min_value`.
     pub(super) stale: bool,
 }
 
-/// An epoch of a run of the backing store's server.
+/// An epoch within one incarnation of the database server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Era {
     pub(super) server: u8,
     pub(super) epoch: u8,
 }
 
-/// A node's row at the fence.
+/// A node's row in the fence table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum FenceRow {
-    /// A standby that took over had not got it yet.
+    /// The row had not been replicated to the standby when it took over.
     Missing,
     Waiting,
     Agreed(Agreement),
@@ -62,7 +67,7 @@ pub(super) struct Agreement {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct RedisProcess {
     pub(super) incarnation: u8,
-    /// How many instances were named.
+    /// The number of instance identifiers assigned so far.
     pub(super) instances_created: u8,
     pub(super) data: RedisData,
 }
@@ -70,28 +75,29 @@ pub(super) struct RedisProcess {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct RedisData {
     pub(super) instance: Option<Instance>,
-    /// The era that it carries, and the value.
+    /// The cached value and the era in which its fill started.
     pub(super) payload: Option<(Era, u8)>,
-    /// Whose token stands.
+    /// The node that holds the fill token.
     pub(super) token: Option<u8>,
-    /// A bit for each write whose mark stands.
+    /// One bit for each write whose invalidation marker is set.
     pub(super) markers: u8,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct CacheNode {
-    /// What it last saw of the fence.
+    /// The fence as this node last observed it.
     pub(super) observed: Fence,
-    /// Whether that counts still, for hits.
+    /// Whether the lease on that observation is still valid, which is required for cache hits.
     pub(super) has_lease: bool,
     pub(super) connection: Option<Instance>,
     pub(super) has_redis: bool,
-    /// Which process it reaches when it connects.
+    /// The index of the Redis process that this node reaches when it connects.
     pub(super) redis_index: u8,
-    /// The epoch in which it knew the fence closed, if it has not agreed to an opening since.
+    /// The epoch in which this node knew the fence to be closed, unless it has since agreed to
+    /// reopen it.
     pub(super) closed_epoch: Option<u8>,
     pub(super) agreed: Option<Agreement>,
-    /// Whether it has entered its row on the server that it last saw.
+    /// Whether this node has inserted its row on the database server that it last observed.
     pub(super) joined: bool,
     pub(super) read: ReadState,
 }
@@ -99,29 +105,29 @@ pub(super) struct CacheNode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum ReadState {
     None,
-    /// The question is on its way, on this link. A write may be seen by a reader of the backing store as soon as it is committed, so
-    /// what was committed when a read began is its floor.
+    /// The lookup is in flight on this connection. A write is visible in the backing store as soon
+    /// as it commits, so `min_value` is the value that was committed when the read began.
     LookupSent {
         min_value: u8,
         connection: Instance,
     },
-    /// The answer is on its way.
+    /// The reply is in flight.
     ReplySent {
         min_value: u8,
         connection: Instance,
         payload: Option<(Era, u8)>,
     },
-    /// It was a miss, in this era.
+    /// The lookup was a cache miss in this era.
     Missed {
         connection: Instance,
         era: Era,
     },
-    /// It has a token, or does without one.
+    /// The node is reading from the backing store. It holds a fill token unless a flaw omits it.
     Fetching {
         connection: Instance,
         era: Era,
     },
-    /// What was read is on its way into Redis.
+    /// The fetched value is in flight to Redis.
     Filling {
         connection: Instance,
         era: Era,
@@ -131,26 +137,30 @@ pub(super) enum ReadState {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum WriteState {
-    /// It was not begun.
+    /// The write has not started.
     None,
-    /// Its mark is on its way. Then it waits for the leases from before this epoch, if there is one.
+    /// The request to set the marker is in flight. If `wait_epoch` is set, the write then waits for
+    /// the leases from before that epoch.
     SettingMarker { node: u8, connection: Instance, wait_epoch: Option<u8> },
-    /// Its mark may be there or not; it needs the closed fence.
+    /// The marker may or may not be set, so the write needs the fence to be closed.
     Unprotected { node: u8, protected_by: Option<Instance> },
-    /// It waits until the leases from before this epoch have ended.
+    /// The write is waiting for the leases from before this epoch to expire.
     Waiting { node: u8, protected_by: Option<Instance>, closed_epoch: u8 },
-    /// It may be committed at any moment. `cover` is where its mark is; none: it is bare.
+    /// The write may commit at any time. `protected_by` is the instance that has its marker, or
+    /// `None` if the write is unprotected.
     Ready { node: u8, protected_by: Option<Instance> },
-    /// Its node has given up on it; it may be committed at any moment all the same.
+    /// The node has stopped waiting for the write, but it may still commit at any time.
     Unknown { node: u8, protected_by: Option<Instance> },
-    /// It was committed and acknowledged. Its mark, if it has one, is still to be removed.
+    /// The write is committed and acknowledged. Its marker, if it has one, has not been removed
+    /// yet.
     Acknowledged { marker_instance: Option<Instance> },
-    /// Nothing is left of it.
+    /// The write is finished.
     Finished,
 }
 
 impl WriteState {
-    /// Whose it is, and its cover as its node knows it, while it may yet take effect or is not acknowledged.
+    /// Returns the write's node and the instance that the node believes protects it, or `None` if
+    /// the write is not in flight.
     pub(super) const fn in_flight(self) -> Option<(u8, Option<Instance>)> {
         match self {
             Self::SettingMarker { node, connection, .. } => Some((node, Some(connection))),
@@ -160,7 +170,8 @@ impl WriteState {
             Self::Unprotected { node, protected_by: Some(connection) } => {
                 Some((node, Some(connection)))
             }
-            // Not entered yet: it will find that its node has agreed, and close anew.
+            // The write is not registered yet. It will find that its node has agreed to reopen the
+            // fence, and will close the fence again.
             Self::Unprotected { protected_by: None, .. }
             | Self::None
             | Self::Acknowledged { .. }
@@ -176,7 +187,7 @@ impl Fence {
 }
 
 impl State {
-    /// The data that is reached on this link, if its process still runs.
+    /// Returns the data reachable over this connection, if its Redis process is still running.
     pub(super) fn data(&mut self, connection: Instance) -> Option<&mut RedisData> {
         self.redis
             .iter_mut()
@@ -184,7 +195,8 @@ impl State {
             .map(|redis| &mut redis.data)
     }
 
-    /// The nodes are alike, so of two states that differ in their names alone one is enough.
+    /// Puts the nodes in a canonical order. The nodes are interchangeable, so only one of two
+    /// symmetric states needs to be explored.
     pub(super) fn canonicalize(mut self) -> Self {
         if self.nodes[0] <= self.nodes[1] {
             return self;
@@ -211,7 +223,8 @@ impl State {
         self
     }
 
-    /// The same after somebody closed the fence, and before anybody agreed to its opening.
+    /// Returns this state after the fence has been closed and before any node has agreed to reopen
+    /// it.
     pub(super) fn with_closed_fence(mut self) -> Self {
         self.fence.epoch += 1;
         self.fence.open = false;
@@ -222,7 +235,7 @@ impl State {
         self
     }
 
-    /// The same where one node has no Redis, and was just started.
+    /// Returns this state with one node that has no Redis and has just started.
     pub(super) fn with_non_caching_node(mut self) -> Self {
         (self.nodes[0].connection, self.nodes[0].has_redis) = (None, false);
         self.canonicalize()

@@ -1,16 +1,17 @@
-//! A model of how nodes find each other, make a cluster and change its members, checked through all
-//! its interleavings within its bounds: three or four places for nodes, and disks that are lost at
-//! any moment. It follows `formation.rs`, `membership.rs` and `bootstrap.rs` in
-//! `crates/cluster/src`; a change there is a change here.
+//! A model of how nodes discover each other, bootstrap a cluster and change its membership. The
+//! checker explores all interleavings within fixed bounds: three or four node addresses, and disks
+//! that can be lost at any point. The model mirrors `formation.rs`, `membership.rs` and
+//! `bootstrap.rs` in `crates/cluster/src`, so update it whenever they change.
 //!
-//! Raft itself is taken for granted: an election, a write and a change of members are one step
-//! each, of a majority. What it rests on is not: votes and logs lie on disks.
+//! Raft itself is assumed to be correct, so an election, a write and a membership change are each a
+//! single step taken by a majority. Raft's assumption of durable storage is not taken for granted,
+//! because votes and logs are stored on disks that can be lost.
 //!
-//! Not covered: a leader that is deposed in the middle of a change, and changes in a cluster that
-//! two nodes founded at the same time. That takes a disk that is lost and replaced within a round
-//! of questions. The two end up in one cluster and lose no write, but the founder that follows
-//! keeps the members of its own first entry until the next change, and would leave the other
-//! founder out of that.
+//! The model does not cover a leader that is deposed during a membership change, or membership
+//! changes in a cluster that two nodes bootstrapped concurrently. The latter requires a disk to be
+//! lost and replaced within one discovery round. The two nodes end up in one cluster and lose no
+//! writes. However, the one that becomes a follower keeps the membership from its own first entry
+//! until the next change, and would omit the other node from that change.
 
 mod operator;
 mod protocol;
@@ -21,7 +22,7 @@ use stateright::Checker as _;
 use self::{protocol::MembershipModel, state::Bounds};
 use crate::{check, print_report};
 
-/// What the protocol leaves out.
+/// The safeguard that is deliberately omitted from the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Flaw {
     None,
@@ -38,16 +39,16 @@ enum Flaw {
     RecoversWhileOthersExist,
 }
 
-/// How it is when the model begins.
+/// The initial state of the model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InitialState {
-    /// Three empty nodes, each with the list of all.
+    /// Three empty nodes, each configured with the list of all three.
     Empty,
-    /// The last of them was given a list of itself alone.
+    /// Like `Empty`, but the last node's list contains only itself.
     MismatchedLists,
-    /// The first of them has data.
+    /// Like `Empty`, but the first node has data.
     WithData,
-    /// Three nodes are a cluster, and there is a fourth, empty one.
+    /// A three-node cluster plus a fourth, empty node.
     Cluster,
 }
 
@@ -56,9 +57,9 @@ const fn bounds(elections: u8, writes: u8, losses: u8, changes: u8) -> Bounds {
 }
 
 const NO_LOST_WRITE: &str = "no acknowledged write is lost";
-const MEMBERSHIP_AS_REPORTED: &str = "the members are those that the operator was told";
+const MEMBERSHIP_AS_REPORTED: &str = "the membership matches what was reported to the operator";
 
-/// Each with where, and within which bounds, it is found, and what it breaks.
+/// Each flaw, with the initial state and bounds that expose it and the property that it violates.
 const FLAWS: &[(Flaw, InitialState, Bounds, &str)] = &[
     (Flaw::BootstrapsWithMajority, InitialState::Empty, bounds(2, 1, 1, 0), NO_LOST_WRITE),
     (
@@ -81,7 +82,7 @@ const FLAWS: &[(Flaw, InitialState, Bounds, &str)] = &[
 fn assert_correct(initial_state: InitialState, bounds: Bounds) {
     let (checker, report) = check(MembershipModel { flaw: Flaw::None, initial_state, bounds });
     print_report(&report);
-    assert!(checker.is_done(), "the checker went through all states");
+    assert!(checker.is_done(), "the checker did not explore all states");
     checker.assert_properties();
 }
 
@@ -111,7 +112,7 @@ fn membership_changes_never_split_the_cluster() {
 }
 
 #[test]
-#[ignore = "make models: it takes minutes, and gigabytes of memory"]
+#[ignore = "takes minutes and gigabytes of memory; run it with `make models`"]
 fn properties_hold_within_wider_bounds() {
     assert_correct(InitialState::Empty, bounds(3, 2, 2, 0));
     assert_correct(InitialState::WithData, bounds(2, 2, 2, 0));
@@ -128,6 +129,6 @@ fn every_flaw_violates_a_property() {
             "{report}  {:?}\n",
             path.clone().map(stateright::Path::into_actions)
         ));
-        assert!(path.is_some(), "{flaw:?} was not found: {report}");
+        assert!(path.is_some(), "{flaw:?} was not detected: {report}");
     }
 }

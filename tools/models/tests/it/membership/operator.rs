@@ -1,4 +1,5 @@
-//! What the operator does, and what happens to disks. Members are changed by a leader, with a majority of those before and of those after.
+//! Models operator commands and disk failures. A leader changes the membership with the agreement
+//! of a majority in both the old and the new configuration.
 
 use super::{
     Flaw, InitialState,
@@ -8,17 +9,17 @@ use super::{
     },
 };
 
-/// What the operator asks a leader for.
+/// A membership change that the operator requests from a leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OperatorRequest {
     Add(u8),
     Remove(u8),
-    /// A lost node, and the place of a new one.
+    /// The ID of a lost node and the address of its replacement.
     Replace(u8, u8),
 }
 
 impl OperatorRequest {
-    /// What the operator may ask for: of the nodes that are known, and of empty ones.
+    /// Returns all requests that the operator can make, given the known nodes and the empty ones.
     pub(super) fn all(state: &State) -> impl Iterator<Item = Self> {
         let is_lost = |id: u8| !state.disks.iter().flatten().any(|disk| disk.id == id);
         let is_empty =
@@ -64,7 +65,7 @@ impl MembershipModel {
         begin_change(state, at, adds, removes)
     }
 
-    /// The leader changes the members, and the operator is told.
+    /// Commits a membership change and reports the result to the operator.
     pub(super) fn commit_change(
         &self,
         state: &mut State,
@@ -82,7 +83,8 @@ impl MembershipModel {
         let current = leader.log.voters;
         let known = if self.flaw == Flaw::UsesStaleMembership { initial_voters } else { current };
         let next = (known | adds) & !removes;
-        // The last node stays, none comes back that went meanwhile, and what is so already is no change.
+        // Abandon the change if it would remove the last node, restore a node that was removed
+        // concurrently, or have no effect.
         if next == 0 || next & !(current | adds) != 0 || next == current {
             state.changes[change] = None;
             return (supporters == 0).then_some(());
@@ -110,10 +112,11 @@ impl MembershipModel {
         Some(())
     }
 
-    /// One node goes on alone, once a majority is lost for good, and where no other one is left with data of the old cluster.
+    /// Turns one node into a new single-node cluster. This is allowed only if a majority is
+    /// permanently lost and no other node has data from the old cluster.
     pub(super) fn recover(&self, state: &mut State, at: u8) -> Option<()> {
         let mut node = state.disks[usize::from(at)].filter(|node| node.log.length > 0)?;
-        // A cluster that never took a write has nothing to go on with.
+        // A cluster that never accepted a write has nothing to recover.
         let has_all_writes = state.acknowledged != 0 && state.acknowledged & !node.log.writes == 0;
         let survives = |id: &u8| state.disks.iter().flatten().any(|disk| disk.id == *id);
         let is_majority_lost = ids(node.log.voters).filter(survives).count() * 2
@@ -136,7 +139,7 @@ impl MembershipModel {
         Some(())
     }
 
-    /// A disk is lost, but never the last one with all that was acknowledged.
+    /// Loses a disk, unless it is the last one that has all acknowledged writes.
     pub(super) fn lose_disk(&self, state: &mut State, at: u8) -> Option<()> {
         let lost = state.disks[usize::from(at)].take()?;
         state.remaining.losses = state.remaining.losses.checked_sub(1)?;
@@ -146,7 +149,8 @@ impl MembershipModel {
         has_complete_replica(state).then_some(())
     }
 
-    /// A node without its log does not start. So to the others it is one whose disk is lost.
+    /// Loses a node's log. The node then fails to start, so to the other nodes this looks like a
+    /// lost disk.
     pub(super) fn lose_log(&self, state: &mut State, at: u8) -> Option<()> {
         let lost = state.disks[usize::from(at)].take()?;
         state.remaining.losses = state.remaining.losses.checked_sub(1)?;

@@ -1,4 +1,5 @@
-//! The steps by which nodes find each other, elect a leader and write. What a majority agrees on is one step; what lies on disks is not safe.
+//! The steps by which nodes discover each other, elect a leader and write. Agreement by a majority
+//! is a single step, but the data on any disk can be lost.
 
 use stateright::{Model, Property};
 
@@ -11,7 +12,7 @@ use super::{
     },
 };
 
-/// The model, with its bounds, and perhaps a deliberate fault.
+/// The model, with its bounds and an optional deliberate flaw.
 #[derive(Debug, Clone)]
 pub(super) struct MembershipModel {
     pub(super) flaw: Flaw,
@@ -21,29 +22,29 @@ pub(super) struct MembershipModel {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
-    /// A node asks the one at a place who it is.
+    /// A node requests the identity of the node at an address.
     Discover(u8, u8),
-    /// It makes the cluster.
+    /// A node bootstraps the cluster.
     Bootstrap(u8),
-    /// A leader that is the only member takes in the others of its list.
+    /// A leader that is the only member adds the other nodes from its list.
     Grow(u8),
-    /// A node is elected, by those at these places and itself.
+    /// A node is elected with its own vote and the votes of the nodes at the given addresses.
     Elect(u8, AddressSet),
-    /// A leader has a write acknowledged by these.
+    /// A leader gets a write acknowledged by the nodes at the given addresses.
     Write(u8, AddressSet),
-    /// A leader brings the log of one other node to its own end.
+    /// A leader replicates its entire log to one other node.
     Replicate(u8, u8),
-    /// The operator has a leader change the members.
+    /// The operator asks a leader to change the membership.
     Change(u8, OperatorRequest),
-    /// These, and the leader, agree to a change.
+    /// The leader and the nodes at the given addresses commit a membership change.
     CommitChange(usize, AddressSet),
-    /// `kvstore cluster recover`: a node goes on alone, as a new cluster.
+    /// `kvstore cluster recover` turns one node into a new single-node cluster.
     Recover(u8),
-    /// A machine or its disk is gone.
+    /// A machine or its disk is lost.
     LoseDisk(u8),
-    /// The log alone is gone.
+    /// Only the log is lost.
     LoseLog(u8),
-    /// A node is started with an empty directory.
+    /// A node starts with an empty data directory.
     Start(u8, IdOrder),
 }
 
@@ -100,7 +101,7 @@ impl Model for MembershipModel {
             Action::LoseLog(at) => self.lose_log(&mut state, at),
             Action::Start(at, order) => self.start(&mut state, at, order),
         }?;
-        // An action that changes nothing is none.
+        // Ignore actions that do not change the state.
         (state != *last).then_some(state)
     }
 
@@ -110,13 +111,16 @@ impl Model for MembershipModel {
                 !state.has_lost_write
             }),
             Property::always(
-                "the members are those that the operator was told",
+                "the membership matches what was reported to the operator",
                 |_, state: &State| !state.has_unreported_change,
             ),
-            Property::sometimes("writes go on after all that may happen", |_, state: &State| {
-                let Bounds { writes, losses, changes, .. } = state.remaining;
-                (writes, losses, changes) == (0, 0, 0) && state.changes == [None; CHANGES]
-            }),
+            Property::sometimes(
+                "writes continue after all allowed failures and changes",
+                |_, state: &State| {
+                    let Bounds { writes, losses, changes, .. } = state.remaining;
+                    (writes, losses, changes) == (0, 0, 0) && state.changes == [None; CHANGES]
+                },
+            ),
         ]
     }
 }
@@ -126,11 +130,11 @@ pub(super) fn bit(address: u8) -> AddressSet {
 }
 
 impl MembershipModel {
-    /// The list of nodes that one was given.
+    /// Returns the node list with which the node at `address` was configured.
     fn node_list(&self, address: u8) -> AddressSet {
         match (self.initial_state, address) {
             (InitialState::MismatchedLists, 2) => bit(2),
-            // One that comes later is given the new list.
+            // A node that is added later is configured with the extended list.
             (_, 3) => 0b1111,
             _ => 0b0111,
         }
@@ -160,7 +164,8 @@ impl MembershipModel {
         Some(())
     }
 
-    /// The nodes that a node has met and itself, if all of its list are there.
+    /// Returns the IDs of a node and of the peers that it has discovered, if it has discovered its
+    /// entire list.
     pub(super) fn all_discovered(&self, node: &NodeState, at: u8) -> Option<IdSet> {
         let node_list = self.node_list(at);
         let discovered = node.discovered.iter().flatten().filter(|discovered| {
@@ -210,7 +215,7 @@ impl MembershipModel {
         }
         let leader = state.disks[usize::from(at)].as_mut()?;
         leader.is_leader = true;
-        // A leadership begins with an entry that says nothing.
+        // A new leader starts its term with a no-op entry.
         (leader.log.term, leader.log.length) = (vote.term, node.log.length + 1);
         state.has_lost_write |= state.acknowledged & !node.log.writes != 0;
         Some(())
@@ -238,21 +243,22 @@ impl MembershipModel {
         let leader = state.disks[usize::from(at)].filter(|node| node.is_leader && at != address)?;
         let follower = state.disks[usize::from(address)]?;
         let is_voter = ids(leader.log.voters).any(|id| self.is_at_address(state, id, address));
-        // What it has already it need not get.
+        // Skip followers that are already up to date.
         let is_behind =
             (follower.log.term, follower.log.length) != (leader.log.term, leader.log.length);
         (is_voter && is_behind).then_some(())?;
         append(state, &leader, leader.log, bit(address))
     }
 
-    /// Whether what answers at a place is this node.
+    /// Returns whether the node at `address` is the one with this ID.
     fn is_at_address(&self, state: &State, id: u8, address: u8) -> bool {
         let is_match = |disk: &NodeState| disk.id == id || self.flaw == Flaw::MistakesNewNodeForOld;
         state.addresses[usize::from(id)] == Some(address)
             && state.disks[usize::from(address)].as_ref().is_some_and(is_match)
     }
 
-    /// Whether the node and those at these places are a majority of each set of members, and none of them is needless: others can follow later.
+    /// Returns whether the node at `at` and its supporters form a minimal majority of every voter
+    /// set. Larger majorities need not be explored because other nodes can catch up later.
     pub(super) fn is_minimal_majority(
         &self,
         state: &State,
@@ -290,7 +296,8 @@ pub(super) fn nodes_at(
         .filter_map(|(_, disk)| disk.as_mut())
 }
 
-/// Has the nodes at these places, the leader perhaps among them, take its log, if none knows of a later leader.
+/// Copies a leader's log to the nodes at the given addresses, which may include the leader. Fails
+/// if any of them knows of a newer leader.
 pub(super) fn append(
     state: &mut State,
     leader: &NodeState,

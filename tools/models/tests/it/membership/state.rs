@@ -1,37 +1,42 @@
-//! The state of the model: what lies on the nodes' disks, which is what Raft rests on, and what the operator has under way.
+//! The state of the model: the contents of the nodes' disks, on which Raft depends, and the
+//! operator's pending changes.
 //!
-//! A log is told by its end, by the writes in it and by the members that it names last. Places are where nodes run: their URLs.
+//! A log is represented by its last term and length, the writes that it contains, and its latest
+//! voter set. An address stands for the URL at which a node runs.
 
 pub(super) const ADDRESSES: usize = 4;
 pub(super) const CHANGES: usize = 2;
 const IDS: usize = 8;
-/// The id of the node that is at the first place when the model begins; the others follow. A node that comes later may get a lower or a higher one.
+/// The ID of the node that initially runs at the first address. The other initial nodes have
+/// consecutive IDs, and a later node may get a lower or a higher one.
 pub(super) const FIRST_ID: u8 = 2;
 
-/// A bit for each node id.
+/// A bit set of node IDs.
 pub(super) type IdSet = u8;
-/// A bit for each place.
+/// A bit set of addresses.
 pub(super) type AddressSet = u8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct State {
-    /// There is none where a machine, its disk or its log was lost, or where no node was started yet.
+    /// The disk at each address. It is `None` if the machine, its disk or its log was lost, or if
+    /// no node has started there yet.
     pub(super) disks: [Option<NodeState>; ADDRESSES],
-    /// Where each node is reached, by its id.
+    /// The address of each node, indexed by ID.
     pub(super) addresses: [Option<u8>; IDS],
     pub(super) changes: [Option<PendingChange>; CHANGES],
-    /// The members that the operator was told of.
+    /// The membership that was reported to the operator.
     pub(super) reported_voters: IdSet,
-    /// A bit for each write that was acknowledged.
+    /// One bit for each acknowledged write.
     pub(super) acknowledged: u8,
     pub(super) remaining: Bounds,
-    /// A majority agreed on a leader, or on a write, without a write that was acknowledged before.
+    /// Whether a majority elected a leader, or accepted a write, while missing an earlier
+    /// acknowledged write.
     pub(super) has_lost_write: bool,
-    /// The members are others than the operator was told.
+    /// Whether the membership differs from what was reported to the operator.
     pub(super) has_unreported_change: bool,
 }
 
-/// How much may still happen.
+/// How many more events of each kind may occur.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Bounds {
     pub(super) elections: u8,
@@ -40,15 +45,15 @@ pub(super) struct Bounds {
     pub(super) changes: u8,
 }
 
-/// A data directory, and what the process knows that uses it.
+/// A data directory, together with the in-memory state of the process that uses it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct NodeState {
     pub(super) id: u8,
     pub(super) vote: Vote,
     pub(super) log: Log,
-    /// It believes that it leads, in the term of its vote.
+    /// Whether the node believes that it is the leader in the term of its vote.
     pub(super) is_leader: bool,
-    /// What the nodes of its list answered.
+    /// The discovery replies from the nodes in this node's list.
     pub(super) discovered: [Option<DiscoveredPeer>; ADDRESSES],
 }
 
@@ -64,24 +69,26 @@ pub(super) struct Log {
     pub(super) length: u8,
     pub(super) writes: u8,
     pub(super) voters: IdSet,
-    /// The members are those of the first entry. It has the same number in each new cluster, so a follower that has one keeps its own.
+    /// Whether the voters come from the first log entry. That entry has the same log ID in every
+    /// new cluster, so a follower that already has one keeps its own.
     pub(super) is_initial_membership: bool,
 }
 
-/// An empty node with the same list answered: once, or again after all others had.
+/// A discovery reply from an empty node with the same list. It is confirmed if the node replied
+/// again after all the others had replied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct DiscoveredPeer {
     pub(super) id: u8,
     pub(super) is_confirmed: bool,
 }
 
-/// A change of the members that a leader works on.
+/// A membership change that a leader is working on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct PendingChange {
     pub(super) leader: u8,
     pub(super) adds: IdSet,
     pub(super) removes: IdSet,
-    /// The members when it was begun.
+    /// The voters when the change began.
     pub(super) initial_voters: IdSet,
 }
 
@@ -96,12 +103,13 @@ impl NodeState {
         }
     }
 
-    /// Whether it is, or was, a part of a cluster.
+    /// Returns whether the node is or was part of a cluster.
     pub(super) const fn is_member(&self) -> bool {
         self.log.length > 0 || self.vote.term > 0
     }
 
-    /// The same as the only member of a cluster that begins with its data: `kvstore cluster init`.
+    /// Makes this node the only member of a cluster that starts with its existing data, as
+    /// `kvstore cluster init` does.
     pub(super) fn initialized(mut self) -> Self {
         self.vote = Vote { term: 1, candidate: self.id };
         self.log = Log {
@@ -117,7 +125,7 @@ impl NodeState {
 }
 
 impl State {
-    /// Empty nodes at so many places.
+    /// Returns a state with empty nodes at the first `nodes` addresses.
     pub(super) fn empty(nodes: u8, remaining: Bounds) -> Self {
         let mut state = Self {
             disks: [None; ADDRESSES],
@@ -133,14 +141,16 @@ impl State {
         state
     }
 
-    /// The first node has the data of a single one, and was made the first of a cluster.
+    /// Gives the first node the data of a standalone server and initializes it as a single-node
+    /// cluster.
     pub(super) fn with_data(mut self) -> Self {
         self.disks[0] = self.disks[0].map(NodeState::initialized);
         (self.reported_voters, self.acknowledged) = (1 << FIRST_ID, 1);
         self
     }
 
-    /// The first nodes are a cluster, with a write that the last of them has not got yet.
+    /// Makes the first `nodes` nodes a cluster, with one write that the last of them has not
+    /// received yet.
     pub(super) fn with_cluster(mut self, nodes: u8) -> Self {
         let voters = (0..nodes).fold(0, |ids, address| ids | 1 << (FIRST_ID + address));
         let vote = Vote { term: 1, candidate: FIRST_ID };
@@ -157,13 +167,13 @@ impl State {
         self
     }
 
-    /// Starts a node with an empty directory, which gives it its id.
+    /// Starts a node with an empty data directory and the given ID.
     pub(super) fn start(&mut self, address: u8, id: u8) {
         self.disks[usize::from(address)] = Some(NodeState::empty(id));
         self.addresses[usize::from(id)] = Some(address);
     }
 
-    /// An id that no node had yet: lower than all others, or higher.
+    /// Returns an unused ID that is lower or higher than all existing ones.
     pub(super) fn new_id(&self, order: IdOrder) -> Option<u8> {
         let is_free = |id: &u8| self.addresses[usize::from(*id)].is_none();
         match order {
@@ -173,7 +183,8 @@ impl State {
     }
 }
 
-/// Which id a new node gets: they are random.
+/// Whether a new node's ID is lower or higher than the existing ones. Both cases are explored
+/// because real IDs are random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum IdOrder {
     Lower,

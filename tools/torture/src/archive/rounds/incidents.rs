@@ -1,4 +1,5 @@
-//! The faults that health must report in time: an emptied archive, a rolled-back volume, and two overlapping writers.
+//! Incidents that the health endpoint must report promptly: an emptied archive, a rolled-back
+//! volume, and two overlapping writers.
 
 use std::{
     path::Path,
@@ -23,7 +24,8 @@ impl ArchiveRounds {
         self.catch_up(client).await
     }
 
-    /// Returns the server that runs on the older copy, after the writes that the copy lacks have been recovered and discarded.
+    /// Rolls the data directory back to an older copy, then recovers and discards the writes that
+    /// the copy is missing. Returns the server that runs on the copy.
     pub(super) async fn roll_back(&mut self, server: Server) -> Result<Server> {
         let (data_dir, image) = (self.launch.data_dir.clone(), self.second_server.data_dir.clone());
         self.terminate(server, Termination::Shutdown).await?;
@@ -55,7 +57,8 @@ impl ArchiveRounds {
         Ok(server)
     }
 
-    /// Runs a restored second server alongside the first one until both report it, and then recovers and discards its writes.
+    /// Runs a restored second server alongside the first until both report the conflict, and then
+    /// recovers and discards the second server's writes.
     pub(super) async fn overlap(&mut self, client: &Client) -> Result<()> {
         remove_if_present(&self.second_server.data_dir)?;
         self.restores.restore_into(&self.second_server.data_dir).await?;
@@ -92,7 +95,8 @@ impl ArchiveRounds {
             let problem = health(client).await?.problem.unwrap_or_default();
             ensure!(
                 since.elapsed() < REPORT_TIMEOUT,
-                "health did not report {text:?} within {REPORT_TIMEOUT:?}: {problem:?}"
+                "the health endpoint did not report {text:?} within {REPORT_TIMEOUT:?}: \
+                 {problem:?}"
             );
             if problem.contains(text) {
                 self.slowest_report = self.slowest_report.max(since.elapsed());
@@ -107,7 +111,7 @@ fn parse_history_id(problem: &str) -> Result<&str> {
     problem
         .split_once("--history ")
         .and_then(|(_, rest)| rest.split(' ').next())
-        .with_context(|| format!("no history in {problem:?}"))
+        .with_context(|| format!("no history ID in {problem:?}"))
 }
 
 fn remove_if_present(dir: &Path) -> Result<()> {

@@ -1,4 +1,5 @@
-//! Crashes and restarts: nodes are killed, stopped, or lose their power, and start again with their data.
+//! Crashes and restarts. Nodes are killed, shut down or powered off, and then restart with their
+//! existing data.
 
 use std::time::Duration;
 
@@ -11,16 +12,17 @@ use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::node::SyncControl;
 use crate::cluster::plan::FaultParams;
 
-/// A process that was stopped has no sync under way any more after so long.
+/// The time after which a process paused by SIGSTOP has no sync in progress.
 const SETTLE_TIME: Duration = Duration::from_millis(100);
 
-/// A node falls behind by some groups of writes in so long.
+/// Long enough for a slow node to fall behind by several commit groups.
 const LAG_TIME: Duration = Duration::from_millis(600);
 
-/// A node that has not deleted a full file of its log after so long waits for a flush.
+/// If a node has not deleted a full log file after this time, it is waiting for a flush.
 const PURGE_WAIT: Duration = Duration::from_secs(3);
 
-/// Longer than a heartbeat may take, and close to the longest sync that the default election timeout supports.
+/// Longer than the heartbeat timeout, and close to the longest sync that the default election
+/// timeout supports.
 const VERY_SLOW_SYNC: Duration = Duration::from_millis(400);
 
 pub(super) async fn kill(
@@ -74,14 +76,16 @@ pub(super) async fn restart(deployment: &mut ClusterDeployment, node: usize) -> 
     deployment.start_node(node).await
 }
 
-/// The entries of the deleted file must be in tables by then.
+/// Kills all nodes right after a log file is purged. The entries of that file must already be in
+/// SST files.
 pub(super) async fn kill_after_purge(
     deployment: &mut ClusterDeployment,
     node: usize,
 ) -> anyhow::Result<()> {
     let all = deployment.all();
     let mut closed = ballast::fill_log_file(deployment, &all, &[node]).await?;
-    // Ballast is flushed at once. A start closes a file too, and that one ends with small entries.
+    // Do this twice because ballast is flushed immediately. A restart also closes a log file, and
+    // that file ends with small entries that are not yet flushed.
     for _ in 0..2 {
         let deadline = Instant::now() + PURGE_WAIT;
         while closed.iter().any(|file| file.exists()) && Instant::now() < deadline {
@@ -95,7 +99,8 @@ pub(super) async fn kill_after_purge(
     Ok(())
 }
 
-/// A machine without power answers nothing, so the processes stand still before their disks are shut down.
+/// Simulates a power cut. The processes are paused before their disks are shut down, because a
+/// machine without power cannot send responses.
 pub(super) async fn cut_power(
     deployment: &mut ClusterDeployment,
     nodes: &[usize],
@@ -119,7 +124,7 @@ pub(super) async fn cut_power(
     deployment.start_nodes(nodes).await
 }
 
-/// Has the log of a node fall behind those of the others, until its syncs are healed.
+/// Makes a node's log fall behind the others by delaying its syncs until the caller heals them.
 async fn slow_down(deployment: &ClusterDeployment, node: usize) -> anyhow::Result<SyncControl> {
     let syncs = deployment.node(node)?.syncs.clone();
     syncs.delay(SLOW_SYNC)?;

@@ -1,4 +1,5 @@
-//! Faults of one node's disk: it is full, fails a sync, hangs, or flips a byte of the log.
+//! Faults of a single node's disk: a full disk, a failed sync, a stalled sync, and a flipped byte
+//! in the log.
 
 use anyhow::Context as _;
 use tokio::time::Instant;
@@ -10,10 +11,10 @@ use crate::cluster::plan::FaultParams;
 use crate::cluster::{ballast, operator};
 use crate::filler::{DiskFiller, FreeSpace};
 
-/// More than the room that a node has preallocated or reserved.
+/// More than the space that a node has preallocated or reserved.
 const RESERVE_MIB: usize = 24;
 
-/// More than the limit on a node's memory.
+/// More than a node's memory limit.
 const STALLED_MIB: usize = MEMORY_MIB as usize + 128;
 
 pub(super) async fn fill(
@@ -33,7 +34,10 @@ pub(super) async fn fill_leader(
     let filler = fill_disk(deployment, leader).await?;
     let (since, others) = (Instant::now(), deployment.all_except(&[leader]));
     let moved = async {
-        deployment.leader_among(&others).await.context("a leader without room keeps the lead")
+        deployment
+            .leader_among(&others)
+            .await
+            .context("a leader with a full disk did not transfer leadership")
     };
     while_full(&filler, moved).await?;
     deployment.wait_until_writable(&others, ClusterFault::LeaderDiskFull, since).await?;
@@ -50,11 +54,14 @@ pub(super) async fn keep_full(
         ballast::write(deployment, &others, RESERVE_MIB).await?;
         ballast::write_until_log_purged(deployment, &others)
             .await
-            .context("the log is kept for a full follower")
+            .context("the log is retained for a follower with a full disk")
     };
     while_full(&filler, purged).await?;
     filler.release().await?;
-    deployment.wait_until_serving(follower).await.context("a follower that has room again")
+    deployment
+        .wait_until_serving(follower)
+        .await
+        .context("the follower did not recover after disk space was freed")
 }
 
 pub(super) async fn fail_sync(
@@ -66,14 +73,14 @@ pub(super) async fn fail_sync(
     let status = node
         .server
         .take()
-        .context("the node does not run")?
+        .context("the node is not running")?
         .process
         .wait()
         .await
-        .context("a node goes on after a failed sync")?;
+        .context("the node kept running after a failed sync")?;
     anyhow::ensure!(
         status.code() == Some(5),
-        "{} ended with {status} after a failed sync, not with 5",
+        "{} exited with {status} after a failed sync, but exit code 5 was expected",
         node.name
     );
     node.syncs.heal();
@@ -89,12 +96,13 @@ pub(super) async fn stall_leader(
     syncs.stall()?;
     ballast::write(deployment, &others, STALLED_MIB)
         .await
-        .context("while the leader's sync hangs")?;
+        .context("while the leader's sync is stalled")?;
     syncs.heal();
     deployment.wait_until_serving(leader).await
 }
 
-/// The node may refuse to start, or be refused. If it serves, the clients find out whether its answers are right.
+/// Flips a byte in a node's log. The node may fail to start or be rejected by the leader. If it
+/// does serve requests, the clients check that its responses are correct.
 pub(super) async fn corrupt_log(
     deployment: &mut ClusterDeployment,
     index: usize,
@@ -102,7 +110,8 @@ pub(super) async fn corrupt_log(
 ) -> anyhow::Result<()> {
     let id = operator::member_id(deployment, index).await?;
     deployment.kill_nodes(&[index]).await?;
-    // The byte may hit the last record, which is then dropped as a torn write. It must not be the deciding copy of an entry.
+    // If the byte is in the last record, that record is dropped as a torn write. Wait for the other
+    // nodes to catch up, so that no entry depends on this replica for its quorum.
     for other in deployment.all_except(&[index]) {
         deployment.wait_until_serving(other).await?;
     }
@@ -111,7 +120,7 @@ pub(super) async fn corrupt_log(
         Ok(()) => tokio::time::sleep(params.duration).await,
         Err(error) => anyhow::ensure!(
             format!("{error:#}").contains("exit status: 4"),
-            "a damaged log is not reported as such: {error:#}"
+            "the corrupt log was not reported as corruption: {error:#}"
         ),
     }
     operator::replace(deployment, index, id).await
@@ -123,7 +132,7 @@ async fn fill_disk(deployment: &ClusterDeployment, node: usize) -> anyhow::Resul
     Ok(filler)
 }
 
-/// Runs `work`, and takes the room that the node frees meanwhile.
+/// Runs `work` while repeatedly filling any disk space that the node frees.
 async fn while_full<T>(
     filler: &DiskFiller,
     work: impl Future<Output = anyhow::Result<T>>,

@@ -1,4 +1,5 @@
-//! Conditions in which the cluster must keep working: network latency, slow syncs on all nodes, and one wrong clock.
+//! Conditions in which the cluster must keep working: network latency, slow syncs on all nodes, and
+//! one wrong clock.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ pub(super) async fn add_latency(
     Ok(())
 }
 
-/// Each node's syncs take 0.5 to 1.5 s, as on a busy shared volume. The times change before each write.
+/// Makes each node's syncs take 0.5 to 1.5 s, as on a busy shared volume. The delays change before
+/// each write.
 pub(super) async fn slow_all_disks(
     deployment: &mut ClusterDeployment,
     params: &FaultParams,
@@ -46,7 +48,9 @@ pub(super) async fn slow_all_disks(
     Ok(())
 }
 
-/// One node's clock is wrong while it follows or leads, and again after it has restarted. A lease must survive, and health must name the node.
+/// Shifts the clock of one node, which may be a follower or the leader, and then restarts the node.
+/// Both before and after the restart, a lease must survive and the health endpoint must report the
+/// wrong clock.
 pub(super) async fn shift_clock(
     deployment: &mut ClusterDeployment,
     index: usize,
@@ -57,7 +61,7 @@ pub(super) async fn shift_clock(
         PutOptions { ttl: Some(Ttl::from_seconds(LEASE_SECONDS)?), ..PutOptions::default() },
     );
     let node = deployment.node(index)?;
-    eventually("a lease", async || {
+    eventually("a lease to be written", async || {
         Ok(node.probe.put(&key, Bytes::from_static(b"held"), &options).await?)
     })
     .await?;
@@ -68,14 +72,14 @@ pub(super) async fn shift_clock(
     check_lease(deployment, index).await?;
     let node = deployment.node(index)?;
     node.clock.shift(0)?;
-    eventually("the lease is deleted", async || Ok(request::delete(&node.probe, LEASE).await?))
+    eventually("the lease to be deleted", async || Ok(request::delete(&node.probe, LEASE).await?))
         .await
         .map(drop)
 }
 
 async fn check_lease(deployment: &ClusterDeployment, index: usize) -> anyhow::Result<()> {
     let node = deployment.node(index)?;
-    eventually("health names the wrong clock", async || {
+    eventually("the health endpoint to report the wrong clock", async || {
         let health = node.probe.health().await?.document.to_string();
         anyhow::ensure!(health.contains("the clock of this machine"), "{health}");
         Ok(())

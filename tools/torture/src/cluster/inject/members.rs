@@ -1,5 +1,6 @@
-//! The operator's commands under load: the lead is moved; nodes are added, removed, replaced, and get a new address. On a coin the leader
-//! is killed while a change is under way.
+//! Runs operator commands under load: transferring leadership, and adding, removing, replacing and
+//! readdressing nodes. In half of the membership changes, the leader is killed while the change is
+//! in progress.
 
 use anyhow::Context as _;
 
@@ -14,12 +15,12 @@ pub(super) async fn transfer_leadership(
     via: usize,
 ) -> anyhow::Result<()> {
     let id = operator::member_id(deployment, target).await?;
-    eventually("the chosen node leads", async || {
+    eventually("the chosen node to become the leader", async || {
         operator::run(operator::command(deployment.node(via)?, &["lead", &id])).await?;
         let leader = deployment.leader().await?;
         anyhow::ensure!(
             leader.index == target,
-            "the command succeeded for index {target}, and there is {leader:?}"
+            "the command succeeded for node index {target}, but the leader is {leader:?}"
         );
         Ok(())
     })
@@ -87,10 +88,11 @@ pub(super) async fn change_address(
             .complete(deployment, (index + 1) % deployment.count())
             .await
     };
-    moved.await.context("a member at a new address")
+    moved.await.context("a member did not rejoin at its new address")
 }
 
-/// Completes a change. On the coin, the leader is killed and started again during the first attempt.
+/// Completes a membership change. If the coin flip says so, the leader is killed and restarted
+/// during the first attempt.
 async fn complete_with_optional_crash(
     deployment: &mut ClusterDeployment,
     change: &MembershipChange,

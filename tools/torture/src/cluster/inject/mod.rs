@@ -1,4 +1,5 @@
-//! The injection of faults. Each one ends with all members running; an error says what the cluster did wrong meanwhile.
+//! Injects cluster faults. Every injection leaves all members running when it returns. An error
+//! describes what the cluster did wrong during the fault.
 
 mod crashes;
 mod disks;

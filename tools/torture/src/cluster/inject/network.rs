@@ -1,4 +1,4 @@
-//! Faults of the links that the cluster must work through while they last.
+//! Network faults during which the cluster must keep working.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use crate::cluster::ballast;
 use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::fault::ClusterFault;
 
-/// The delay of each 16 KiB: about 20 Mb/s, so that a large value takes longer than a heartbeat may.
+/// The delay per 16 KiB. It limits the bandwidth to about 20 Mb/s, so that sending a large value
+/// takes longer than the heartbeat timeout.
 const SLOW_LINK: Duration = Duration::from_millis(6);
 
 pub(super) async fn write_over_slow_links(
@@ -22,7 +23,8 @@ pub(super) async fn write_over_slow_links(
     written
 }
 
-/// The leader still reaches the others, as behind a firewall or with an expired certificate.
+/// Blocks incoming peer connections to the leader while its outgoing connections still work, as a
+/// firewall or an expired certificate would.
 pub(super) async fn close_port(
     deployment: &mut ClusterDeployment,
     leader: usize,

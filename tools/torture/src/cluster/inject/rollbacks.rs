@@ -1,4 +1,5 @@
-//! Disks that go back in time, and a majority that is lost for good. Raft can't mend these; the cluster must notice them.
+//! Disks that are rolled back to an older state, and the permanent loss of a majority. Raft cannot
+//! repair these faults, so the cluster must detect them.
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -9,10 +10,10 @@ use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::retry::eventually;
 use crate::cluster::{ballast, operator};
 
-/// The key of the writes that these faults lose.
+/// The key for the writes that these faults are expected to lose.
 const LOST_KEY: &str = "lost";
 
-/// What health says of a node that the leader has refused.
+/// Text in the health response of a node that the leader has rejected.
 const REJECTED_MARKER: &str = "went back";
 
 pub(super) async fn roll_back_directory(
@@ -22,29 +23,35 @@ pub(super) async fn roll_back_directory(
     let id = operator::member_id(deployment, index).await?;
     save_images(deployment, &[index]).await?;
     let original_leader = deployment.leader().await?;
-    // The leader has the node's acknowledgement of a write once the node has applied a later one.
+    // Write twice. Once the node has applied the second write, the leader has received its
+    // acknowledgment of the first.
     for _ in 0..2 {
         write(deployment, index).await?;
     }
     deployment.kill_nodes(&[index]).await?;
-    // What the node forgets must not be the deciding copy of an entry.
+    // Wait for the other nodes to catch up, so that no entry depends on the rolled-back replica for
+    // its quorum.
     for other in deployment.all_except(&[index]) {
         deployment.wait_until_serving(other).await?;
     }
     restore_images(deployment, &[index]).await?;
     let node = deployment.node(index)?;
-    let serves = eventually("a node whose log went back says so in its health", async || {
+    let serves = eventually("the health endpoint to report the rolled-back log", async || {
         let health = node.probe.health().await?.document.to_string();
         if health.contains(REJECTED_MARKER) {
             return Ok(node.check_serving().await.is_ok());
         }
         node.check_serving().await.map(|()| true).context(health)
     });
-    // Only the leader that had the acknowledgement can know.
+    // Only the leader that received the acknowledgment can detect the rollback.
     let is_acceptable = !serves.await?
         || original_leader.index == index
         || deployment.leader().await? != original_leader;
-    anyhow::ensure!(is_acceptable, "{} serves though its log went back", node.name);
+    anyhow::ensure!(
+        is_acceptable,
+        "{} serves requests although its log was rolled back",
+        node.name
+    );
     operator::replace(deployment, index, id).await
 }
 
@@ -61,16 +68,18 @@ pub(super) async fn roll_back_database(
     node.files.replace_database_from(&node.image).await?;
     node.image.remove()?;
     let started = deployment.start_node(index).await;
-    let startup_error =
-        started.err().context("a node starts with a hole between its tables and its log")?;
+    let startup_error = started
+        .err()
+        .context("a node started despite a gap between its storage engine and its log")?;
     anyhow::ensure!(
         format!("{startup_error:#}").contains("exit status: 4"),
-        "a hole is not reported as damage: {startup_error:#}"
+        "a log gap was not reported as corruption: {startup_error:#}"
     );
     operator::replace(deployment, index, id).await
 }
 
-/// The others elect a leader without a write that `survivor` has. It must raise the divergence alarm, and is then replaced.
+/// Rolls back all nodes except `survivor`, so that they elect a leader that is missing a write. The
+/// survivor must raise the divergence alarm, and is then replaced.
 pub(super) async fn roll_back_majority(
     deployment: &mut ClusterDeployment,
     survivor: usize,
@@ -78,7 +87,8 @@ pub(super) async fn roll_back_majority(
     let (id, others) =
         (operator::member_id(deployment, survivor).await?, deployment.all_except(&[survivor]));
     save_images(deployment, &others).await?;
-    // The node must know that the entry is committed, also after a crash: a later entry records that.
+    // Write twice. The node must still know after a crash that the first entry is committed, and
+    // only a later entry records that.
     for _ in 0..2 {
         write(deployment, survivor).await?;
     }
@@ -91,7 +101,7 @@ pub(super) async fn roll_back_majority(
     }
     deployment.start_node(survivor).await?;
     let node = deployment.node(survivor)?;
-    eventually("a node that has more than its leader raises the divergence alarm", async || {
+    eventually("the node that is ahead of its leader to raise the divergence alarm", async || {
         let health = node.probe.health().await?.document.to_string();
         anyhow::ensure!(health.contains("the leader lacks acknowledged writes"), "{health}");
         Ok(())
@@ -99,7 +109,7 @@ pub(super) async fn roll_back_majority(
     .await?;
     anyhow::ensure!(
         node.check_serving().await.is_err(),
-        "{} serves though it has diverged",
+        "{} serves requests although it has diverged",
         node.name
     );
     operator::replace(deployment, survivor, id).await
@@ -125,28 +135,30 @@ pub(super) async fn recover(
             .arg(&node.files.0);
         operator::run(command)
     };
-    // The last step of the command writes a file of this name.
+    // The command's last step writes a file with this name, so a directory here makes it fail.
     let obstacle = node.files.0.join("IDENTITY.new");
     std::fs::create_dir(&obstacle)?;
     anyhow::ensure!(
         command().await.is_err(),
-        "`cluster recover` succeeds though it can't write its identity"
+        "`cluster recover` succeeded although it could not write the identity file"
     );
     std::fs::remove_dir(&obstacle)?;
-    command().await.context("a `cluster recover` that failed can't be repeated")?;
+    command().await.context("a failed `cluster recover` cannot be retried")?;
     std::fs::remove_dir_all(node.files.quarantine_dir())?;
     deployment.start_node(survivor).await?;
     let next = write(deployment, survivor).await?;
     anyhow::ensure!(
         next > lost,
-        "a revision is given twice: {lost} was acknowledged before `cluster recover`, and {next} after it"
+        "a revision was reused: {lost} was acknowledged before `cluster recover`, and {next} \
+         after it"
     );
     deployment.start_nodes(&others).await?;
     deployment.wait_until_all_serving().await?;
     operator::wait_until_healthy(deployment, survivor).await
 }
 
-/// Copies the directories of nodes that have all that was acknowledged, while they are down.
+/// Waits until all nodes have every acknowledged write, then stops the given nodes, copies their
+/// directories and restarts them.
 async fn save_images(deployment: &mut ClusterDeployment, nodes: &[usize]) -> anyhow::Result<()> {
     deployment.wait_until_all_serving().await?;
     deployment.kill_nodes(nodes).await?;
@@ -167,7 +179,8 @@ async fn restore_images(deployment: &mut ClusterDeployment, nodes: &[usize]) -> 
     deployment.start_nodes(nodes).await
 }
 
-/// Writes through a node, which has applied the write when it answers. Returns the revision.
+/// Writes through a node and returns the revision. The node has applied the write by the time it
+/// responds.
 async fn write(deployment: &ClusterDeployment, through: usize) -> anyhow::Result<u64> {
     let (node, key) = (deployment.node(through)?, Key::new(LOST_KEY)?);
     let put = async || {

@@ -1,4 +1,5 @@
-//! Faults around copies of the data (Raft snapshots), which a node gets where the log does not reach back to it.
+//! Faults that involve Raft snapshots. A node receives a snapshot when the leader's log no longer
+//! contains the entries that it needs.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -15,22 +16,25 @@ use crate::cluster::operator::{self, MembershipChange};
 use crate::cluster::plan::FaultParams;
 use crate::cluster::retry::{WAIT_TIMEOUT, eventually};
 
-/// Delays of each 16 KiB: the cold values then take seconds, or most of a minute.
+/// The delay per 16 KiB. Transferring the cold values takes several seconds with `SLOW_LINK` and
+/// almost a minute with `VERY_SLOW_LINK`.
 const SLOW_LINK: Duration = Duration::from_millis(8);
 const VERY_SLOW_LINK: Duration = Duration::from_millis(70);
 
-/// A leader looks after its log more often than this.
+/// Longer than the interval at which a leader checks whether it can purge its log.
 const PURGE_CHECK_WAIT: Duration = Duration::from_secs(2);
 
-/// What a sender logs as it ends a copy whose next entries it has purged.
+/// The message that a sender logs when it aborts a snapshot because it has purged the entries that
+/// follow it.
 const SNAPSHOT_ABORTED: &str = "the log outgrew what is kept for a copy";
 
 const CORRUPTION_FOUND: &str = "damage was found in the stored data";
 
-/// More than a paused node's sockets take in: it must learn what follows by the copy alone.
+/// More data than a paused node's sockets can buffer, so that later writes reach the node only
+/// through the snapshot.
 const BUFFERED_MIB: usize = 12;
 
-/// How far behind its beginning a cold value is damaged.
+/// The offset of the corrupted byte within a cold value.
 const CORRUPTION_OFFSET: u64 = 1_000;
 
 pub(super) async fn leave_behind(
@@ -42,7 +46,8 @@ pub(super) async fn leave_behind(
     deployment.start_node(node).await
 }
 
-/// The stream's prefix has one change that only the copy brings, and one after it. The stream may end, but not skip the first.
+/// Makes two changes under a watched prefix: one that reaches the node only through a snapshot, and
+/// one after the snapshot. The event stream may close, but it must not skip the first change.
 pub(super) async fn leave_watcher_behind(
     deployment: &mut ClusterDeployment,
     node: usize,
@@ -102,7 +107,8 @@ pub(super) async fn write_during_snapshot(
         SnapshotTransfer::begin(deployment, params, VERY_SLOW_LINK).await?;
     let (before, aborted_before) =
         (deployment.leader().await?, deployment.node(sender)?.times_logged(SNAPSHOT_ABORTED));
-    // The sender keeps its log, so a third node shows when it would have deleted it.
+    // The sender retains its log during the transfer, so use a third node to see when the log would
+    // normally have been purged.
     ballast::write_until_log_purged(
         deployment,
         &deployment.all_except(&[sender, receiver, before.index]),
@@ -116,15 +122,17 @@ pub(super) async fn write_during_snapshot(
     let snapshots = deployment.node(receiver)?.files.snapshots_installed()? as usize
         + deployment.node(sender)?.times_logged(SNAPSHOT_ABORTED)
         - aborted_before;
-    // A new leader knows nothing of the copy that the last one sent.
+    // A new leader does not know about the previous leader's snapshot, so it may send another.
     anyhow::ensure!(
         snapshots == 1 || deployment.leader().await? != before,
-        "one leader sent {snapshots} copies: it deleted the log after the first"
+        "one leader sent {snapshots} snapshots because it purged the log after the first"
     );
     Ok(())
 }
 
-/// The receiver is one more node: three members do not survive a damaged and a lost one.
+/// Corrupts the leader's data and checks that a new node does not inherit the corruption. The
+/// receiver is an additional node, because three members cannot tolerate one corrupt node and one
+/// lost node.
 pub(super) async fn snapshot_from_corrupt_leader(
     deployment: &mut ClusterDeployment,
     params: &FaultParams,
@@ -135,9 +143,10 @@ pub(super) async fn snapshot_from_corrupt_leader(
     let leader = deployment.leader().await?.index;
     let (corrupt_id, healthy) =
         (operator::member_id(deployment, leader).await?, params.node_except(leader, spare));
-    // As late as possible: a compaction may find the damage before the copy does. It may also move the value while it is searched for.
+    // Corrupt the value as late as possible, because a compaction might detect it before the
+    // snapshot does. Retry because a compaction may also move the value during the search.
     let (files, marker) = (&deployment.node(leader)?.files, ballast::cold_marker(params.selector));
-    eventually("a cold value in the leader's tables", async || {
+    eventually("a cold value in the leader's database files", async || {
         files.flip_database_bytes(&marker, CORRUPTION_OFFSET).await
     })
     .await?;
@@ -145,20 +154,21 @@ pub(super) async fn snapshot_from_corrupt_leader(
     let added = MembershipChange::Add { url: deployment.node(spare)?.url() }
         .complete(deployment, healthy)
         .await;
-    // Its compaction may find the damage and end it, and with two of four nodes gone the change fails.
+    // Check this first. If a compaction finds corruption on the new node, that node exits, and the
+    // membership change fails because two of four nodes are down.
     anyhow::ensure!(
         deployment.node(spare)?.times_logged(CORRUPTION_FOUND) == found_before,
-        "a new node got the leader's damage"
+        "a new node received the leader's corrupt data"
     );
     added?;
     ballast::check_cold_values(deployment, spare)
         .await
-        .context("a new node got the leader's damage")?;
+        .context("a new node received the leader's corrupt data")?;
     operator::replace(deployment, leader, corrupt_id).await?;
     operator::remove_spare(deployment, healthy).await
 }
 
-/// A `cluster replace` whose copy is under way.
+/// A running `cluster replace` command whose snapshot transfer is in progress.
 struct SnapshotTransfer {
     sender: usize,
     receiver: usize,
@@ -179,12 +189,15 @@ impl SnapshotTransfer {
         let change = operator::lose_disk(deployment, receiver, lost).await?;
         let (node, mut command) = (deployment.node(receiver)?, tokio::task::JoinSet::new());
         node.proxy.set(Direction::ToServer, Flow::Delay(delay));
-        eventually("a copy begins", async || {
+        eventually("a snapshot transfer to begin", async || {
             let finished = command.try_join_next();
             if command.is_empty() {
                 command.spawn(operator::run(change.command(deployment.node(sender)?)));
             }
-            anyhow::ensure!(!node.files.snapshots().is_empty(), "the command: {finished:?}");
+            anyhow::ensure!(
+                !node.files.snapshots().is_empty(),
+                "result of the command: {finished:?}"
+            );
             Ok(())
         })
         .await?;
@@ -192,12 +205,13 @@ impl SnapshotTransfer {
     }
 }
 
-/// Opens an event stream, and reads up to the end of its first event.
+/// Opens an event stream and reads until the end of its first event.
 async fn open_stream(port: u16, prefix: &str) -> anyhow::Result<Lines<BufReader<TcpStream>>> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
-    // HTTP/1.0, so that the body has no chunks and ends with the connection.
+    // Use HTTP/1.0 so that the body is not chunked and ends when the connection closes.
     let request = format!(
-        "GET /kv-store/v1/changes/?prefix={prefix} HTTP/1.0\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n"
+        "GET /kv-store/v1/changes/?prefix={prefix} HTTP/1.0\r\nHost: localhost\r\nAccept: \
+         text/event-stream\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await?;
     let mut lines = BufReader::new(stream).lines();

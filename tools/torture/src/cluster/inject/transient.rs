@@ -1,5 +1,5 @@
-//! Transient faults: pauses, broken links, a slow disk, a wrong clock. They hold handles to the nodes and not the deployment, so that they can overlap
-//! any other fault.
+//! Transient faults: pauses, network failures, a slow disk and a wrong clock. They use handles to
+//! the nodes instead of borrowing the deployment, so that they can overlap with other faults.
 
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
@@ -19,7 +19,7 @@ pub(super) const SLOW_SYNC: Duration = Duration::from_millis(150);
 /// The latency in each direction.
 pub(super) const LATENCY: Duration = Duration::from_millis(75);
 
-/// The members at the beginning of a step.
+/// Handles to the cluster members as of the start of a step.
 pub(super) struct FaultTargets {
     nodes: Vec<FaultTarget>,
     leader: usize,
@@ -30,7 +30,8 @@ struct FaultTarget {
     source: IpAddr,
     syncs: SyncControl,
     clock: ClockControl,
-    /// A pidfd: the other fault may end the process, and its id may be reused.
+    /// A pidfd is used because the overlapping fault may kill the process, after which its PID
+    /// could be reused.
     process: OwnedFd,
 }
 
@@ -41,7 +42,7 @@ impl FaultTargets {
                 .server
                 .as_ref()
                 .and_then(|server| Pid::from_raw(server.process.pid().cast_signed()));
-            let process = pidfd_open(pid.context("a member does not run")?, PidfdFlags::empty())?;
+            let process = pidfd_open(pid.context("a member is not running")?, PidfdFlags::empty())?;
             anyhow::Ok(FaultTarget {
                 links: Arc::clone(&node.proxy),
                 source: node.source,
@@ -53,7 +54,7 @@ impl FaultTargets {
         Ok(Self { nodes: deployment.members().map(target).collect::<Result<_, _>>()?, leader })
     }
 
-    /// Begins the fault, waits, and ends it.
+    /// Injects the fault, waits for its duration, and then heals it.
     pub(super) async fn inject(&self, params: &FaultParams) -> anyhow::Result<()> {
         let node = |index: usize| self.nodes.get(index).context("no such node");
         let count = self.nodes.len();
@@ -119,7 +120,8 @@ impl FaultTarget {
     }
 }
 
-/// What the links held is lost, or arrives late.
+/// Waits for the fault's duration and then heals the network. A coin flip decides whether the
+/// blocked data is dropped or delivered late.
 async fn heal_after(params: &FaultParams, nodes: &[&FaultTarget]) {
     tokio::time::sleep(params.duration).await;
     for node in nodes {

@@ -1,4 +1,4 @@
-//! The reported sync delay.
+//! Tests for the reported sync delay.
 
 use super::*;
 
@@ -14,7 +14,11 @@ fn delay_is_median_of_recent_syncs_or_age_of_current_sync() {
         delays.push(times.delay(now));
     }
     assert_eq!(delays, [Duration::ZERO, Duration::ZERO, slow]);
-    assert_eq!(times.delay(now + 2 * SAMPLE_AGE_MAX), Duration::ZERO, "long after them");
+    assert_eq!(
+        times.delay(now + 2 * SAMPLE_AGE_MAX),
+        Duration::ZERO,
+        "after the samples have expired"
+    );
     times.begin(now);
-    assert_eq!(times.delay(now + 5 * slow), 5 * slow, "while one stands still");
+    assert_eq!(times.delay(now + 5 * slow), 5 * slow, "during a stalled sync");
 }

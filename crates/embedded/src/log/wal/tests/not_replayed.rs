@@ -1,8 +1,9 @@
-//! What no start needs: records that the state has, segments without any, the history that is kept for listeners.
+//! Tests the parts of the log that startup does not need: applied records, empty segments, and
+//! changes retained for watchers.
 
 use super::*;
 
-/// A flipped bit in a record that lay in tables already had a start refused.
+/// Corruption in a record that was already flushed must not prevent startup.
 #[test]
 fn corruption_in_applied_records_is_skipped() {
     let test_log = TestLog::new();
@@ -17,7 +18,8 @@ fn corruption_in_applied_records_is_skipped() {
     drop(log);
     let intact = fs::read(&path).expect("readable");
     let offset = |record: usize| usize::try_from(ends[record]).expect("small");
-    // Applied are 8 records. A header, what a header counts, several records, and the last one that the state has.
+    // Eight records are applied. Corrupt the first one, one in the middle, several, the last one,
+    // and all of them.
     for (from, to) in [(0, 0), (2, 2), (3, 6), (7, 7), (0, 7)] {
         for what in ["a bit of the header", "the last byte", "all of it"] {
             let mut bytes = intact.clone();
@@ -45,7 +47,7 @@ fn corruption_in_applied_records_is_skipped() {
             assert_eq!(replayed, [9, 10, 11, 12], "{what}, records {from} to {to}");
         }
     }
-    // One that is needed is missed.
+    // Corruption in a record that must be replayed is detected.
     let mut bytes = intact;
     bytes[offset(8) + 20] ^= 1;
     fs::write(&path, &bytes).expect("writable");
@@ -54,11 +56,11 @@ fn corruption_in_applied_records_is_skipped() {
             .expect("readable");
     assert!(
         recovery.corruption().is_some_and(|corruption| corruption.has_later_records),
-        "record 9 is damaged"
+        "record 9 is corrupt"
     );
 }
 
-/// A prepared segment of 64 MiB was kept with each write that was cut off.
+/// Otherwise each torn write would quarantine a preallocated 64 MiB segment too.
 #[test]
 fn empty_segments_are_not_quarantined() {
     let test_log = TestLog::new();
@@ -73,17 +75,17 @@ fn empty_segments_are_not_quarantined() {
     let next = SegmentName::new(&test_log.path(), STORE, 99);
     next.create(STORE).expect("a prepared segment").set_len(1 << 20).expect("zeros");
     let recovery = test_log.read();
-    assert!(recovery.corruption().is_some(), "the last record is cut off");
+    assert!(recovery.corruption().is_some(), "the last record should be torn");
     recovery.truncate(&test_log.dir.path().join("damaged")).expect("cut");
-    assert!(!next.path.exists(), "it holds nothing");
+    assert!(!next.path.exists(), "the empty segment should be deleted");
     assert_eq!(
-        fs::read_dir(test_log.dir.path().join("damaged")).expect("a folder").count(),
+        fs::read_dir(test_log.dir.path().join("damaged")).expect("a directory").count(),
         1,
-        "the write that was cut off"
+        "only the torn write should be quarantined"
     );
 }
 
-/// One start with a clock that was days ahead deleted the history.
+/// A startup with a clock that is days ahead must not delete the retained changes.
 #[test]
 fn system_date_does_not_affect_segment_age() {
     let test_log = TestLog::new();
@@ -101,5 +103,8 @@ fn system_date_does_not_affect_segment_age() {
     log.purge(6, &ChangeRetention::default(), 1);
     drop(log);
     let after = segment::list(&test_log.path(), STORE).expect("a directory").len();
-    assert_eq!(after, before, "the oldest gave way to the disk's need, and one was begun");
+    assert_eq!(
+        after, before,
+        "the oldest segment should be deleted to free space, and a new one created"
+    );
 }

@@ -1,4 +1,4 @@
-//! The cluster clock with wrong system clocks and stalled commits.
+//! Tests the cluster clock when system clocks are wrong or commits stall.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn leader_clock_jump_is_reported_and_releases_no_lock() {
     let [leader, follower, _] = harness.roles();
     harness.run_until_success(follower, &["put", "lock", "A", "--ttl", "300"]);
     harness.shift_clock(leader, 600);
-    eventually("the wrong clock is named", || {
+    eventually("the wrong clock is reported", || {
         assert!(harness.has_key(follower, "lock"), "the lock was released early");
         harness.status_of(leader, follower).contains(WRONG_CLOCK)
     });
@@ -27,7 +27,8 @@ fn leader_clock_jump_is_reported_and_releases_no_lock() {
     assert!(harness.has_key(follower, "lock"));
 }
 
-/// Stores a key for 30 minutes and kills all nodes. Nodes 1 and 2 find that an hour has passed, and node 0 keeps the old time.
+/// Stores a key with a TTL of 30 minutes and kills all nodes. The clocks of nodes 1 and 2 then
+/// advance by an hour, while node 0 keeps the old time.
 fn after_a_power_cut() -> FaultHarness {
     let mut harness = FaultHarness::with_three_nodes();
     harness.run_until_success(0, &["put", "session", "v", "--ttl", "1800"]);
@@ -44,9 +45,9 @@ fn leader_with_a_stale_clock_does_not_revive_expired_keys() {
     harness.start(2);
     assert!(!harness.has_key(1, "session"));
     harness.start(0);
-    eventually("the stale clock is named", || harness.status_of(0, 1).contains(WRONG_CLOCK));
+    eventually("the stale clock is reported", || harness.status_of(0, 1).contains(WRONG_CLOCK));
     harness.run_until_success(1, &["cluster", "lead", &harness.url(0)]);
-    // The lease gives the new leader's clock time to act.
+    // Waiting for this lease to expire gives the new leader's clock enough time to take effect.
     harness.run_until_success(0, &["put", "lease", "v", "--ttl", "3"]);
     eventually("the lease expires", || {
         assert!(!harness.has_key(0, "session"), "an expired key was revived");
@@ -59,13 +60,16 @@ fn the_cluster_clock_converges_once_a_majority_of_clocks_is_correct() {
     let mut harness = after_a_power_cut();
     harness.start(0);
     harness.start(1);
-    assert!(harness.has_key(1, "session"), "one of two clocks must not expire a key");
+    assert!(
+        harness.has_key(1, "session"),
+        "a single clock out of two must not be enough to expire a key"
+    );
     harness.start(2);
     eventually("the key expires", || !harness.has_key(1, "session"));
     harness.shift_clock(0, 3_600);
     wait_until_healthy(harness.server(0));
     for node in ALL {
-        eventually("the clock is right", || {
+        eventually("the cluster clock is correct", || {
             harness
                 .metric(node, "kvstore_clock_ahead_seconds")
                 .is_some_and(|ahead| ahead.abs() < 5.0)

@@ -1,4 +1,4 @@
-//! Disks that stall, fill up or return corrupt data.
+//! Tests cluster nodes whose disks stall, fill up or return corrupt data.
 
 use std::{fs, process::Command, time::Duration};
 
@@ -14,12 +14,15 @@ use crate::{
     },
 };
 
-/// Stalls the leader's disk, and waits until another node leads. Returns the former leader.
+/// Stalls the leader's disk and waits until another node becomes the leader. Returns the former
+/// leader.
 fn depose_stalled_leader(harness: &FaultHarness) -> usize {
     let [leader, first, second] = harness.roles();
     harness.stall_syncs(leader);
     harness.put(first, "k");
-    eventually("another node leads", || harness.is_leader(first) || harness.is_leader(second));
+    eventually("another node becomes the leader", || {
+        harness.is_leader(first) || harness.is_leader(second)
+    });
     leader
 }
 
@@ -27,7 +30,7 @@ fn depose_stalled_leader(harness: &FaultHarness) -> usize {
 fn deposed_leader_with_a_stalled_disk_stops_claiming_leadership() {
     let harness = FaultHarness::with_three_nodes();
     let former = depose_stalled_leader(&harness);
-    eventually("it does not claim to lead", || {
+    eventually("the former leader no longer claims leadership", || {
         !harness.is_leader(former)
             && harness.metric(former, "kvstore_cluster_is_leader") == Some(0.0)
     });
@@ -84,7 +87,8 @@ fn a_follower_that_fails_on_corrupt_data_exits_with_4_and_advises_replacement() 
     );
 }
 
-/// Starts a server on a private file system, writes two log files, and waits until a third one would fit above the threshold.
+/// Starts a server on a private file system and fills two log files. Then waits until a third file
+/// would fit without crossing the free-space threshold.
 fn assert_log_leaves_space_for_next_file(is_cluster: bool) {
     const FREE_SPACE_THRESHOLD_MIB: u64 = 64;
     let nodes = Nodes::new(3);

@@ -1,4 +1,5 @@
-//! Rolled-back and forked logs, and the procedures of `docs/operations/cluster.md` for the divergence alarm.
+//! Tests rolled-back and forked logs, and the manual's procedures for resolving the divergence
+//! alarm.
 
 use std::{fs, path::Path, process::Command};
 
@@ -10,10 +11,10 @@ use crate::{
 
 const MANUAL_PAGE: &str = include_str!("../../../../../../docs/operations/cluster.md");
 const ALARM: &str = "this node has diverged from its cluster";
-/// The machine whose directory holds the disk image of node 1.
+/// The spare machine whose data directory stores the disk image of node 1.
 const IMAGE: usize = 3;
 
-/// The indexes of the members' last entries that a node has recorded.
+/// Returns the last log index of each member, as recorded by `node`.
 fn known_log_ends(harness: &FaultHarness, node: usize) -> Vec<u64> {
     let ends = fs::read_to_string(harness.nodes.data(node).join("LOG_ENDS")).unwrap_or_default();
     ends.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect()
@@ -34,7 +35,7 @@ fn a_rolled_back_node_does_not_vote_if_the_network_comes_up_late() {
     harness.copy_data(2, 4);
     harness.put(1, "last");
     ALL.into_iter().for_each(|node| harness.kill(node));
-    // The vote request races with the next poll, so one attempt proves little.
+    // The vote request races with the next status poll, so repeat the scenario several times.
     for _ in 0..4 {
         harness.copy_data(IMAGE, 1);
         harness.copy_data(4, 2);
@@ -59,7 +60,8 @@ fn a_rolled_back_node_does_not_vote_if_the_network_comes_up_late() {
     }
 }
 
-/// Node 0 is the only one with the acknowledged key `lost`. Nodes 1 and 2 have continued without it, and have written `instead`.
+/// Builds a cluster with a forked log. Only node 0 has the acknowledged key `lost`. Nodes 1 and 2
+/// have continued without that key and have written the key `instead`.
 fn forked_cluster() -> FaultHarness {
     let mut harness = FaultHarness::with_three_nodes();
     harness.stop(2);
@@ -72,7 +74,8 @@ fn forked_cluster() -> FaultHarness {
     harness.copy_data(IMAGE, 1);
     harness.start(1);
     harness.start(2);
-    // The new history gets the later term, and both of its nodes serve.
+    // These leadership transfers give the new history the higher term, and ensure that both of its
+    // nodes serve requests.
     [1, 2, 1, 2]
         .into_iter()
         .for_each(|node| harness.run_until_success(1, &["cluster", "lead", &harness.url(node)]));
@@ -105,7 +108,7 @@ fn the_divergence_alarm_is_visible_everywhere_and_survives_a_restart() {
         harness.start(0);
     }
     assert_eq!(harness.metric(1, "kvstore_cluster_diverged"), Some(0.0));
-    // The diverged node must not form a majority with another one.
+    // The diverged node must not form a majority with another node.
     harness.kill(2);
     eventually("writes stop", || harness.request(1, "PUT", "k") >= 503);
 }
@@ -128,13 +131,15 @@ impl Procedure {
         Self(steps.map(|(_, step)| step).collect::<Vec<_>>().into_iter())
     }
 
-    /// Checks that the next step has no command and begins with these words. The caller then performs it.
+    /// Asserts that the next step begins with `words` and contains no command. The caller then
+    /// performs the step.
     fn expect(&mut self, words: &str) {
         let step = self.0.next().expect("another step");
         assert!(step.starts_with(words) && !step.contains('`'), "{step}");
     }
 
-    /// Runs the command of the next step in a shell, until it exits with this code. Returns its output.
+    /// Runs the next step's command in a shell, retrying until it exits with `code`. Returns its
+    /// stdout.
     fn run(&mut self, variables: &[(&str, &str)], code: i32) -> String {
         let script =
             self.0.next().and_then(|step| step.split('`').nth(1)).expect("a step with a command");

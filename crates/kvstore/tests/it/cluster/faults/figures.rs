@@ -1,7 +1,8 @@
-//! Measures the figures of `docs/benchmarks.md` for latency, slow disks and failures of the leader. These tests take minutes and compare times, so they run only on
-//! request: `cargo test -p kvstore --test it cluster::faults::figures -- --ignored --nocapture`.
+//! Measures the figures in `docs/benchmarks.md` for network latency, slow disks and leader
+//! failures. These tests take minutes and depend on timing, so they run only on request: `cargo
+//! test -p kvstore --test it cluster::faults::figures -- --ignored --nocapture`.
 
-#![expect(clippy::print_stdout, reason = "it reports what it measured")]
+#![expect(clippy::print_stdout, reason = "the tests print their measurements")]
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -66,7 +67,8 @@ fn writes_continue_with_sync_times_from_500_to_1500_ms() {
     }
     let longest_gap = longest_gap.max(last_write.elapsed());
     println!(
-        "varying syncs: {written} writes, longest gap {longest_gap:.1?}; terms {before:?}, then {:?}",
+        "varying syncs: {written} writes, longest gap {longest_gap:.1?}; terms {before:?}, then \
+         {:?}",
         terms(&harness)
     );
     assert!(longest_gap < Duration::from_secs(10));
@@ -83,7 +85,8 @@ fn cluster_with_slow_syncs_recovers_from_a_full_restart() {
         let mut restart = |_| {
             ALL.into_iter().for_each(|node| harness.kill(node));
             ALL.into_iter().for_each(|node| harness.slow_syncs(node, 0));
-            // Nodes start one after another here, so slow syncs during startup would space their election timers apart.
+            // The nodes start one after another, so slow syncs during startup would stagger their
+            // election timers.
             harness.proxies.iter().for_each(|proxy| proxy.refuse());
             ALL.into_iter().for_each(|node| harness.start(node));
             ALL.into_iter().for_each(|node| harness.slow_syncs(node, sync_ms));
@@ -101,8 +104,9 @@ fn cluster_with_slow_syncs_recovers_from_a_full_restart() {
     }
 }
 
-/// Writes 20 times a second at a follower while `fault` strikes the leader, until another node leads and has accepted a write. Returns the
-/// longest time between two successful writes, and the number of failed ones.
+/// Sends 20 writes per second to a follower while `fault` is applied to the leader, until a new
+/// leader has accepted a write. Returns the longest gap between two successful writes and the
+/// number of failed writes.
 fn outage(
     harness: &mut FaultHarness,
     fault: impl FnOnce(&mut FaultHarness, usize),
@@ -127,7 +131,7 @@ fn outage(
         });
         harness.put(second, "before");
         fault(harness, leader);
-        crate::support::running::eventually("another node leads", || {
+        crate::support::running::eventually("another node becomes the leader", || {
             harness.is_leader(first) || harness.is_leader(second)
         });
         is_finished.store(true, Ordering::SeqCst);
@@ -143,7 +147,8 @@ fn outage_after_leader_failure_is_bounded() {
         let (median, longest) = (outages[outages.len() / 2].0, outages[outages.len() - 1].0);
         let failed: usize = outages.iter().map(|(_, failed)| failed).sum();
         println!(
-            "{scenario}: {} runs, median gap {median:.2?}, longest {longest:.2?}, {failed} failed writes",
+            "{scenario}: {} runs, median gap {median:.2?}, longest {longest:.2?}, {failed} failed \
+             writes",
             outages.len()
         );
         (median, longest, failed)

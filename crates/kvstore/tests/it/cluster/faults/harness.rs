@@ -1,5 +1,5 @@
-//! `FaultHarness`: nodes that reach each other through proxies, and whose syncs and system clocks a
-//! test controls with the torture tool's library.
+//! A test cluster whose nodes reach each other through proxies. Tests control each node's disk
+//! syncs and system clock through the torture tool's preload library.
 
 use std::{
     fs,
@@ -29,7 +29,7 @@ const MACHINES: usize = 5;
 pub(super) struct FaultHarness {
     servers: [Option<Server>; MACHINES],
     pub(super) proxies: Vec<Proxy>,
-    /// Applies to the nodes that are started from now on.
+    /// The election timeout for nodes that are started after this field is set.
     pub(super) election_timeout_ms: Option<u64>,
     library: PathBuf,
     pub(super) nodes: Nodes,
@@ -57,7 +57,7 @@ impl FaultHarness {
         }
     }
 
-    /// Three healthy nodes with default settings.
+    /// Starts three nodes with default settings and waits until they are healthy.
     pub(super) fn with_three_nodes() -> Self {
         Self::stopped(None).start_cluster(&[])
     }
@@ -69,7 +69,7 @@ impl FaultHarness {
         self
     }
 
-    /// The URL at which the other nodes reach a node.
+    /// Returns the URL at which the other nodes reach `node`.
     pub(super) fn url(&self, node: usize) -> String {
         format!("http://127.0.0.1:{}", self.proxies[node].port())
     }
@@ -110,7 +110,8 @@ impl FaultHarness {
         self.servers[node] = None;
     }
 
-    /// Replaces the data directory of a stopped machine with a copy of another one.
+    /// Replaces the data directory of the stopped machine `to` with a copy of the directory of
+    /// `from`.
     pub(super) fn copy_data(&self, from: usize, to: usize) {
         let _ = fs::remove_dir_all(self.nodes.data(to));
         let mut copy = Command::new("cp");
@@ -118,7 +119,8 @@ impl FaultHarness {
         expect_exit(&run(copy, b""), 0);
     }
 
-    /// Stores a large random value under `large`, corrupts it in one node's files, and restarts that node. Returns the value.
+    /// Stores a large random value under `large`, corrupts it in one node's files, and restarts
+    /// that node. Returns the value.
     pub(super) fn corrupt_large_value(&mut self, node: usize, arguments: &[&str]) -> Vec<u8> {
         let mut noise = vec![0; 1 << 20];
         fs::File::open("/dev/urandom")
@@ -179,17 +181,17 @@ impl FaultHarness {
         })
     }
 
-    /// The leader, followed by the two other nodes.
+    /// Returns the leader, followed by the two other nodes.
     pub(super) fn roles(&self) -> [usize; 3] {
         let mut leader = None;
-        eventually("a node leads", || {
+        eventually("a leader is elected", || {
             leader = ALL.into_iter().find(|node| self.is_leader(*node));
             leader.is_some()
         });
         ALL.map(|offset| (leader.expect("a leader") + offset) % 3)
     }
 
-    /// Runs a command of the client until it succeeds.
+    /// Runs a client command, retrying until it succeeds.
     pub(super) fn run_until_success(&self, node: usize, arguments: &[&str]) {
         eventually(&arguments.join(" "), || {
             self.server(node).client(arguments, b"").status.success()
@@ -208,12 +210,17 @@ impl FaultHarness {
         } else {
             "\r\n"
         };
-        write!(stream, "{method} /kv-store/v1/kv/{key}/ HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{body}").expect("sent");
+        write!(
+            stream,
+            "{method} /kv-store/v1/kv/{key}/ HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+             {body}"
+        )
+        .expect("sent");
         stream.read_to_string(&mut response).expect("a response");
         response.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status code")
     }
 
-    /// Whether a key exists, according to the first read that the node serves.
+    /// Returns whether a key exists, according to the first read that the node serves successfully.
     pub(super) fn has_key(&self, node: usize, key: &str) -> bool {
         let mut code = 0;
         eventually("a read is served", || {
@@ -238,7 +245,7 @@ impl FaultHarness {
         text(&self.server(node).client(&["cluster", "status"], b"").stdout)
     }
 
-    /// The line about one member in the status of another.
+    /// Returns the line for `member` in the cluster status that the node `via` reports.
     pub(super) fn status_of(&self, member: usize, via: usize) -> String {
         self.status(via)
             .lines()
@@ -248,7 +255,8 @@ impl FaultHarness {
     }
 }
 
-/// The library must never read a half-written file.
+/// Replaces a file atomically, because the preload library must never read a partially written
+/// file.
 fn replace_file(path: &Path, text: &str) {
     let new = path.with_extension("new");
     fs::write(&new, text).and_then(|()| fs::rename(&new, path)).expect("writable");

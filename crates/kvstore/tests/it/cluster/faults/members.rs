@@ -1,4 +1,4 @@
-//! Removed members, learners that disappear, and copies of a member's data directory.
+//! Tests removed members, learners that disappear, and copies of a member's data directory.
 
 use std::{
     fs,
@@ -45,7 +45,8 @@ fn remove(harness: &FaultHarness, node: usize, via: usize) {
 fn removed_node_disconnects_its_watchers() {
     let harness = FaultHarness::with_three_nodes();
     let [leader, removed, _] = harness.roles();
-    let request = "GET /kv-store/v1/changes/ HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nAccept: text/event-stream\r\n\r\n";
+    let request = "GET /kv-store/v1/changes/ HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+     Accept: text/event-stream\r\n\r\n";
     let (stream, status) = open(harness.server(removed).connect(), request);
     assert!(status.starts_with("HTTP/1.1 200"), "{status}");
     remove(&harness, removed, leader);
@@ -116,9 +117,11 @@ fn cluster_add_does_not_count_an_unreachable_learner_as_a_voter() {
         harness.status_of(3, 0).contains("\tlearner\t")
             && !harness.status_of(3, 0).contains("does not answer")
     });
-    add.kill().and_then(|()| add.wait()).expect("the command ends");
+    add.kill().and_then(|()| add.wait()).expect("the command exits");
     harness.kill(3);
-    eventually("the learner is silent", || harness.status_of(3, 0).contains("does not answer"));
+    eventually("the learner is unreachable", || {
+        harness.status_of(3, 0).contains("does not answer")
+    });
     harness.start(4);
     let mut warning = String::new();
     eventually("the node is added", || {
@@ -132,7 +135,9 @@ fn cluster_add_does_not_count_an_unreachable_learner_as_a_voter() {
     );
 }
 
-/// Moves a follower to machine 3 by copying its directory, and writes there. `retire` ends the process on the former machine.
+/// Moves a follower to machine 3 by copying its data directory, writes through the moved node, and
+/// stops it. `retire` is called for the former machine after the copy. Returns the leader and the
+/// former machine.
 fn move_follower(
     harness: &mut FaultHarness,
     retire: impl FnOnce(&mut FaultHarness, usize),

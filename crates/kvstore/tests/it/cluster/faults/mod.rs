@@ -1,6 +1,7 @@
-//! Real cluster nodes under network latency, slow disks, wrong clocks, restored disks and membership changes.
+//! Tests real cluster nodes under network latency, slow disks, clock skew, rolled-back disks and
+//! membership changes.
 
-#![expect(clippy::indexing_slicing, reason = "a test names the nodes that it has started")]
+#![expect(clippy::indexing_slicing, reason = "tests index only the nodes that they have started")]
 
 mod clocks;
 mod disks;

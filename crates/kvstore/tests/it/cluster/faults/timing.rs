@@ -1,4 +1,4 @@
-//! Network latency, slow syncs and `--election-timeout-ms`.
+//! Tests network latency, slow syncs and `--election-timeout-ms`.
 
 use super::harness::{ALL, FaultHarness};
 use crate::support::running::{eventually, expect_exit, kvstore, run, text};
@@ -50,7 +50,7 @@ fn wait_for_diagnosis(harness: &FaultHarness, measurement: &str) {
     let reports_cause = |text: String| {
         text.contains(measurement) && text.contains("--election-timeout-ms (now 200)")
     };
-    eventually("health and status name the cause", || {
+    eventually("health and status report the cause", || {
         ALL.into_iter()
             .any(|node| reports_cause(harness.health(node)) && reports_cause(harness.status(node)))
     });

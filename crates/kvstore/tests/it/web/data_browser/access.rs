@@ -1,4 +1,5 @@
-//! The data browser and its token: what it opens, what it offers, and the links and code that it gives to others.
+//! Tests how the data browser adapts its folders and controls to a token's permissions, and tests
+//! the links and code snippets that it generates.
 
 use serde_json::json;
 
@@ -18,19 +19,21 @@ fn log_in(browser: &Browser, token: &str) {
     browser.click("#login button");
 }
 
-/// Opens the page in a new tab, with a new token that has these grants.
+/// Opens the page in a new tab and logs in with a new token that has these grants.
 fn open_as(browser: &Browser, server: &Server, name: &str, grants: &serde_json::Value) {
     browser.open_tab(&format!("{}/kv-store/admin/", server.url));
     let request = json!({
         "method": "POST", "headers": { "Authorization": format!("Bearer {ROOT_TOKEN}"), "Content-Type": "application/json" },
         "body": json!({ "name": name, "grants": grants }).to_string(),
     });
-    let token =
-        browser.run(&format!("return fetch('../v1/tokens/', {request}).then((answer) => answer.json()).then(({{ token }}) => token)"));
+    let token = browser.run(&format!(
+        "return fetch('../v1/tokens/', {request}).then((answer) => answer.json()).then(({{ token \
+         }}) => token)"
+    ));
     log_in(browser, token.as_str().expect("a token"));
 }
 
-/// Those of the controls that change something which are offered.
+/// Returns the IDs of the visible controls that modify data.
 fn controls(browser: &Browser) -> serde_json::Value {
     browser.run(
         "return ['new', 'upload', 'import', 'delete-range', 'edit', 'expiry', 'rename', 'duplicate', 'delete', 'tokens-link']
@@ -38,10 +41,11 @@ fn controls(browser: &Browser) -> serde_json::Value {
     )
 }
 
-/// A token with a prefix got an error and an empty field, and one that reads learnt so after the work.
+/// A token that is limited to a prefix must open on that prefix instead of an error. A read-only
+/// user must not be offered edits that would fail only when they are saved.
 #[test]
 fn token_opens_its_prefix_and_sees_only_permitted_controls() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
     for key in ["team/plan", "team/ada/todo", "public/news", "private"] {
         expect_exit(&server.client(&["put", key, key, "--token", ROOT_TOKEN], b""), 0);
@@ -60,7 +64,8 @@ fn token_opens_its_prefix_and_sees_only_permitted_controls() {
     wait_for(&browser, "The token may read these folders alone.");
     assert_eq!(
         browser.run(
-            "return [...document.querySelectorAll('#list .name a')].map((link) => link.textContent)"
+            "return [...document.querySelectorAll('#list .name a')].map((link) => \
+             link.textContent)"
         ),
         json!(["public/", "team/"])
     );
@@ -69,7 +74,10 @@ fn token_opens_its_prefix_and_sees_only_permitted_controls() {
     wait_for_value("team/plan");
     assert_eq!(controls(&browser), json!([]));
     assert_eq!(
-        browser.run("return document.getElementById('text').readOnly && document.querySelector('#account .tag').innerText"),
+        browser.run(
+            "return document.getElementById('text').readOnly && document.querySelector('#account \
+             .tag').innerText"
+        ),
         "read only"
     );
     browser.screenshot("data-read-only");
@@ -84,8 +92,10 @@ fn token_opens_its_prefix_and_sees_only_permitted_controls() {
     wait_for_value("team/plan");
     assert_eq!(controls(&browser), json!(["new", "import", "duplicate"]));
     browser.click("#new");
-    browser
-        .wait("a key that it may write", "document.getElementById('key')?.value === 'team/ada/'");
+    browser.wait(
+        "a key prefix that the token can write to",
+        "document.getElementById('key')?.value === 'team/ada/'",
+    );
     click_row(&browser, "ada/");
     click_row(&browser, "todo");
     wait_for_value("team/ada/todo");
@@ -111,7 +121,7 @@ fn token_opens_its_prefix_and_sees_only_permitted_controls() {
     log_in(&browser, ROOT_TOKEN);
     browser.wait("all keys", &format!("{} !== undefined", row_link("private")));
 
-    // The logo led out of the data browser.
+    // The logo must lead back to the key list, not out of the data browser.
     browser.click("#tokens-link");
     wait_for(&browser, "write on team/ada/");
     browser.click(".home");
@@ -124,7 +134,7 @@ fn token_opens_its_prefix_and_sees_only_permitted_controls() {
 #[test]
 fn copied_link_opens_the_keys_folder_and_copied_code_reads_the_key() {
     const KEY: &str = "notes/it's \"$(exit 1)\" \\ `a` & 日本🎉";
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
     expect_exit(&server.client(&["put", KEY, "the value", "--token", ROOT_TOKEN], b""), 0);
     let browser = Browser::start();
@@ -132,22 +142,26 @@ fn copied_link_opens_the_keys_folder_and_copied_code_reads_the_key() {
     log_in(&browser, ROOT_TOKEN);
     click_row(&browser, KEY);
     let copied = |kind: &str| {
-        browser.run("window.copied = null; navigator.clipboard.writeText = async (text) => { window.copied = text; }");
+        browser.run(
+            "window.copied = null; navigator.clipboard.writeText = async (text) => { \
+             window.copied = text; }",
+        );
         browser.click("#key-menu summary");
         browser.click(&format!("#copy-{kind}"));
         browser.wait(kind, "window.copied");
-        browser.run("return window.copied").as_str().expect("a text").to_owned()
+        browser.run("return window.copied").as_str().expect("a string").to_owned()
     };
     for language in ["curl", "javascript", "python"] {
         let code = copied(language);
-        assert!(!code.contains(ROOT_TOKEN), "the token is in {code}");
+        assert!(!code.contains(ROOT_TOKEN), "the code contains the token: {code}");
         assert_eq!(run_example(language, &code, ROOT_TOKEN).trim_end(), "the value", "{code}");
     }
     browser.open_tab(&copied("link"));
     log_in(&browser, ROOT_TOKEN);
     browser.wait(
         "the key in its folder",
-        "document.querySelector('#list [aria-current]') && document.querySelector('#path a:last-child').innerText === 'notes'",
+        "document.querySelector('#list [aria-current]') && document.querySelector('#path \
+         a:last-child').innerText === 'notes'",
     );
     drop(browser);
     server.stop();

@@ -1,4 +1,5 @@
-//! What the list shows: counts and shares, its orders, previews and thumbnails, and its form on a phone.
+//! Tests the contents of the key list: counts and percentages, sort orders, previews, thumbnails
+//! and the phone layout.
 
 use serde_json::json;
 
@@ -11,7 +12,7 @@ use crate::support::{
     running::{Server, expect_exit},
 };
 
-/// A GIF of one pixel.
+/// A one-pixel GIF, encoded in base64.
 const GIF: &str = "R0lGODlhAQABAIAAAAAAAP///yH5BAEAAAAALAAAAAABAAEAAAIBRAA7";
 
 #[track_caller]
@@ -28,16 +29,17 @@ fn wait_for_row(browser: &Browser, name: &str, text: &str) {
 #[track_caller]
 fn wait_for_first_keys(browser: &Browser, names: &[&str]) {
     let shown = format!(
-        "[...document.querySelectorAll('#list .key a')].slice(0, {}).map((link) => link.textContent)",
+        "[...document.querySelectorAll('#list .key a')].slice(0, {}).map((link) => \
+         link.textContent)",
         names.len()
     );
     browser.wait(&names.join(" "), &format!("{shown}.join() === {:?}", names.join(",")));
 }
 
-/// Folders had "1,000+ keys", and a total of more than a thousand stayed as it was until a reload.
+/// Counts above 1,000 must be exact, not "1,000+ keys", and must update without a reload.
 #[test]
 fn counts_are_exact_show_percentages_and_update_live() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     import(
         &server,
@@ -61,7 +63,7 @@ fn counts_are_exact_show_percentages_and_update_live() {
 
 #[test]
 fn list_can_be_reversed_and_sorted_by_time() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let put = |key: &str| expect_exit(&server.client(&["put", key, "again"], b""), 0);
     import(&server, (0..450).map(|number| format!("jobs/{number:03}")));
@@ -80,7 +82,7 @@ fn list_can_be_reversed_and_sorted_by_time() {
     assert_eq!(
         browser.run("return document.getElementById('list').ariaRowCount"),
         "452",
-        "each key once, and the head"
+        "expected one row per key plus the header row"
     );
     browser.open_tab(browser.run("return location.href").as_str().expect("a link"));
     wait_for_first_keys(&browser, &["100", "450", "007"]);
@@ -89,10 +91,10 @@ fn list_can_be_reversed_and_sorted_by_time() {
     server.stop();
 }
 
-/// Each line asked for its own value.
+/// The list must not send a separate request for each row's value.
 #[test]
 fn values_load_with_their_page_and_images_are_detected_by_content() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let items = [
         json!({ "key": "document", "value": { "a": 1 } }),
@@ -108,14 +110,17 @@ fn values_load_with_their_page_and_images_are_detected_by_content() {
     wait_for_row(&browser, "text 09", "of text 09 10 B");
     wait_for_row(&browser, "large", "text/plain 68 KiB");
     browser.wait("a thumbnail", "document.querySelector('#list .sign img')?.naturalWidth === 1");
-    let kinds = browser.run("return [...document.querySelectorAll('#list .key .sign')].slice(0, 6).map((sign) => sign.dataset.kind)");
+    let kinds = browser.run(
+        "return [...document.querySelectorAll('#list .key .sign')].slice(0, 6).map((sign) => \
+         sign.dataset.kind)",
+    );
     assert_eq!(kinds, json!(["json", "text", "number", "picture", "bytes", "text"]));
     let single_key_requests: Vec<_> =
         browser.requests().into_iter().filter(|url| url.contains("?key=")).collect();
     assert_eq!(
         single_key_requests,
         [format!("{}/kv-store/v1/kv/?key=pixel&raw=true", server.url)],
-        "the thumbnail alone is asked for"
+        "only the thumbnail may be requested separately"
     );
     click_row(&browser, "pixel");
     browser.wait("the picture", "document.querySelector('#value img')?.naturalWidth === 1");
@@ -126,7 +131,7 @@ fn values_load_with_their_page_and_images_are_detected_by_content() {
 
 #[test]
 fn a_phone_shows_values_and_selects_without_a_mouse() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     import(&server, ["one", "two", "folder/1"].map(str::to_owned));
     let browser = Browser::start();
@@ -151,7 +156,7 @@ fn a_phone_shows_values_and_selects_without_a_mouse() {
     server.stop();
 }
 
-/// WCAG 2.2, 1.4.11.
+/// Checks the non-text contrast requirement of WCAG 2.2, success criterion 1.4.11.
 #[test]
 fn input_borders_have_a_contrast_ratio_of_at_least_three() {
     const CONTRAST: &str = "
@@ -160,7 +165,7 @@ fn input_borders_have_a_contrast_ratio_of_at_least_three() {
         const { borderTopColor, backgroundColor } = getComputedStyle(document.getElementById('search'));
         const [dark, light] = [borderTopColor, backgroundColor].map(luminance).sort((one, other) => one - other);
         return light / dark";
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
     open(&browser, &server);

@@ -1,4 +1,5 @@
-//! The data browser's list, driven as a person would: folders, search, links, several keys at once, many tabs, a server that goes away.
+//! Tests the data browser's key list through its user interface: folders, search, links, multiple
+//! selection, many tabs, and server outages.
 
 mod access;
 mod list;
@@ -21,16 +22,17 @@ pub(crate) fn open(browser: &Browser, server: &Server) {
     browser.open(&format!("{}/kv-store/admin/", server.url));
 }
 
-/// The link of a line of the list with this name.
+/// Returns a JavaScript expression for the link in the list row with this name.
 pub(crate) fn row_link(name: &str) -> String {
     format!(
-        "[...document.querySelectorAll('#list .name a')].find((link) => link.textContent === {name:?})"
+        "[...document.querySelectorAll('#list .name a')].find((link) => link.textContent === \
+         {name:?})"
     )
 }
 
 #[track_caller]
 pub(crate) fn click_row(browser: &Browser, name: &str) {
-    browser.wait(&format!("the line {name}"), &format!("{} !== undefined", row_link(name)));
+    browser.wait(&format!("the row {name}"), &format!("{} !== undefined", row_link(name)));
     browser.run(&format!("{}.click()", row_link(name)));
 }
 
@@ -39,7 +41,8 @@ pub(crate) fn wait_for(browser: &Browser, text: &str) {
     browser.wait(text, &format!("document.body.innerText.includes({text:?})"));
 }
 
-/// No request left this server, and the console said nothing but what is expected.
+/// Asserts that all requests went to this server, and that the console has no errors other than
+/// those that contain `expected`.
 #[track_caller]
 pub(crate) fn assert_no_errors_or_external_requests(
     browser: &Browser,
@@ -52,7 +55,7 @@ pub(crate) fn assert_no_errors_or_external_requests(
         .filter(|message| expected.is_empty() || !message.contains(expected))
         .collect();
     assert!(console_errors.is_empty(), "{console_errors:?}");
-    // The browser's own first page is no concern of this one.
+    // Ignore the browser's own start page.
     let external: Vec<_> = browser
         .requests()
         .into_iter()
@@ -76,7 +79,7 @@ fn import_items(server: &Server, items: &[Value]) {
     expect_exit(&server.client(&["import", "-"], lines.join("\n").as_bytes()), 0);
 }
 
-/// Drops a file onto a part of the page.
+/// Drops a file onto the element that matches `selector`.
 pub(crate) fn drop_file(browser: &Browser, selector: &str, name: &str, text: &str) {
     browser.wait(selector, &format!("document.querySelector('{selector}') !== null"));
     browser.run(&format!(
@@ -90,10 +93,11 @@ fn keys(server: &Server) -> String {
     expect_exit(&server.client(&["list", "--keys-only"], b""), 0)
 }
 
-/// Folders came in the order of the keys, a hundred lines at a time: behind many flat keys nobody found them.
+/// Folders must be listed first. The list loads 100 rows at a time, so in key order a folder could
+/// be hidden after many plain keys.
 #[test]
 fn folders_are_listed_first_and_search_matches_substrings() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     import(
         &server,
@@ -108,14 +112,15 @@ fn folders_are_listed_first_and_search_matches_substrings() {
         .wait("its count", "document.querySelector('#list .row .count').textContent === '2 keys'");
     browser.wait(
         "a key with its value and size",
-        "document.querySelector('#list .key')?.innerText.replace(/\\s+/g, ' ').includes('a000 of a000 7 B')",
+        "document.querySelector('#list .key')?.innerText.replace(/\\s+/g, ' ').includes('a000 of \
+         a000 7 B')",
     );
     browser.screenshot("data-list");
 
     browser.type_into("#search", "grace");
     browser.wait("the key", &format!("{} !== undefined", row_link("users/2-grace/name")));
     wait_for(&browser, "1 found, all keys searched");
-    // The beginning of a name finds its folder too.
+    // A search for the start of a name also finds the folder.
     browser.type_into("#search", "us");
     browser.wait("the folder", "document.querySelector('#list .row a')?.textContent === 'users/'");
     browser.type_into("#search", "nowhere");
@@ -127,16 +132,17 @@ fn folders_are_listed_first_and_search_matches_substrings() {
 
 #[test]
 fn long_list_loads_on_scroll_and_bulk_delete_needs_confirmation() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     import(&server, (0..450).map(|number| format!("user:{number:04}")).chain(["other".into()]));
     let browser = Browser::start();
     open(&browser, &server);
     click_row(&browser, "user:0000");
     browser.run("document.querySelector('#list [aria-current] a').focus()");
-    let end = "document.activeElement.dispatchEvent(new KeyboardEvent('keydown', { key: 'End', bubbles: true }))";
+    let end = "document.activeElement.dispatchEvent(new KeyboardEvent('keydown', { key: 'End', \
+        bubbles: true }))";
     browser.wait(
-        "the last line",
+        "the last row",
         &format!("{end} && document.activeElement.textContent === 'user:0449'"),
     );
 
@@ -150,7 +156,7 @@ fn long_list_loads_on_scroll_and_bulk_delete_needs_confirmation() {
     assert_eq!(
         browser.run("return document.getElementById('ask-ok').disabled"),
         true,
-        "it needs the word"
+        "the button must stay disabled until the confirmation word is typed"
     );
     browser.type_into("#answer", "delete");
     browser.click("#ask-ok");
@@ -163,7 +169,7 @@ fn long_list_loads_on_scroll_and_bulk_delete_needs_confirmation() {
 
 #[test]
 fn selected_keys_are_deleted() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     import(&server, ["one", "two", "three", "four"].map(str::to_owned));
     let browser = Browser::start();
@@ -180,7 +186,7 @@ fn selected_keys_are_deleted() {
     browser.click("#ask-ok");
     wait_for(&browser, "2 keys deleted.");
     browser.wait(
-        "no line",
+        "the deleted rows to disappear",
         &format!("{} === undefined && {} !== undefined", row_link("two"), row_link("one")),
     );
     assert_eq!(keys(&server), "one\nthree\n");
@@ -188,29 +194,33 @@ fn selected_keys_are_deleted() {
     server.stop();
 }
 
-/// Each tab held a connection for good, and browsers have six for a server: the seventh stayed empty.
+/// Browsers open at most six connections per server. If every tab kept one open permanently, the
+/// seventh tab would stay empty.
 #[test]
 fn seven_tabs_work_and_hidden_tabs_miss_no_changes() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     import(&server, ["jobs/1".to_owned()]);
     let browser = Browser::start();
     open(&browser, &server);
     click_row(&browser, "jobs/");
     browser.wait("the key", &format!("{} !== undefined", row_link("1")));
-    // A key has a link of its own, which opens elsewhere.
+    // Each key has its own URL, which can be opened in another tab.
     let link = browser.run(&format!("return {}.href", row_link("1")));
     for _ in 0..7 {
         browser.open_tab(link.as_str().expect("a link"));
         browser.wait("the value", "document.getElementById('text')?.value === 'of jobs/1'");
     }
-    eventually("the tab in front alone waits for changes", || {
+    eventually("only the visible tab watches for changes", || {
         server.http_get("/metrics").contains("\nkvstore_listeners 1\n")
     });
     let tabs = browser.tabs();
     import(&server, ["jobs/2".to_owned()]);
     browser.show_tab(tabs.first().expect("a tab"));
-    browser.wait("what was written meanwhile", &format!("{} !== undefined", row_link("2")));
+    browser.wait(
+        "the key that was written while the tab was hidden",
+        &format!("{} !== undefined", row_link("2")),
+    );
     assert_no_errors_or_external_requests(&browser, &server, "");
     drop(browser);
     server.stop();
@@ -218,7 +228,7 @@ fn seven_tabs_work_and_hidden_tabs_miss_no_changes() {
 
 #[test]
 fn page_reconnects_after_a_server_restart() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     import(&server, ["first".to_owned()]);
     let browser = Browser::start();
@@ -235,7 +245,7 @@ fn page_reconnects_after_a_server_restart() {
         command
     });
     expect_exit(&restarted.client(&["put", "first", "changed"], b""), 0);
-    browser.wait("the value as it is now", "document.getElementById('text')?.value === 'changed'");
+    browser.wait("the updated value", "document.getElementById('text')?.value === 'changed'");
     import(&restarted, ["second".to_owned()]);
     browser.wait("a new key", &format!("{} !== undefined", row_link("second")));
     wait_for(&browser, "healthy");
@@ -243,7 +253,8 @@ fn page_reconnects_after_a_server_restart() {
     restarted.stop();
 }
 
-/// A proxy that serves the server under `/tools/kv/`, for as long as the process runs; gives its URL.
+/// Starts a proxy that serves the server under `/tools/kv/` until the process exits, and returns
+/// its URL.
 fn start_path_prefix_proxy(server: &Server) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}/tools/kv", listener.local_addr().expect("an address"));
@@ -257,7 +268,7 @@ fn start_path_prefix_proxy(server: &Server) -> String {
     url
 }
 
-/// One request on each connection. Either side may end early.
+/// Forwards a single request and its response. Either side may close the connection early.
 fn forward_request(stream: TcpStream, upstream: &str) -> Option<()> {
     let mut responses = stream.try_clone().ok()?;
     let mut requests = BufReader::new(stream);
@@ -273,7 +284,7 @@ fn forward_request(stream: TcpStream, upstream: &str) -> Option<()> {
     let mut body = server.try_clone().ok()?;
     std::thread::spawn(move || {
         let _ = io::copy(&mut requests, &mut body);
-        // The browser has left: nobody waits for the answer.
+        // The browser has disconnected, so the response is no longer needed.
         let _ = body.shutdown(Shutdown::Both);
     });
     io::copy(&mut server, &mut responses).ok()?;
@@ -282,7 +293,7 @@ fn forward_request(stream: TcpStream, upstream: &str) -> Option<()> {
 
 #[test]
 fn page_works_behind_a_proxy_with_a_path_prefix() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     import(&server, ["tools/hammer".to_owned()]);
     let browser = Browser::start();
@@ -303,7 +314,7 @@ fn page_works_behind_a_proxy_with_a_path_prefix() {
 
 #[test]
 fn page_prompts_for_a_token_and_keeps_it_for_the_tab() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
     expect_exit(&server.client(&["put", "hidden", "1", "--token", "s3cret"], b""), 0);
     let browser = Browser::start();
@@ -319,7 +330,7 @@ fn page_prompts_for_a_token_and_keeps_it_for_the_tab() {
     assert_eq!(
         browser.run("return document.documentElement.scrollWidth <= innerWidth"),
         true,
-        "it fits on a telephone"
+        "the page must fit on a phone screen"
     );
     browser.screenshot("data-narrow");
     browser.set_color_scheme("dark");

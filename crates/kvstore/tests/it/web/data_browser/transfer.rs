@@ -1,4 +1,4 @@
-//! Import and export in the data browser, held to what the command line does.
+//! Tests that import and export in the data browser behave the same as on the command line.
 
 use serde_json::{Value, json};
 
@@ -10,17 +10,19 @@ use crate::support::{
     running::{Server, expect_exit},
 };
 
-/// Drops a file onto the list, and goes on to the dialog of the import.
+/// Drops a file onto the list and proceeds to the import dialog.
 pub(crate) fn open_import_dialog(browser: &Browser, name: &str, text: &str) {
     drop_file(browser, "#list", name, text);
     browser.click("#ask button[value=choice]");
     wait_for(browser, &format!("Import {name}"));
 }
 
-/// Confirms the dialog of an import, and waits for its end.
+/// Confirms the import dialog and waits for the import to finish.
 pub(crate) fn confirm_import(browser: &Browser, stored: &str) {
-    browser
-        .wait("a file without faults", "document.getElementById('import-ok')?.disabled === false");
+    browser.wait(
+        "the file to pass validation",
+        "document.getElementById('import-ok')?.disabled === false",
+    );
     browser.click("#import-ok");
     browser.wait(
         stored,
@@ -39,10 +41,10 @@ fn expect_validation_error(browser: &Browser, error: &str) {
 fn csv_import_and_export_match_the_command_line() {
     const CASES: &str = include_str!("../../../tables.json");
     let cases: Value = serde_json::from_str(CASES).expect("JSON");
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
-    // A page that does not follow the changes.
+    // Use a page that does not watch for changes.
     browser.open(&format!("{}/kv-store/admin/#nodes", server.url));
     for kind in ["import", "export"] {
         let cases_of_kind = cases
@@ -50,7 +52,7 @@ fn csv_import_and_export_match_the_command_line() {
             .and_then(Value::as_array)
             .filter(|cases_of_kind| !cases_of_kind.is_empty())
             .expect("cases");
-        // A script has a deadline.
+        // Run the cases in chunks so that each script finishes within its timeout.
         for chunk in cases_of_kind.chunks(10) {
             let failures = browser.run(&format!(
                 "return ({})({{ import: [], export: [], {kind}: {} }})",
@@ -66,7 +68,7 @@ fn csv_import_and_export_match_the_command_line() {
 
 #[test]
 fn csv_import_uses_the_selected_key_and_numeric_columns() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
     open(&browser, &server);
@@ -88,14 +90,19 @@ fn csv_import_uses_the_selected_key_and_numeric_columns() {
         expect_exit(&server.client(&["get", "customer:7"], b""), 0),
         r#"{"name":"Ada","zip":"01234","total":-7.50}"#
     );
-    // The count stayed as it was before an import.
+    // The key count must update after an import.
     browser.wait("the count", "document.getElementById('total').innerText.trim() === '2 keys'");
-    // Neither a row with more named cells than the header, nor one with many commas, is taken for it.
+    // Header detection must not choose a data row because it has more non-empty cells than the
+    // header, or because it contains many commas.
     for csv in
         [",name,city\n0,Ada,Bath\n1,Bob,Ulm\n", "name;city\nAda;Bath, Somerset, England\nBob;Ulm\n"]
     {
         open_import_dialog(&browser, "header.csv", csv);
-        browser.wait(csv, "[...document.querySelectorAll('#import-sample dt')].map((key) => key.innerText).join() === 'Ada,Bob'");
+        browser.wait(
+            csv,
+            "[...document.querySelectorAll('#import-sample dt')].map((key) => \
+             key.innerText).join() === 'Ada,Bob'",
+        );
         browser.click("#import-form [value=cancel]");
     }
     assert_no_errors_or_external_requests(&browser, &server, "");
@@ -103,10 +110,11 @@ fn csv_import_uses_the_selected_key_and_numeric_columns() {
     server.stop();
 }
 
-/// The members of a single row, or of a page of rows, became keys over those that were there.
+/// The fields of a single row, or of a page of rows, must not be imported as keys, because that
+/// could overwrite existing entries.
 #[test]
 fn import_format_is_never_guessed_from_a_single_field() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let get = |key: &str| expect_exit(&server.client(&["get", key], b""), 0);
     let browser = Browser::start();
@@ -161,7 +169,7 @@ fn import_format_is_never_guessed_from_a_single_field() {
 
 #[test]
 fn imports_from_other_stores_match_the_command_line() {
-    let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
+    let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let [by_page, by_command] = dirs.each_ref().map(|dir| Server::start(dir.path(), &[]));
     let browser = Browser::start();
     open(&browser, &by_page);
@@ -171,7 +179,8 @@ fn imports_from_other_stores_match_the_command_line() {
         "\n",
         r#"{"key":[{"type":"string","value":"bytes"}],"value":{"type":"Uint8Array","value":"_w"}}"#,
     );
-    // Each has another number of entries than the one before, so that the message of its end is its own.
+    // Consecutive files have different entry counts, so that the previous completion message cannot
+    // be mistaken for the current one.
     for (text, stored) in [
         (
             r#"[{"key":"consul","flags":0,"value":"MQ==","namespace":"default","partition":"default"}]"#,
@@ -202,10 +211,10 @@ fn imports_from_other_stores_match_the_command_line() {
     by_command.stop();
 }
 
-/// The page refused the table of `kvstore export`, and had none of its own.
+/// The page must export the same CSV as `kvstore export`, and must be able to import it again.
 #[test]
 fn exports_match_the_command_line_and_round_trip() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let export =
         |options: &[&str]| expect_exit(&server.client(&[&["export"], options].concat(), b""), 0);
@@ -232,7 +241,7 @@ fn exports_match_the_command_line_and_round_trip() {
         ),
         (&[], &[]),
     ] {
-        // The file is taken before it is downloaded.
+        // Intercept the file instead of downloading it.
         browser.run(
             "window.saved = null; HTMLAnchorElement.prototype.click = () => {};
              URL.createObjectURL = (blob) => { if (/csv|ndjson/.test(blob.type)) window.saved = blob; return 'blob:'; }",
@@ -244,11 +253,14 @@ fn exports_match_the_command_line_and_round_trip() {
             .chain(&["#export-ok"])
             .for_each(|control| browser.click(&format!("#export-form {control}")));
         browser.wait("the file", "window.saved");
-        let file = browser.run("return window.saved.bytes().then((bytes) => new TextDecoder('utf-8', { ignoreBOM: true }).decode(bytes))");
+        let file = browser.run(
+            "return window.saved.bytes().then((bytes) => new TextDecoder('utf-8', { ignoreBOM: \
+             true }).decode(bytes))",
+        );
         assert_eq!(file, export(options), "{options:?}");
         if options != ["--compact"] {
             expect_exit(&server.client(&["put", "shop/1", "changed"], b""), 0);
-            open_import_dialog(&browser, "kvstore.txt", file.as_str().expect("a text"));
+            open_import_dialog(&browser, "kvstore.txt", file.as_str().expect("a string"));
             confirm_import(&browser, "4 entries");
             assert_eq!(export(&[]), before, "{options:?}");
         }

@@ -1,4 +1,4 @@
-//! Undo of deletions in the data browser.
+//! Tests undoing deletions in the data browser.
 
 use serde_json::json;
 
@@ -11,7 +11,8 @@ use crate::support::{
     running::{Server, expect_exit},
 };
 
-/// Timers of ten seconds wait until the test calls them: a loaded machine may take longer to press the button.
+/// A script that suspends ten-second timers until the test fires them, because a busy machine may
+/// take longer than that to click the undo button.
 const HOLD_TIMERS: &str = "window.held = []; const { setTimeout: later } = window;
     window.setTimeout = (call, ms) => (ms === 10_000 ? window.held.push(call) : later(call, ms))";
 
@@ -22,7 +23,7 @@ fn delete_folder(browser: &Browser) {
 
 #[test]
 fn undo_restores_bytes_types_and_expiry_but_keeps_newer_values() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let get = |key: &str| server.client(&["get", key], b"").stdout;
     let items = [
@@ -71,26 +72,30 @@ fn undo_restores_bytes_types_and_expiry_but_keeps_newer_values() {
         browser.click("#delete");
         browser.click("#ask-ok");
         browser.wait(
-            "the offer",
+            "the undo button",
             &format!("document.querySelector('.undo') && {} === undefined", row_link("bytes")),
         );
     };
     delete_key();
-    browser.run("document.body.dispatchEvent(new KeyboardEvent('keydown', { key: 'z', ctrlKey: true, bubbles: true }))");
+    browser.run(
+        "document.body.dispatchEvent(new KeyboardEvent('keydown', { key: 'z', ctrlKey: true, \
+         bubbles: true }))",
+    );
     wait_for(&browser, "1 key restored.");
     delete_key();
     browser.run("window.held.forEach((call) => call())");
-    browser.wait("no offer after ten seconds", "!document.querySelector('.undo')");
+    browser
+        .wait("the undo button to disappear after ten seconds", "!document.querySelector('.undo')");
     expect_exit(&server.client(&["get", "a/bytes"], b""), 1);
     assert_no_errors_or_external_requests(&browser, &server, "412");
     drop(browser);
     server.stop();
 }
 
-/// A pattern for JSON strings ran out of stack.
+/// Matching a large JSON string with a regular expression can overflow the stack.
 #[test]
 fn large_value_with_many_escapes_is_saved_for_undo() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     let browser = Browser::start();
     open(&browser, &server);
@@ -106,7 +111,7 @@ fn large_value_with_many_escapes_is_saved_for_undo() {
 
 #[test]
 fn deletion_above_the_undo_limit_warns_in_advance() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let server = Server::start(dir.path(), &[]);
     import(&server, (0..10_001).map(|number| number.to_string()));
     let browser = Browser::start();
