@@ -25,6 +25,7 @@ mod links;
 mod memory;
 mod origins;
 mod patches;
+mod permissions;
 mod previews;
 mod ranges;
 mod reading_many;

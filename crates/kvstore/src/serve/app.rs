@@ -1,31 +1,27 @@
 //! Builds the server's components from the settings, runs them until shutdown, and returns the exit
 //! code.
 
-use std::{
-    convert::Infallible,
-    io::{self, Write},
-    net::SocketAddr,
-    sync::Arc,
-    time::Duration,
-};
+use std::{convert::Infallible, io::Write, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Context;
-use kvstore_api::{ApiOptions, App, ConnectionLimit, PeerConnectionHandler, ServeOptions};
-use kvstore_cluster::{Membership, open_cluster_with_timeout};
-use kvstore_embedded::{ChangeRetention, EmbeddedConfig, open_embedded};
+use kvstore_api::{ApiOptions, App, ConnectionLimit, ServeOptions};
 use kvstore_service::{Limits, Service};
-use kvstore_storage::{Budget, MemoryPlan, Store, StoreError, SystemClock};
-use kvstore_types::{Consistency, limits::ARCHIVE_HOLD_BYTES_MAX};
+use kvstore_storage::{Budget, MemoryPlan, SystemClock};
+use kvstore_types::Consistency;
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::{
-    net::{TcpListener, TcpSocket},
-    task::JoinHandle,
-};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    archive, banner, cluster, database, hangup::Hangup, nodes, redis_listener, shutdown::Signals,
-    systemd, telemetry, tls::ServerTls, token_file,
+    archive, banner, cluster, database,
+    hangup::Hangup,
+    nodes, redis_listener,
+    shutdown::Signals,
+    socket::{bind, listen, listen_error},
+    store::{close, open_store, release},
+    systemd, telemetry,
+    tls::ServerTls,
+    token_file,
 };
 use crate::{
     error::Fatal,
@@ -37,10 +33,6 @@ use crate::{
 
 /// How long in-flight requests have to complete after a storage failure, before the process exits.
 const FAILURE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for in-flight requests to release the store before it is reopened.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The size of the accept queue. The kernel caps it at `net.core.somaxconn`.
-const BACKLOG: u32 = 1024;
 const REDIS_FLAG: &str = "--redis-listen";
 
 /// Runs the server until it receives a shutdown signal or the store fails. `unknown` lists the
@@ -221,7 +213,7 @@ async fn serve_store(
             wait_for_backup(&mut backup_task).await;
             if aborted > 0 {
                 tracing::warn!(connections = aborted, "closed connections that did not finish \
-                    before the drain timeout");
+                    before the drain timeout; raise --drain-ms if clients need more time");
             }
             // Close the store first, so that the archiver sees the last write.
             let closed = close(&*store).await;
@@ -315,134 +307,6 @@ async fn stop_archiver(
 ) -> bool {
     let Some(archiver) = archiver.take() else { return true };
     archiver.stop(timeout).await
-}
-
-/// Waits until all other references to the store are gone and then drops it, which unlocks the data
-/// directory.
-async fn release(store: Arc<dyn Store>, data_dir: &std::path::Path) {
-    let released = async {
-        let pause = || tokio::time::sleep(Duration::from_millis(10));
-        while Arc::strong_count(&store) > 1 {
-            pause().await;
-        }
-        // Dropping the store joins its threads. The threads of a cluster node exit slightly later,
-        // so poll the lock.
-        let _ = tokio::task::spawn_blocking(|| drop(store)).await;
-        while matches!(
-            kvstore_embedded::identify(data_dir),
-            Err(kvstore_storage::OpenError::InUse(_))
-        ) {
-            pause().await;
-        }
-    };
-    // If the store is still in use after the timeout, reopening it fails with an error that
-    // explains why.
-    let _ = tokio::time::timeout(RELEASE_TIMEOUT, released).await;
-}
-
-/// Binds an address without listening on it. Connections are refused for now, so that clients fail
-/// over instead of waiting for the startup.
-fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // Allow binding while connections from a previous process are still closing, as
-    // `TcpListener::bind` does.
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    Ok(socket)
-}
-
-/// Starts accepting connections. Closes the store if that fails.
-async fn listen(
-    socket: TcpSocket,
-    (flag, address): (&str, SocketAddr),
-    store: &dyn Store,
-) -> Result<TcpListener, Fatal> {
-    match socket.listen(BACKLOG) {
-        Ok(listener) => Ok(listener),
-        Err(error) => {
-            close(store).await?;
-            Err(listen_error(flag, address, &error))
-        }
-    }
-}
-
-fn listen_error(flag: &str, address: SocketAddr, error: &io::Error) -> Fatal {
-    Fatal::new(
-        Exit::Listen,
-        format!(
-            "cannot listen on {address}: {error}; stop the process that uses this address, or \
-             choose another address with {flag}"
-        ),
-    )
-}
-
-/// An open store and, for a cluster node, the handler for incoming peer connections.
-type OpenStore = (Arc<dyn Store>, Option<PeerConnectionHandler>);
-
-async fn open_store(
-    settings: &Settings,
-    memory: MemoryPlan,
-    budget: &Budget,
-    membership: Option<Membership>,
-) -> anyhow::Result<OpenStore> {
-    match settings.storage {
-        Storage::Embedded => open_data_dir(settings, memory, budget, membership).await,
-        Storage::Postgres => Ok((database::open(settings, budget).await?, None)),
-    }
-}
-
-async fn open_data_dir(
-    settings: &Settings,
-    memory: MemoryPlan,
-    budget: &Budget,
-    membership: Option<Membership>,
-) -> anyhow::Result<OpenStore> {
-    if settings.cache().is_some() {
-        tracing::warn!(
-            "ignoring REDIS_URL because the Redis cache is only used with PostgreSQL; the \
-             embedded store has its own cache"
-        );
-    }
-    let config = EmbeddedConfig {
-        memory,
-        budget: budget.clone(),
-        min_free_space_bytes: settings.free_space_floor_mb << 20,
-        change_retention: ChangeRetention {
-            bytes: settings.changes_kept_mb << 20,
-            age: Duration::from_secs(settings.changes_kept_hours * 3_600),
-        },
-        archive_retention_bytes: settings.archive_location()?.map(|_| ARCHIVE_HOLD_BYTES_MAX),
-        ..EmbeddedConfig::new(&settings.data_dir)
-    };
-    let clock = Arc::new(SystemClock::default());
-    let election_timeout = Duration::from_millis(settings.election_timeout_ms);
-    let opened = tokio::task::spawn_blocking(move || match membership {
-        Some(membership) => open_cluster_with_timeout(&config, clock, membership, election_timeout)
-            .map(|(store, accept)| (store, Some(cluster::peer_connection_handler(accept)))),
-        None => open_embedded(&config, clock).map(|store| (store, None)),
-    });
-    Ok(opened
-        .await
-        .context("the task that opens the store was interrupted")?
-        .map_err(Fatal::from)?)
-}
-
-async fn close(store: &dyn Store) -> Result<(), Fatal> {
-    match store.shutdown().await {
-        Err(error @ StoreError::Unknown(_)) => Err(Fatal::new(
-            Exit::StoreFailed,
-            format!(
-                "timed out while closing the store: {error}; check the disk, then restart the \
-                 server"
-            ),
-        )),
-        Err(error) => {
-            tracing::error!(%error, "the final flush failed; all acknowledged writes are safe in \
-                the log");
-            Ok(())
-        }
-        Ok(()) => Ok(()),
-    }
 }
 
 fn api_options(

@@ -15,6 +15,8 @@ mod nodes;
 mod redis_listener;
 mod reload;
 pub(crate) mod shutdown;
+mod socket;
+mod store;
 pub(crate) mod systemd;
 mod telemetry;
 pub(crate) mod tls;

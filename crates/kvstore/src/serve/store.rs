@@ -1,0 +1,113 @@
+//! Opens the store that the settings select, closes it at shutdown, and releases it before it is
+//! reopened.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::Context;
+use kvstore_api::PeerConnectionHandler;
+use kvstore_cluster::{Membership, open_cluster_with_timeout};
+use kvstore_embedded::{ChangeRetention, EmbeddedConfig, open_embedded};
+use kvstore_storage::{Budget, MemoryPlan, Store, StoreError, SystemClock};
+use kvstore_types::limits::ARCHIVE_HOLD_BYTES_MAX;
+
+use super::{cluster, database};
+use crate::{
+    error::Fatal,
+    exit::Exit,
+    settings::{Settings, Storage},
+};
+
+/// How long to wait for in-flight requests to release the store before it is reopened.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// An open store and, for a cluster node, the handler for incoming peer connections.
+pub(super) type OpenStore = (Arc<dyn Store>, Option<PeerConnectionHandler>);
+
+pub(super) async fn open_store(
+    settings: &Settings,
+    memory: MemoryPlan,
+    budget: &Budget,
+    membership: Option<Membership>,
+) -> anyhow::Result<OpenStore> {
+    match settings.storage {
+        Storage::Embedded => open_data_dir(settings, memory, budget, membership).await,
+        Storage::Postgres => Ok((database::open(settings, budget).await?, None)),
+    }
+}
+
+async fn open_data_dir(
+    settings: &Settings,
+    memory: MemoryPlan,
+    budget: &Budget,
+    membership: Option<Membership>,
+) -> anyhow::Result<OpenStore> {
+    if settings.cache().is_some() {
+        tracing::warn!(
+            "ignoring REDIS_URL because the Redis cache is only used with PostgreSQL; the \
+             embedded store has its own cache"
+        );
+    }
+    let config = EmbeddedConfig {
+        memory,
+        budget: budget.clone(),
+        min_free_space_bytes: settings.free_space_floor_mb << 20,
+        change_retention: ChangeRetention {
+            bytes: settings.changes_kept_mb << 20,
+            age: Duration::from_secs(settings.changes_kept_hours * 3_600),
+        },
+        archive_retention_bytes: settings.archive_location()?.map(|_| ARCHIVE_HOLD_BYTES_MAX),
+        ..EmbeddedConfig::new(&settings.data_dir)
+    };
+    let clock = Arc::new(SystemClock::default());
+    let election_timeout = Duration::from_millis(settings.election_timeout_ms);
+    let opened = tokio::task::spawn_blocking(move || match membership {
+        Some(membership) => open_cluster_with_timeout(&config, clock, membership, election_timeout)
+            .map(|(store, accept)| (store, Some(cluster::peer_connection_handler(accept)))),
+        None => open_embedded(&config, clock).map(|store| (store, None)),
+    });
+    Ok(opened
+        .await
+        .context("the task that opens the store was interrupted")?
+        .map_err(Fatal::from)?)
+}
+
+pub(super) async fn close(store: &dyn Store) -> Result<(), Fatal> {
+    match store.shutdown().await {
+        Err(error @ StoreError::Unknown(_)) => Err(Fatal::new(
+            Exit::StoreFailed,
+            format!(
+                "timed out while closing the store: {error}; check the disk, then restart the \
+                 server"
+            ),
+        )),
+        Err(error) => {
+            tracing::error!(%error, "the final flush failed; all acknowledged writes are safe in \
+                the log. Check the disk with `dmesg` and `df`");
+            Ok(())
+        }
+        Ok(()) => Ok(()),
+    }
+}
+
+/// Waits until all other references to the store are gone and then drops it, which unlocks the data
+/// directory.
+pub(super) async fn release(store: Arc<dyn Store>, data_dir: &std::path::Path) {
+    let released = async {
+        let pause = || tokio::time::sleep(Duration::from_millis(10));
+        while Arc::strong_count(&store) > 1 {
+            pause().await;
+        }
+        // Dropping the store joins its threads. The threads of a cluster node exit slightly later,
+        // so poll the lock.
+        let _ = tokio::task::spawn_blocking(|| drop(store)).await;
+        while matches!(
+            kvstore_embedded::identify(data_dir),
+            Err(kvstore_storage::OpenError::InUse(_))
+        ) {
+            pause().await;
+        }
+    };
+    // If the store is still in use after the timeout, reopening it fails with an error that
+    // explains why.
+    let _ = tokio::time::timeout(RELEASE_TIMEOUT, released).await;
+}
