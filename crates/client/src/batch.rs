@@ -28,7 +28,7 @@ pub struct BatchItem {
 
 /// The result of a successful batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BatchAnswer {
+pub struct BatchResponse {
     /// The number of items in the batch.
     pub count: usize,
     /// The revision that all items share, or `None` if nothing changed.
@@ -107,7 +107,7 @@ impl Client {
         &self,
         items: &[BatchItem],
         idempotency: Option<&IdempotencyKey>,
-    ) -> Result<BatchAnswer, ClientError> {
+    ) -> Result<BatchResponse, ClientError> {
         self.send_batch(encode(items)?, items.len(), idempotency).await
     }
 
@@ -119,7 +119,7 @@ impl Client {
         &self,
         items: &EncodedItems,
         idempotency: Option<&IdempotencyKey>,
-    ) -> Result<BatchAnswer, ClientError> {
+    ) -> Result<BatchResponse, ClientError> {
         self.send_batch(items.body("{").into(), items.len(), idempotency).await
     }
 
@@ -128,7 +128,7 @@ impl Client {
         body: Bytes,
         count: usize,
         idempotency: Option<&IdempotencyKey>,
-    ) -> Result<BatchAnswer, ClientError> {
+    ) -> Result<BatchResponse, ClientError> {
         let url = self.address.batch();
         let build = || {
             let request = self
@@ -147,7 +147,7 @@ impl Client {
                 wire.count
             )));
         }
-        Ok(BatchAnswer {
+        Ok(BatchResponse {
             count: wire.count,
             revision: wire.revision.map(Revision),
             replayed: response.replayed(),

@@ -146,7 +146,7 @@ pub struct Problem {
     pub detail: String,
     /// The individual validation errors, each with its location in the request.
     #[serde(default)]
-    pub errors: Vec<Fault>,
+    pub errors: Vec<ValidationError>,
     /// For a 5xx response to a write, either `not_applied` or `unknown`.
     #[serde(default)]
     pub outcome: Option<String>,
@@ -160,7 +160,7 @@ pub struct Problem {
 
 /// One validation error in a request.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Fault {
+pub struct ValidationError {
     /// A JSON pointer into the request, or the name of a parameter or header.
     #[serde(default)]
     pub pointer: Option<String>,
@@ -192,7 +192,7 @@ impl Problem {
 }
 
 /// Formats validation errors, one per line.
-struct ErrorList<'a>(&'a [Fault]);
+struct ErrorList<'a>(&'a [ValidationError]);
 
 impl std::fmt::Display for ErrorList<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

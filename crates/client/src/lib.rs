@@ -37,23 +37,43 @@ mod tokens;
 
 pub use address::AddressError;
 pub use backup::BackupStream;
-pub use batch::{BatchAnswer, BatchItem};
+pub use batch::{BatchItem, BatchResponse};
 pub use changes::{Change, Changes};
 pub use client::{Client, ClientOptions};
 pub use delete::DeleteOptions;
 pub use encoded::EncodedItems;
 pub use entry::{Entry, RawEntry};
-pub use error::{ClientError, Fault, Problem, WriteOutcome};
+pub use error::{ClientError, Problem, ValidationError, WriteOutcome};
 pub use health::{Health, Readiness};
 pub use import_line::{ImportLine, ImportLineError, Lines};
 pub use members::{ClusterHealth, ClusterMember, MemberHealth};
 pub use pages::{PageQuery, Pages};
-pub use patch::{PatchAnswer, PatchOptions};
+pub use patch::{PatchOptions, PatchResponse};
 pub use prefix::Prefix;
 pub use proxy::HttpsProxy;
-pub use put::{PutAnswer, PutOptions};
+pub use put::{PutOptions, PutResponse};
 pub use raw_pages::{PageEntry, PageValue, RawEntries, RawPage, RawValues};
 pub use reqwest::Upgraded;
-pub use restore::RestoreAnswer;
+pub use restore::RestoreResponse;
 pub use retries::{Backoff, Retries};
 pub use tokens::{Access, Grant, NewToken, Token};
+
+/// The former name of [`BatchResponse`].
+#[deprecated(note = "renamed to `BatchResponse`")]
+pub type BatchAnswer = BatchResponse;
+
+/// The former name of [`ValidationError`].
+#[deprecated(note = "renamed to `ValidationError`")]
+pub type Fault = ValidationError;
+
+/// The former name of [`PatchResponse`].
+#[deprecated(note = "renamed to `PatchResponse`")]
+pub type PatchAnswer = PatchResponse;
+
+/// The former name of [`PutResponse`].
+#[deprecated(note = "renamed to `PutResponse`")]
+pub type PutAnswer = PutResponse;
+
+/// The former name of [`RestoreResponse`].
+#[deprecated(note = "renamed to `RestoreResponse`")]
+pub type RestoreAnswer = RestoreResponse;

@@ -72,13 +72,22 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn move_lead(&self, id: &str) -> Result<(), ClientError> {
+    pub async fn transfer_leadership(&self, id: &str) -> Result<(), ClientError> {
         let (url, body) = (self.address.leader(), serde_json::json!({ "id": id }));
         self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || {
             self.http.post(&url).json(&body)
         })
         .await
         .map(drop)
+    }
+
+    /// The former name of [`Self::transfer_leadership`].
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    #[deprecated(note = "renamed to `transfer_leadership`")]
+    pub async fn move_lead(&self, id: &str) -> Result<(), ClientError> {
+        self.transfer_leadership(id).await
     }
 
     /// Adds the empty node at `url` to the cluster, optionally replacing the lost node with the ID

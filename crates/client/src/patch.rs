@@ -20,7 +20,7 @@ pub struct PatchOptions {
 
 /// The result of a successful patch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PatchAnswer {
+pub struct PatchResponse {
     /// The entry after the patch. A replayed response includes the value only for an increment.
     pub entry: Entry,
     /// Whether the patch created the key.
@@ -41,7 +41,7 @@ impl Client {
         edit: &Edit,
         expiry: Expiry,
         options: &PatchOptions,
-    ) -> Result<PatchAnswer, ClientError> {
+    ) -> Result<PatchResponse, ClientError> {
         let (url, body) = (self.address.key(key, &[]), patch_body(edit, expiry));
         let build = || {
             let request =
@@ -53,7 +53,7 @@ impl Client {
             .await?;
         response.check_key(key)?;
         let ResponseEntry(entry) = response.json()?;
-        Ok(PatchAnswer { entry, created: response.status == 201, replayed: response.replayed() })
+        Ok(PatchResponse { entry, created: response.status == 201, replayed: response.replayed() })
     }
 }
 

@@ -27,7 +27,7 @@ pub struct PutOptions {
 
 /// The result of a successful put.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PutAnswer {
+pub struct PutResponse {
     /// The entry after the write.
     pub entry: Entry,
     /// Whether the put created the key.
@@ -47,7 +47,7 @@ impl Client {
         key: &Key,
         value: Bytes,
         options: &PutOptions,
-    ) -> Result<PutAnswer, ClientError> {
+    ) -> Result<PutResponse, ClientError> {
         let ttl = if options.keeps_expiry {
             Some("keep".to_owned())
         } else {
@@ -69,7 +69,7 @@ impl Client {
             .await?;
         response.check_key(key)?;
         let ResponseEntry(entry) = response.json()?;
-        Ok(PutAnswer { entry, created: response.status == 201, replayed: response.replayed() })
+        Ok(PutResponse { entry, created: response.status == 201, replayed: response.replayed() })
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
 
 /// The result of a successful restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RestoreAnswer {
+pub struct RestoreResponse {
     /// The number of restored entries, which always equals the number sent.
     pub count: usize,
     /// The store's last applied revision. Pass it as `expected` with the next batch.
@@ -34,7 +34,7 @@ impl Client {
         &self,
         expected: Revision,
         items: &EncodedItems,
-    ) -> Result<RestoreAnswer, ClientError> {
+    ) -> Result<RestoreResponse, ClientError> {
         let body: bytes::Bytes =
             items.body(&format!("{{\"if_applied_revision\":{expected},")).into();
         let url = self.address.restore();
@@ -57,6 +57,6 @@ impl Client {
                 wire.count
             )));
         }
-        Ok(RestoreAnswer { count: wire.count, applied_revision: Revision(wire.applied_revision) })
+        Ok(RestoreResponse { count: wire.count, applied_revision: Revision(wire.applied_revision) })
     }
 }
