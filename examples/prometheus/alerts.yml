@@ -61,7 +61,7 @@ groups:
         for: 15m
         annotations:
           summary: "{{ $labels.instance }} has no recent backup"
-          description: "To find the cause, search its log for `a scheduled backup failed`."
+          description: "To find the cause, search its log for `scheduled backup failed`."
 
       - alert: KvstoreBackupsEnded
         # The series of a node end with it, and the alert above with them. This one lasts for a week.

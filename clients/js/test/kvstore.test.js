@@ -165,14 +165,14 @@ describe("the client", () => {
 
   test("mistakes are told before anything is sent", async () => {
     const mistakes = [
-      [() => kv.get(""), /not empty/],
-      [() => kv.get(undefined), /not empty/],
+      [() => kv.get(""), /must be a non-empty string/],
+      [() => kv.get(undefined), /must be a non-empty string/],
       [() => kv.put("k", undefined), /got undefined/],
       [() => kv.put("k", { a: [NaN] }), /NaN/],
       [() => kv.put("k", { a: new Map() }), /the Map in a/],
       [() => kv.put("k", kv.get("k")), /the Promise in value/],
       [() => kv.put("k", [new Uint8Array(1)]), /the Uint8Array in 0/],
-      [() => kv.put("k", 1, { ifrevision: 1 }), /no option ifrevision/],
+      [() => kv.put("k", 1, { ifrevision: 1 }), /unknown option ifrevision/],
       [() => kv.put("k", 1, { ifRevision: undefined }), /got undefined/],
       [() => kv.batch([{ key: "k", value: 1, ifRevision: undefined }]), /got undefined/],
       [async () => new KvStore("localhost:8000"), /http:\/\/host:port/],
@@ -191,7 +191,7 @@ describe("the client", () => {
       .list()
       .next()
       .catch((error) => error);
-    assert.match(foreign.message, /is the URL right/);
+    assert.match(foreign.message, /not a kvstore response; check the URL/);
     const nothing = await new KvStore(page.url).get("k").catch((error) => error);
     assert.deepEqual([nothing.status, nothing.code], [404, "bad-answer"]);
     assert.equal((await new KvStore(page.url).get("k").catch((error) => error)).code, "bad-answer");

@@ -111,7 +111,7 @@ describe("patterns", () => {
     await kv.put("many", "stays");
     assert.deepEqual([await kv.count({ prefix: "many/" }), await kv.count({ prefix: "many/", contains: "1004" })], [10_050, 11]);
     assert.deepEqual([await kv.deletePrefix("many/"), await kv.count({ prefix: "many" })], [10_050, 1]);
-    for (const prefix of ["", undefined]) await assert.rejects(kv.deletePrefix(prefix), /not empty/);
+    for (const prefix of ["", undefined]) await assert.rejects(kv.deletePrefix(prefix), /must be a non-empty string/);
     const large = "x".repeat(600_000);
     await assert.rejects(kv.putMany({ a: large, b: large, ["c".repeat(300)]: large }), { stored: 2 });
   });
@@ -137,10 +137,10 @@ describe("patterns", () => {
     await kv.batch([{ key: "half", value: { [half]: half, whole: "🎉", text: "\\ud83c \\\udf89" } }]);
     assert.deepEqual((await kv.get("half")).value, { "Party \ufffd": "Party \ufffd", whole: "🎉", text: "\\ud83c \\\ufffd" });
     const calls = [kv.put(half, 1), kv.getMany([half]), kv.batch([{ key: half, value: 1 }]), kv.count({ prefix: half }), kv.deletePrefix(half)];
-    await Promise.all(calls.map((call) => assert.rejects(call, { name: "TypeError", message: /half a character/ })));
+    await Promise.all(calls.map((call) => assert.rejects(call, { name: "TypeError", message: /unpaired surrogate/ })));
   });
 
   test("a relative URL is refused by the first call outside a page, not by the constructor", async () => {
-    await assert.rejects(new KvStore("/").get("k"), { name: "TypeError", message: /not the URL of a server/ });
+    await assert.rejects(new KvStore("/").get("k"), { name: "TypeError", message: /not a valid server URL/ });
   });
 });

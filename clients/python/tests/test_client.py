@@ -190,8 +190,8 @@ class Leases(WithServer):
 class Mistakes(WithServer):
     def test_mistakes_are_told_before_anything_is_sent(self) -> None:
         mistakes: list[Any] = [
-            (lambda: self.kv.get(""), ValueError, "not empty"),
-            (lambda: self.kv.get(None), ValueError, "not empty"),  # type: ignore[arg-type]
+            (lambda: self.kv.get(""), ValueError, "must be a non-empty str"),
+            (lambda: self.kv.get(None), ValueError, "must be a non-empty str"),  # type: ignore[arg-type]
             (lambda: self.kv.put("k", object()), TypeError, "not JSON serializable"),
             (lambda: self.kv.put("k", [float("nan")]), ValueError, "JSON"),
             (lambda: self.kv.put("k", 1, if_revison=1), TypeError, "if_revison"),  # type: ignore[call-arg]
@@ -205,7 +205,7 @@ class Mistakes(WithServer):
 
     def test_a_wrong_url_a_server_that_is_down_and_a_wrong_token_are_told(self) -> None:
         with scripted([(200, {}, "<html>"), (404, {}, "<html>"), (200, {}, {"ok": True})], []) as page, KvStore(page.url, retries=1) as kv:
-            with self.assertRaisesRegex(KvError, "is the URL right"):
+            with self.assertRaisesRegex(KvError, "not a kvstore response; check the URL"):
                 next(kv.list())
             for _ in range(2):
                 with self.assertRaises(KvError) as raised:

@@ -113,7 +113,7 @@ class Calls(WithServer):
         self.kv.put("many", "stays")
         self.assertEqual((self.kv.count(prefix="many/"), self.kv.count(prefix="many/", contains="1004")), (10_050, 11))
         self.assertEqual((self.kv.delete_prefix("many/"), self.kv.count(prefix="many")), (10_050, 1))
-        self.assertRaisesRegex(ValueError, "not empty", self.kv.delete_prefix, "")
+        self.assertRaisesRegex(ValueError, "must be a non-empty str", self.kv.delete_prefix, "")
         with self.assertRaises(KvError) as raised:
             self.kv.put_many({"a": "x" * 600_000, "b": "x" * 600_000, "c" * 300: "x" * 600_000})
         self.assertEqual(raised.exception.stored, 2)

@@ -35,7 +35,7 @@ class Values(WithServer):
         self.assertEqual({entry.key: entry.value for entry in self.kv.list(prefix="row:")}, {"row:7": first, "row:8": second})
         self.assertEqual([self.stored(frame.iloc[0].to_dict()), self.stored(frame.iloc[1])], [first, second])
         self.assertEqual(repr(self.stored(frame[["big", "price"]])[1]), "{'big': 0, 'price': None}")
-        self.assertRaisesRegex(ValueError, "pass a Series", self.stored, frame.iloc[1].to_dict())
+        self.assertRaisesRegex(ValueError, "pass a pandas Series", self.stored, frame.iloc[1].to_dict())
         self.assertRaisesRegex(ValueError, "occurs twice", self.kv.put_many, pandas.concat([frame, frame]))
         self.assertRaisesRegex(ValueError, "several levels", self.kv.put_many, frame.set_index(["big", "name"]))
 
@@ -73,4 +73,4 @@ class Values(WithServer):
             lambda: self.kv.count(prefix=half),
         ]
         for call in calls:
-            self.assertRaisesRegex(ValueError, "half a character", call)
+            self.assertRaisesRegex(ValueError, "unpaired surrogate", call)

@@ -391,8 +391,8 @@ mod tests {
             (r#"{"key":1,"value":"v"}"#, "string"),
             (r#"{"key":"k","value":1,"encoding":"base64"}"#, "string"),
             (r#"{"key":"k","value":"v","ttl":0}"#, "ttl"),
-            (r#"{"key":"k","value":"v","ttl":1.5}"#, "ttl must be a whole number; got 1.5"),
-            (r#"{"key":"k","value":"v","ttl":"soon"}"#, "ttl must be a whole number; got \"soon\""),
+            (r#"{"key":"k","value":"v","ttl":1.5}"#, "ttl must be an integer; got 1.5"),
+            (r#"{"key":"k","value":"v","ttl":"soon"}"#, "ttl must be an integer; got \"soon\""),
             ("5", "it must be a JSON object"),
             (r#"{"key":"k","value":"v","tll":1}"#, "tll"),
             (r#"{"key":"k","value":"v","value":"w"}"#, "duplicate field `value`"),
@@ -409,6 +409,6 @@ mod tests {
         let error = ImportLine::parse(b"{\"key\":\"k\",\"value\":\"\xff\"}", Lines::Puts(NOW))
             .expect_err("bad bytes")
             .to_string();
-        assert!(error.contains("UTF-8 from byte 21 on"), "{error}");
+        assert!(error.contains("not valid UTF-8 at byte 21"), "{error}");
     }
 }

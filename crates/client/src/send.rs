@@ -166,7 +166,7 @@ impl Client {
                 reason: kvstore_tls::explain_error(
                     tls_error,
                     "the server",
-                    "--ca-file, or in KVSTORE_CA_FILE",
+                    "--ca-file or KVSTORE_CA_FILE",
                 ),
             };
         }

@@ -103,7 +103,8 @@ pub async fn listen<P: Protocol>(
             Ok((stream, _)) => stream,
             Err(error) if is_per_connection_error(&error) => continue,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
+                tracing::warn!(%error, "cannot accept a connection; the usual cause is the \
+                    open-file limit");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }

@@ -219,7 +219,7 @@ mod tests {
             flipped[complete.len() / 2] ^= 0x55;
             let error = decompressed(compression, &flipped).expect_err("the input is corrupt");
             assert!(
-                error.to_string().contains("damaged") || error.to_string().contains("middle"),
+                error.to_string().contains("corrupt") || error.to_string().contains("middle"),
                 "unexpected error for {compression:?}: {error}"
             );
         }

@@ -187,7 +187,7 @@ mod tests {
                 decode(bytes).expect_err("the input is invalid").to_string(),
             ] {
                 assert!(
-                    error.contains("damaged UTF-16"),
+                    error.contains("invalid UTF-16"),
                     "unexpected error for {bytes:?}: {error}"
                 );
             }

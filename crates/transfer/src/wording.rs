@@ -1,4 +1,4 @@
-//! Formats counts and shortens long text for use in messages.
+//! Formats counts and shortens long strings for use in messages.
 
 /// Formats a number with the singular or plural form of a noun.
 pub fn counted(number: u64, one: &str, many: &str) -> String {

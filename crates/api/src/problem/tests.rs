@@ -43,7 +43,7 @@ fn reason_codes_match_in_responses_metrics_logs_and_manual() {
         let mut log = String::new();
         reader.read_to_string(&mut log).unwrap();
         assert_eq!(
-            log.matches(&format!("requests are refused reason=\"{code}\"")).count(),
+            log.matches(&format!("rejecting requests reason=\"{code}\"")).count(),
             1,
             "both rejections should produce a single log line: {log}"
         );

@@ -97,17 +97,18 @@ fn send(backup: PreparedBackup, out: &Sender<Chunk>) {
         Ok(()) => tracing::info!(revision, seconds = started.elapsed().as_secs(), "backup sent"),
         Err(_) if out.is_closed() => tracing::warn!(
             revision,
-            "backup interrupted because the client disconnected or the server is shutting down"
+            "backup interrupted because the client disconnected or the server is shutting down; \
+             take the backup again"
         ),
         Err(_) if backup.transfer().revoked().is_cancelled() => {
             tracing::warn!(
                 revision,
                 "backup interrupted because the client stopped reading and another backup needed \
-                 its permit"
+                 its permit; take the backup again"
             );
         }
         Err(error) => {
-            tracing::error!(revision, %error, "backup failed");
+            tracing::error!(revision, %error, "backup failed; check the disk");
             // The send fails only if the client has disconnected, which is harmless.
             let _ = out.blocking_send(Err(error));
         }

@@ -190,7 +190,7 @@ async fn batch_size_is_limited() {
     let response = server.post_json(BATCH, &all_bad).await;
     let problem = response.problem(400, "bad-body");
     assert_eq!(response.pointers().len(), 100, "the number of listed errors should be limited");
-    assert!(problem["detail"].as_str().unwrap().contains("10000 faults"), "{problem}");
+    assert!(problem["detail"].as_str().unwrap().contains("10000 validation errors"), "{problem}");
     assert_eq!(server.list_all().await["count"], 0, "nothing should have been written");
     let response = server.post_json(BATCH, &batch_of(10_000)).await;
     assert_eq!((response.status, response.json().as_array().map(Vec::len)), (200, Some(10_000)));

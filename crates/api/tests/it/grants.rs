@@ -56,11 +56,11 @@ async fn forbidden_error_lists_the_allowed_prefixes() {
     let ada = token(&server, json!({ "name": "ada", "grants": grants() })).await;
     assert_eq!(
         call(&server, &ada, "GET", "/kv-store/v1/kv/", "").await.problem(403, "forbidden")["detail"],
-        r#"The right read is missing for a range without a prefix; the token may read only keys that begin with "team/"."#
+        r#"The token lacks the read permission for a range without a prefix; it may only read keys that start with "team/"."#
     );
     assert_eq!(
         call(&server, &ada, "DELETE", "/kv-store/v1/kv/a/", "").await.problem(403, "forbidden")["detail"],
-        r#"The right write is missing for "a"; the token may write only keys that begin with "team/ada/" or "inbox/"."#
+        r#"The token lacks the write permission for "a"; it may only write keys that start with "team/ada/" or "inbox/"."#
     );
 }
 

@@ -48,7 +48,7 @@ async fn restore_is_rejected_after_another_write() {
     let response = server.post_json(RESTORE, &body(0, &[entry("b", 7)])).await;
     let problem = response.problem(412, "precondition-failed");
     assert!(
-        problem["detail"].as_str().unwrap().contains("last applied revision is 1, not 0"),
+        problem["detail"].as_str().unwrap().contains("last applied revision is 1 instead of 0"),
         "{problem}"
     );
     let response = server.post_json(RESTORE, &body(1, &[entry("b", 7), entry("a", 8)])).await;

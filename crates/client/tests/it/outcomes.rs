@@ -106,7 +106,7 @@ async fn body_rejected_by_a_proxy_is_reported_as_such() {
     assert_eq!((error.status(), error.is_retryable()), (Some(413), false), "{error:?}");
     assert_eq!(
         error.to_string(),
-        "something before the server takes no body of this size (HTTP 413)"
+        "a proxy in front of the server rejected the request body as too large (HTTP 413)"
     );
 }
 

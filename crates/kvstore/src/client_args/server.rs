@@ -24,7 +24,9 @@ use crate::{
 pub(crate) struct Server {
     /// URL of the server
     ///
-    /// For `https://` URLs, the command honors `HTTPS_PROXY` and `NO_PROXY`.
+    /// If `KVSTORE_LISTEN`, `KVSTORE_PORT`, `KVSTORE_TLS_CERT` or `KVSTORE_CONFIG` is set, the
+    /// default is the URL of the server that they configure. For `https://` URLs, the command
+    /// honors `HTTPS_PROXY` and `NO_PROXY`.
     #[arg(
         long,
         env = "KVSTORE_URL",
@@ -292,9 +294,9 @@ mod tests {
             |url, token| Client::new(url, token).expect_err("the URL or token is invalid");
         let cases = [
             (address("h:1", None), "write it as http://h:1"),
-            (address("ftp://h", None), "only http:// and https:// are spoken"),
+            (address("ftp://h", None), "only http:// and https:// are supported"),
             (address("http://h?x", None), "write it as http://host:port"),
-            (address("http://h", Some("\n")), "use visible ASCII"),
+            (address("http://h", Some("\n")), "use only visible ASCII"),
             (ClientError::Connect { url: url.clone(), reason: reason.clone() }, "`kvstore serve`"),
             (
                 ClientError::Untrusted { url: url.clone(), reason: "give --ca-file".into() },
@@ -306,7 +308,7 @@ mod tests {
                 "read the key again",
             ),
             (ClientError::BadAnswer("it is HTML".into()), "--url"),
-            (rejected(400), "mend what it names"),
+            (rejected(400), "fix the reported problem"),
             (rejected(401), "KVSTORE_TOKEN"),
             (rejected(403), "KVSTORE_TOKEN"),
             (rejected(404), "--url"),
@@ -320,16 +322,16 @@ mod tests {
                 },
                 "client_max_body_size",
             ),
-            (rejected(414), "mend what it names"),
-            (rejected(415), "mend what it names"),
+            (rejected(414), "fix the reported problem"),
+            (rejected(415), "fix the reported problem"),
             (rejected(421), "KVSTORE_ALLOWED_HOSTS"),
             (rejected(422), "--idempotency-key"),
-            (rejected(431), "mend what it names"),
+            (rejected(431), "fix the reported problem"),
             (failed(500), "server's log"),
-            (failed(501), "another storage"),
+            (failed(501), "a different storage backend"),
             (failed(503), "try again"),
             (failed(504), "server's log"),
-            (failed(507), "make room"),
+            (failed(507), "free up disk space"),
         ];
         let mut covered = [false; 8];
         for (error, expected) in cases {
@@ -349,7 +351,7 @@ mod tests {
         let problem = Problem { errors: vec![fault], ..*problem(400) };
         let message = explain(ClientError::Refused { problem: problem.into() }).to_string();
         assert!(
-            message.ends_with("\n  /items/0: no\nmend what it names, and try again"),
+            message.ends_with("\n  /items/0: no\nfix the reported problem and try again"),
             "{message}"
         );
     }

@@ -19,7 +19,8 @@ pub(crate) async fn watch(path: PathBuf, service: Service) {
             }
             Err(error) => tracing::error!(
                 error = format!("{error:#}"),
-                "failed to reload the token; continuing to use the previous one"
+                "failed to reload the token; continuing to use the previous one. Fix the file \
+                 named by KVSTORE_TOKEN_FILE"
             ),
         }
     }

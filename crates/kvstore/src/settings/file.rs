@@ -154,20 +154,22 @@ mod tests {
         for (content, expected) in [
             (
                 &b"log = \"info\"\nmemory_md = 100"[..],
-                "line 2: memory_md can't be used: there is no such setting; the nearest one is \
-                 memory_mb",
+                "line 2: invalid setting memory_md: unknown setting; did you mean memory_mb?",
             ),
             (
                 b"\n\nfrobnicate = 1",
-                "line 3: frobnicate can't be used: there is no such setting; `kvstore serve \
-                 --help` lists them",
+                "line 3: invalid setting frobnicate: unknown setting; `kvstore serve --help` \
+                 lists the valid settings",
             ),
-            (b"[server]\nport = 1", "line 1: server can't be used: settings stand in no table"),
-            (b"port = [1, 2]", "it takes one value"),
+            (
+                b"[server]\nport = 1",
+                "line 1: invalid setting server: the settings file does not support sections",
+            ),
+            (b"port = [1, 2]", "expected a single value"),
             (b"storage = \"oracle\"", "embedded, postgres"),
             (b"port = 1\n\"port\" = 2", "duplicate key"),
-            (b"data-dir = \"a\"\ndata_dir = \"b\"", "given twice"),
-            (b"config = \"other.toml\"", "no such setting"),
+            (b"data-dir = \"a\"\ndata_dir = \"b\"", "the setting occurs twice"),
+            (b"config = \"other.toml\"", "unknown setting"),
             (b"port = 1\n# f\xfcr alle", "line 2 is not UTF-8; save the file as UTF-8"),
         ] {
             let message = format!("{:#}", read_text(content).expect_err("the file is invalid"));

@@ -250,11 +250,15 @@ pub(crate) struct Settings {
     pub(super) archive: Option<String>,
 
     /// Maximum time that the archive may lag behind the store, up to 1d [default: 10s]
+    ///
+    /// Use the unit s, m, h, d or w. A number without a unit means seconds.
     #[arg(long, env = "KVSTORE_ARCHIVE_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_every: Option<u64>,
 
     /// How far back you can restore from the archive, at least 1h [default: the value recorded in
     /// the archive, or 7d]
+    ///
+    /// Use the unit s, m, h, d or w. A number without a unit means seconds.
     #[arg(long, env = "KVSTORE_ARCHIVE_KEEP", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_keep: Option<u64>,
 

@@ -183,7 +183,7 @@ mod tests {
             let endless = header.as_bytes().chain(io::repeat(b'a'));
             let dir = tempfile::TempDir::new().expect("a directory");
             let error = unpack(endless, dir.path(), &mut |_| {}).expect_err("refused");
-            assert!(error.to_string().contains("came where"), "{kind:?}: {error}");
+            assert!(error.to_string().contains(" but found "), "{kind:?}: {error}");
         }
     }
 }
