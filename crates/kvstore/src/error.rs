@@ -4,7 +4,7 @@
 use std::io::{ErrorKind, Write};
 
 use kvstore_archive::ArchiveError;
-use kvstore_client::{ClientError, Fault};
+use kvstore_client::{ClientError, ValidationError};
 use kvstore_storage::{BackupError, OpenError};
 use kvstore_transfer::{escape_for_terminal, escape_json};
 use serde::Serialize;
@@ -22,7 +22,7 @@ struct ErrorFields {
     request_id: Option<String>,
     /// The individual validation errors, each with its location in the request.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    errors: Vec<Fault>,
+    errors: Vec<ValidationError>,
 }
 
 impl ErrorFields {

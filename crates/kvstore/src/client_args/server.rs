@@ -248,7 +248,7 @@ pub(crate) fn explain_write(error: ClientError) -> anyhow::Error {
 
 #[cfg(test)]
 mod tests {
-    use kvstore_client::{Fault, Problem};
+    use kvstore_client::{Problem, ValidationError};
 
     use super::*;
 
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn hint_follows_validation_errors_on_a_separate_line() {
-        let fault = Fault { pointer: Some("/items/0".into()), detail: "no".into() };
+        let fault = ValidationError { pointer: Some("/items/0".into()), detail: "no".into() };
         let problem = Problem { errors: vec![fault], ..*problem(400) };
         let message = explain(ClientError::Refused { problem: problem.into() }).to_string();
         assert!(

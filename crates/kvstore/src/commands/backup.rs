@@ -211,7 +211,7 @@ async fn forward_chunks(
     sender: &Sender<bytes::Bytes>,
 ) -> anyhow::Result<()> {
     loop {
-        let chunk = stream.next_piece().await.map_err(|error| {
+        let chunk = stream.next_chunk().await.map_err(|error| {
             anyhow::anyhow!(
                 "the backup was interrupted: {error}; the partial backup was removed. Check the \
                  server's log and try again"

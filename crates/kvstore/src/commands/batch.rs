@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use kvstore_client::{ClientError, EncodedItems, Fault};
+use kvstore_client::{ClientError, EncodedItems, ValidationError};
 use kvstore_transfer::{decode, read_error_message};
 use kvstore_types::{
     IdempotencyKey,
@@ -142,7 +142,7 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
             item_error.detail = format!("{key:?}: {}", item_error.detail);
         }
     }
-    if let [Fault { pointer: Some(pointer), detail }] = &problem.errors[..] {
+    if let [ValidationError { pointer: Some(pointer), detail }] = &problem.errors[..] {
         problem.detail = format!("{pointer}: {detail}");
     }
     error

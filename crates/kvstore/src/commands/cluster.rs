@@ -130,7 +130,10 @@ impl Cluster {
             }),
             Action::Lead(MemberArgs { id, server }) => block_on(async {
                 let client = server.client()?;
-                client.move_lead(&resolve_member_id(&client, &id).await?).await.map_err(explain)?;
+                client
+                    .transfer_leadership(&resolve_member_id(&client, &id).await?)
+                    .await
+                    .map_err(explain)?;
                 print_result(&format!("{id} leads the cluster"))
             }),
             Action::Remove(MemberArgs { id, server }) => block_on(async {
