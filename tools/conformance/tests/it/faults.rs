@@ -5,12 +5,14 @@
 //! a gap in the suite.
 
 mod faulty;
+mod fixture;
+mod store_fault;
 
 use std::sync::Arc;
 
 use kvstore_conformance::{CaseVerdict, Fixture, run_named};
 
-use self::faulty::{FaultyFixture, StoreFault};
+use self::{fixture::FaultyFixture, store_fault::StoreFault};
 
 /// Each fault and the cases that must detect it.
 const FAULTS: &[(StoreFault, &[&str])] = &[

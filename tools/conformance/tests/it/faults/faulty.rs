@@ -10,7 +10,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use kvstore_conformance::{CaseError, Fixture, START};
+use kvstore_conformance::START;
 use kvstore_embedded::open_memory;
 use kvstore_storage::{
     Budget, Checkpoint, ManualClock, Reason, Reserved, Status, Store, StoreError,
@@ -21,88 +21,9 @@ use kvstore_types::{
 };
 use tokio::sync::Mutex;
 
-/// The deliberate fault of a store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum StoreFault {
-    None,
-    DropsEveryThirdPut,
-    ServesStaleReads,
-    SplitsBatches,
-    ShowsHalfABatch,
-    ChecksConditionsBeforeOrdering,
-    IgnoresConditions,
-    ReportsOnlyOneFailedItem,
-    UsesTheVersionAsRevision,
-    ResetsCreationTimes,
-    AppliesDeletesOfMissingKeys,
-    ForgetsMediaTypes,
-    WritesWhatItChecks,
-    RepeatsTheCursor,
-    SkipsAfterTheCursor,
-    EndsAfterOnePage,
-    AlwaysHasANext,
-    JoinsPages,
-    OrdersByUtf16,
-    ExcludesTheEnd,
-    ScansKeyByKey,
-    ReadsManyOneByOne,
-    SortsMultiKeyReads,
-    ForgetsTheLengthInHeaders,
-    TruncatesLargeValues,
-    IgnoresTtls,
-    KeepsAnEarlierExpiry,
-    IgnoresIdempotencyKeys,
-    RemembersFailures,
-    RemembersForever,
-    ReportsRejectionsAsUnknown,
-    LosesEverythingAtReopening,
-    LosesEverythingInACrash,
-    RestoresAsIfWrittenNow,
-}
+use super::store_fault::StoreFault;
 
-/// A fixture that wraps the reference model with a fault and has its own clock.
-pub(super) struct FaultyFixture {
-    fault: StoreFault,
-    clock: Arc<ManualClock>,
-    store: Arc<dyn Store>,
-}
-
-impl FaultyFixture {
-    pub(super) fn of(fault: StoreFault) -> Arc<Self> {
-        let clock = Arc::new(ManualClock::at(START));
-        let store = Arc::new(StoreWithFault::on(clock.clone(), fault));
-        Arc::new(Self { fault, clock, store })
-    }
-}
-
-#[async_trait]
-impl Fixture for FaultyFixture {
-    fn name(&self) -> &str {
-        "a faulty store"
-    }
-
-    fn clock(&self) -> &ManualClock {
-        &self.clock
-    }
-
-    async fn store(&self) -> Result<Arc<dyn Store>, CaseError> {
-        Ok(Arc::clone(&self.store))
-    }
-
-    async fn reopen(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
-        let empty =
-            || Arc::new(StoreWithFault::on(self.clock.clone(), self.fault)) as Arc<dyn Store>;
-        Ok((self.fault == StoreFault::LosesEverythingAtReopening).then(empty))
-    }
-
-    async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
-        let empty =
-            || Arc::new(StoreWithFault::on(self.clock.clone(), self.fault)) as Arc<dyn Store>;
-        Ok((self.fault == StoreFault::LosesEverythingInACrash).then(empty))
-    }
-}
-
-struct StoreWithFault {
+pub(super) struct StoreWithFault {
     fault: StoreFault,
     inner: Arc<dyn Store>,
     writes: AtomicUsize,
@@ -113,7 +34,7 @@ struct StoreWithFault {
 }
 
 impl StoreWithFault {
-    fn on(clock: Arc<ManualClock>, fault: StoreFault) -> Self {
+    pub(super) fn on(clock: Arc<ManualClock>, fault: StoreFault) -> Self {
         let inner = open_memory(clock, None).expect("a thread for the committer");
         let (old, remembered, partial_batch_lock) =
             (Mutex::default(), Mutex::default(), Mutex::default());
@@ -133,45 +54,6 @@ impl StoreWithFault {
             }
             tokio::task::yield_now().await;
         }
-    }
-
-    fn distort_header(&self, header: &mut Header) {
-        match self.fault {
-            StoreFault::UsesTheVersionAsRevision => header.revision = Revision(header.version),
-            StoreFault::ResetsCreationTimes => header.created_at = header.updated_at,
-            _ => {}
-        }
-    }
-
-    fn distort_entry(&self, mut entry: Entry, projection: Projection) -> Entry {
-        self.distort_header(&mut entry.header);
-        if self.has(StoreFault::ForgetsMediaTypes) {
-            entry.media_type = None;
-        }
-        match &mut entry.value {
-            Some(value) if self.has(StoreFault::TruncatesLargeValues) => value.truncate(4096),
-            None if self.has(StoreFault::ForgetsTheLengthInHeaders)
-                && projection == Projection::Header =>
-            {
-                entry.header.value_len = 0
-            }
-            _ => {}
-        }
-        entry
-    }
-
-    fn distort_applied(&self, mut result: Applied) -> Applied {
-        for item in &mut result.items {
-            if let Some(header) = &mut item.header {
-                self.distort_header(header);
-            }
-        }
-        if self.has(StoreFault::UsesTheVersionAsRevision)
-            && let Some(header) = result.items.iter().find_map(|item| item.header)
-        {
-            result.revision = header.revision;
-        }
-        result
     }
 
     /// Returns the items as the faulty store misinterprets them.
@@ -287,13 +169,13 @@ impl StoreWithFault {
             self.inner.write(distorted).await?
         };
         Ok(match outcome {
-            Outcome::Applied(result) => Outcome::Applied(self.distort_applied(result)),
+            Outcome::Applied(result) => Outcome::Applied(self.fault.distort_applied(result)),
             Outcome::ConditionFailed(mut failed) => {
                 if self.has(StoreFault::ReportsOnlyOneFailedItem) {
                     failed.truncate(1);
                 }
                 for current in failed.iter_mut().filter_map(|item| item.current.as_mut()) {
-                    self.distort_header(current);
+                    self.fault.distort_header(current);
                 }
                 Outcome::ConditionFailed(failed)
             }
@@ -371,35 +253,6 @@ impl StoreWithFault {
             self.remembered.lock().await.insert(name, outcome.clone());
         }
     }
-
-    fn distort_page(&self, mut page: Page, scan: &RangeQuery) -> Page {
-        match self.fault {
-            StoreFault::OrdersByUtf16 => {
-                page.entries.sort_by(|a, b| {
-                    a.key.as_str().encode_utf16().cmp(b.key.as_str().encode_utf16())
-                });
-                if scan.reverse {
-                    page.entries.reverse();
-                }
-            }
-            StoreFault::ExcludesTheEnd => {
-                let end = scan.range.upper();
-                page.entries.retain(|entry| Some([entry.key.as_bytes(), &[0]].concat()) != end);
-            }
-            StoreFault::RepeatsTheCursor if page.next.is_some() && page.entries.len() > 1 => {
-                page.next = page.entries.iter().rev().nth(1).map(|entry| entry.key.clone());
-            }
-            StoreFault::SkipsAfterTheCursor if scan.after.is_some() && !page.entries.is_empty() => {
-                drop(page.entries.remove(0))
-            }
-            StoreFault::EndsAfterOnePage => page.next = None,
-            StoreFault::AlwaysHasANext => {
-                page.next = page.next.or_else(|| page.entries.last().map(|entry| entry.key.clone()))
-            }
-            _ => {}
-        }
-        page
-    }
 }
 
 #[async_trait]
@@ -414,7 +267,7 @@ impl Store for StoreWithFault {
             .inner
             .read(key, projection, consistency)
             .await?
-            .map(|entry| self.distort_entry(entry, projection));
+            .map(|entry| self.fault.distort_entry(entry, projection));
         if self.has(StoreFault::ServesStaleReads) && projection == Projection::Full {
             return Ok(self.old.lock().await.entry(key.clone()).or_insert(entry).clone());
         }
@@ -445,7 +298,7 @@ impl Store for StoreWithFault {
             self.inner.read_many(&keys, consistency).await?;
         let value = found
             .into_iter()
-            .map(|entry| entry.map(|entry| self.distort_entry(entry, Projection::Full)))
+            .map(|entry| entry.map(|entry| self.fault.distort_entry(entry, Projection::Full)))
             .collect();
         Ok(Reserved { value, reservation: share })
     }
@@ -479,9 +332,9 @@ impl Store for StoreWithFault {
         page.entries = page
             .entries
             .into_iter()
-            .map(|entry| self.distort_entry(entry, scan.projection))
+            .map(|entry| self.fault.distort_entry(entry, scan.projection))
             .collect();
-        Ok(Reserved { value: self.distort_page(page, scan), reservation: share })
+        Ok(Reserved { value: self.fault.distort_page(page, scan), reservation: share })
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {

@@ -1,8 +1,7 @@
 //! Models failures of Redis and of the database server.
 
 use super::{
-    Flaw,
-    protocol::{Action, FenceModel},
+    model::{Action, FenceModel, Flaw},
     state::{Fence, FenceRow, NODES, ReadState, RedisData, State, WriteState},
 };
 

@@ -7,53 +7,17 @@
 //! read, which shows both that the safeguard is necessary and that the checker is effective.
 
 mod faults;
+mod keeper;
+mod model;
 mod protocol;
+mod reads;
 mod state;
+mod writes;
 
 use stateright::Checker as _;
 
-use self::protocol::FenceModel;
+use self::model::{FenceModel, Flaw, InitialState, Standby};
 use crate::{check, print_report};
-
-/// The safeguard that is deliberately omitted from the protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Flaw {
-    None,
-    FillsWithoutToken,
-    SkipsInvalidationMarker,
-    SkipsLeaseWait,
-    TrustsExpiredLease,
-    UsesEpochAtFillTime,
-    SkipsInstanceCheck,
-    OpensWithoutAgreement,
-    AgreesDespiteUnprotectedWrites,
-    AgreesTwiceInOneEpoch,
-    SkipsLeaseWaitOnNewInstance,
-    TrustsEntriesFromPreviousServer,
-    KeepsStateFromPreviousServer,
-    TrustsProtectionFromPreviousServer,
-    WritesBeforeJoining,
-    BypassesFence,
-}
-
-/// The standby that takes over if the database server fails.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standby {
-    None,
-    /// A standby that is missing the most recent writes.
-    Lagging,
-}
-
-/// The initial state of the model.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum InitialState {
-    /// The fence is open and both nodes are running.
-    Open,
-    /// The fence is either open or has just been closed.
-    OpenOrClosed,
-    /// Like `OpenOrClosed`, but one node runs without Redis.
-    WithNonCachingNode,
-}
 
 /// Each flaw, with the initial state, the standby and the bounds (writes, reads, faults) that
 /// expose it.

@@ -1,0 +1,128 @@
+//! The steps that maintain the fence and the connections to Redis.
+
+use super::{
+    model::{Action, FenceModel, Flaw},
+    state::{Agreement, FenceRow, Instance, State},
+};
+
+impl FenceModel {
+    /// Applies the steps of the fence keeper and the passage of time, such as lease and token
+    /// expiration.
+    pub(super) fn maintain_fence(&self, state: &mut State, action: Action) -> Option<()> {
+        match action {
+            Action::ReadFence(index) => self.observe_fence(state, index),
+            Action::LeaseExpires(index) => state.nodes[index].has_lease = false,
+            Action::Agree(index) => {
+                let node = &state.nodes[index];
+                let instance = node.connection.filter(|_| !node.observed.open && node.joined)?;
+                let agreement = Agreement { epoch: node.observed.epoch, instance };
+                let mut own_writes = state
+                    .writes
+                    .iter()
+                    .filter_map(|write| write.in_flight())
+                    .filter(|(owner, _)| usize::from(*owner) == index);
+                let all_protected =
+                    own_writes.all(|(_, protected_by)| protected_by == Some(instance));
+                if node.agreed == Some(agreement)
+                    || !(all_protected || self.flaw == Flaw::AgreesDespiteUnprotectedWrites)
+                {
+                    return None;
+                }
+                // The node has already agreed to another instance in this epoch, and has set
+                // markers there since.
+                if node.agreed.is_some_and(|agreed| agreed.epoch >= agreement.epoch)
+                    && self.flaw != Flaw::AgreesTwiceInOneEpoch
+                {
+                    return None;
+                }
+                state.nodes[index].closed_epoch = None;
+                state.nodes[index].agreed = Some(agreement);
+            }
+            Action::SendAgreement(index) => {
+                let node = &state.nodes[index];
+                // The first heartbeat to a new server may still carry the previous agreement. The
+                // next heartbeat withdraws it.
+                let (agreed, is_new_server) =
+                    (node.agreed, node.observed.server != state.fence.server);
+                state.rows[index] = agreed.map_or(FenceRow::Waiting, FenceRow::Agreed);
+                if is_new_server {
+                    self.observe_fence(state, index);
+                }
+                state.nodes[index].joined |= agreed.is_none() || !is_new_server;
+            }
+            Action::OpenFence(index) => {
+                let agreement = state.nodes[index].agreed?;
+                let agrees =
+                    |row: &FenceRow| [FenceRow::Missing, FenceRow::Agreed(agreement)].contains(row);
+                let all = state.rows.iter().all(agrees) || self.flaw == Flaw::OpensWithoutAgreement;
+                if state.fence.open || state.fence.epoch != agreement.epoch || !all {
+                    return None;
+                }
+                state.fence.epoch += 1;
+                state.fence.open = true;
+                state.fence.instance = agreement.instance;
+                self.observe_fence(state, index);
+            }
+            Action::CloseForNewInstance(index) => {
+                let node = &state.nodes[index];
+                let connection = node.connection?;
+                let fence_names_other_instance =
+                    node.observed.open && connection != node.observed.instance;
+                let agreed_to_other_instance = node.agreed.is_some_and(|agreed| {
+                    agreed.epoch >= node.observed.epoch && agreed.instance != connection
+                });
+                if !(fence_names_other_instance || agreed_to_other_instance)
+                    || node.closed_epoch.is_some()
+                {
+                    return None;
+                }
+                self.close(state, index);
+            }
+            Action::Connect(index) => {
+                if state.nodes[index].connection.is_some() || !state.nodes[index].has_redis {
+                    return None;
+                }
+                state.nodes[index].connection = Some(connect(state, index));
+            }
+            Action::TokenExpires => {
+                state.redis.iter_mut().for_each(|redis| redis.data.token = None)
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn observe_fence(&self, state: &mut State, index: usize) {
+        let node = &mut state.nodes[index];
+        if node.observed.server != state.fence.server {
+            node.joined = false;
+            if self.flaw != Flaw::KeepsStateFromPreviousServer {
+                (node.closed_epoch, node.agreed) = (None, None);
+            }
+        }
+        node.observed = state.fence;
+        node.has_lease = true;
+    }
+
+    pub(super) fn close(&self, state: &mut State, index: usize) {
+        state.fence.epoch += 1;
+        state.fence.open = false;
+        state.rows[index] = FenceRow::Waiting;
+        self.observe_fence(state, index);
+        let node = &mut state.nodes[index];
+        node.agreed = None;
+        node.joined = true;
+        node.closed_epoch = Some(state.fence.epoch);
+    }
+}
+
+fn connect(state: &mut State, index: usize) -> Instance {
+    let redis = &mut state.redis[usize::from(state.nodes[index].redis_index)];
+    match redis.data.instance {
+        Some(instance) if instance.0 == redis.incarnation => instance,
+        _ => {
+            redis.instances_created += 1;
+            *redis.data.instance.insert((redis.incarnation, redis.instances_created))
+        }
+    }
+}

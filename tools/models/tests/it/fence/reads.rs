@@ -1,0 +1,106 @@
+//! The steps of a read, including the fill after a cache miss.
+
+use super::{
+    model::{Action, FenceModel, Flaw},
+    state::{Era, Instance, ReadState, RedisData, State},
+};
+
+impl FenceModel {
+    pub(super) fn read(&self, state: &mut State, action: Action, index: usize) -> Option<()> {
+        let node = &state.nodes[index];
+        let leased = node.has_lease || self.flaw == Flaw::TrustsExpiredLease;
+        let valid_era = |connection: Instance| {
+            (leased && node.observed.open && node.observed.instance == connection)
+                .then_some(node.observed.era())
+        };
+        let next = match (action, node.read) {
+            (Action::SendLookup(_), ReadState::None) if state.reads_left > 0 => {
+                let connection = node.connection?;
+                valid_era(connection)?;
+                state.reads_left -= 1;
+                ReadState::LookupSent { min_value: state.value, connection }
+            }
+            (Action::ExecuteLookup(_), ReadState::LookupSent { min_value, connection }) => {
+                match state.data(connection) {
+                    Some(data) => {
+                        ReadState::ReplySent { min_value, connection, payload: data.payload }
+                    }
+                    None => {
+                        state.nodes[index].connection = None;
+                        ReadState::None
+                    }
+                }
+            }
+            (Action::ReceiveReply(_), ReadState::ReplySent { min_value, connection, payload }) => {
+                match payload {
+                    Some((era, value))
+                        if valid_era(connection)
+                            .is_some_and(|current| self.is_same_era(current, era)) =>
+                    {
+                        // A value that was lost in a failover counts as never written, so reading
+                        // it is also a violation.
+                        state.stale |= value < min_value || era.server != state.fence.server;
+                        ReadState::None
+                    }
+                    _ => ReadState::Missed { connection, era: node.observed.era() },
+                }
+            }
+            (Action::AcquireToken(_), ReadState::Missed { connection, era }) => {
+                let free = |data: &RedisData| {
+                    (data.token.is_none() && data.markers == 0)
+                        || self.flaw == Flaw::FillsWithoutToken
+                };
+                match self.script_target(state, connection) {
+                    Some(data) if free(data) => {
+                        data.token = Some(index as u8);
+                        ReadState::Fetching { connection, era }
+                    }
+                    _ => ReadState::None,
+                }
+            }
+            _ => return None,
+        };
+        state.nodes[index].read = next;
+        Some(())
+    }
+
+    pub(super) fn fill(&self, state: &mut State, action: Action, index: usize) -> Option<()> {
+        let next = match (action, state.nodes[index].read) {
+            (Action::Fetch(_), ReadState::Fetching { connection, era }) => {
+                ReadState::Filling { connection, era, value: state.value }
+            }
+            (Action::Fill(_), ReadState::Filling { connection, era, value }) => {
+                let era = if self.flaw == Flaw::UsesEpochAtFillTime {
+                    state.nodes[index].observed.era()
+                } else {
+                    era
+                };
+                let flawed = self.flaw == Flaw::FillsWithoutToken;
+                let may_fill = |data: &RedisData| {
+                    (data.token == Some(index as u8) && data.markers == 0) || flawed
+                };
+                if let Some(data) =
+                    self.script_target(state, connection).filter(|data| may_fill(data))
+                {
+                    data.payload = Some((era, value));
+                    data.token = None;
+                    // Redis saves its data periodically. Saving right after a fill is the worst
+                    // case.
+                    let saved = *data;
+                    state.saved_data.get_or_insert(saved);
+                }
+                ReadState::None
+            }
+            _ => return None,
+        };
+        state.nodes[index].read = next;
+        Some(())
+    }
+
+    /// Returns whether an entry that was cached in one era is valid in the other.
+    fn is_same_era(&self, current: Era, other: Era) -> bool {
+        current.epoch == other.epoch
+            && (current.server == other.server
+                || self.flaw == Flaw::TrustsEntriesFromPreviousServer)
+    }
+}

@@ -1,0 +1,171 @@
+//! The steps of a write.
+
+use super::{
+    model::{Action, FenceModel, Flaw},
+    state::{Instance, State, WriteState},
+};
+
+impl FenceModel {
+    pub(super) fn write(&self, state: &mut State, action: Action) -> Option<()> {
+        match action {
+            Action::BeginWrite(index, node) => {
+                // Writes differ only in their index, so starting them in order avoids symmetric
+                // states.
+                if index >= self.writes
+                    || state.writes[index] != WriteState::None
+                    || (index > 0 && state.writes[index - 1] == WriteState::None)
+                {
+                    return None;
+                }
+                let owner = &state.nodes[node];
+                // A write is not performed if it was protected by another server's fence, or if its
+                // node has not joined the fence yet.
+                let is_current_server = owner.observed.server == state.fence.server
+                    || self.flaw == Flaw::TrustsProtectionFromPreviousServer;
+                if !is_current_server || !(owner.joined || self.flaw == Flaw::WritesBeforeJoining) {
+                    return None;
+                }
+                let is_usable = |connection: &Instance| {
+                    if owner.observed.open {
+                        owner.observed.instance == *connection
+                    } else {
+                        owner.agreed.is_none_or(|agreed| {
+                            agreed.epoch < owner.observed.epoch || agreed.instance == *connection
+                        })
+                    }
+                };
+                let node = node as u8;
+                state.writes[index] = match owner.connection.filter(is_usable) {
+                    Some(connection) if self.flaw == Flaw::SkipsInvalidationMarker => {
+                        WriteState::Ready { node, protected_by: Some(connection) }
+                    }
+                    Some(connection) => {
+                        let instance_changed = !owner.observed.open
+                            && owner.observed.instance != connection
+                            && self.flaw != Flaw::SkipsLeaseWaitOnNewInstance;
+                        WriteState::SettingMarker {
+                            node,
+                            connection,
+                            wait_epoch: instance_changed.then_some(owner.observed.epoch),
+                        }
+                    }
+                    None if self.flaw == Flaw::BypassesFence && !owner.has_redis => {
+                        WriteState::Ready { node, protected_by: None }
+                    }
+                    None => WriteState::Unprotected { node, protected_by: None },
+                };
+            }
+            Action::SetMarker(index) | Action::LoseMarkerReply(index) => {
+                let WriteState::SettingMarker { node, connection, wait_epoch } =
+                    state.writes[index]
+                else {
+                    return None;
+                };
+                let data = self.script_target(state, connection)?;
+                data.payload = None;
+                data.token = None;
+                data.markers |= 1 << index;
+                state.writes[index] = match wait_epoch {
+                    Some(closed_epoch) => {
+                        WriteState::Waiting { node, protected_by: Some(connection), closed_epoch }
+                    }
+                    None => WriteState::Ready { node, protected_by: Some(connection) },
+                };
+                if matches!(action, Action::LoseMarkerReply(_)) {
+                    state.faults_left -= 1;
+                    state.nodes[usize::from(node)].connection = None;
+                    state.writes[index] =
+                        WriteState::Unprotected { node, protected_by: Some(connection) };
+                }
+            }
+            Action::MarkerFails(index) => {
+                let WriteState::SettingMarker { node, connection, .. } = state.writes[index] else {
+                    return None;
+                };
+                // Setting the marker always fails if the instance is gone. Otherwise it fails only
+                // if the connection breaks, which uses up a fault.
+                if self.script_target(state, connection).is_some() {
+                    state.faults_left = state.faults_left.checked_sub(1)?;
+                }
+                state.nodes[usize::from(node)].connection = None;
+                state.writes[index] =
+                    WriteState::Unprotected { node, protected_by: Some(connection) };
+            }
+            Action::CloseFence(index) => {
+                let WriteState::Unprotected { node, .. } = state.writes[index] else { return None };
+                let owner = &state.nodes[usize::from(node)];
+                let agreed_already =
+                    owner.agreed.is_some_and(|agreed| agreed.epoch >= owner.observed.epoch);
+                if owner.closed_epoch.is_none() && !owner.observed.open && !agreed_already {
+                    state.nodes[usize::from(node)].closed_epoch = Some(owner.observed.epoch);
+                } else if owner.closed_epoch.is_none() {
+                    self.close(state, node.into());
+                }
+                let closed_epoch = state.nodes[usize::from(node)].closed_epoch?;
+                state.writes[index] =
+                    WriteState::Waiting { node, protected_by: None, closed_epoch };
+            }
+            Action::FinishLeaseWait(index) => {
+                let WriteState::Waiting { node, protected_by, closed_epoch } = state.writes[index]
+                else {
+                    return None;
+                };
+                let has_old_lease = state
+                    .nodes
+                    .iter()
+                    .any(|node| node.has_lease && node.observed.epoch < closed_epoch);
+                if has_old_lease && self.flaw != Flaw::SkipsLeaseWait {
+                    return None;
+                }
+                state.writes[index] = WriteState::Ready { node, protected_by };
+            }
+            Action::TimeOut(index) => {
+                let WriteState::Ready { node, protected_by } = state.writes[index] else {
+                    return None;
+                };
+                state.faults_left -= 1;
+                state.writes[index] = WriteState::Unknown { node, protected_by };
+            }
+            Action::Commit(index) => {
+                state.writes[index] = match state.writes[index] {
+                    WriteState::Ready { protected_by, .. } => {
+                        WriteState::Acknowledged { marker_instance: protected_by }
+                    }
+                    // No caller is waiting for this write. Its marker, if it has one, stays until
+                    // it expires.
+                    WriteState::Unknown { .. } => WriteState::Finished,
+                    _ => return None,
+                };
+                state.value += 1;
+            }
+            Action::RemoveMarker(index) => {
+                let WriteState::Acknowledged { marker_instance: marked } = state.writes[index]
+                else {
+                    return None;
+                };
+                if let Some(data) = marked.and_then(|connection| state.data(connection)) {
+                    data.payload = None;
+                    data.token = None;
+                    data.markers &= !(1 << index);
+                }
+                state.writes[index] = WriteState::Finished;
+            }
+            Action::ResetMarker(index) => {
+                let WriteState::Unknown { node, protected_by } = state.writes[index] else {
+                    return None;
+                };
+                let connection = state.nodes[usize::from(node)].connection?;
+                if protected_by == Some(connection) {
+                    return None;
+                }
+                let data = self.script_target(state, connection)?;
+                data.payload = None;
+                data.token = None;
+                data.markers |= 1 << index;
+                state.writes[index] = WriteState::Unknown { node, protected_by: Some(connection) };
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+}
