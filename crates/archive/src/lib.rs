@@ -25,6 +25,40 @@
 //!
 //! This crate depends only on the `ObjectStore`, `ArchiveSource` and `RestoreSink` traits. It is
 //! independent of the object storage provider, the storage engine and the content of log records.
+//! It is a separate crate so that `kvstore-storage` needs neither object storage nor compression.
+//!
+//! # Design decisions
+//!
+//! - The archive uses no lock, lease or conditional write. Some object stores do not support them,
+//!   and a test copy that started first could lock production out. Two writers create two histories
+//!   instead (`divergence.rs`).
+//! - Log objects are not segments of the write-ahead log, because a cluster has no such segments
+//!   and a restore would have to rewrite all of their headers anyway.
+//! - A restored store is a branch of its origin, and record IDs are valid across stores. Its writes
+//!   can therefore be restored before its first snapshot, which takes minutes for a large store. In
+//!   a cluster, the incarnation consists of the cluster's number and the Raft term.
+//! - A gap marker is a separate object instead of a field in the next manifest, so it survives a
+//!   restart or a leader change before that snapshot. `check` can thus always distinguish a gap
+//!   from lost objects.
+//! - A manifest waits for the log because losing the machine would otherwise leave missing records
+//!   before a complete snapshot.
+//! - A restore never silently returns less than was requested. After a gap or a corrupt object, it
+//!   uses an older snapshot, or it fails and reports what `--at` can restore. It warns if the
+//!   requested time is after the end of the archive. `behind_seconds` includes the wait for a
+//!   snapshot, so 0 means that a restore would contain every write.
+//! - A history only counts as the newest if the object store's dates and the store clock agree,
+//!   because either may be wrong. For example, the objects in a copied archive have new dates.
+//! - An emptied bucket receives a new snapshot, but a completely empty directory does not, because
+//!   it may be a mount point whose disk is not mounted.
+//!
+//! # Limits
+//!
+//! - Followers do not retain log for the archive. A leader change therefore leaves a gap if more
+//!   log than `--changes-kept-mb` has accumulated during an outage of the object store.
+//! - Copies that keep the same incarnation are indistinguishable and need separate locations. This
+//!   applies to a machine that was cloned with its memory, and to a copy of all disks of a cluster.
+//! - Log uploads use the memory budget. The check of a snapshot and three 8 MiB upload parts need
+//!   additional memory, as does the check of a scheduled backup.
 
 mod archive;
 mod archiver;

@@ -1,12 +1,28 @@
-//! Clusters: several nodes with an engine each, which agree by Raft on one log and apply it.
+//! A cluster of nodes that each run an engine, agree on one log through Raft, and apply that log.
 //!
-//! The leader evaluates a group of writes as a single node does, and its `CommitRecord` goes
-//! through Raft as it is. One is under way at a time, and nothing in memory changes before it is
-//! applied: so a refused one needs no undoing. Every node answers any client: writes are sent on to
-//! the leader, and reads wait until what was committed before them is applied here.
+//! The leader evaluates a commit group in the same way as a single node, and replicates the
+//! resulting `CommitRecord` unchanged. Only one record is in flight at a time, and no in-memory
+//! state changes until it is applied, so a rejected record needs no rollback. Any node can serve
+//! any client. It forwards writes to the leader, and a read waits until the node has applied
+//! everything that was committed before the read began.
 //!
-//! This crate builds on the engine of `kvstore-embedded`, through
-//! [`kvstore_embedded::replication`]. `open.rs` starts a node.
+//! This crate builds on the engine of `kvstore-embedded` through [`kvstore_embedded::replication`].
+//! `open.rs` starts a node.
+//!
+//! # Workarounds for openraft
+//!
+//! The pinned prerelease of openraft has the following bugs, which were fixed by version 0.10.2.
+//! Review their workarounds when you upgrade the library.
+//!
+//! - Raft stalls once the state machine's queue is full (`raft/raft_log/backlog.rs`).
+//! - A redundant snapshot is acknowledged before the log is synced, and entries are applied ahead
+//!   of a queued snapshot (`raft/replication_receiver.rs`).
+//! - A leadership transfer has no deadline (`raft/leader_transfer.rs`).
+//! - The membership can change before the leader has committed an entry in its term
+//!   (`membership/changes.rs`).
+//! - Replication can read entries that have been purged (`raft/raft_log/storage.rs`).
+//! - A sender can combine its old term with the commit index of a later term
+//!   (`transport/network.rs` and `raft/replication_receiver.rs`).
 
 mod bootstrap;
 mod clock;

@@ -224,7 +224,7 @@ pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(),
 /// to `check_embedded`.
 ///
 /// # Errors
-/// The log is damaged, cannot be read, or starts after `applied`.
+/// The log is corrupt, cannot be read, or starts after `applied`.
 pub fn check_log(dir: &Path, identity: &str, applied: RecordId) -> std::io::Result<u64> {
     check(dir, identity, entry_id(applied).as_ref())
 }

@@ -10,6 +10,9 @@
 //! chunk   session, file name, offset, bytes        the sender verifies its files concurrently
 //! end     session, vote, last entry, membership    the receiver verifies and installs the files
 //! ```
+//!
+//! If the sender's own files fail their checksums, it aborts the transfer and reports itself as
+//! corrupt.
 
 mod inbox;
 mod send;

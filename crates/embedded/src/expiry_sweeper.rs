@@ -131,7 +131,8 @@ impl<E: Engine> SweeperThread<E> {
                 Ok(SweepProgress::More) => {}
                 Err(error) => {
                     tracing::warn!(%error, "could not read expired entries, so their space is not \
-                        being reclaimed");
+                        being reclaimed; run `kvstore check` on a backup, or on the data \
+                        directory after stopping the server");
                     return Some(());
                 }
             }

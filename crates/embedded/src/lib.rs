@@ -1,9 +1,8 @@
-//! The embedded store, in which one process owns the data directory, either as a standalone server
-//! or as a cluster node.
+//! The embedded store, in which one process owns the data directory.
 //!
 //! This crate implements [`kvstore_storage::Store`] and does not depend on HTTP, settings or the
 //! command line. `open.rs` assembles the components. A storage engine plugs in by implementing
-//! [`StorageEngine`].
+//! [`StorageEngine`]. `kvstore-cluster` builds on this crate's engine through [`replication`].
 
 mod checkpoint;
 mod clock_discipline;

@@ -1,4 +1,4 @@
-//! Limits of the embedded store and the cluster.
+//! Limits of the embedded store.
 
 /// The number of records per page that are read through the block cache. A longer page is usually
 /// part of a full scan, so the rest bypasses the cache. Such a page is never read on an async

@@ -61,7 +61,7 @@ mod tests {
         (0..100).for_each(|_| hit_rate.record(true));
         assert!(
             (0..100).all(|_| hit_rate.should_try_memory()),
-            "memory should be tried again once it hits"
+            "reads should return to memory once it hits"
         );
     }
 }

@@ -1,6 +1,11 @@
 //! Determines the record from which a new session resumes uploading. The content of the archive
 //! takes precedence over the position saved in the data directory, because objects may have been
 //! deleted, another node may have uploaded some, or the data directory may have been rolled back.
+//!
+//! No log is uploaded until the location has been listed, which takes one request per 1,000 objects
+//! (about 70 requests for a busy week). After a startup or a leader change, the lag can therefore
+//! exceed `--archive-every`. `behind_seconds` includes this time, and on a new leader it is an
+//! estimate until the listing completes.
 
 use std::{
     cmp::Reverse,

@@ -128,7 +128,7 @@ async fn snapshot_is_aborted_on_low_disk_space_and_retried_later() {
     let node = harness.start("data").await;
     node.put("k", "v").await;
     wait_until("an upload hangs", || is_stalled.load(Ordering::Relaxed)).await;
-    node.wait_for_problem("until the first snapshot is whole").await;
+    node.wait_for_problem("until the first snapshot is complete").await;
     let checkpoints = || {
         std::fs::read_dir(harness.path("data/checkpoints"))
             .expect("a directory")
@@ -138,7 +138,7 @@ async fn snapshot_is_aborted_on_low_disk_space_and_retried_later() {
     };
     let held = checkpoints().pop().expect("a checkpoint");
     node.is_short_of_space.store(true, Ordering::Relaxed);
-    node.wait_for_problem("the snapshot is put off").await;
+    node.wait_for_problem("the snapshot was postponed").await;
     assert!(!held.exists());
 
     node.is_short_of_space.store(false, Ordering::Relaxed);
@@ -168,7 +168,7 @@ async fn corrupt_sst_file_is_reported_and_not_archived() {
         }
     }
     harness.clock.advance(DAY);
-    node.wait_for_problem("the store is damaged").await;
+    node.wait_for_problem("the store is corrupt").await;
     node.wait_until_archived().await;
     assert_eq!(harness.storage.paths("/snapshots/").len(), 1);
     assert_eq!(harness.restored().await["k"].1, "a value that will rot");

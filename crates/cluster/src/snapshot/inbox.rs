@@ -83,7 +83,8 @@ impl Inbox {
                 needed,
                 free,
                 "not enough disk space to receive a snapshot; this node cannot catch up until \
-                 space is freed"
+                 space is freed. Make sure that the number of bytes in `needed` is free, or \
+                 replace the node with an empty one"
             );
         }
         let reason = format!(

@@ -85,7 +85,7 @@ async fn leader_with_full_disk_transfers_leadership() {
         .change_members(MembershipChange::TransferLeadership { id: harness.id(full) })
         .await
         .expect_err("the node has no disk space");
-    assert!(error.to_string().contains("not fit to lead"), "{error}");
+    assert!(error.to_string().contains("not eligible to become the leader"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -129,7 +129,7 @@ async fn leader_behind_closed_port_steps_down_and_reports_why() {
     for node in 0..3 {
         harness.write(node, "again", "3").await;
     }
-    let expected = format!("can't connect to this one at {}", url(closed));
+    let expected = format!("cannot connect to this node at {}", url(closed));
     until("the node reports the cause", async || {
         harness.node(closed).status().problem.is_some_and(|problem| problem.contains(&expected))
     })
@@ -152,7 +152,9 @@ async fn operator_can_transfer_leadership_through_any_node() {
     }
     let stopped = harness.id(1);
     harness.stop(1).await;
-    for (id, reason) in [(stopped, "does not answer"), (7, "there is no node 0000000000000007")] {
+    for (id, reason) in
+        [(stopped, "is not responding"), (7, "there is no voter with ID 0000000000000007")]
+    {
         let error = harness
             .node(0)
             .change_members(MembershipChange::TransferLeadership { id })

@@ -198,7 +198,8 @@ async fn member_with_database_older_than_its_log_does_not_start() {
     )
     .await;
     assert!(
-        error.contains("empty its data directory") && error.contains("Never put back"),
+        error.contains("empty its data directory")
+            && error.contains("Never restore a member's disk"),
         "{error}"
     );
 }
@@ -214,7 +215,10 @@ async fn sole_node_is_not_advised_to_empty_its_directory() {
     };
     let error =
         startup_error_with_older_database(&mut harness, single_node_without_retention).await;
-    assert!(error.contains("keep its data directory") && !error.contains("empty"), "{error}");
+    assert!(
+        error.contains("leave its data directory unchanged") && !error.contains("empty"),
+        "{error}"
+    );
 }
 
 /// Retaining changes for watchers must not fill the disk.

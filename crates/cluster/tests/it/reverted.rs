@@ -52,7 +52,11 @@ async fn roll_back(harness: &mut ClusterHarness, image: &Path) {
 
 async fn expect_excluded(harness: &ClusterHarness) {
     until("the node reports that its log was rolled back", async || {
-        harness.node(1).status().problem.is_some_and(|problem| problem.contains("log went back"))
+        harness
+            .node(1)
+            .status()
+            .problem
+            .is_some_and(|problem| problem.contains("log was rolled back"))
     })
     .await;
     assert_eq!(harness.node(1).status().state, StoreState::Unreachable);

@@ -11,7 +11,8 @@
 //! ARCHIVE       the archive location and the last archived record
 //! damaged/      tails cut from a corrupt log, and the Raft log from before `cluster recover`
 //! raft/         the Raft log of a cluster node
-//! LOG_ENDS      used with EXCLUDED to detect a diverged node (`crates/cluster/src/membership/divergence.rs`)
+//! LOG_ENDS      used with EXCLUDED to detect a diverged node
+//!               (`crates/cluster/src/membership/divergence.rs`)
 //! RESERVE       disk space reserved for startup; RESERVED_INODES/ reserves inodes
 //! checkpoints/  checkpoints that are being read; leftovers are deleted at startup
 //! RESTORING     marks a restore that is in progress or was interrupted
@@ -277,7 +278,7 @@ impl DataDirectory {
             } else if name != current.database {
                 tracing::warn!(path = %path.display(), current = current.database,
                     "keeping a database that is not the current one, because it may hold the only \
-                     copy of its data");
+                     copy of its data; delete it only if you are sure that it is not needed");
             }
         }
         Ok(())

@@ -1,9 +1,9 @@
 //! Tracks whether the last write failed because the disk was full, and lets a write that is already
 //! logged wait for space.
 //!
-//! Free space alone is not a reliable signal, because quotas, inodes and file system overhead can
-//! make writes fail earlier. The disk is therefore considered full from a failed write until the
-//! next successful one.
+//! The amount of free space is not a reliable signal, because quotas, inodes and file system
+//! overhead can make writes fail earlier. The disk is therefore considered full from a failed write
+//! until the next successful one.
 
 use std::{
     io,

@@ -242,7 +242,8 @@ impl<T: StorageEngine> Database<T> {
     /// for watchers.
     pub(crate) fn free_disk_space(&self) {
         if let Err(error) = reserve::release(&self.root) {
-            tracing::warn!(%error, "could not release the reserved disk space");
+            tracing::warn!(%error, "could not release the reserved disk space; delete RESERVE and \
+                RESERVED_INODES/ from the data directory, and free up some space");
         }
         self.purge_log(reserve::RUNNING_BYTES);
     }

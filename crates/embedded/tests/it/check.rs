@@ -174,7 +174,7 @@ type Case = (fn(&DB), &'static str, &'static [u8], &'static str);
 
 const CASES: &[Case] = &[
     (|db| set(db, "default", "alien", [9, 0, 1]), "default", b"alien", "format 9"),
-    (|db| set(db, "default", "\u{1b}[2J", [1]), "default", b"\x1b[2J", "ends early"),
+    (|db| set(db, "default", "\u{1b}[2J", [1]), "default", b"\x1b[2J", "is truncated"),
     (|db| set(db, "default", [0xff], record(1, 1, START)), "default", b"\xff", "UTF-8"),
     (|db| set(db, "default", "late", record(1, 99, START)), "default", b"late", "revision 99"),
     (|db| set(db, "default", "never", record(0, 1, START)), "default", b"never", "version 0"),
@@ -373,8 +373,8 @@ async fn corruption_in_the_middle_of_the_log_is_reported() {
     let (_, observer) = check(&data);
     let [finding] = &observer.findings[..] else { panic!("{:?}", observer.findings) };
     assert!(
-        finding.description.contains(".log from offset 64 on")
-            && finding.description.contains("records follow"),
+        finding.description.contains(".log from offset 64: ")
+            && finding.description.contains("valid records follow"),
         "{finding:?}"
     );
     assert_eq!(fs::read(&log).expect("readable"), bytes, "the check must not modify the log");

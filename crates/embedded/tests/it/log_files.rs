@@ -90,7 +90,7 @@ async fn deleted_or_emptied_log_is_detected() {
         for _ in 0..2 {
             let reason = startup_error(&data, if emptied { "emptied" } else { "deleted" });
             assert!(
-                reason.contains("up to revision 20") && reason.contains("end at revision 0"),
+                reason.contains("up to revision 20") && reason.contains("ends at revision 0"),
                 "{reason}"
             );
             assert!(reason.contains(&data.join("ACCEPT_LOSS").display().to_string()), "{reason}");

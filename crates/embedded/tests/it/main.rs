@@ -1,5 +1,5 @@
-//! Integration tests for the embedded store and the cluster, built as one binary. They include the
-//! conformance suite, corruption tests, and randomized comparisons with the reference model.
+//! Integration tests for the embedded store, built as one binary. They include the conformance
+//! suite, corruption tests, and randomized comparisons with the reference model.
 
 mod backends;
 mod btree_storage;

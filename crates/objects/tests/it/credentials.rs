@@ -83,14 +83,14 @@ async fn credential_errors_name_the_variable_and_hide_the_token() {
         ),
         (
             &[("AWS_ACCESS_KEY_ID", "a\nb"), ("AWS_SECRET_ACCESS_KEY", "hidden")],
-            "AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN has a space",
+            "AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN contains a space",
         ),
         (
             &[
                 ("AWS_ROLE_ARN", "arn"),
                 ("AWS_WEB_IDENTITY_TOKEN_FILE", token.path().to_str().unwrap()),
             ],
-            "AWS_ROLE_ARN can't be assumed: ",
+            "cannot assume the role in AWS_ROLE_ARN: ",
         ),
     ] {
         let (kind, text) = kind_and_message(

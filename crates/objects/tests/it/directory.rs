@@ -30,8 +30,10 @@ async fn missing_directory_is_an_error_until_it_reappears() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("unmounted");
     let store = open_store(&path);
-    let expected =
-        format!("there is no directory {}; make or mount it, or correct its name", path.display());
+    let expected = format!(
+        "the directory {} does not exist; create or mount it, or correct its name",
+        path.display()
+    );
     for error in [
         store.put(&"a/b".into(), "x".into()).await.unwrap_err(),
         store.get(&"a/b".into()).await.unwrap_err(),

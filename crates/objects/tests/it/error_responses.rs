@@ -46,7 +46,8 @@ async fn missing_bucket_is_not_reported_as_missing_object() {
     let expected = (
         Misconfigured,
         format!(
-            "there is no bucket `my-bukcet` at 127.0.0.1:{}; make it, or correct --archive",
+            "the bucket `my-bukcet` does not exist at 127.0.0.1:{}; create it, or correct \
+             --archive",
             moto.port()
         ),
     );
@@ -59,37 +60,39 @@ async fn missing_bucket_is_not_reported_as_missing_object() {
 
 #[tokio::test]
 async fn misconfiguration_is_explained_without_retries() {
-    let region = "the bucket is in eu-central-1, and AWS_REGION says us-east-1; correct it, or \
-        leave it out";
+    let region = "the bucket is in eu-central-1, but AWS_REGION is set to us-east-1; correct or \
+        unset it";
     for (response, expected) in [
         (
             MockResponse::error(403, "AccessDenied", "Access Denied"),
-            "the key AKIA…7Q may not list s3://my-bucket/orders; it needs s3:ListBucket, \
-             GetObject, PutObject and DeleteObject there",
+            "the key AKIA…7Q is not allowed to list s3://my-bucket/orders; it needs the \
+             permissions s3:ListBucket, GetObject, PutObject and DeleteObject",
         ),
         (
             MockResponse::error(403, "InvalidAccessKeyId", ""),
-            "HOST does not know the key AKIA…7Q; correct AWS_ACCESS_KEY_ID, or AWS_ENDPOINT_URL",
+            "HOST does not recognize the key AKIA…7Q; correct AWS_ACCESS_KEY_ID or \
+             AWS_ENDPOINT_URL",
         ),
         (
             MockResponse::error(400, "ExpiredToken", ""),
-            "the session of the key AKIA…7Q is not valid any more; renew AWS_SESSION_TOKEN",
+            "the session token of the key AKIA…7Q has expired or is invalid; renew \
+             AWS_SESSION_TOKEN",
         ),
         (moved(), region),
         (malformed(), region),
         (
             MockResponse::new(301, ""),
-            "HOST says that the bucket is elsewhere (301 Moved Permanently); correct \
-             AWS_ENDPOINT_URL or AWS_REGION",
+            "HOST reports that the bucket is at another endpoint (301 Moved Permanently); \
+             correct AWS_ENDPOINT_URL or AWS_REGION",
         ),
         (
             MockResponse::new(200, "<html></html>"),
-            "HOST is no object storage: it answers 200 OK with other content; correct \
-             AWS_ENDPOINT_URL",
+            "HOST is not an object store: it responded with 200 OK and unexpected content; \
+             correct AWS_ENDPOINT_URL",
         ),
         (
             MockResponse::error(403, "AccountProblem", "a\n\x1b[2Jb"),
-            "HOST refuses to list s3://my-bucket/orders: 403 AccountProblem: a  [2Jb",
+            "HOST rejected the request to list s3://my-bucket/orders: 403 AccountProblem: a  [2Jb",
         ),
     ] {
         assert_eq!(list_error(response, "us-east-1").await, (Misconfigured, expected.into(), 1));
@@ -108,8 +111,8 @@ async fn clock_skew_is_measured_from_the_date_header() {
         });
         let mock = mock.unwrap();
         let expected = format!(
-            "this machine's clock is {side} the object storage, which takes 15 at most; \
-             `timedatectl set-ntp true`"
+            "this machine's clock is {side} the object store's clock, but the limit is 15 \
+             minutes; run `timedatectl set-ntp true`"
         );
         assert_eq!(
             kind_and_message(in_region(&mock, "").list_with_delimiter(None).await),
@@ -124,7 +127,7 @@ async fn clock_skew_is_measured_from_the_date_header() {
 
 #[tokio::test]
 async fn busy_storage_is_retried_but_full_storage_is_not() {
-    let busy = "HOST can't serve now: 503 SlowDown: Please reduce your request rate.";
+    let busy = "HOST is temporarily unavailable: 503 SlowDown: Please reduce your request rate.";
     assert_eq!(list_error(MockResponse::slow_down(), "").await, (Unreachable, busy.into(), 5));
     for response in [MockResponse::full(), MockResponse::error(403, "QuotaExceeded", "")] {
         let (kind, text, requests) = list_error(response, "").await;
@@ -177,7 +180,7 @@ async fn closed_port_is_reported_as_unreachable() {
         kind_and_message(open_store(LOCATION, &variables).list_with_delimiter(None).await);
     assert!(
         kind == Unreachable
-            && text.starts_with(&format!("127.0.0.1:{port} does not answer: Connection refused")),
+            && text.starts_with(&format!("127.0.0.1:{port} is not responding: Connection refused")),
         "{text}"
     );
 }

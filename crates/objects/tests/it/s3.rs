@@ -95,7 +95,9 @@ async fn server_verifies_signatures_and_permissions() {
     let (kind, text) = kind_and_message(store.delete(&"a/b".into()).await);
     assert!(
         kind == StorageErrorKind::Misconfigured
-            && text.contains(&format!("may not delete in {location}; it needs s3:ListBucket")),
+            && text.contains(&format!(
+                "is not allowed to delete from {location}; it needs the permissions s3:ListBucket"
+            )),
         "{text}"
     );
 

@@ -64,7 +64,7 @@ async fn custom_ca_bundle_is_trusted_and_loopback_bypasses_the_proxy() {
         kind_and_message(open_store("s3://bucket", &variables).list_with_delimiter(None).await);
     assert!(
         kind == StorageErrorKind::Misconfigured
-            && text.ends_with("give the authority's certificate as AWS_CA_BUNDLE"),
+            && text.ends_with("provide the CA certificate as AWS_CA_BUNDLE"),
         "{text}"
     );
 

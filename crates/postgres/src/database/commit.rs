@@ -240,7 +240,8 @@ impl PostgresState {
         };
         let Some((written, clock)) = result else {
             return Err(AttemptFailure::Final(Reason::DatabaseUnavailable.outcome_unknown(
-                "the database failed to begin the transaction but executed its statements",
+                "the database failed to begin the transaction but executed its statements; if you \
+                 use a pooler in transaction mode, set --database-pooling transaction",
             )));
         };
         let expected = (rows.len() + records.keys.len()) as u64;

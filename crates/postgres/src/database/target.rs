@@ -324,8 +324,9 @@ fn warn_unencrypted(error: &Error) {
         let reason = super::error::describe_error(error);
         tracing::warn!(
             reason,
-            "connections to the database are not encrypted, although it supports TLS; set \
-             sslmode=require to prevent this fallback"
+            "connections to the database are not encrypted, although it supports TLS; fix the \
+             cause and set sslmode=require to prevent this fallback, or accept plaintext with \
+             sslmode=disable"
         );
     });
 }

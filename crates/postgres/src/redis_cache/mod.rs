@@ -22,7 +22,8 @@
 //! Before a write reaches the backing store, one script sets an invalidation marker on its keys and
 //! deletes their cached entries and fill tokens (`write_guard.rs`). The marker is removed once the
 //! outcome is known, even if the caller has stopped waiting. If the outcome is unknown, the marker
-//! stays for longer than any transaction can last.
+//! stays for longer than any transaction can last. A 504 therefore keeps a key out of the cache,
+//! but a client that disconnects does not, because the node still learns the outcome.
 //!
 //! A fill succeeds only if the token issued for its cache miss still exists and the key has no
 //! marker. The scripts for misses, fills and markers all fail if the instance has changed since the

@@ -39,8 +39,8 @@ fn postgres_conforms() {
     let skipped: Vec<_> = report.skipped().collect();
     assert!(
         skipped.iter().all(|(_, reason)| [
-            "the store makes no checkpoints",
-            "the store keeps no changes"
+            "the store does not support checkpoints",
+            "the store has no change feed"
         ]
         .contains(reason)),
         "skipped cases: {skipped:?}"

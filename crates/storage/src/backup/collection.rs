@@ -203,7 +203,7 @@ fn remove(path: &Path) -> bool {
         .and_then(|()| fs::remove_dir_all(&partial));
     if let Err(error) = &removed {
         tracing::warn!(path = %path.display(), %error, "failed to remove an old or incomplete \
-            backup");
+            backup; delete it manually");
     }
     removed.is_ok()
 }

@@ -220,7 +220,7 @@ mod tests {
         let ratio = report.ratio("put", ["kvstore", "redis"], 64).unwrap();
         assert_eq!(
             (ratio.median(), ratio.to_string().as_str()),
-            (0.5, "60 against 100 a second; by rounds 0.50 0.89 0.50")
+            (0.5, "60 vs. 100 per second; ratios per round: 0.50 0.89 0.50")
         );
         assert!(report.ratio("put", ["kvstore", "redis"], 1).is_none());
         let text =

@@ -64,7 +64,7 @@ pub(super) async fn check_status(via: &ClusterNode) -> anyhow::Result<()> {
     match run(command(via, &["status", "--check"])).await {
         // The command reports this only if all members are healthy. It is expected between a
         // removal and an addition, when there are only two members.
-        Err(error) if error.to_string().contains("no node is to spare") => Ok(()),
+        Err(error) if error.to_string().contains("cannot tolerate a node failure") => Ok(()),
         result => result.with_context(|| via.name.clone()),
     }
 }

@@ -136,7 +136,7 @@ impl ClusterRun {
         self.watchers.check(&ops, &contents).await?;
         for node in self.deployment.members() {
             anyhow::ensure!(
-                !node.has_logged("was decided on another state"),
+                !node.has_logged("was evaluated against a state that differs"),
                 "{} skipped an entry that was evaluated against a different state",
                 node.name
             );

@@ -82,12 +82,12 @@ async fn open_rejects_corrupt_last_record_or_missing_high_water_mark() {
     let mut corrupt = intact.clone();
     *corrupt.iter_mut().rfind(|byte| **byte != 0).expect("a record") ^= 1;
     std::fs::write(&newest, &corrupt).expect("writable");
-    assert!(open_error(dir.path()).contains("ends before"));
+    assert!(open_error(dir.path()).contains("is missing entries that this node has acknowledged"));
     std::fs::write(&newest, &intact).expect("writable");
     assert_eq!(terms(&mut open(dir.path())).await.len(), 4);
     tokio::time::sleep(Duration::from_millis(50)).await;
     std::fs::remove_file(dir.path().join("MARK")).expect("removable");
-    assert!(open_error(dir.path()).contains("is missing"));
+    assert!(open_error(dir.path()).contains("MARK is missing"));
 }
 
 /// Reopens the log after a short wait, because the writer thread exits slightly after the last
@@ -191,7 +191,7 @@ async fn unawaited_write_error_fails_all_later_updates() {
             && log.blocking_append(blank_entries(2, 2..3)).await.is_err()
     );
     assert!(
-        log.failure().is_some_and(|failure| failure.contains("can't be written")),
+        log.failure().is_some_and(|failure| failure.contains("cannot write to the Raft log")),
         "{:?}",
         log.failure()
     );

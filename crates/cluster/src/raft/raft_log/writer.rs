@@ -103,7 +103,8 @@ impl LogWriter {
                 }
             }
             Err(error) => {
-                tracing::error!(%error, "cannot write to the Raft log");
+                tracing::error!(%error, "cannot write to the Raft log; check the disk (dmesg), and \
+                    then restart the node");
                 // This thread is about to exit, so no update may keep waiting for it. Queued
                 // updates fail together with this batch, and later updates fail immediately.
                 let mut contents = self.state.contents.lock();

@@ -199,7 +199,10 @@ async fn blocked_state_machine_does_not_stall_raft() {
             Err(rejection) => break rejection,
         }
     };
-    assert!(rejection.contains("not applied yet"), "after {accepted} entries: {rejection}");
+    assert!(
+        rejection.contains("has not applied earlier entries"),
+        "after {accepted} entries: {rejection}"
+    );
     with_timeout(node.receiver.raft.vote(openraft::raft::VoteRequest::new(Vote::new(1, 3), None)))
         .await
         .expect("Raft should reply to the vote request");
@@ -216,7 +219,9 @@ async fn follower_with_full_disk_rejects_appends() {
     node.commit(1, vec![blank(1, 0)]).await;
     *node.receiver.log.disk_fault().await = Some(std::io::ErrorKind::StorageFull);
     let append = || node.receiver.append(request(1, Some(log_id(1, 0)), vec![blank(1, 1)], None));
-    assert!(with_timeout(append()).await.is_err_and(|rejection| rejection.contains("no room")));
+    assert!(
+        with_timeout(append()).await.is_err_and(|rejection| rejection.contains("no disk space"))
+    );
     *node.receiver.log.disk_fault().await = None;
     with_timeout(async { while append().await.is_err() {} }).await;
 }
@@ -292,7 +297,7 @@ async fn stale_term_with_later_commit_index_commits_nothing() {
     let mut connection = node.network.new_client(3, &BasicNode::new("http://n3")).await;
     let sent = connection.append_entries(stale(), RPCOption::new(DEADLINE)).await;
     assert!(
-        sent.as_ref().is_err_and(|error| error.to_string().contains("term is over")),
+        sent.as_ref().is_err_and(|error| error.to_string().contains("term has ended")),
         "a node in term 3 must not send this request: {sent:?}"
     );
 }

@@ -310,7 +310,7 @@ fn missing_or_foreign_segments_are_detected() {
     assert_detected(&second.path, None, "record 5 follows record 2");
     assert_detected(&second.path, Some(b""), "record 5 follows record 2");
     let swapped = fs::read(&last.path).expect("readable");
-    assert_detected(&third.path, Some(&swapped), "had another name");
+    assert_detected(&third.path, Some(&swapped), "it was renamed");
     assert_detected(&last.path, Some(&foreign), "the store another");
 }
 

@@ -14,7 +14,7 @@ use crate::cluster::{ballast, operator};
 const LOST_KEY: &str = "lost";
 
 /// Text in the health response of a node that the leader has rejected.
-const REJECTED_MARKER: &str = "went back";
+const REJECTED_MARKER: &str = "its log was rolled back";
 
 pub(super) async fn roll_back_directory(
     deployment: &mut ClusterDeployment,

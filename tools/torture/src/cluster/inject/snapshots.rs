@@ -26,9 +26,9 @@ const PURGE_CHECK_WAIT: Duration = Duration::from_secs(2);
 
 /// The message that a sender logs when it aborts a snapshot because it has purged the entries that
 /// follow it.
-const SNAPSHOT_ABORTED: &str = "the log outgrew what is kept for a copy";
+const SNAPSHOT_ABORTED: &str = "the log exceeded its retention limit during the snapshot transfer";
 
-const CORRUPTION_FOUND: &str = "damage was found in the stored data";
+const CORRUPTION_FOUND: &str = "found corruption in the stored data";
 
 /// More data than a paused node's sockets can buffer, so that later writes reach the node only
 /// through the snapshot.
