@@ -47,19 +47,25 @@ fn invalid_archive_settings_are_rejected() {
             ][..],
             "pgBackRest or WAL-G",
         ),
-        (&["--archive-keep", "1d"], "give --archive"),
+        (&["--archive-keep", "1d"], "set --archive"),
         (&["--archive", &location, "--archive-every", "0"], "at least 1 second"),
         (&["--archive", &location, "--archive-keep", "0"], "archive_keep is 0"),
         (&["--archive", &location, "--archive-keep", "7"], "archive_keep is 7 seconds"),
-        (&["--archive", ""], "the place is empty"),
-        (&["--archive", &fixture.path("data/inside")], "lies in, a data directory"),
-        (&["--archive", &fixture.path("data")], "lies in, a data directory"),
+        (&["--archive", ""], "the archive location is empty"),
+        (
+            &["--archive", &fixture.path("data/inside")],
+            "is a data directory or a backup, or is inside one",
+        ),
+        (
+            &["--archive", &fixture.path("data")],
+            "is a data directory or a backup, or is inside one",
+        ),
     ] {
         assert_contains_all(&startup_error(&fixture, "data", arguments), &[message]);
     }
     assert_contains_all(
         &startup_error(&fixture, "new", &["--archive", &fixture.path("absent")]),
-        &["there is no directory", "absent"],
+        &["does not exist; create or mount it", "absent"],
     );
 }
 
@@ -89,15 +95,19 @@ fn empty_server_does_not_start_on_another_stores_archive() {
     for _ in 0..2 {
         assert_contains_all(
             &expect_exit(&doctor("empty"), 1),
-            &["PROBLEM  archive", "holds another store", "-> restore it"],
+            &[
+                "PROBLEM  archive",
+                "contains the archive of a different store",
+                "-> restore that store",
+            ],
         );
         let message = startup_error(&fixture, "empty", &["--archive", &fixture.location()]);
         assert_contains_all(
             &message,
             &[
-                "holds another store, last written at 20",
+                "contains the archive of a different store (last write: 20",
                 &format!("kvstore restore {}", fixture.location()),
-                "a place of its own",
+                "set --archive to a different location",
             ],
         );
     }
@@ -117,7 +127,7 @@ fn empty_server_does_not_start_on_another_stores_archive() {
 #[test]
 fn restore_rejects_existing_data_and_unavailable_points_in_time() {
     let fixture = ArchiveFixture::new();
-    assert_contains_all(&fixture.restore_error(&["--at", "1"], 3), &["holds no archive"]);
+    assert_contains_all(&fixture.restore_error(&["--at", "1"], 3), &["contains no archive"]);
     let before = Server::start(Path::new(&fixture.path("data")), &[]);
     let (early_revision, early_time) = put(&before, "k", "1");
     put(&before, "k", "2");
@@ -129,12 +139,12 @@ fn restore_rejects_existing_data_and_unavailable_points_in_time() {
 
     let output = fixture.restore("data", &[]);
     expect_exit(&output, 3);
-    assert_contains_all(&text(&output.stderr), &["holds data already"]);
+    assert_contains_all(&text(&output.stderr), &["already contains data"]);
     assert_eq!(export_entries(&Server::start(Path::new(&fixture.path("data")), &[])), last);
     for (arguments, message) in [
         (["--at", &early_time], "before the first snapshot"),
         (["--at", &early_revision], "before the first snapshot"),
-        (["--at", "4"], "after the last one"),
+        (["--at", "4"], "after the last revision"),
         (["--history", "00000000000000ab"], "no such history"),
     ] {
         assert_contains_all(
@@ -149,7 +159,7 @@ fn restore_rejects_existing_data_and_unavailable_points_in_time() {
     for target in ["yesterday", "2026-12-21", "2026-12-21T12:00:00"] {
         assert_contains_all(
             &fixture.restore_error(&["--at", target], 2),
-            &["a time with its zone"],
+            &["a time with a time zone"],
         );
     }
 }
@@ -161,17 +171,26 @@ fn wrong_archive_path_error_suggests_the_correct_path() {
     let fixture = ArchiveFixture::new();
     let server = fixture.serve("data");
     server.wait_for(&format!("  archive  {}", fixture.location()));
-    server.wait_for("a new archive is begun");
+    server.wait_for("starting a new archive");
     server.stop();
     let snapshots =
         fixture.objects("snapshots")[0].parent().expect("a folder").display().to_string();
     fs::create_dir(fixture.path("mount")).expect("a directory");
     for (wrong_path, advice) in [
-        (fixture.path(""), format!("name one that it holds: {}", fixture.location())),
-        (fixture.path("place/files"), format!("a part of one; name {}\n", fixture.location())),
-        (snapshots, format!("a part of one; name {}\n", fixture.location())),
+        (
+            fixture.path(""),
+            format!("specify one of the backups or archives inside it: {}", fixture.location()),
+        ),
+        (
+            fixture.path("place/files"),
+            format!("inside a backup or archive; specify {} instead\n", fixture.location()),
+        ),
+        (
+            snapshots,
+            format!("inside a backup or archive; specify {} instead\n", fixture.location()),
+        ),
         (fixture.path("mount"), "it is empty".into()),
-        (fixture.path("plaec"), "no such directory".into()),
+        (fixture.path("plaec"), "the directory does not exist".into()),
     ] {
         for arguments in [
             &["restore", &wrong_path, "--data-dir", &fixture.path("new")][..],
@@ -198,7 +217,7 @@ fn unix_timestamp_is_not_mistaken_for_a_revision() {
     server.stop();
     let seconds = time.parse::<jiff::Timestamp>().expect("a time").as_second();
     let advice = format!(
-        "If that number is a Unix time, give --at {}",
+        "If that number is a Unix time, use --at {}",
         time.split_once('.').expect("a fraction").0
     );
     assert_contains_all(
@@ -207,12 +226,12 @@ fn unix_timestamp_is_not_mistaken_for_a_revision() {
     );
     assert_contains_all(
         &fixture.restore_error(&["--at", &format!("{seconds}000")], 2),
-        &["after the last one", &advice],
+        &["after the last revision", &advice],
     );
 
     let output = fixture.restore("skipped", &["--at", "5000"]);
     assert_contains_all(&expect_exit(&output, 0), &["restored revision 1 "]);
-    assert_contains_all(&text(&output.stderr), &["no state ends with revision 5000"]);
+    assert_contains_all(&text(&output.stderr), &["revision 5000 is not a restorable point"]);
     assert!(!text(&fixture.restore("exact", &["--at", &revision]).stderr).contains("warning"));
 }
 
@@ -258,7 +277,7 @@ fn histories_of_two_cloned_servers_are_both_restorable() {
     let [one, two] = servers.map(|server| export_entries(&server));
 
     let message = fixture.restore_error(&[], 2);
-    assert_contains_all(&message, &["either may be the newer one", "--history"]);
+    assert_contains_all(&message, &["it is unclear which is newer", "--history"]);
     let restored: Vec<_> = histories(&message)
         .iter()
         .map(|history| fixture.restore_and_export(&["--history", history]))
@@ -295,9 +314,12 @@ fn disk_rollback_keeps_both_branches_and_ambiguous_restore_needs_history() {
     server.stop();
 
     assert_eq!(fixture.restore_and_export(&[]), newest);
-    assert_contains_all(&fixture.restore_error(&["--at", &revision], 2), &["between two branches"]);
+    assert_contains_all(
+        &fixture.restore_error(&["--at", &revision], 2),
+        &["is ambiguous, because history"],
+    );
     let message = fixture.restore_error(&["--at", &time], 2);
-    assert_contains_all(&message, &["between two branches", "--history"]);
+    assert_contains_all(&message, &["is ambiguous, because history", "--history"]);
     let restored: Vec<_> = histories(&message)
         .iter()
         .map(|history| fixture.restore_and_export(&["--at", &time, "--history", history]))
@@ -344,9 +366,7 @@ fn empty_mount_point_is_not_mistaken_for_the_archive() {
     );
     put(&server, "k", "while it is not mounted");
     eventually("the health response reports the empty location", || {
-        archive_health(&server)["problem"]
-            .to_string()
-            .contains("is empty, though this store's archive was begun")
+        archive_health(&server)["problem"].to_string().contains("is empty, although this store has")
     });
     fs::rename(fixture.path("share"), fixture.location())
         .expect("nothing was written to the mount point");
@@ -358,7 +378,7 @@ fn empty_mount_point_is_not_mistaken_for_the_archive() {
         .expect("an empty directory");
     put(&server, "k", "after it was unmounted");
     eventually("the health response reports the empty location again", || {
-        archive_health(&server)["problem"].to_string().contains("is empty, though")
+        archive_health(&server)["problem"].to_string().contains("is empty, although")
     });
     fs::rename(fixture.path("share"), fixture.location())
         .expect("nothing was written to the mount point");
@@ -393,11 +413,14 @@ fn bit_flip_in_sst_file_log_or_manifest_is_detected() {
         let mut flipped = intact.clone();
         flipped[intact.len() / 3] ^= 1;
         fs::write(&object, flipped).expect("writable");
-        assert_contains_all(&fixture.check(4), &[&name, "is damaged", "DAMAGED: ", "1 finding"]);
+        assert_contains_all(&fixture.check(4), &[&name, "is corrupt", "DAMAGED: ", "1 finding"]);
         let message = fixture.restore_error(&[], 4);
-        assert_contains_all(&message, &[&name, "is damaged"]);
+        assert_contains_all(&message, &[&name, "is corrupt"]);
         if object.parent().is_some_and(|parent| parent.ends_with("log")) {
-            assert_contains_all(&message, &["`--at 2` restores what came before"]);
+            assert_contains_all(
+                &message,
+                &["Use `--at 2` to restore the state before that object"],
+            );
             assert_eq!(fixture.restore_and_export(&["--at", "2"]), before_corruption);
         }
         fs::write(&object, intact).expect("writable");
@@ -435,11 +458,11 @@ fn objects_deleted_by_lifecycle_rule_are_reported_and_reuploaded() {
     assert_contains_all(&fixture.restore_error(&["--at", "1"], 4), &["files/", "is missing"]);
 
     let server = fixture.serve("data");
-    server.wait_for("objects of the archive are lost");
+    server.wait_for("archive objects are missing");
     eventually("the health response reports the lost objects", || {
         archive_health(&server)["problem"]
             .to_string()
-            .contains("no rule of the bucket may delete by age")
+            .contains("remove any bucket lifecycle rule that deletes objects by age")
     });
     assert_eq!(fixture.restore_and_export(&[]), last);
 }

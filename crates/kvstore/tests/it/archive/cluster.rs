@@ -113,7 +113,7 @@ fn cluster_from_rolled_back_store_keeps_abandoned_branch_restorable() {
     fixture.check(0);
     assert_eq!(fixture.restore_and_export(&[]), newest);
     let message = fixture.restore_error(&["--at", &time], 2);
-    assert_contains_all(&message, &["between two branches"]);
+    assert_contains_all(&message, &["is ambiguous, because history"]);
     let older = histories(&message).pop().expect("a history");
     assert_eq!(fixture.restore_and_export(&["--at", &time, "--history", older]), abandoned);
 }
@@ -133,7 +133,7 @@ fn empty_nodes_wait_for_restore_instead_of_bootstrapping_over_archive() {
     drop(ALL.map(start));
     let mut running = Vec::from(ALL.map(start));
     for node in &running {
-        node.wait_for("so no empty cluster is formed");
+        node.wait_for("cannot bootstrap an empty cluster");
         assert_contains_all(
             &node.http_get("/kv-store/v1/health/"),
             &[" 503 ", "kvstore cluster init"],
@@ -148,7 +148,7 @@ fn empty_nodes_wait_for_restore_instead_of_bootstrapping_over_archive() {
     );
     nodes.run_offline("init", 0, 0);
     running.push(start(0));
-    running[2].wait_for("the other nodes are a part of the cluster");
+    running[2].wait_for("the other nodes have joined the cluster");
     assert_eq!(wait_for_leader_to_archive(&running).0, lost);
 
     // An existing member starts even if the archive location is unavailable.

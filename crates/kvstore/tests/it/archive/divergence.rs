@@ -98,7 +98,7 @@ fn restore_if_new_fails_on_a_stale_volume_but_not_on_an_unavailable_archive() {
     let output = run(unavailable, b"");
     assert_contains_all(
         &(expect_exit(&output, 0) + &text(&output.stderr)),
-        &["has a store", "could not be compared"],
+        &["has a store", "could not compare"],
     );
 }
 

@@ -70,7 +70,7 @@ fn shutdown_archives_the_final_writes() {
     put(&server, "first", "1");
     put(&server, "second", "2");
     let last = export_entries(&server);
-    assert!(!server.stop().contains("lacks the last writes"));
+    assert!(!server.stop().contains("the last writes were not archived"));
     assert_eq!(fixture.restore_and_export(&[]), last);
 }
 

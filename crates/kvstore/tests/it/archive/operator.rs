@@ -38,7 +38,7 @@ fn a_requested_snapshot_repairs_an_archive_with_a_corrupt_log_object() {
     fs::write(fixture.objects("log").pop().expect("an object"), "corrupt").expect("writable");
     put(&server, "k", "2");
     wait_until_archived(&server);
-    assert_contains_all(&fixture.check(4), &["is damaged", "Run `kvstore archive snapshot`"]);
+    assert_contains_all(&fixture.check(4), &["is corrupt", "Run `kvstore archive snapshot`"]);
     expect_exit(&drill(&fixture, &[]), 4);
 
     assert_contains_all(
@@ -46,7 +46,7 @@ fn a_requested_snapshot_repairs_an_archive_with_a_corrupt_log_object() {
         &["is in the archive"],
     );
     assert_eq!(fixture.restore_and_export(&[]), export_entries(&server));
-    assert_contains_all(&fixture.check(4), &["affects only earlier points in time"]);
+    assert_contains_all(&fixture.check(4), &["only affects earlier points in time"]);
     expect_exit(&drill(&fixture, &[]), 0);
 }
 
@@ -64,7 +64,7 @@ fn a_snapshot_request_fails_without_an_archive_and_while_uploads_fail() {
     expect_exit(&output, 2);
     assert_contains_all(
         &text(&output.stderr),
-        &["the snapshot is failing", "there is no directory"],
+        &["the snapshot is failing", "does not exist; create or mount it"],
     );
 }
 

@@ -82,7 +82,7 @@ fn corruption_is_reported_counted_and_sets_the_exit_code() {
         "{report}"
     );
     let report = expect_exit(&check(&backup_dir), 4);
-    assert!(report.contains("checksum that it was written with"), "{report}");
+    assert!(report.contains("does not match its checksum"), "{report}");
     fs::remove_file(backup_dir.join("kvstore-backup.b3")).expect("removable");
     let report = expect_exit(&check(&backup_dir), 4);
     assert!(
@@ -136,7 +136,11 @@ fn uncheckable_directory_is_rejected_with_a_hint() {
     fs::write(dir.path().join("IDENTITY"), "kvstore format 9\nid 00\n").expect("a file");
     let newer = check(dir.path());
     expect_exit(&newer, 3);
-    assert!(text(&newer.stderr).contains("newer kvstore"), "{}", text(&newer.stderr));
+    assert!(
+        text(&newer.stderr).contains("use a newer version of kvstore"),
+        "{}",
+        text(&newer.stderr)
+    );
 }
 
 /// The check must continue after the first corrupt file, so that it also reports other files and
@@ -165,8 +169,8 @@ fn every_corrupt_file_in_a_small_backup_is_reported() {
     let report = expect_exit(&check(&backup_dir), 4);
     let name = other.file_name().expect("a name").to_string_lossy().into_owned();
     assert!(
-        report.contains(".blob does not have the checksum")
-            && report.contains(&format!("{name} does not have the checksum")),
+        report.contains(".blob does not match its checksum")
+            && report.contains(&format!("{name} does not match its checksum")),
         "{report}"
     );
     assert!(!report.contains("(0 records"), "the records in the files were not checked: {report}");

@@ -229,7 +229,7 @@ fn backup_does_not_replace_a_symlink() {
     let rejected = server.client(&["backup", &link.display().to_string()], b"");
     expect_exit(&rejected, 3);
     assert!(
-        text(&rejected.stderr).contains("name a new directory in it"),
+        text(&rejected.stderr).contains("specify a new directory inside it"),
         "{}",
         text(&rejected.stderr)
     );
@@ -260,7 +260,11 @@ fn server_low_on_disk_space_rejects_backups() {
     let rejected =
         server.client(&["backup", dir.path().join("copy").to_str().expect("UTF-8")], b"");
     expect_exit(&rejected, 2);
-    assert!(text(&rejected.stderr).contains("make room on the disk"), "{}", text(&rejected.stderr));
+    assert!(
+        text(&rejected.stderr).contains("delete keys or free up disk space"),
+        "{}",
+        text(&rejected.stderr)
+    );
     assert_eq!(file_names(dir.path()), ["data"]);
     server.stop();
 }
@@ -312,7 +316,11 @@ fn stalled_client_loses_its_backup_slot_to_the_next_client() {
     let target = target.to_str().expect("UTF-8");
     let rejected = server.client(&["backup", target], b"");
     expect_exit(&rejected, 2);
-    assert!(text(&rejected.stderr).contains("under way already"), "{}", text(&rejected.stderr));
+    assert!(
+        text(&rejected.stderr).contains("backups is already in progress"),
+        "{}",
+        text(&rejected.stderr)
+    );
     let acquires_slot = || Ok(server.http_get("/kv-store/v1/backup/").starts_with("HTTP/1.1 200 "));
     wait_until("a stalled backup loses its slot", DEADLINE, acquires_slot)
         .expect("a slot becomes available");
@@ -335,7 +343,11 @@ fn shutdown_does_not_wait_indefinitely_for_a_backup() {
     assert_eq!(server.wait().code(), Some(0), "{}", server.log());
     let output = client.join().expect("the client exits");
     expect_exit(&output, 2);
-    assert!(text(&output.stderr).contains("broke off"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("the backup was interrupted"),
+        "{}",
+        text(&output.stderr)
+    );
     assert_eq!(file_names(dir.path()), ["data"], "the interrupted backup left files behind");
     assert_eq!(checkpoint_count(&data), 0, "the server left its checkpoint behind");
 }

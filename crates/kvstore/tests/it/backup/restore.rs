@@ -81,11 +81,11 @@ fn restore_does_not_modify_a_non_empty_or_locked_directory() {
         "the running server holds the lock"
     );
     server.stop();
-    assert!(restore_error(&backup_dir, &data, 3).contains("holds data already"));
+    assert!(restore_error(&backup_dir, &data, 3).contains("already contains data"));
     let foreign = dir.path().join("foreign");
     fs::create_dir(&foreign).expect("a directory");
     fs::write(foreign.join("thesis.tex"), "words").expect("a file");
-    assert!(restore_error(&backup_dir, &foreign, 3).contains("holds data already"));
+    assert!(restore_error(&backup_dir, &foreign, 3).contains("already contains data"));
     assert_eq!(file_names(&foreign), ["thesis.tex"]);
     assert!(restore_error(&backup_dir, Path::new("/proc/kvstore-data"), 3).contains("--data-dir"));
     let server = Server::start(&data, &[]);
@@ -124,7 +124,7 @@ fn restore_replaces_only_a_store_that_was_never_written() {
     let notes = data.join("notes.txt");
     fs::write(&notes, "mine").expect("a file");
     assert!(
-        restore_error(&backup_dir, &data, 3).contains("holds data already"),
+        restore_error(&backup_dir, &data, 3).contains("already contains data"),
         "a directory with a user's file must not be replaced"
     );
     fs::remove_file(notes).expect("removable");
@@ -132,7 +132,7 @@ fn restore_replaces_only_a_store_that_was_never_written() {
     let server = Server::start(&data, &[]);
     assert_eq!(server.client(&["get", "noise/3"], b"").stdout.len(), 1 << 20);
     server.stop();
-    assert!(restore_error(&backup_dir, &data, 3).contains("holds data already"));
+    assert!(restore_error(&backup_dir, &data, 3).contains("already contains data"));
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn restore_does_not_replace_a_store_that_only_appears_unused() {
     expect_exit(&server.client(&["delete", "k"], b""), 0);
     server.stop();
     assert!(
-        restore_error(&backup_dir, &emptied, 3).contains("holds data already"),
+        restore_error(&backup_dir, &emptied, 3).contains("already contains data"),
         "a store whose change feed has entries must not be replaced"
     );
 
@@ -156,7 +156,7 @@ fn restore_does_not_replace_a_store_that_only_appears_unused() {
     let (log, aside) = (torn.join("db-000001/wal"), dir.path().join("aside"));
     fs::rename(&log, &aside).expect("the log is moved away");
     assert!(
-        restore_error(&backup_dir, &torn, 3).contains("holds data already"),
+        restore_error(&backup_dir, &torn, 3).contains("already contains data"),
         "the high-water mark must reveal the write, even without the log"
     );
     let _ = fs::remove_dir_all(&log);
@@ -217,7 +217,7 @@ fn corrupt_backup_is_rejected_and_the_file_is_named() {
     let stderr = restore_error_after(&backup_dir, 4, |backup| {
         fs::remove_file(backup.join("kvstore-backup.b3")).expect("removable")
     });
-    assert!(stderr.contains("cut short"), "{stderr}");
+    assert!(stderr.contains("the backup was interrupted"), "{stderr}");
     let stderr = restore_error_after(&backup_dir, 4, |backup| {
         let text = fs::read_to_string(backup.join("kvstore-backup.json")).expect("readable");
         fs::write(
@@ -253,14 +253,15 @@ fn files_from_another_store_are_identified_in_the_error() {
         let stderr = error_with_foreign("db");
         assert!(
             stderr.contains(
-                "is perhaps of another backup, or of another store; this one is of the store "
+                "may belong to a different backup or a different store; the manifest belongs to \
+                 store "
             ),
             "{stderr}"
         );
         let stderr = error_with_foreign("kvstore-backup.json");
         assert!(
             stderr.contains("checksum")
-                && stderr.contains("it was changed, or is another backup's"),
+                && stderr.contains("it was modified or belongs to a different backup"),
             "{stderr}"
         );
     }
@@ -273,15 +274,15 @@ fn destination_inside_a_data_directory_or_backup_is_rejected() {
     let (dir, server, backup_dir) = server_with_backup();
     let data = dir.path().join("data");
     for (path, expected) in [
-        (data.join("copy"), "lies in the data directory"),
-        (backup_dir.join("deep/copy"), "lies in the backup"),
+        (data.join("copy"), "is inside the data directory"),
+        (backup_dir.join("deep/copy"), "is inside the backup"),
     ] {
         let before = (file_names(&data), file_names(&backup_dir));
         let output = server.client(&["backup", path.to_str().expect("UTF-8")], b"");
         expect_exit(&output, 3);
         let stderr = text(&output.stderr);
         assert!(
-            stderr.contains(expected) && stderr.contains("name a directory elsewhere"),
+            stderr.contains(expected) && stderr.contains("specify a different directory"),
             "{stderr}"
         );
         assert!(restore_error(&backup_dir, &path, 3).contains(expected));
@@ -306,7 +307,7 @@ fn non_backup_or_newer_backup_format_is_rejected() {
         )
         .expect("writable");
     });
-    assert!(stderr.contains("newer kvstore"), "{stderr}");
+    assert!(stderr.contains("use a newer version of kvstore"), "{stderr}");
     let stderr = restore_error_after(&backup_dir, 3, |backup| {
         fs::write(backup.join("kvstore-backup.json"), "{\"kind\": \"mail\"}").expect("writable")
     });
@@ -363,7 +364,7 @@ fn interrupted_restore_is_not_served_and_can_be_run_again() {
     serve.arg(&data);
     let output = run(serve, b"");
     expect_exit(&output, 3);
-    assert!(text(&output.stderr).contains("run it again"), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).contains("run the restore again"), "{}", text(&output.stderr));
     expect_exit(&run(restore(&backup_dir, &data), b""), 0);
     assert!(!data.join("db-000001/000099.sst").exists());
     let server = Server::start(&data, &[]);

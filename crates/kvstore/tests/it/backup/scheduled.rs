@@ -34,7 +34,7 @@ fn health(server: &Server) -> Value {
     health.get("backup").cloned().unwrap_or_default()
 }
 
-const BACKUP_CREATED: &str = "a backup was made";
+const BACKUP_CREATED: &str = "scheduled backup completed";
 
 #[test]
 fn first_backup_is_immediate_restorable_and_not_repeated_at_restart() {
@@ -61,7 +61,7 @@ fn first_backup_is_immediate_restorable_and_not_repeated_at_restart() {
     server.stop();
 
     let server = Server::start(&data, &arguments(&backups, &["--backup-every", "6h"]));
-    server.wait_for("backups are made on a schedule");
+    server.wait_for("scheduled backups enabled");
     assert!(health(&server)["last"].is_string(), "the backup from before the restart must count");
     assert!(!server.stop().contains(BACKUP_CREATED));
     assert_eq!(file_names(&backups), created);
@@ -136,7 +136,7 @@ fn shutdown_does_not_wait_for_a_scheduled_backup() {
     let server = Server::start(&data, &arguments(&backups, &[]));
     eventually("a backup is in progress", || !file_names(&backups).is_empty());
     let log = server.stop();
-    assert!(!log.contains("a scheduled backup failed"), "{log}");
+    assert!(!log.contains("scheduled backup failed"), "{log}");
     assert!(
         file_names(&backups).iter().all(|name| !name.ends_with(".partial")),
         "{:?}",
@@ -148,14 +148,14 @@ fn shutdown_does_not_wait_for_a_scheduled_backup() {
 fn failed_backup_is_reported_and_retried_while_the_server_runs() {
     let (dir, data, backups) = create_dirs();
     let assert_backup_fails = |server: &Server, reason: &str| {
-        let log = server.wait_for("a scheduled backup failed");
+        let log = server.wait_for("scheduled backup failed");
         assert!(log.contains(reason), "{reason:?} is not in {log}");
         eventually("the health response reports the failure", || health(server)["failed"] == true);
         expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     };
     let missing = dir.path().join("not/mounted");
     let server = Server::start(&data, &arguments(&missing, &["--backup-every", "1s"]));
-    assert_backup_fails(&server, "it is not there");
+    assert_backup_fails(&server, "it does not exist");
     assert!(!missing.exists(), "the server must not create the directory on the underlying disk");
     fs::create_dir_all(&missing).expect("a directory");
     server.wait_for(BACKUP_CREATED);
@@ -167,8 +167,8 @@ fn failed_backup_is_reported_and_retried_while_the_server_runs() {
     let inside = data.join("backups");
     fs::create_dir(&inside).expect("a directory");
     for (backup_dir, reason) in [
-        (&inside, "lies in the data directory"),
-        (&data, "lies in the data directory"),
+        (&inside, "is inside the data directory"),
+        (&data, "is inside the data directory"),
         (&data.join("IDENTITY"), "not a directory"),
     ] {
         let server = Server::start(&data, &arguments(backup_dir, &[]));
@@ -200,7 +200,7 @@ fn corrupt_backup_does_not_replace_the_previous_one() {
                 let _ = file.write_at(b"?", 0);
             }
         }
-        server.log().contains("does not read back as it was written")
+        server.log().contains("the backup failed checksum verification")
     });
     server.stop();
     let remaining = file_names(&backups);
@@ -217,8 +217,8 @@ fn full_disk_does_not_delete_existing_backups() {
          --backup-dir '{disk}' --free-space-floor-mb 1"
     );
     let mut server = Server::start_command(with_small_disk(&backups, &line, ""));
-    let log = server.wait_for("a scheduled backup failed");
-    assert!(log.contains("MiB free, and the backup needs"), "{log}");
+    let log = server.wait_for("scheduled backup failed");
+    assert!(log.contains("MiB free, but the backup needs"), "{log}");
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     // The disk is mounted only in the server's mount namespace.
     let seen_by_the_server = format!("/proc/{}/root{disk}", server.pid().as_raw_nonzero());

@@ -142,8 +142,8 @@ fn existing_keys_are_neither_used_nor_deleted() {
     bench(&server, &["--prefix", "other/"]);
     assert_eq!(keys(&server), "bench/theirs\n");
     for (arguments, expected) in [
-        (&["--prefix", ""][..], "is empty"),
-        (&["--no-load", "--prefix", "none/"], "leave out --no-load"),
+        (&["--prefix", ""][..], "the prefix must not be empty"),
+        (&["--no-load", "--prefix", "none/"], "omit --no-load"),
         (&["--replace"], "bench/theirs"),
         (&["--connections", "0"], "1..=10000"),
         (&["--seconds", "1"], "--operations"),
@@ -240,7 +240,7 @@ fn unreachable_server_error_includes_a_hint() {
     expect_exit(&output, 7);
     let stderr = text(&output.stderr);
     assert!(
-        stderr.contains("can't reach the server") && stderr.contains("kvstore serve"),
+        stderr.contains("cannot reach the server") && stderr.contains("kvstore serve"),
         "{stderr}"
     );
 }

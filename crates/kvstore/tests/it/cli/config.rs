@@ -104,7 +104,7 @@ fn settings_that_serve_rejects_or_ignores_are_reported() {
     let output = config(&[], &[("KVSTORE_MEMRY_MB", "100")]);
     expect_exit(&output, 0);
     assert!(
-        text(&output.stderr).contains("KVSTORE_MEMRY_MB is not a setting"),
+        text(&output.stderr).contains("ignoring the unknown variable KVSTORE_MEMRY_MB"),
         "{}",
         text(&output.stderr)
     );

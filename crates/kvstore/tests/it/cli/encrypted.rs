@@ -42,7 +42,11 @@ fn self_signed_certificate_is_trusted_through_ca_file() {
     expect_exit(&client(&url, &["put", "k", "v"]), 0);
     let rejected = client(&url.replace("localhost", "127.0.0.1"), &["get", "k"]);
     expect_exit(&rejected, 7);
-    assert!(text(&rejected.stderr).contains("for another name"), "{}", text(&rejected.stderr));
+    assert!(
+        text(&rejected.stderr).contains("does not match the host name"),
+        "{}",
+        text(&rejected.stderr)
+    );
     // A different certificate with the same name is not trusted.
     self_signed(dir.path(), "localhost");
     expect_exit(&client(&url, &["get", "k"]), 7);
@@ -167,7 +171,7 @@ fn proxy_environment_variables_work_as_in_curl() {
     }
     // A `put` without a value fails after it has selected its proxy but before it connects.
     for (no_proxy, part) in
-        [("other", "socks5:// is not spoken"), ("kv.test", "no value"), ("*", "no value")]
+        [("other", "socks5:// is not supported"), ("kv.test", "no value"), ("*", "no value")]
     {
         let mut command = kvstore(&["put", "k", "--url", &url]);
         command.env("HTTPS_PROXY", format!("socks5://{proxy}")).env("no_proxy", no_proxy);
@@ -179,7 +183,7 @@ fn proxy_environment_variables_work_as_in_curl() {
     expect_exit(&rejected, 7);
     let stderr = text(&rejected.stderr);
     assert!(
-        stderr.contains(&format!("the proxy {closed_address} did not connect"))
+        stderr.contains(&format!("could not connect through the proxy {closed_address}"))
             && !stderr.contains("pass"),
         "{stderr}"
     );
@@ -214,9 +218,9 @@ fn client_connects_over_https_only_to_trusted_servers() {
     let (by_address, plain) =
         (url.replace("localhost", "127.0.0.1"), server.url.replace("http", "https"));
     for (url, ca_file, exit, advice) in [
-        (&url, &other_ca_file, 7, "give the authority's certificate as --ca-file"),
-        (&by_address, &ca_file, 7, "for another name"),
-        (&plain, &ca_file, 7, "speaks no TLS"),
+        (&url, &other_ca_file, 7, "provide the CA certificate as --ca-file"),
+        (&by_address, &ca_file, 7, "does not match the host name"),
+        (&plain, &ca_file, 7, "does not use TLS"),
         (&url, &"/nowhere".to_owned(), 2, "/nowhere"),
     ] {
         let rejected = client(url, ca_file, &["get", "a"]);

@@ -132,7 +132,7 @@ fn list_selects_orders_and_escapes() {
     assert_eq!(list(&["--prefix", "nothing"]), "");
     let zero_limit = server.client(&["list", "--limit", "0"], b"");
     expect_exit(&zero_limit, 2);
-    assert!(text(&zero_limit.stderr).contains("1 at least"), "{}", text(&zero_limit.stderr));
+    assert!(text(&zero_limit.stderr).contains("at least 1"), "{}", text(&zero_limit.stderr));
     let table = list(&["-o", "table", "--limit", "3"]);
     assert!(table.contains("KEY") && table.contains("b2") && !table.contains('\u{1b}'), "{table}");
     // `--start` must not be after `--end` in either direction, so the hint is to swap them even
@@ -142,7 +142,7 @@ fn list_selects_orders_and_escapes() {
             server.client(&[&["list", "--start", "b2", "--end", "a"], reverse].concat(), b"");
         expect_exit(&rejected, 2);
         assert!(
-            text(&rejected.stderr).contains("swap them; --reverse reads"),
+            text(&rejected.stderr).contains("swap them, and use --reverse to read"),
             "{}",
             text(&rejected.stderr)
         );
@@ -158,7 +158,7 @@ fn missing_key_exits_with_1_and_a_message() {
         let output = server.client(&[subcommand, "nobody"], b"");
         assert_eq!(expect_exit(&output, 1), "");
         assert!(
-            text(&output.stderr).contains("there is no key \"nobody\""),
+            text(&output.stderr).contains("the key \"nobody\" does not exist"),
             "{}",
             text(&output.stderr)
         );
@@ -218,12 +218,12 @@ fn server_and_file_errors_include_a_hint() {
     let wrong_path_url = format!("{}/foo", server.url);
     let cases: [(&[&str], &str); 5] = [
         (&["put", "k", "eleven bytes"], "--max-value-bytes"),
-        (&["put", "k", "--file", "/nowhere"], "name a file that is there"),
-        (&["batch", "/nowhere"], "name a file that is there"),
-        (&["import", "/nowhere"], "name a file that is there"),
+        (&["put", "k", "--file", "/nowhere"], "check that the file exists"),
+        (&["batch", "/nowhere"], "check that the file exists"),
+        (&["import", "/nowhere"], "check that the file exists"),
         (
             &["get", "k", "--url", &wrong_path_url],
-            "give --url (or KVSTORE_URL) the address of a kvstore alone",
+            "set --url or KVSTORE_URL to the address of a kvstore server, without a path",
         ),
     ];
     for (arguments, advice) in cases {
@@ -239,7 +239,7 @@ fn server_and_file_errors_include_a_hint() {
     let unwritable = server.client(&["get", "k", "--file", "/nowhere/at/all"], b"");
     expect_exit(&unwritable, 2);
     assert!(
-        text(&unwritable.stderr).contains("name a file in a directory"),
+        text(&unwritable.stderr).contains("check that its directory exists"),
         "{}",
         text(&unwritable.stderr)
     );
@@ -254,7 +254,7 @@ fn timeout_flag_limits_the_wait_for_an_unresponsive_server() {
     let output = run(kvstore(&["get", "k", "--url", &url, "--timeout", "1"]), b"");
     expect_exit(&output, 7);
     assert!(
-        text(&output.stderr).contains("it took too long; ")
+        text(&output.stderr).contains("the request timed out; ")
             && text(&output.stderr).contains("--timeout"),
         "{}",
         text(&output.stderr)
@@ -264,16 +264,21 @@ fn timeout_flag_limits_the_wait_for_an_unresponsive_server() {
 
 #[test]
 fn empty_url_variable_is_treated_as_unset() {
-    let mut command = kvstore(&["get", "k"]);
-    command.env("KVSTORE_URL", "");
-    let output = run(command, b"");
-    assert!(!text(&output.stderr).contains("has no scheme"), "{}", text(&output.stderr));
-    // An empty variable falls back to the default URL (above), but an empty `--url` is an error.
-    let mut command = kvstore(&["get", "k", "--url", ""]);
-    command.env("KVSTORE_URL", "");
-    let output = run(command, b"");
+    let (server, _dir) = server();
+    expect_exit(&server.client(&["put", "k", "v"], b""), 0);
+    let run_with_empty_variable = |arguments: &[&str]| {
+        let mut command = kvstore(arguments);
+        command.env("KVSTORE_URL", "");
+        command.env("KVSTORE_LISTEN", server.url.trim_start_matches("http://"));
+        run(command, b"")
+    };
+    // The command falls back to the default URL, which `KVSTORE_LISTEN` points at the test server.
+    assert_eq!(expect_exit(&run_with_empty_variable(&["get", "k"]), 0), "v");
+    // Unlike an empty variable, an empty `--url` is an error.
+    let output = run_with_empty_variable(&["get", "k", "--url", ""]);
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("has no scheme"), "{}", text(&output.stderr));
+    server.stop();
 }
 
 #[test]

@@ -121,7 +121,7 @@ fn watch_honors_retry_after_beyond_the_request_timeout() {
         .stdin(Stdio::null())
         .output()
         .expect("the watch exits");
-    assert!(text(&output.stderr).contains("(HTTP 429); trying again"), "{output:?}");
+    assert!(text(&output.stderr).contains("(HTTP 429); retrying"), "{output:?}");
     let [first, second] = responder.join().expect("both requests arrived");
     assert!(
         second - first >= Duration::from_secs(2),

@@ -55,8 +55,8 @@ fn batch_is_atomic() {
     assert!(text(&rejected.stderr).contains("/items/1"), "{}", text(&rejected.stderr));
     expect_exit(&server.client(&["get", "new"], b""), 1);
     for (input, expected) in [
-        ("", "there is no item"),
-        ("{\"key\":\"a\"}", "/items/0: \"a\": an item has exactly one of value"),
+        ("", "the input contains no items"),
+        ("{\"key\":\"a\"}", "/items/0: \"a\": an item must have exactly one of value"),
         ("{\"key\"", "line 1: "),
         ("[1", "array"),
     ] {
@@ -233,9 +233,9 @@ fn batch_error_lists_the_failed_preconditions() {
     expect_exit(&output, 8);
     let printed = text(&output.stderr);
     let existing_key_error =
-        "\n  /items/0: \"there\": the condition did not hold: the key has revision 1\n";
+        "\n  /items/0: \"there\": the precondition failed: the key has revision 1\n";
     let missing_key_error =
-        "\n  /items/2: \"absent\": the condition did not hold: the key does not exist\n";
+        "\n  /items/2: \"absent\": the precondition failed: the key does not exist\n";
     assert!(
         printed.contains(existing_key_error) && printed.contains(missing_key_error),
         "{printed}"

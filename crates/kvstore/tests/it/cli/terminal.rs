@@ -173,7 +173,9 @@ fn truncated_table_reports_that_more_entries_exist() {
     expect_exit(&server.client(&["import", "-"], lines.as_bytes()), 0);
     let screen = on_a_terminal(&server, "list");
     assert!(
-        screen.contains("k099") && !screen.contains("k100") && screen.contains("there are more"),
+        screen.contains("k099")
+            && !screen.contains("k100")
+            && screen.contains("showing only the first"),
         "{screen}"
     );
     server.stop();

@@ -1,5 +1,7 @@
-//! A large store grows from one node to three, over slow links and under writes. It takes minutes
-//! and 10 GB of disk: `cargo test -p kvstore --test it cluster::growth -- --ignored --nocapture`.
+//! Grows a large store from one node to three, over slow connections and under write load.
+//!
+//! The test takes several minutes and needs 10 GB of disk space, so it is ignored by default. Run
+//! it with `cargo test -p kvstore --test it cluster::growth -- --ignored --nocapture`.
 
 #![expect(clippy::print_stdout, reason = "the test prints its measurements")]
 
@@ -131,7 +133,7 @@ fn single_node_with_2_gb_grows_to_three_under_write_load() {
     }
     let (pause, snapshots) = (
         longest_pause.max(last_write.elapsed()),
-        first.log().matches("another node gets a copy").count(),
+        first.log().matches("sending a snapshot to a node").count(),
     );
     let rate = written as f64 / 1e6 / started.elapsed().as_secs_f64();
     println!(

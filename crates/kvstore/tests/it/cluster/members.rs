@@ -63,7 +63,7 @@ fn single_node_becomes_a_cluster_that_survives_its_first_node() {
     assert!(text(&rejected.stderr).contains("kvstore cluster init"), "{}", text(&rejected.stderr));
 
     nodes.run_offline("init", 0, 0);
-    assert!(nodes.run_offline("init", 0, 3).contains("belongs to a node of a cluster"));
+    assert!(nodes.run_offline("init", 0, 3).contains("belongs to a cluster node"));
     let first = nodes.start(0, &[0, 1, 2]);
     assert_eq!(export(&first), before, "the first node must serve requests before the others join");
     let (second, third) = (nodes.start(1, &[0, 1, 2]), nodes.start(2, &[0, 1, 2]));
@@ -93,7 +93,7 @@ fn single_node_becomes_a_cluster_that_survives_its_first_node() {
     drop(returned);
 
     for (arguments, reason) in [
-        (&["add", &nodes.address(3)][..], "a part of this cluster already"),
+        (&["add", &nodes.address(3)][..], "is already a member of this cluster"),
         (&["remove", "00000000000000ff"], "there is no node 00000000000000ff"),
         (&["remove", "the second one"], "16 hexadecimal digits"),
         (&["replace", &lost, &nodes.address(3)], "there is no node"),
@@ -129,7 +129,7 @@ fn one_node_of_three_is_recovered_as_a_new_cluster() {
     let returned = nodes.start(0, &[0, 1, 2]);
     expect_exit(&survivor.client(&["put", "b", "2"], b""), 0);
     expect_exit(&returned.client(&["get", "b", "--timeout", "10"], b""), 2);
-    returned.wait_for("is a part of another cluster");
+    returned.wait_for("belongs to a different cluster");
     drop(returned);
     for node in 0..2 {
         std::fs::remove_dir_all(nodes.data(node)).expect("removable");
@@ -150,7 +150,7 @@ fn cluster_node_creates_scheduled_backups() {
     nodes.run_offline("init", 0, 0);
     let node =
         nodes.start_with(0, &[0, 1, 2], &["--backup-dir", backups.path().to_str().expect("UTF-8")]);
-    node.wait_for("a backup was made and found sound");
+    node.wait_for("scheduled backup completed and verified");
     let backup_dir = std::fs::read_dir(backups.path())
         .expect("readable")
         .next()

@@ -27,15 +27,15 @@ fn procedures(part: &'static str) -> impl Iterator<Item = (&'static str, &'stati
         .filter_map(|section| section.split("\n## ").next()?.split_once('\n'))
 }
 
-/// The commands of a runbook row that have not been run yet. A test fails if any remain when it
-/// ends.
-struct Row(VecDeque<&'static str>);
+/// The commands of a documented procedure that have not been run yet. A test fails if any remain
+/// when it ends.
+struct Procedure(VecDeque<&'static str>);
 
-impl Row {
+impl Procedure {
     fn of(title: &str) -> Self {
         let (_, steps) = procedures(MANUAL_PAGE)
             .find(|(first, _)| *first == title)
-            .expect("a row with this title");
+            .expect("a procedure with this title");
         Self(
             steps
                 .split('`')
@@ -56,7 +56,12 @@ impl Row {
             );
             value.unwrap_or(argument).to_owned()
         };
-        self.0.pop_front().expect("one more command in the row").split(' ').map(argument).collect()
+        self.0
+            .pop_front()
+            .expect("one more command in the procedure")
+            .split(' ')
+            .map(argument)
+            .collect()
     }
 
     /// Runs the next command against a server and returns its stdout. The command is retried until
@@ -78,8 +83,8 @@ impl Row {
         expect_exit(&run(command, b""), 0);
     }
 
-    /// Wipes a node and runs the last two commands of a row whose fix is to replace the node with
-    /// an empty one.
+    /// Wipes a node and runs the last two commands of the procedure, which replace it with an
+    /// empty node.
     fn replace(&mut self, cluster: &mut Cluster, node: usize) {
         cluster.servers[node] = None;
         fs::remove_dir_all(cluster.nodes.data(node)).expect("removable");
@@ -91,11 +96,11 @@ impl Row {
     }
 }
 
-impl Drop for Row {
+impl Drop for Procedure {
     fn drop(&mut self) {
         assert!(
             self.0.is_empty() || std::thread::panicking(),
-            "these commands of the row were not run: {:?}",
+            "these commands of the procedure were not run: {:?}",
             self.0
         );
     }
@@ -187,19 +192,19 @@ impl Cluster {
 }
 
 #[test]
-fn each_row_has_a_test() {
+fn each_procedure_has_a_test() {
     let tests = include_str!("runbook.rs");
     let rest = MANUAL_PAGE.split_once("\n## Recover from failures\n").expect("the section").1;
     let failures = rest.split("\n## ").next().unwrap_or_default();
     assert_eq!(procedures(failures).count(), 6);
     for (title, _) in procedures(failures) {
-        assert!(tests.contains(&format!("Row::of({title:?})")), "no test for {title:?}");
+        assert!(tests.contains(&format!("Procedure::of({title:?})")), "no test for {title:?}");
     }
 }
 
 #[test]
 fn a_lost_machine_is_replaced() {
-    Row::of("Replace a failed node").replace(&mut Cluster::new(&[]), 1);
+    Procedure::of("Replace a failed node").replace(&mut Cluster::new(&[]), 1);
 }
 
 #[test]
@@ -208,7 +213,7 @@ fn node_without_its_log_fails_to_start_and_is_replaced() {
     cluster.stop(1);
     fs::remove_dir_all(cluster.nodes.data(1).join("raft")).expect("removable");
     expect_exit(&run(cluster.nodes.command(1, &ALL), b""), 4);
-    Row::of("Replace a failed node").replace(&mut cluster, 1);
+    Procedure::of("Replace a failed node").replace(&mut cluster, 1);
 }
 
 #[test]
@@ -231,20 +236,20 @@ fn rolled_back_node_is_rejected_and_replaced() {
         copy(&image, &data);
         cluster.start(node);
         let is_rejected =
-            || cluster.server(node).http_get("/kv-store/v1/health/").contains("went back");
+            || cluster.server(node).http_get("/kv-store/v1/health/").contains("was rolled back");
         eventually("the node is rejected or serves requests", || {
             is_rejected() || cluster.server(node).client(&["get", "later"], b"").status.success()
         });
         is_rejected()
     });
     assert!(cluster.server(node).http_get("/readyz").starts_with("HTTP/1.1 503"));
-    Row::of("Replace a failed node").replace(&mut cluster, node);
+    Procedure::of("Replace a failed node").replace(&mut cluster, node);
 }
 
 #[test]
 fn stale_reads_continue_during_temporary_quorum_loss() {
-    let (mut cluster, mut row) =
-        (Cluster::new(&[]), Row::of("Recover from a temporary loss of quorum"));
+    let (mut cluster, mut procedure) =
+        (Cluster::new(&[]), Procedure::of("Recover from a temporary loss of quorum"));
     cluster.servers[1..].fill_with(|| None);
     eventually("the node is not ready", || {
         cluster.server(0).http_get("/readyz").starts_with("HTTP/1.1 503")
@@ -259,20 +264,20 @@ fn stale_reads_continue_during_temporary_quorum_loss() {
     cluster.start(1);
     cluster.put(0, "again");
     cluster.start(2);
-    row.run_until_success(cluster.server(0), &[]);
+    procedure.run_until_success(cluster.server(0), &[]);
 }
 
 #[test]
 fn permanent_quorum_loss_is_recovered_from_one_node() {
-    let (mut cluster, mut row) =
-        (Cluster::new(&[]), Row::of("Recover from a permanent loss of quorum"));
+    let (mut cluster, mut procedure) =
+        (Cluster::new(&[]), Procedure::of("Recover from a permanent loss of quorum"));
     cluster.servers[1..].fill_with(|| None);
     let health: Value =
-        serde_json::from_slice(&run_against(cluster.server(0), &row.next(&[])).stdout)
+        serde_json::from_slice(&run_against(cluster.server(0), &procedure.next(&[])).stdout)
             .expect("JSON");
     assert_eq!(health["storage"]["applied_revision"], 1, "{health}");
     cluster.stop(0);
-    row.run_offline(&[("DIR", utf8(&cluster.nodes.data(0)))]);
+    procedure.run_offline(&[("DIR", utf8(&cluster.nodes.data(0)))]);
     cluster.start(0);
     cluster.put(0, "alone");
     (1..3).for_each(|node| fs::remove_dir_all(cluster.nodes.data(node)).expect("removable"));
@@ -284,7 +289,8 @@ fn permanent_quorum_loss_is_recovered_from_one_node() {
 
 #[test]
 fn cluster_is_bootstrapped_from_a_backup() {
-    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Recover from the loss of all nodes"));
+    let (mut cluster, mut procedure) =
+        (Cluster::new(&[]), Procedure::of("Recover from the loss of all nodes"));
     let backups = TempDir::new().expect("a directory");
     let backup = backups.path().join("backup");
     eventually("a backup", || {
@@ -293,15 +299,16 @@ fn cluster_is_bootstrapped_from_a_backup() {
     cluster = Cluster { servers: Default::default(), nodes: Nodes::new(3) };
     let (data, url) = (cluster.nodes.data(0), cluster.url(0));
     let values = [("SOURCE", utf8(&backup)), ("DIR", utf8(&data)), ("URL", &url)];
-    row.run_offline(&values);
-    row.run_offline(&values);
+    procedure.run_offline(&values);
+    procedure.run_offline(&values);
     ALL.into_iter().for_each(|node| cluster.start(node));
     cluster.assert_healthy();
 }
 
 #[test]
 fn a_node_moves_to_a_new_address_with_its_data() {
-    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Change the address of a node"));
+    let (mut cluster, mut procedure) =
+        (Cluster::new(&[]), Procedure::of("Change the address of a node"));
     let id = find_node_id(
         &text(&cluster.server(0).client(&["cluster", "status"], b"").stdout),
         &cluster.url(2),
@@ -310,7 +317,7 @@ fn a_node_moves_to_a_new_address_with_its_data() {
     fs::rename(cluster.nodes.data(2), cluster.nodes.data(3)).expect("movable");
     cluster.servers[2] = Some(cluster.nodes.start(3, &[0, 1, 3]));
     cluster.put(2, "before the command");
-    row.run_until_success(cluster.server(0), &[("URL", &cluster.url(3))]);
+    procedure.run_until_success(cluster.server(0), &[("URL", &cluster.url(3))]);
     cluster.assert_healthy();
     assert_eq!(
         find_node_id(
@@ -324,11 +331,11 @@ fn a_node_moves_to_a_new_address_with_its_data() {
 #[test]
 fn cluster_secret_is_rotated_without_losing_members() {
     let [old, new] = ["the-old-secret-0123456789", "the-new-secret-0123456789"];
-    let (mut cluster, mut row) =
-        (Cluster::new(&["--cluster-secret", old]), Row::of("Rotate the shared secret"));
+    let (mut cluster, mut procedure) =
+        (Cluster::new(&["--cluster-secret", old]), Procedure::of("Rotate the shared secret"));
     let (check, (_, steps)) = (
-        row.next(&[]),
-        procedures(MANUAL_PAGE).find(|(title, _)| title.contains("secret")).expect("the row"),
+        procedure.next(&[]),
+        procedures(MANUAL_PAGE).find(|(title, _)| title.contains("secret")).expect("the procedure"),
     );
     let rounds: Vec<_> =
         steps.split('`').filter(|code| code.starts_with("--cluster-secret")).collect();
@@ -347,11 +354,14 @@ fn cluster_secret_is_rotated_without_losing_members() {
 
 #[test]
 fn leadership_is_transferred_away_from_an_unhealthy_leader() {
-    let (cluster, mut row) = (Cluster::new(&[]), Row::of("Move leadership from an unhealthy node"));
+    let (cluster, mut procedure) =
+        (Cluster::new(&[]), Procedure::of("Move leadership from an unhealthy node"));
     let healthy = (cluster.leader() + 1) % 3;
-    let id =
-        find_node_id(&row.run_until_success(cluster.server(healthy), &[]), &cluster.url(healthy));
-    let arguments = row.next(&[("ID", &id)]);
+    let id = find_node_id(
+        &procedure.run_until_success(cluster.server(healthy), &[]),
+        &cluster.url(healthy),
+    );
+    let arguments = procedure.next(&[("ID", &id)]);
     eventually("the chosen node is the leader", || {
         run_against(cluster.server(healthy), &arguments).status.success()
             && cluster.leader() == healthy
@@ -362,11 +372,11 @@ fn leadership_is_transferred_away_from_an_unhealthy_leader() {
 /// real disks.
 #[test]
 fn writes_continue_when_one_node_has_a_full_disk() {
-    let (mut cluster, mut row) = (Cluster::new(&[]), Row::of("Free a full disk"));
+    let (mut cluster, mut procedure) = (Cluster::new(&[]), Procedure::of("Free a full disk"));
     let full = cluster.leader();
     cluster.restart(full, &["--free-space-floor-mb", "1000000000"]);
     ALL.into_iter().for_each(|node| cluster.put(node, "beside"));
-    let status = row.next(&[]);
+    let status = procedure.next(&[]);
     eventually("the status reports the full disk", || {
         let listed = text(&run_against(cluster.server((full + 1) % 3), &status).stdout);
         listed.lines().any(|line| line.contains(&cluster.url(full)) && line.contains("disk"))
@@ -377,13 +387,15 @@ fn writes_continue_when_one_node_has_a_full_disk() {
 
 #[test]
 fn scheduled_backups_on_all_nodes_survive_the_loss_of_one() {
-    let (backups, mut row) = (TempDir::new().expect("a directory"), Row::of("Schedule backups"));
-    let serve = row.next(&[("DIR", utf8(backups.path()))]);
+    let (backups, mut procedure) =
+        (TempDir::new().expect("a directory"), Procedure::of("Schedule backups"));
+    let serve = procedure.next(&[("DIR", utf8(backups.path()))]);
     let flags = serve.iter().skip(1).map(String::as_str).chain(["--backup-every", "1"]);
     let mut cluster = Cluster::new(&flags.collect::<Vec<_>>());
     cluster.servers[0] = None;
-    let backup_count =
-        |node| cluster.server(node).log().matches("a backup was made and found sound").count();
+    let backup_count = |node| {
+        cluster.server(node).log().matches("scheduled backup completed and verified").count()
+    };
     for (node, before) in [(1, backup_count(1)), (2, backup_count(2))] {
         eventually("two more backups", || backup_count(node) > before + 1);
     }

@@ -66,15 +66,14 @@ fn status_health_and_metrics_report_node_failures() {
     });
     let listed = expect_exit(&first.client(&["cluster", "status", "--check"], b""), 1);
     assert!(
-        listed
-            .lines()
-            .any(|line| line.contains(&nodes.address(2)) && line.contains("\tit does not answer")),
+        listed.lines().any(|line| line.contains(&nodes.address(2))
+            && line.contains("\tthe node is not responding")),
         "{listed}"
     );
     let health = first.http_get("/kv-store/v1/health/");
     assert!(
         health.contains(r#""nodes_to_spare":0"#)
-            && health.contains(r#""reachable":false,"problem":"it does not answer"#),
+            && health.contains(r#""reachable":false,"problem":"the node is not responding"#),
         "{health}"
     );
 
@@ -84,7 +83,7 @@ fn status_health_and_metrics_report_node_failures() {
     let status = first.client(&["cluster", "status"], b"");
     expect_exit(&status, 1);
     assert!(
-        text(&status.stderr).contains("a majority of the nodes does not answer"),
+        text(&status.stderr).contains("a majority of the nodes is not responding"),
         "{}",
         text(&status.stderr)
     );

@@ -1,13 +1,16 @@
-//! The documents as people meet them: every block of commands in them runs as it stands, in order,
-//! against a server of its own, and says what the document says that it says.
+//! Runs the examples in the documentation and compares their output with the documented output.
+//! The blocks of each document run in order against a dedicated server.
 //!
-//! A `sh`, `python` or `javascript` block must succeed; a `json` or `text` block straight after it
-//! is what it prints. In a `console` block, lines after `$ ` are commands, and the lines below each
-//! are what it prints. One thing is replaced in them: the port 8000, by the port of the server. A
-//! comment `<!-- not run: reason -->` just before a block excuses it, and is counted.
+//! A `sh`, `python` or `javascript` block must succeed. If a `json` or `text` block follows it
+//! directly, that block contains the expected output. In a `console` block, each line that starts
+//! with `$ ` is a command, and the lines below it are its expected output. The address
+//! `127.0.0.1:8000` is replaced with the address of the test server.
 //!
-//! If a document contains the comment `<!-- test: second server -->`, a second empty server is
-//! started, and its address replaces `127.0.0.1:8001` in the commands.
+//! To skip a block, put the comment `<!-- not run: reason -->` directly before it. Each test limits
+//! the number of skipped blocks.
+//!
+//! If a document contains the comment `<!-- test: second server -->`, the test starts a second,
+//! empty server and replaces `127.0.0.1:8001` in the commands with its address.
 
 use std::{
     path::{Path, PathBuf},

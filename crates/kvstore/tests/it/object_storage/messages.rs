@@ -10,7 +10,7 @@ use super::bucket::{
 use crate::support::running::{Server, expect_exit, run};
 
 const PERMISSIONS_HINT: &str =
-    "it needs s3:ListBucket, GetObject, PutObject and DeleteObject there";
+    "it needs the permissions s3:ListBucket, GetObject, PutObject and DeleteObject";
 const CREDENTIALS_HINT: &str =
     "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; profiles in ~/.aws are not read";
 
@@ -38,7 +38,7 @@ fn missing_bucket_and_missing_credentials_are_reported() {
         &bucket,
         2,
         &format!(
-            "there is no bucket `my-bukcet` at {}; make it, or correct --archive",
+            "the bucket `my-bukcet` does not exist at {}; create it, or correct --archive",
             bucket.host()
         ),
     );
@@ -59,7 +59,7 @@ fn missing_permissions_clock_skew_and_wrong_region_are_reported() {
     expect_error(
         &bucket,
         2,
-        &format!("the key AKIA…7Q may not list {}; {PERMISSIONS_HINT}", bucket.location),
+        &format!("the key AKIA…7Q is not allowed to list {}; {PERMISSIONS_HINT}", bucket.location),
     );
 
     bucket.proxy.script(|_| {
@@ -73,8 +73,8 @@ fn missing_permissions_clock_skew_and_wrong_region_are_reported() {
     expect_error(
         &bucket,
         2,
-        "this machine's clock is 17 minutes behind the object storage, which takes 15 at most; \
-         `timedatectl set-ntp true`",
+        "this machine's clock is 17 minutes behind the object store's clock, but the limit is 15 \
+         minutes; run `timedatectl set-ntp true`",
     );
 
     bucket.variables.insert("AWS_REGION", "us-east-1".into());
@@ -84,8 +84,7 @@ fn missing_permissions_clock_skew_and_wrong_region_are_reported() {
     expect_error(
         &bucket,
         2,
-        "the bucket is in eu-central-1, and AWS_REGION says us-east-1; correct it, or leave it \
-         out",
+        "the bucket is in eu-central-1, but AWS_REGION is set to us-east-1; correct or unset it",
     );
 }
 
@@ -93,7 +92,7 @@ fn missing_permissions_clock_skew_and_wrong_region_are_reported() {
 fn storage_that_drops_connections_is_reported_as_unreachable() {
     let bucket = BucketFixture::new();
     bucket.proxy.apply_to_all(ProxyAction::DropRequest);
-    expect_error(&bucket, 7, &format!("{} does not answer: ", bucket.host()));
+    expect_error(&bucket, 7, &format!("{} is not responding: ", bucket.host()));
 }
 
 #[test]
@@ -103,7 +102,7 @@ fn unresponsive_storage_times_out() {
     expect_output(
         &run(bucket.serve_command("data"), b""),
         7,
-        &format!("{} does not answer: nothing came for 30 s", bucket.host()),
+        &format!("{} is not responding: nothing was received for 30 s", bucket.host()),
     );
 }
 
@@ -117,7 +116,10 @@ fn a_server_on_an_empty_disk_does_not_serve_an_empty_store() {
     expect_output(
         &run(bucket.serve_command("empty"), b""),
         2,
-        &format!("{} holds another store, last written at ", bucket.location),
+        &format!(
+            "{} already contains the archive of a different store (last write: ",
+            bucket.location
+        ),
     );
     assert_eq!(bucket.object_names(""), before);
     // The suggested restore must work in the same directory.
@@ -157,7 +159,7 @@ fn doctor_checks_each_permission_and_leaves_no_objects() {
         ("write to", "PUT", false),
         ("list", "GET", true),
         ("read", "GET", false),
-        ("delete in", "DELETE", false),
+        ("delete from", "DELETE", false),
     ] {
         assert_eq!(bucket.object_names(""), [""; 0], "before {action}");
         bucket.proxy.script(move |request| {
@@ -171,7 +173,10 @@ fn doctor_checks_each_permission_and_leaves_no_objects() {
         expect_output(
             &output,
             1,
-            &format!("PROBLEM  archive    the key AKIA…7Q may not {action} {}\n", bucket.location),
+            &format!(
+                "PROBLEM  archive    the key AKIA…7Q is not allowed to {action} {}\n",
+                bucket.location
+            ),
         );
         expect_output(&output, 1, &format!("-> {PERMISSIONS_HINT}\n"));
     }

@@ -95,7 +95,7 @@ fn snapshot_upload_is_atomic_if_the_server_is_killed() {
             assert_eq!(bucket.restored_keys(), ["key"]);
             return;
         }
-        expect_output(&bucket.restore().0, 3, "holds no archive");
+        expect_output(&bucket.restore().0, 3, "contains no archive");
         if last == 3 {
             bucket.serve("data").stop();
             assert_eq!(bucket.restored_keys(), ["key"], "a restart completes the snapshot");
@@ -114,7 +114,7 @@ fn expired_objects_fail_check_and_restore_until_they_are_replaced() {
     server.stop();
     old.iter().for_each(|name| bucket.moto.delete(&bucket.name, name).expect("deleted"));
     for output in [bucket.run(&["check", &bucket.location]), bucket.restore().0] {
-        expect_output(&output, 4, "no snapshot leads to the newest log");
+        expect_output(&output, 4, "to restore the newest log from");
     }
     let server = Server::start_command(bucket.serve_command("data"));
     eventually("a new snapshot is complete", || {

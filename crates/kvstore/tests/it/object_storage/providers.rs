@@ -141,7 +141,7 @@ fn the_first_start_rejects_a_key_that_cannot_read() {
     bucket.proxy.script(move |request| {
         if is_read(request) { reject(403, "AccessDenied", "") } else { ProxyAction::Pass }
     });
-    expect_output(&run(bucket.serve_command("data"), b""), 2, "may not read");
+    expect_output(&run(bucket.serve_command("data"), b""), 2, "is not allowed to read");
     assert_eq!(bucket.object_names(""), [""; 0]);
 }
 

@@ -102,7 +102,7 @@ fn server_without_redis_disables_the_cache_on_other_servers() {
     let uncached = start(&with_redis[..1]);
     expect_exit(&uncached.client(&["put", "k", "new"], b""), 0);
     assert_eq!(expect_exit(&cached.client(&["get", "k"], b""), 0), "new");
-    uncached.wait_for("other nodes of this store have a Redis cache");
+    uncached.wait_for("other nodes of this store use a Redis cache");
     assert!(
         health(&uncached)["cache"].is_null()
             && !uncached.http_get("/metrics").contains("kvstore_cache_"),
@@ -133,7 +133,7 @@ fn embedded_store_logs_that_redis_url_is_ignored() {
     let server =
         Server::start_with(&dir.path().join("data"), &[], &[("REDIS_URL", "redis://127.0.0.1:1")]);
     assert!(health(&server)["cache"].is_null());
-    assert!(server.stop().contains("REDIS_URL is set and not used"));
+    assert!(server.stop().contains("ignoring REDIS_URL"));
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn health_reports_the_state_of_other_nodes() {
     });
     let one =
         serve(&database, first, &format!("127.0.0.1:{second},http://127.0.0.1:{foreign_port}/"));
-    one.wait_for("PostgreSQL replicates the data, and kvstore nothing");
+    one.wait_for("PostgreSQL, not kvstore, replicates the data");
     eventually("the node that has not started is reported as silent", || {
         states(&one) == ["ready", "silent", "foreign"]
     });
@@ -107,8 +107,8 @@ fn health_reports_the_state_of_other_nodes() {
         states(&one)[..2] == ["ready", "silent"]
     });
     let log = one.stop();
-    assert_eq!(log.matches("another node can serve").count(), 2, "{log}");
-    assert!(log.contains("another node can't serve"), "{log}");
+    assert_eq!(log.matches("another node is ready").count(), 2, "{log}");
+    assert!(log.contains("another node is not ready"), "{log}");
 }
 
 #[test]
@@ -151,5 +151,5 @@ fn invalid_replica_nodes_fails_startup() {
     let output = run(command, b"");
     expect_exit(&output, 2);
     let log = text(&output.stderr);
-    assert!(log.contains("REPLICA_NODES can't be used") && log.contains("ftp"), "{log}");
+    assert!(log.contains("REPLICA_NODES is invalid") && log.contains("ftp"), "{log}");
 }

@@ -314,7 +314,7 @@ fn log_suggests_the_setting_if_transaction_pooling_is_detected() {
             ];
             node.client(&load, b"");
         }
-        let advice = "a pooler in transaction mode stands before it; say --database-pooling \
+        let advice = "the database is behind a pooler in transaction mode; set --database-pooling \
             transaction";
         one.log().contains(advice) || other.log().contains(advice)
     });

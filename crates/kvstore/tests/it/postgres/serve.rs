@@ -80,12 +80,12 @@ fn permanent_database_errors_fail_startup_and_name_the_setting() {
             "password authentication failed",
         ),
         (format!("postgres://postgres@127.0.0.1:{port}/missing"), "does not exist"),
-        (postgres.url(&newer), "use a newer kvstore"),
+        (postgres.url(&newer), "use a newer version of kvstore"),
         (
             format!("postgres://guarded:right-password@127.0.0.1:{port}/{empty_database}"),
             "kvstore migrate",
         ),
-        ("postgres://user:secret-word@host:port/x".to_owned(), "can't be read"),
+        ("postgres://user:secret-word@host:port/x".to_owned(), "the database URL is invalid"),
         (format!("postgres://postgres@127.0.0.1:{other_port}/x"), "KVSTORE_DATABASE_URL"),
     ];
     for (url, advice) in cases {
@@ -126,7 +126,7 @@ fn a_table_is_not_distributed_without_citus() {
     expect_exit(&output, 2);
     let stderr = text(&output.stderr);
     assert!(
-        stderr.contains("lacks the extension citus") && stderr.lines().count() == 1,
+        stderr.contains("the citus extension is not installed") && stderr.lines().count() == 1,
         "{stderr}"
     );
     let table_count = postgres

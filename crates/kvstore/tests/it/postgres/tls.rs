@@ -60,11 +60,11 @@ fn each_sslmode_behaves_as_in_libpq() {
     ] {
         migrate(&[("KVSTORE_DATABASE_URL", &url)]).expect(&url);
     }
-    let untrusted_ca_message = "of no authority that is trusted here";
+    let untrusted_ca_message = "is not signed by a trusted CA";
     for (url, reason) in [
         (
             at("127.0.0.1", &format!("sslmode=verify-full&sslrootcert={trusted}")),
-            "for another name",
+            "does not match the host name",
         ),
         (
             at("localhost", &format!("sslmode=verify-full&sslrootcert={other}")),
@@ -73,21 +73,21 @@ fn each_sslmode_behaves_as_in_libpq() {
         (at("127.0.0.1", &format!("sslmode=verify-ca&sslrootcert={other}")), untrusted_ca_message),
         (at("127.0.0.1", &format!("sslmode=require&sslrootcert={other}")), untrusted_ca_message),
         (at("localhost", "sslmode=verify-full"), untrusted_ca_message),
-        (at("localhost", "sslmode=verify-ca&sslrootcert=system"), "needs sslmode=verify-full"),
+        (at("localhost", "sslmode=verify-ca&sslrootcert=system"), "requires sslmode=verify-full"),
         (at("localhost", "sslmode=verify-full&sslrootcert=system"), untrusted_ca_message),
-        (at("127.0.0.1", &format!("sslrootcert={trusted}")), "for another name"),
+        (at("127.0.0.1", &format!("sslrootcert={trusted}")), "does not match the host name"),
         (
             at("localhost", "sslmode=verify-full&sslrootcert=/nowhere.pem"),
-            "/nowhere.pem can't be used",
+            "cannot load the certificates in /nowhere.pem",
         ),
-        (at("localhost", "sslmode=verify-full&sslrootcert=/dev/null"), "holds none"),
+        (at("localhost", "sslmode=verify-full&sslrootcert=/dev/null"), "contains no certificates"),
         (
             at("localhost", "sslmode=sometimes"),
-            "give disable, allow, prefer, require, verify-ca or verify-full",
+            "use disable, allow, prefer, require, verify-ca or verify-full",
         ),
         (
             format!("postgres://postgres@127.0.0.1:{plain_port}/postgres?sslmode=require"),
-            "takes no TLS",
+            "does not support TLS",
         ),
     ] {
         let message = migrate(&[("KVSTORE_DATABASE_URL", &url)]).expect_err(&url);
@@ -144,7 +144,7 @@ fn server_uses_tls_to_postgres_and_rejects_an_untrusted_certificate() {
         run(serve(&format!("sslmode=verify-full&sslrootcert={}", other.file().display())), b"");
     expect_exit(&output, 2);
     assert!(
-        text(&output.stderr).contains("of no authority that is trusted here"),
+        text(&output.stderr).contains("is not signed by a trusted CA"),
         "{}",
         text(&output.stderr)
     );
@@ -211,7 +211,7 @@ fn rediss_uses_tls_or_disables_the_cache() {
     let server = Server::start_command(command(&url, &other));
     let message = server.wait_for("the cache is off");
     assert!(
-        message.contains("of no authority that is trusted here")
+        message.contains("is not signed by a trusted CA")
             && message.contains("KVSTORE_REDIS_CA_FILE"),
         "{message}"
     );
@@ -223,8 +223,8 @@ fn rediss_uses_tls_or_disables_the_cache() {
     server.stop();
 
     for (url, reason) in [
-        ("redis://127.0.0.1:1", "not a rediss:// one"),
-        ("rediss://127.0.0.1:1/#insecure", "#insecure is not taken"),
+        ("redis://127.0.0.1:1", "does not start with rediss://"),
+        ("rediss://127.0.0.1:1/#insecure", "#insecure is not supported"),
     ] {
         let output = run(command(url, &trusted), b"");
         expect_exit(&output, 2);

@@ -251,7 +251,7 @@ fn message_sequence_number_does_not_grant_channel_access() {
     let mut put = kvstore(&["put", "pubsub:user:1", "forged"]);
     put.env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", &secret);
     let error = text(&run(put, b"").stderr);
-    assert!(error.contains(r#"write is missing for "pubsub:user:""#), "{error}");
+    assert!(error.contains(r#"lacks the write permission for "pubsub:user:""#), "{error}");
     subscriber.query("PSUBSCRIBE *");
     assert_eq!(
         admin.query("PUBLISH other first; PUBLISH user secret; PUBLISH user:1 own"),

@@ -232,7 +232,7 @@ fn postgres_nodes_support_everything_except_publish() {
     let [first, _] = &servers;
     assert_starts_with(
         &RespClient::connect(first).query("PUBLISH news x"),
-        "-ERR PUBLISH needs the embedded store",
+        "-ERR PUBLISH requires the embedded store",
     );
     assert_eq!(
         RespClient::connect(first)

@@ -89,7 +89,8 @@ fn oversized_keys_and_values_are_rejected_per_command() {
     let (server, _dir) = start(&["--max-value-bytes", "200000"]);
     let mut wire = RespClient::connect(&server);
     let (longest, too_long, large) = ("é".repeat(255), "k".repeat(256), "v".repeat(200_000));
-    let rejection = "-ERR the key has 256 bytes; a key has 1 to 255 characters in this database";
+    let rejection = "-ERR the key is 256 bytes long, but keys in this database must have 1 to 255 \
+        characters";
     assert_eq!(
         wire.query(&format!("SET {longest} 1; SET {too_long} 1; MSET a 1 {too_long} 2")),
         format!("+OK; {rejection}; {rejection}")
@@ -98,7 +99,10 @@ fn oversized_keys_and_values_are_rejected_per_command() {
         wire.query(&format!("GET {longest}; GET {too_long}; GET a")),
         format!("1; {rejection}; nil")
     );
-    assert_starts_with(&wire.call(&[b"SET", b"", b"1"]).to_string(), "-ERR the key has 0 bytes");
+    assert_starts_with(
+        &wire.call(&[b"SET", b"", b"1"]).to_string(),
+        "-ERR the key is 0 bytes long",
+    );
     let replies = wire.query(&format!("SET a 1; SET b {large}v; SET c {large}"));
     assert_eq!(
         replies,
@@ -131,8 +135,8 @@ fn oversized_keys_and_values_are_rejected_per_command() {
         ])
         .expect("replies");
     let too_many = [
-        "-ERR the command has too many arguments; send fewer at a time",
-        "-ERR a transaction takes at most 10000 keys",
+        "-ERR the command has too many arguments; split it into smaller commands",
+        "-ERR a transaction can use at most 10000 keys",
     ];
     let ones = Reply::List('*', vec![Reply::Bulk(b"1".into()); 2_500]).to_string();
     assert_eq!(

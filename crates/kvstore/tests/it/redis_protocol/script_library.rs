@@ -47,6 +47,6 @@ fn settings_and_errors_do_not_outlive_a_script() {
     );
     assert_starts_with(
         &wire.eval("return unpack({}, 1, 2^30)"),
-        "-ERR the script needs too much memory",
+        "-ERR the script exceeded its memory limit",
     );
 }

@@ -12,8 +12,8 @@ fn failed_script_is_rolled_back_regardless_of_the_cause() {
         ("error('stop')", "-ERR user_script:1: stop"),
         ("redis.call('LPUSH', 'l', 1)", "-ERR Unknown Redis command called from script"),
         ("redis.call('HGET', 'k', 'f')", "-WRONGTYPE"),
-        ("local s = 'x' while true do s = s .. s end", "-ERR the script needs too much memory"),
-        ("return pcall(string.rep, 'x', 2^29)", "-ERR the script needs too much memory"),
+        ("local s = 'x' while true do s = s .. s end", "-ERR the script exceeded its memory limit"),
+        ("return pcall(string.rep, 'x', 2^29)", "-ERR the script exceeded its memory limit"),
         ("local function f() return f() + 1 end return f()", "-ERR user_script:1: stack overflow"),
         ("local function f() return (string.gsub('a', 'a', f)) end return f()", "-ERR "),
         (
@@ -34,7 +34,7 @@ fn failed_script_is_rolled_back_regardless_of_the_cause() {
         ),
         (
             "for i = 0, 100 do redis.pcall('MSET', unpack(numbers(i * 200))) end",
-            "-ERR a transaction takes at most 10000 keys",
+            "-ERR a transaction can use at most 10000 keys",
         ),
     ] {
         let numbers = "local function numbers(from) local all = {} for i = 1, 200 do all[i] = \

@@ -18,7 +18,7 @@ fn del_accepts_every_key_that_keys_returns() {
     let keys = keys.trim_matches(['[', ']']);
     assert_starts_with(
         &wire.query(&format!("DEL {keys} {}", "k".repeat(256))),
-        "-ERR the key has 256 bytes",
+        "-ERR the key is 256 bytes long",
     );
     assert_eq!(
         wire.query(&format!("SET other 1; DEL cache:0:0 absent {keys}; KEYS *")),
@@ -49,7 +49,7 @@ fn body_size_limit_applies_to_transactions_but_not_to_pipelines() {
     let mut wire = RespClient::connect(&server);
     let (writes, too_large) = (
         "SETRANGE a 99999 x; SETRANGE b 99999 x; SETRANGE c 99999 x",
-        "-ERR a transaction writes at most 250000 bytes",
+        "-ERR a transaction can write at most 250000 bytes",
     );
     assert_starts_with(
         &wire.query(&format!("MULTI; {writes}; EXEC")),
@@ -111,7 +111,8 @@ fn values_that_can_never_fit_into_memory_together_get_a_permanent_error() {
     let keys: Vec<String> = (0..30).map(|number| number.to_string()).collect();
     keys.iter()
         .for_each(|key| assert_eq!(wire.query(&format!("SETRANGE {key} 1048575 x")), ":1048576"));
-    let (mget, too_large) = (format!("MGET {}", keys.join(" ")), "-ERR the values are larger than");
+    let (mget, too_large) =
+        (format!("MGET {}", keys.join(" ")), "-ERR the total size of the values exceeds");
     assert_starts_with(&wire.query(&mget), too_large);
     assert_starts_with(
         &wire.query(&format!("MULTI; {mget}; EXEC")),
@@ -123,7 +124,7 @@ fn values_that_can_never_fit_into_memory_together_get_a_permanent_error() {
     );
     assert_starts_with(
         &wire.eval("local s = 'x' while true do s = s .. s end"),
-        "-ERR the script needs too much memory",
+        "-ERR the script exceeded its memory limit",
     );
 }
 

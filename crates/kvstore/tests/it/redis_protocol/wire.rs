@@ -13,7 +13,7 @@ use crate::support::running::{DEADLINE, Server};
 
 pub(super) const LISTEN: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
 
-pub(super) const TIMEOUT_ERROR: &str = "-ERR it has run for too long, and was undone";
+pub(super) const TIMEOUT_ERROR: &str = "-ERR the command ran for too long and was rolled back";
 
 pub(super) type CommandArgs = Vec<Vec<u8>>;
 

@@ -112,7 +112,7 @@ struct CrateFiles(BTreeMap<ModulePath, FileReferences>);
 impl CrateFiles {
     fn read(dir: &Path) -> Self {
         let mut files = BTreeMap::new();
-        for path in super::tidy::rust_files(dir) {
+        for path in super::workspace::rust_files(dir) {
             let relative = path
                 .strip_prefix(dir)
                 .expect("the file is inside the directory")
@@ -176,7 +176,7 @@ fn reachable<'a>(
 #[test]
 fn files_have_no_dependency_cycles() {
     let (mut cycles, mut count) = (BTreeSet::new(), 0);
-    for (dir, _) in super::tidy::crates() {
+    for (dir, _) in super::workspace::crates() {
         let name = dir.file_name().expect("a name").to_string_lossy();
         let files = CrateFiles::read(&dir.join("src"));
         let dependencies = files.dependencies();

@@ -82,7 +82,8 @@ fn replaced_certificate_and_token_are_reloaded_without_a_signal() {
         "the new certificate is served and the new token is accepted",
         accepts_new_credentials,
     );
-    assert!(!server.stop().contains("refused"));
+    let log = server.stop();
+    assert!(!log.contains("rejected") && !log.contains("refused"), "{log}");
 }
 
 /// A container that serves requests must not be reported as unhealthy because of its TLS
@@ -169,7 +170,7 @@ fn byte_order_mark_is_ignored_and_invalid_pem_files_are_explained() {
         (
             leaf.clone(),
             openssl(&["ec", "-aes256", "-passout", "pass:secret", "-in", &key]),
-            "has a passphrase",
+            "is protected by a passphrase",
         ),
         (leaf, openssl(&["ecparam", "-genkey", "-name", "secp521r1"]), "P-256, P-384"),
     ] {

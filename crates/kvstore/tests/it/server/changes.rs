@@ -55,8 +55,8 @@ fn change_feed_supports_pagination_and_long_polling() {
         "{long_poll}"
     );
     for (query, status, detail) in [
-        ("cursor=nonsense", " 400 ", "send `next_cursor` as it came"),
-        ("cursor=0-1-0-0-1-40", " 410 ", "list the keys, and read on from there"),
+        ("cursor=nonsense", " 400 ", "Send `next_cursor` unchanged"),
+        ("cursor=0-1-0-0-1-40", " 410 ", "list the keys, and then continue from the new cursor"),
         ("wait=51", " 400 ", "up to 50"),
         ("wait=-1", " 400 ", "up to 50"),
         ("limit=0", " 400 ", "limit"),

@@ -123,7 +123,7 @@ fn world_access_is_removed_from_the_data_directory() {
         fs::set_permissions(&data, Permissions::from_mode(original)).expect("ours");
         let server = Server::start(&data, &[]);
         assert_eq!(
-            server.log().contains("every user of this machine had access"),
+            server.log().contains("was accessible to all users of this machine"),
             original != expected,
             "{}",
             server.log()

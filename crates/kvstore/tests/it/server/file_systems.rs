@@ -49,8 +49,11 @@ fn backup_without_hard_links_suggests_export() {
     ];
     let mut server =
         Server::start_command(with_failing_syscalls("link,linkat", "EPERM", &arguments));
-    let message = server.wait_for("a scheduled backup failed");
-    assert!(message.contains("no hard links") && message.contains("kvstore export"), "{message}");
+    let message = server.wait_for("scheduled backup failed");
+    assert!(
+        message.contains("backups require hard links") && message.contains("kvstore export"),
+        "{message}"
+    );
     let rejected = server.client(&["backup", &path("copy")], b"");
     expect_exit(&rejected, 2);
     assert!(text(&rejected.stderr).contains("kvstore export"), "{}", text(&rejected.stderr));

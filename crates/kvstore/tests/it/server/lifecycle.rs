@@ -157,7 +157,7 @@ fn corrupt_data_has_a_dedicated_exit_code() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 0xff;
     std::fs::write(&manifests[0], &bytes).expect("it can be written");
-    assert!(serve_fails(&data, 4).contains("damaged"));
+    assert!(serve_fails(&data, 4).contains("the data is corrupt"));
 }
 
 fn walk(dir: &Path) -> Vec<std::path::PathBuf> {
@@ -321,7 +321,7 @@ fn full_disk_is_logged() {
     let dir = TempDir::new().expect("a directory");
     // The threshold is larger than any disk.
     let server = Server::start(&dir.path().join("data"), &["--free-space-floor-mb", "1000000000"]);
-    let message = server.wait_for("the store refuses writes");
-    assert!(message.contains("disk_full") && message.contains("make room"), "{message}");
+    let message = server.wait_for("the store is rejecting writes");
+    assert!(message.contains("disk_full") && message.contains("free up disk space"), "{message}");
     server.stop();
 }

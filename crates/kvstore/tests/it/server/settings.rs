@@ -41,10 +41,10 @@ fn invalid_settings_are_rejected_with_a_hint() {
         (&["--memory-mb", "lots"], &[], "--memory-mb"),
         (&["--max-body-bytes", "10"], &[], "max_value_bytes"),
         (&[], &[("KVSTORE_TOKEN", "two words")], "KVSTORE_TOKEN"),
-        (&["--backup-dir", "b", "--backup-every", "often"], &[], "with s, m, h, d or w behind it"),
+        (&["--backup-dir", "b", "--backup-every", "often"], &[], "with the unit s, m, h, d or w"),
         (&["--backup-dir", "b", "--backup-every", "0h"], &[], "at least 1 second"),
         (&["--backup-dir", "b", "--backup-keep", "0"], &[], "at least 1"),
-        (&["--backup-every", "6h"], &[], "give --backup-dir"),
+        (&["--backup-every", "6h"], &[], "set --backup-dir"),
         (
             &["--storage", "postgres"],
             &[("KVSTORE_DATABASE_URL", "postgres://h"), ("KVSTORE_BACKUP_DIR", "b")],
@@ -72,7 +72,7 @@ fn unknown_log_level_does_not_disable_logging() {
             &[environment, &[("KVSTORE_NO_SETTING", "1")]].concat(),
         );
         assert!(
-            server.stop().contains("this variable is not a setting"),
+            server.stop().contains("ignoring an unknown environment variable"),
             "{name}: a warning is missing"
         );
     };
@@ -85,7 +85,7 @@ fn unknown_log_level_does_not_disable_logging() {
     {
         let stderr = startup_error(arguments, &[]);
         assert!(
-            stderr.contains("the log level") && stderr.contains("KVSTORE_LOG"),
+            stderr.contains("log level") && stderr.contains("KVSTORE_LOG"),
             "{arguments:?} printed: {stderr}"
         );
     }
@@ -111,7 +111,7 @@ fn empty_and_kubernetes_service_variables_are_ignored() {
     assert!(
         stderr.contains("budget 512 MiB")
             && stderr.contains("\"stopped\"")
-            && !stderr.contains("not a setting"),
+            && !stderr.contains("unknown environment variable"),
         "{stderr}"
     );
     assert!(
@@ -146,14 +146,14 @@ fn commands_use_the_server_address_from_the_environment() {
 fn empty_token_or_storage_variable_is_rejected() {
     for name in ["KVSTORE_TOKEN", "KVSTORE_STORAGE", "KVSTORE_DATABASE_URL"] {
         let stderr = startup_error(&[], &[(name, "")]);
-        assert!(stderr.contains(&format!("{name} is set and empty")), "{stderr}");
+        assert!(stderr.contains(&format!("{name} is set but empty")), "{stderr}");
     }
     let mut command = kvstore(&["config"]);
     command.env("KVSTORE_DATA_DIR", "");
     let output = run(command, b"");
     expect_exit(&output, 2);
     assert!(
-        text(&output.stderr).contains("KVSTORE_DATA_DIR is set and empty"),
+        text(&output.stderr).contains("KVSTORE_DATA_DIR is set but empty"),
         "{}",
         text(&output.stderr)
     );
@@ -169,7 +169,7 @@ fn obsolete_cache_mode_is_ignored_with_a_warning() {
     let assert_starts_with_warning =
         |name: &str, arguments: &[&str], environment: &[(&str, &str)]| {
             let server = Server::start_with(&dir.path().join(name), arguments, environment);
-            assert!(server.stop().contains("the mode of the cache is ignored"), "{name}");
+            assert!(server.stop().contains("ignoring the cache mode setting"), "{name}");
         };
     assert_starts_with_warning("flag", &["--cache", "fenced"], &[]);
     assert_starts_with_warning("variable", &[], &[("KVSTORE_CACHE", "validate")]);

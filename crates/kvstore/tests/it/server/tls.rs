@@ -229,14 +229,14 @@ fn certificate_reloads_under_load_and_an_invalid_one_is_rejected() {
         let first = certificate(&show_certificates());
         issue(&fixture.authority, fixture.dir.path());
         server.signal(Signal::HUP);
-        server.wait_for("the TLS certificate was read again");
+        server.wait_for("reloaded the TLS certificate");
         let second = certificate(&show_certificates());
         assert_ne!(first, second, "new connections must get the new certificate");
         wait_for_requests("requests continue to succeed");
         fs::write(&fixture.certificate, "not a certificate").expect("a file");
         server.signal(Signal::HUP);
-        let output = server.wait_for("the last one stays");
-        assert!(output.contains("holds no certificate"), "{output}");
+        let output = server.wait_for("continuing to use the previous one");
+        assert!(output.contains("contains no certificate"), "{output}");
         assert_eq!(certificate(&show_certificates()), second);
         wait_for_requests("requests continue to succeed with the previous certificate");
         serving.store(false, Ordering::Relaxed);
@@ -262,21 +262,24 @@ fn unusable_tls_files_are_reported_with_a_hint() {
         [&fixture.certificate, &fixture.key, &other_key, &encrypted_key, &fixture.path("data")]
             .map(|path| path.display().to_string());
     for (arguments, reason) in [
-        (&["--tls-cert", &*certificate][..], "give the file with the key as --tls-key"),
-        (&["--tls-key", &key], "give the file with it as --tls-cert"),
+        (&["--tls-cert", &*certificate][..], "specify the key file with --tls-key"),
+        (&["--tls-key", &key], "specify the certificate file with --tls-cert"),
+        (&["--tls-cert", &certificate, "--tls-key", &other_key], "does not match the certificate"),
         (
-            &["--tls-cert", &certificate, "--tls-key", &other_key],
-            "is not the one of the certificate",
+            &["--tls-cert", &certificate, "--tls-key", &encrypted_key],
+            "is protected by a passphrase",
         ),
-        (&["--tls-cert", &certificate, "--tls-key", &encrypted_key], "has a passphrase"),
-        (&["--tls-cert", &certificate, "--tls-key", &certificate], "holds no key"),
-        (&["--tls-cert", &key, "--tls-key", &key], "holds no certificate"),
-        (&["--tls-cert", "/nowhere.pem", "--tls-key", &key], "/nowhere.pem can't be read"),
-        (&["--tls-cert", &certificate, "--tls-key", "/nowhere.pem"], "/nowhere.pem can't be read"),
+        (&["--tls-cert", &certificate, "--tls-key", &certificate], "contains no key"),
+        (&["--tls-cert", &key, "--tls-key", &key], "contains no certificate"),
         (
-            &["--tls-cert", &certificate, "--tls-key", &key, "--tls-self-signed"],
-            "leave one of them out",
+            &["--tls-cert", "/nowhere.pem", "--tls-key", &key],
+            "cannot read the certificate /nowhere.pem",
         ),
+        (
+            &["--tls-cert", &certificate, "--tls-key", "/nowhere.pem"],
+            "cannot read the key /nowhere.pem",
+        ),
+        (&["--tls-cert", &certificate, "--tls-key", &key, "--tls-self-signed"], "omit one of them"),
     ] {
         let rejected = run(
             kvstore(
@@ -307,7 +310,7 @@ fn expiring_or_expired_certificate_is_reported() {
     parameters.not_after = (UNIX_EPOCH + now + Duration::from_secs(3 * 86_400)).into();
     write(&parameters);
     for (warning, level) in [
-        ("the TLS certificate ends soon", "WARNING"),
+        ("the TLS certificate expires soon", "WARNING"),
         ("the TLS certificate has expired", "PROBLEM"),
     ] {
         let server = fixture.serve(&[]);

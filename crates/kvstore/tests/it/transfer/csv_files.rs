@@ -167,7 +167,8 @@ fn late_fields_get_a_column_and_other_values_use_a_single_cell() {
         other.client(&["import", "-"], csv_text.replace(&long, &long[..32_000]).as_bytes());
     expect_exit(&truncated, 2);
     assert!(
-        text(&truncated.stderr).contains("row 1205: column \"kv:value\": it had 40008 characters"),
+        text(&truncated.stderr)
+            .contains("row 1205: column \"kv:value\": the cell was exported with 40008 characters"),
         "{}",
         text(&truncated.stderr)
     );
@@ -194,7 +195,10 @@ fn totals_row_causes_a_warning() {
     let output =
         run(kvstore(&["import", "-", "--key", "id", "--dry-run"]), b"id,n\n1,2\nTotal:,2\n");
     expect_exit(&output, 0);
-    assert_eq!(text(&output.stderr), "1 entry came from what may be a row of sums: \"Total:\"\n");
+    assert_eq!(
+        text(&output.stderr),
+        "1 entry came from a row that looks like a totals row: \"Total:\"\n"
+    );
 }
 
 #[test]

@@ -80,8 +80,7 @@ fn import_ignores_unknown_fields_from_a_later_version() {
             other.client(&[&["import", "-"], options].concat(), future_export.as_bytes());
         assert_eq!(expect_exit(&imported, 0), "3 entries stored\n");
         assert!(
-            text(&imported.stderr)
-                .contains("3 entries had members that this version does not know"),
+            text(&imported.stderr).contains("3 entries had fields unknown to this version"),
             "{}",
             text(&imported.stderr)
         );
@@ -159,7 +158,7 @@ fn import_with_metadata_is_exact_and_requires_an_empty_store() {
     let rejected = other.client(&["import", "--with-metadata", path], b"");
     expect_exit(&rejected, 2);
     assert!(
-        text(&rejected.stderr).contains("something else was written"),
+        text(&rejected.stderr).contains("something else has written to it"),
         "{}",
         text(&rejected.stderr)
     );
@@ -249,11 +248,12 @@ fn export_to_a_full_disk_reports_an_exact_count_and_can_resume() {
         assert!(
             stderr.contains("No space left on device")
                 && stderr.contains("--resume")
-                && stderr.contains("make room"),
+                && stderr.contains("free up disk space"),
             "{stderr}"
         );
         assert!(
-            stderr.contains("broke off, and ") && stderr.contains("going on after the key \"k"),
+            stderr.contains("was interrupted, and its output is in ")
+                && stderr.contains("resuming after the key \"k"),
             "{stderr}"
         );
         let other = Server::start(&dir.path().join(format!("other-{name}")), &[]);
@@ -290,14 +290,14 @@ fn export_cannot_be_resumed_with_different_options() {
     let url = &server.url;
     for other in [
         format!(
-            "was of {url} --prefix \"k\", and this one is of {url} --prefix \"k01\"; go on with \
-             what it was, or begin again with --force"
+            "used {url} --prefix \"k\", but this one uses {url} --prefix \"k01\"; resume with the \
+             original options, or start over with --force"
         ),
-        format!("this one is of {url} --prefix \"k\" --start \"k00001\""),
-        format!("this one is of {url} --prefix \"k\" --end \"k1\""),
-        format!("this one is of {url} --prefix \"k\" --with-metadata"),
-        format!("this one is of {url};"),
-        "there is no ".to_owned(),
+        format!("this one uses {url} --prefix \"k\" --start \"k00001\""),
+        format!("this one uses {url} --prefix \"k\" --end \"k1\""),
+        format!("this one uses {url} --prefix \"k\" --with-metadata"),
+        format!("this one uses {url};"),
+        ".export-state is missing, so ".to_owned(),
     ] {
         assert!(stderr.contains(&other), "{other} is missing from {stderr}");
     }
@@ -322,7 +322,8 @@ fn partial_file_of_another_program_is_not_modified() {
         let output = export(options);
         expect_exit(&output, 2);
         let stderr = text(&output.stderr);
-        assert!(stderr.contains("move it away"), "{options:?}: {stderr}");
+        let advice = if options.contains(&"--resume") { "move that file" } else { "move it, or" };
+        assert!(stderr.contains(advice), "{options:?}: {stderr}");
         assert_eq!(std::fs::read_to_string(&part).expect("the file"), "precious", "{options:?}");
     }
     std::fs::rename(&part, &precious).expect("the file is renamed");
@@ -355,12 +356,15 @@ fn existing_file_is_replaced_only_by_a_complete_export() {
         10 entries exported\n10\ncode 2\n";
     assert_eq!(expect_exit(&output, 0), expected, "{stderr}");
     assert!(
-        stderr.contains("is there already; replace it with --force")
+        stderr.contains("already exists; replace it with --force")
             && stderr.contains("is a directory"),
         "{stderr}"
     );
     assert!(
-        stderr.contains("broke off, and it is there; replace it with --force in place of --resume"),
+        stderr.contains(
+            "already exists, and there is no interrupted export to resume; replace it with \
+             --force instead of --resume"
+        ),
         "{stderr}"
     );
     server.stop();
@@ -375,7 +379,7 @@ fn empty_export_is_a_valid_file_for_every_compression() {
         let output = server.client(&["export", path, "--prefix", "nobody", "--resume"], b"");
         assert_eq!(expect_exit(&output, 0), "0 entries exported\n");
         assert!(
-            text(&output.stderr).contains("beginning at its start"),
+            text(&output.stderr).contains("starting from the beginning"),
             "{}",
             text(&output.stderr)
         );
@@ -390,7 +394,10 @@ fn full_disk_error_includes_a_hint() {
     let output = server.client(&["export", "/dev/full"], b"");
     expect_exit(&output, 2);
     let stderr = text(&output.stderr);
-    assert!(stderr.contains("No space left on device") && stderr.contains("make room"), "{stderr}");
+    assert!(
+        stderr.contains("No space left on device") && stderr.contains("free up disk space"),
+        "{stderr}"
+    );
     let output = server.client(&["export", "/nowhere/file"], b"");
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("/nowhere/file"), "{}", text(&output.stderr));

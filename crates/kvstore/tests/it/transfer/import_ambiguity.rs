@@ -40,7 +40,12 @@ fn ambiguous_input_stores_nothing() {
         (format!("{{{fields}\"z\": 1"), format!("{{{fields}\"z\": 1}} x"));
     for (name, input, options, parts) in [
         ("rows.json", ROWS.as_bytes(), &[][..], &["--key id", "--format ndjson"][..]),
-        ("rows.json", ROWS.as_bytes(), &["--format", "map"], &["line 2: more follows"]),
+        (
+            "rows.json",
+            ROWS.as_bytes(),
+            &["--format", "map"],
+            &["line 2: unexpected data after the end"],
+        ),
         (
             "page.json",
             PAGE.as_bytes(),
@@ -48,7 +53,7 @@ fn ambiguous_input_stores_nothing() {
             &["a page with rows in \"items\"", "--format map", "--key id"],
         ),
         ("row.json", br#"{"key":"u1","name":"Ann","age":3}"#, &[], &["--format map", "--key id"]),
-        ("typo.json", br#"{"valeu":"v","key":"k"}"#, &[], &["lacks its", "--format map"]),
+        ("typo.json", br#"{"valeu":"v","key":"k"}"#, &[], &["an item that lacks", "--format map"]),
         (
             "one.ndjson",
             br#"{"id":"1","name":"Ann"}"#,
@@ -56,7 +61,7 @@ fn ambiguous_input_stores_nothing() {
             &["a single row", "--format map", "--key id"],
         ),
         ("array.json", br#"[{"id":"1","name":"Ann"}]"#, &[], &["item 1", "--key id"]),
-        ("cut.json", truncated.as_bytes(), &[], &["may be cut off"]),
+        ("cut.json", truncated.as_bytes(), &[], &["may be truncated"]),
         ("followed.json", with_trailing_data.as_bytes(), &["--skip-invalid"], &["several objects"]),
         ("bad.json", b"{\"a\": 1,\n \"b\": [1,\n x]}", &[], &["line 3: expected value"]),
         ("table.csv", b"key,name,age\nuser:1,Ann,31\n", &[], &["no column `value`", "--key"]),
@@ -65,7 +70,7 @@ fn ambiguous_input_stores_nothing() {
             "items.json",
             b"{\"key\":\"a\",\"value\":1}\n",
             &["--prefix", "p:"],
-            &["--prefix is for tables"],
+            &["--prefix only applies to CSV"],
         ),
     ] {
         let file = dir.path().join(name);
@@ -149,7 +154,7 @@ fn rows_of_another_database_become_documents() {
     let output = server.client(&["import", "-", "--key", "total"], ROWS.as_bytes());
     expect_exit(&output, 2);
     assert!(
-        text(&output.stderr).contains("item 2: the row has no member \"total\""),
+        text(&output.stderr).contains("item 2: the row has no field \"total\""),
         "{}",
         text(&output.stderr)
     );

@@ -25,18 +25,15 @@ fn keys(server: &Server) -> String {
 fn invalid_line_is_reported_and_earlier_lines_are_stored() {
     let (server, dir) = server();
     let bad: [(&[u8], &str); 9] = [
-        (b"{", "line 3: it is not an item: EOF"),
-        (b"[]", "line 3: it is not an item"),
+        (b"{", "line 3: it is not a valid item: EOF"),
+        (b"[]", "line 3: it is an array instead of an item"),
         (b"{\"key\":\"\",\"value\":\"\"}", "line 3: the key is empty"),
-        (b"{\"key\":\"k\"}", "line 3: it is not an item: missing field `value`"),
-        (
-            b"{\"key\":\"k\",\"value\":\"v\",\"ttl\":-1}",
-            "line 3: ttl must be a whole number; got -1",
-        ),
+        (b"{\"key\":\"k\"}", "line 3: it is not a valid item: missing field `value`"),
+        (b"{\"key\":\"k\",\"value\":\"v\",\"ttl\":-1}", "line 3: ttl must be an integer; got -1"),
         (b"{\"key\":\"k\",\"valeu\":\"v\"}", "valeu"),
-        (b"{\"key\":\"k\",\"value\":\"\xff\"}", "line 3: it is not UTF-8 from byte 21 on"),
+        (b"{\"key\":\"k\",\"value\":\"\xff\"}", "line 3: it is not valid UTF-8 at byte 21"),
         (b"{\"key\":\"k\",\"value\":\"\\ud800\"}", "line 3: the value: "),
-        (b"{\"key\":\"k\",\"value\":\"v\",\"encoding\":\"hex\"}", "only \"base64\" is known"),
+        (b"{\"key\":\"k\",\"value\":\"v\",\"encoding\":\"hex\"}", "only \"base64\" is supported"),
     ];
     for (line, expected) in bad {
         let lines =
@@ -45,7 +42,7 @@ fn invalid_line_is_reported_and_earlier_lines_are_stored() {
         expect_exit(&output, 2);
         let stderr = text(&output.stderr);
         assert!(
-            stderr.contains(expected) && stderr.contains("2 entries are stored"),
+            stderr.contains(expected) && stderr.contains("2 entries were stored"),
             "{} printed: {stderr}",
             text(line)
         );
@@ -94,7 +91,7 @@ fn oversized_value_is_rejected_with_its_line_number() {
     let stderr = text(&output.stderr);
     assert!(
         stderr.contains("line 2: the value has 11 bytes; the limit is 10")
-            && stderr.contains("0 entries are stored"),
+            && stderr.contains("0 entries were stored"),
         "{stderr}"
     );
     server.stop();
@@ -108,7 +105,8 @@ fn truncated_last_line_is_reported() {
     expect_exit(&output, 2);
     let stderr = text(&output.stderr);
     assert!(
-        stderr.contains("line 3: ") && stderr.contains("no line break: the input may be cut off"),
+        stderr.contains("line 3: ")
+            && stderr.contains("no line break, so the input may be truncated"),
         "{stderr}"
     );
     // A last line that lacks only its line break is valid.
@@ -173,7 +171,7 @@ fn line_of_100_mb_is_rejected_in_bounded_memory() {
         expect_exit(&output, code);
         let stderr = text(&output.stderr);
         assert!(
-            stderr.contains("line 3: it is longer than 67108864 bytes")
+            stderr.contains("line 3: the entry exceeds the import limit of 67108864 bytes")
                 && stderr.contains("--max-body-bytes allow it"),
             "{stderr}"
         );
@@ -200,13 +198,13 @@ fn hint_after_an_invalid_line_completes_the_import() {
         expect_exit(&output, 2);
         let stderr = text(&output.stderr);
         assert!(
-            stderr.contains("line 3: it is not an item")
-                && stderr.contains("; mend it, or pass over what"),
+            stderr.contains("line 3: it is not a valid item")
+                && stderr.contains("; fix it, or skip invalid entries"),
             "{stderr}"
         );
         assert!(
             stderr.contains("--skip-invalid")
-                && stderr.contains("go on with the same command with --resume"),
+                && stderr.contains("to continue, run the same command with --resume"),
             "{stderr}"
         );
     }
@@ -231,8 +229,8 @@ fn dry_run_warns_about_values_that_a_server_may_reject() {
     );
     let stderr = text(&output.stderr);
     assert!(
-        stderr.starts_with("line 3: it has 17000026 bytes")
-            && stderr.contains("16777216 unless its --max-value-bytes"),
+        stderr.starts_with("line 3: the item has 17000026 bytes")
+            && stderr.contains("16777216 bytes unless --max-value-bytes"),
         "{stderr}"
     );
     assert_eq!(stderr.lines().count(), 1, "{stderr}");
@@ -297,9 +295,9 @@ fn truncated_or_corrupt_compressed_input_is_reported() {
     let cases = [
         ("cut.gz", &gzip[..gzip.len() / 2], "gzip data ends in the middle"),
         ("cut.zst", &zstd[..zstd.len() / 2], "zstd data ends in the middle"),
-        ("damaged.zst", &corrupt[..], "zstd data is damaged"),
-        ("plain.gz", lines.as_bytes(), "gzip data is damaged"),
-        ("plain.zst", lines.as_bytes(), "zstd data is damaged"),
+        ("damaged.zst", &corrupt[..], "zstd data is corrupt"),
+        ("plain.gz", lines.as_bytes(), "gzip data is corrupt"),
+        ("plain.zst", lines.as_bytes(), "zstd data is corrupt"),
     ];
     for (name, bytes, expected) in cases {
         let file = dir.path().join(name);
@@ -326,8 +324,8 @@ fn unusable_server_is_reported_before_any_file_is_created() {
     let address = server.url.trim_start_matches("http://");
     let cases = [
         ([address, "right"], 2, "has no scheme; write it as http://"),
-        (["http://127.0.0.1:1", "right"], 7, "start one with `kvstore serve`"),
-        ([&server.url, "wrong"], 2, "give the server's token in KVSTORE_TOKEN"),
+        (["http://127.0.0.1:1", "right"], 7, "start a server with `kvstore serve`"),
+        ([&server.url, "wrong"], 2, "set KVSTORE_TOKEN to a valid token"),
     ];
     for ([url, token], exit, advice) in cases {
         for subcommand in [["import", input], ["export", output]] {

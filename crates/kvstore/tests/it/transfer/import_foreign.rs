@@ -92,8 +92,7 @@ fn redis_strings_are_imported_with_their_ttls() {
     assert_eq!(expect_exit(&output, 2), "3503 entries stored, 3 skipped\n");
     let stderr = text(&output.stderr);
     assert!(
-        stderr.contains("2 keys of type hash not imported")
-            && stderr.contains("1 key of type list"),
+        stderr.contains("skipped 2 keys of type hash") && stderr.contains("1 key of type list"),
         "{stderr}"
     );
 
@@ -123,14 +122,15 @@ fn redis_strings_are_imported_with_their_ttls() {
     drop(process);
     let output = server.client(&["import", "--from-redis", &url], b"");
     expect_exit(&output, 2);
-    assert!(text(&output.stderr).contains("can't reach the Redis"), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).contains("cannot connect to Redis"), "{}", text(&output.stderr));
     let output = server.client(&["import", "--from-redis", "localhost"], b"");
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("redis://host:6379/0"), "{}", text(&output.stderr));
     let output = server.client(&["import", "--from-redis", "redis://:a#b/c@127.0.0.1:1"], b"");
     expect_exit(&output, 2);
     assert!(
-        text(&output.stderr).contains("write signs in the password as %23 (#)"),
+        text(&output.stderr)
+            .contains("percent-encode special characters in the password as %23 (#)"),
         "{}",
         text(&output.stderr)
     );
@@ -152,7 +152,7 @@ fn a_redis_without_strings_is_imported() {
     let output = server.client(&["import", "--from-redis", &url], b"");
     assert_eq!(expect_exit(&output, 2), "0 entries stored, 1 skipped\n");
     assert!(
-        text(&output.stderr).contains("1 key of type hash not imported"),
+        text(&output.stderr).contains("skipped 1 key of type hash"),
         "{}",
         text(&output.stderr)
     );
@@ -183,11 +183,7 @@ fn import_from_one_redis_cluster_node_is_reported_as_partial() {
         || server.client(&["import", "--from-redis", &format!("redis://127.0.0.1:{port}")], b"");
     let output = import();
     expect_exit(&output, 2);
-    assert!(
-        text(&output.stderr).contains("import from each of the masters"),
-        "{}",
-        text(&output.stderr)
-    );
+    assert!(text(&output.stderr).contains("import from each master"), "{}", text(&output.stderr));
     // A single master that owns every slot has all keys.
     redis_cli(port, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"], b"");
     eventually("the node owns all slots", || import().status.success());
@@ -240,7 +236,7 @@ fn etcdctl_output_is_imported() {
         server.client(&["import", "--format", "etcd", "-"], &exported[..exported.len() / 2]);
     expect_exit(&output, 2);
     assert!(
-        text(&output.stderr).contains("EOF") && text(&output.stderr).contains("1 entry is stored"),
+        text(&output.stderr).contains("EOF") && text(&output.stderr).contains("1 entry was stored"),
         "{}",
         text(&output.stderr)
     );
@@ -292,14 +288,14 @@ fn consul_export_is_imported() {
     let output = server.client(&["import", "--format", "consul", path], b"");
     expect_exit(&output, 2);
     assert!(
-        text(&output.stderr).contains("item 1: the value is not base64"),
+        text(&output.stderr).contains("item 1: the value is not valid base64"),
         "{}",
         text(&output.stderr)
     );
     let output = server.client(&["import", "--format", "consul", "--skip-invalid", path], b"");
     assert_eq!(expect_exit(&output, 0), "1 entry stored, 2 skipped\n");
     assert!(
-        text(&output.stderr).contains("item 2: the key \"\": the key is empty"),
+        text(&output.stderr).contains("item 2: invalid key \"\": the key is empty"),
         "{}",
         text(&output.stderr)
     );

@@ -57,11 +57,11 @@ fn mixed_format_file_is_imported_up_to_the_first_invalid_line() {
 #[test]
 fn rows_that_do_not_match_the_header_are_reported() {
     for (csv, expected, entries) in [
-        ("key,value\na,1\nb,\"2\nc,3\nd,4\n", "a quote is not closed", 1),
-        ("key,value\na,1\nb,1,20\n", "3 cells under 2 columns", 1),
+        ("key,value\na,1\nb,\"2\nc,3\nd,4\n", "a quoted cell is not closed", 1),
+        ("key,value\na,1\nb,1,20\n", "3 cells but the header has 2 columns", 1),
         (
             "key,value,tll\na,1,60\nb,2,\n",
-            "1 entry had cells in other columns, which are not kept: \"a\"",
+            "1 entry had cells in unrecognized columns, which were not kept: \"a\"",
             2,
         ),
         ("key,value,,\na,1,,\nb,\"2\n\",,", "", 2),

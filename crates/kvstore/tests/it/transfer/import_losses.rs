@@ -32,10 +32,12 @@ fn non_string_redis_keys_are_skipped_and_reported() {
         let counts: Value = serde_json::from_str(&expect_exit(&output, code)).expect("JSON");
         assert_eq!(counts, json!({"lines": 2, "entries": 1, "skipped": 1, "expired": 0}));
         let stderr = text(&output.stderr);
-        assert!(stderr.contains("the key \"user:1\" is of type hash"), "{stderr}");
+        assert!(stderr.contains("the key \"user:1\" has type hash"), "{stderr}");
         assert_eq!(stderr.contains("--skip-invalid"), code == 2, "{stderr}");
         assert!(
-            stderr.contains("only database 0 was imported; there are keys in 3 too"),
+            stderr.contains(
+                "only database 0 was imported, but these databases also contain keys: 3;"
+            ),
             "{stderr}"
         );
     }
@@ -64,7 +66,8 @@ fn ttl_above_the_maximum_is_capped_with_a_warning() {
         expect_exit(&output, 0);
         let stderr = text(&output.stderr);
         assert!(
-            stderr.contains(expected_names) && stderr.contains("and got ten years, the longest: "),
+            stderr.contains(expected_names)
+                && stderr.contains("above the maximum of ten years, so the TTL was reduced: "),
             "{stderr}"
         );
         let entry: Value =
@@ -96,8 +99,8 @@ fn incomplete_etcd_export_is_reported() {
         let (code, _, stderr) = import(export, &[]);
         assert!(
             code == Some(2)
-                && stderr.contains("no value: export without --keys-only")
-                && stderr.contains("0 entries are stored"),
+                && stderr.contains("no values; export again without --keys-only")
+                && stderr.contains("0 entries were stored"),
             "{stderr}"
         );
     }
@@ -106,7 +109,7 @@ fn incomplete_etcd_export_is_reported() {
     assert!(
         code == Some(0)
             && stdout == "2 entries stored\n"
-            && stderr.contains("stores them as empty values"),
+            && stderr.contains("storing empty values because --skip-invalid is set"),
         "{stdout}{stderr}"
     );
 
@@ -116,7 +119,7 @@ fn incomplete_etcd_export_is_reported() {
     assert!(
         code == Some(2)
             && stdout == "1 entry stored, 6 skipped\n"
-            && stderr.contains("export without --limit"),
+            && stderr.contains("export again without --limit"),
         "{stdout}{stderr}"
     );
     assert_eq!(import(&limited, &["--skip-invalid"]).0, Some(0));
@@ -158,7 +161,7 @@ fn json_array_is_imported_completely_and_can_be_resumed() {
     let stderr = text(&output.stderr);
     assert!(
         stderr.contains("item 5001: the key: it must be a string")
-            && stderr.contains("5000 entries are stored"),
+            && stderr.contains("5000 entries were stored"),
         "{stderr}"
     );
     std::fs::write(&file, &pretty).expect("a file");
@@ -172,7 +175,7 @@ fn json_array_is_imported_completely_and_can_be_resumed() {
     let output = server.client(&["import", "-"], pretty.trim_end_matches(']').as_bytes());
     expect_exit(&output, 2);
     assert!(
-        text(&output.stderr).contains("the input ends within the array"),
+        text(&output.stderr).contains("the input ends inside the array"),
         "{}",
         text(&output.stderr)
     );

@@ -70,7 +70,7 @@ fn import_continues_after_a_server_restart() {
     // Wait until the client has noticed the outage before restarting the server.
     let mut line = String::new();
     stderr.read_line(&mut line).expect("a line");
-    assert!(line.contains("trying again for up to 120 s"), "{line}");
+    assert!(line.contains("retrying for up to 120 s"), "{line}");
     let mut command = kvstore(&["serve", "--listen", &listen, "--data-dir"]);
     command.arg(&data);
     let server = Server::start_command(command);
@@ -79,7 +79,7 @@ fn import_continues_after_a_server_restart() {
     assert_eq!(expect_exit(&output, 0), "30000 entries stored\n");
     line.clear();
     stderr.read_line(&mut line).expect("a line");
-    assert_eq!(line, "the server answers again\n");
+    assert_eq!(line, "the server is responding again\n");
     assert_each_once(&server, 30_000);
     server.stop();
 }
@@ -102,8 +102,11 @@ fn import_fails_with_a_hint_if_the_server_stays_unavailable() {
     let output = finish(child, pipe);
     expect_exit(&output, 7);
     let stderr = text(&output.stderr);
-    assert!(stderr.contains("trying again for up to 1 s"), "{stderr}");
-    assert!(stderr.contains("; the import stopped, ") && stderr.contains("--resume"), "{stderr}");
+    assert!(stderr.contains("retrying for up to 1 s"), "{stderr}");
+    assert!(
+        stderr.contains("; the import stopped after ") && stderr.contains("--resume"),
+        "{stderr}"
+    );
 }
 
 #[test]
@@ -130,7 +133,7 @@ fn killed_import_resumes_without_loss_or_duplicates() {
     let output =
         server.client(&["import", full_input_path, "--resume", "--state", saved_path], b"");
     assert_eq!(expect_exit(&output, 0), "20000 entries stored\n");
-    assert!(text(&output.stderr).contains("going on after line "), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).contains("resuming after line "), "{}", text(&output.stderr));
     assert!(!saved.exists(), "the state file of a completed import was not removed");
     assert_each_once(&server, 20_000);
     // Without a state file, the import starts from the beginning.
@@ -160,7 +163,7 @@ fn resume_requires_the_same_input_and_server() {
     let output = resume(&server);
     expect_exit(&output, 2);
     assert!(
-        text(&output.stderr).contains("not the one whose import broke off"),
+        text(&output.stderr).contains("the input differs from that of the interrupted import"),
         "{}",
         text(&output.stderr)
     );

@@ -144,7 +144,7 @@ fn changes_by_other_clients_are_shown_live() {
     browser.click("#cancel");
     wait_for_value(&browser, "third");
     expect_exit(&server.client(&["delete", "orders/1"], b""), 0);
-    wait_for(&browser, "There is no such key any more.");
+    wait_for(&browser, "This key no longer exists.");
     browser.wait("the deleted row to disappear", &format!("{} === undefined", row_link("1")));
     assert_no_errors_or_external_requests(&browser, &server, "");
     drop(browser);

@@ -77,7 +77,7 @@ fn lost_node_is_highlighted_with_a_working_replace_command() {
     browser.wait(
         "the reason",
         "document.getElementById('nodes-problem').innerText.includes('A majority of the nodes is \
-         gone')",
+         down')",
     );
     assert_eq!(
         browser.run("return document.querySelector('#nodes-lost code')"),

@@ -81,7 +81,8 @@ fn a_follower_that_fails_on_corrupt_data_exits_with_4_and_advises_replacement() 
     }
     assert_eq!(server.wait().code(), Some(4), "{}", server.log());
     assert!(
-        server.log().contains("kvstore cluster replace") && !server.log().contains("start again"),
+        server.log().contains("kvstore cluster replace")
+            && !server.log().contains("restart the server"),
         "{}",
         server.log()
     );

@@ -53,7 +53,7 @@ fn a_rolled_back_node_does_not_vote_if_the_network_comes_up_late() {
                 !harness.is_leader(1) && !harness.is_leader(2),
                 "a node without the last write was elected"
             );
-            harness.health(1).contains("went back")
+            harness.health(1).contains("was rolled back")
         });
         assert!(!harness.is_leader(2), "a node without the last write was elected");
         ALL.into_iter().for_each(|node| harness.kill(node));

@@ -115,12 +115,12 @@ fn cluster_add_does_not_count_an_unreachable_learner_as_a_voter() {
         .expect("the command starts");
     eventually("the learner responds", || {
         harness.status_of(3, 0).contains("\tlearner\t")
-            && !harness.status_of(3, 0).contains("does not answer")
+            && !harness.status_of(3, 0).contains("is not responding")
     });
     add.kill().and_then(|()| add.wait()).expect("the command exits");
     harness.kill(3);
     eventually("the learner is unreachable", || {
-        harness.status_of(3, 0).contains("does not answer")
+        harness.status_of(3, 0).contains("is not responding")
     });
     harness.start(4);
     let mut warning = String::new();
@@ -130,7 +130,7 @@ fn cluster_add_does_not_count_an_unreachable_learner_as_a_voter() {
         added.status.success()
     });
     assert!(
-        warning.contains("cluster remove") && !warning.contains("still counts for the majority"),
+        warning.contains("cluster remove") && !warning.contains("still counts toward the quorum"),
         "{warning}"
     );
 }
@@ -159,11 +159,13 @@ fn stale_clone_alarm_is_not_attributed_to_the_real_node() {
     let mut harness = FaultHarness::with_three_nodes();
     let [leader, former] = move_follower(&mut harness, |_, _| {});
     harness.start(former);
-    eventually("the old copy raises the alarm", || harness.health(former).contains("went back"));
+    eventually("the old copy raises the alarm", || {
+        harness.health(former).contains("was rolled back")
+    });
     eventually("the real node is shown as down", || {
         let line = harness.status_of(3, leader);
-        assert!(!line.contains("went back"), "{line}");
-        line.contains("does not answer")
+        assert!(!line.contains("was rolled back"), "{line}");
+        line.contains("is not responding")
     });
     harness.start(3);
     harness.put(3, "again");
@@ -180,5 +182,7 @@ fn running_clone_is_excluded_once_the_other_clone_is_ahead() {
         harness.proxies[former].refuse();
     });
     harness.server(former).signal(Signal::CONT);
-    eventually("the old copy raises the alarm", || harness.health(former).contains("went back"));
+    eventually("the old copy raises the alarm", || {
+        harness.health(former).contains("was rolled back")
+    });
 }

@@ -18,7 +18,7 @@ fn slow_disk_is_reported_but_causes_no_leader_change() {
         harness.server(leader).log()
     );
     assert!(
-        harness.status_of(leader, first).contains("a sync of the log takes"),
+        harness.status_of(leader, first).contains("syncing the log takes"),
         "{}",
         harness.status(first)
     );
@@ -48,7 +48,7 @@ fn nodes_with_slow_disks_elect_a_leader_with_a_raised_timeout() {
 
 fn wait_for_diagnosis(harness: &FaultHarness, measurement: &str) {
     let reports_cause = |text: String| {
-        text.contains(measurement) && text.contains("--election-timeout-ms (now 200)")
+        text.contains(measurement) && text.contains("--election-timeout-ms (currently 200)")
     };
     eventually("health and status report the cause", || {
         ALL.into_iter()

@@ -61,7 +61,7 @@ fn token_opens_its_prefix_and_sees_only_permitted_controls() {
         "reader",
         &json!([{ "rights": ["read"], "prefixes": ["team/", "public/", "team/ada/"] }]),
     );
-    wait_for(&browser, "The token may read these folders alone.");
+    wait_for(&browser, "This token can read only these folders.");
     assert_eq!(
         browser.run(
             "return [...document.querySelectorAll('#list .name a')].map((link) => \

@@ -320,7 +320,7 @@ fn page_prompts_for_a_token_and_keeps_it_for_the_tab() {
     let browser = Browser::start();
     browser.resize(400, 800);
     open(&browser, &server);
-    for (token, expected_text) in [("wrong", "That was not the token"), ("s3cret", "hidden")] {
+    for (token, expected_text) in [("wrong", "The token is not valid"), ("s3cret", "hidden")] {
         browser.type_into("#token", token);
         browser.click("#login button");
         wait_for(&browser, expected_text);

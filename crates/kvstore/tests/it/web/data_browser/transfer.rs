@@ -80,7 +80,7 @@ fn csv_import_uses_the_selected_key_and_numeric_columns() {
     browser.click("#import-key option[value='=id']");
     browser.type_into("#import-prefix", "customer:");
     browser.click("[name=numbers][value=name]");
-    expect_validation_error(&browser, "Row 3: column \"name\": \"Ada\" is no number");
+    expect_validation_error(&browser, "Row 3: column \"name\": \"Ada\" is not a number");
     browser.click("[name=numbers][value=name]");
     browser.click("[name=numbers][value=total]");
     wait_for(&browser, "\"total\":-7.50");
@@ -126,12 +126,12 @@ fn import_format_is_never_guessed_from_a_single_field() {
             "{\"id\":\"1\",\"name\":\"Ann\"}\n",
             "an object of keys and values, or a single row",
         ),
-        ("rows.json", "{\"id\":\"1\"}\n{\"id\":\"2\"}\n", "Choose the member with the key"),
+        ("rows.json", "{\"id\":\"1\"}\n{\"id\":\"2\"}\n", "Choose the field that contains the key"),
         ("page.json", r#"{"page":1,"items":[{"id":"a"}]}"#, "or a page with rows in \"items\""),
         (
             "typo.ndjson",
             "{\"key\":\"x\",\"value\":1}\n\n{\"key\":\"y\",\"value\":1,\"tll\":1}\n",
-            "Line 3: the member \"tll\" is unknown",
+            "Line 3: the field \"tll\" is unknown",
         ),
     ] {
         open_import_dialog(&browser, name, text);
@@ -140,7 +140,7 @@ fn import_format_is_never_guessed_from_a_single_field() {
     }
     drop_file(&browser, "#list", "cut.json", "{\"a\": 1,\n \"b\": ");
     browser.click("#ask button[value=choice]");
-    wait_for(&browser, "Line 2, column 7: the document ends too early.");
+    wait_for(&browser, "Line 2, column 7: unexpected end of the document.");
     assert_eq!(keys(&server), "");
 
     open_import_dialog(
@@ -160,7 +160,7 @@ fn import_format_is_never_guessed_from_a_single_field() {
             })
             .concat(),
     );
-    wait_for(&browser, "2 entries had the member \"owner\" of a later version");
+    wait_for(&browser, "2 entries had the field \"owner\" from a newer version");
     confirm_import(&browser, "2 entries");
     assert_eq!(get("b"), "of b");
     drop(browser);

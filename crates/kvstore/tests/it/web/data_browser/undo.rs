@@ -55,7 +55,7 @@ fn undo_restores_bytes_types_and_expiry_but_keeps_newer_values() {
     browser.screenshot("data-undo");
     expect_exit(&server.client(&["put", "a/taken", "newer"], b""), 0);
     browser.click(".undo button");
-    wait_for(&browser, "4 keys restored. 1 key written since then kept the newer value.");
+    wait_for(&browser, "4 keys restored. 1 key had been written again and kept the newer value.");
     for (key, document) in documents {
         assert_eq!(get(key), document.as_bytes(), "{key}");
     }
