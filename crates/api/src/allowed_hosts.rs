@@ -91,7 +91,7 @@ impl AllowedHosts {
         if self.any_name {
             return true;
         }
-        let address = address(name);
+        let address = parse_ip_address(name);
         if name.eq_ignore_ascii_case("localhost")
             || address.is_some_and(|address| address.is_loopback() || self.any_address)
         {
@@ -101,7 +101,7 @@ impl AllowedHosts {
     }
 }
 
-fn address(name: &str) -> Option<IpAddr> {
+fn parse_ip_address(name: &str) -> Option<IpAddr> {
     match name.strip_prefix('[') {
         Some(rest) => rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(IpAddr::V6),
         None if name.starts_with(|first: char| first.is_ascii_digit()) => {

@@ -36,7 +36,7 @@ use crate::{
 pub(crate) struct HyperFallback<'a> {
     pub(crate) http: &'a Builder,
     pub(crate) app: &'a App,
-    pub(crate) serves: AllowedRequests,
+    pub(crate) allowed_requests: AllowedRequests,
     /// The response to the first request, if the fast path has already executed that request.
     pub(crate) response: Option<Response>,
 }
@@ -60,29 +60,29 @@ impl HyperFallback<'_> {
     pub(crate) async fn serve<S, R>(
         self,
         io: GuardedIo<S, R>,
-        watch: &Arc<RequestTracker>,
+        tracker: &Arc<RequestTracker>,
         permit: &ConnectionPermit,
-        closing: &ConnectionCloser,
+        closer: &ConnectionCloser,
     ) -> HyperExit<GuardedIo<S, R>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
         R: FnMut(u64) -> bool + Unpin,
     {
-        let Self { http, app, serves, response } = self;
+        let Self { http, app, allowed_requests, response } = self;
         let (upgrade, pending_response) = (&OnceLock::new(), &Mutex::new(response));
 
         let service = service_fn(|mut request: hyper::Request<Incoming>| {
-            watch.start_request();
+            tracker.start_request();
             let keeps_alive = request.version() == Version::HTTP_11
                 && !request.headers().contains_key(header::CONNECTION);
-            watch.set_between_requests(keeps_alive && request.body().is_end_stream());
-            if serves == AllowedRequests::Probes {
+            tracker.set_between_requests(keeps_alive && request.body().is_end_stream());
+            if allowed_requests == AllowedRequests::Probes {
                 request.extensions_mut().insert(ProbesOnly);
             }
             // Avoid an allocation if the body is empty.
             let receive = move |body: Incoming| match body.is_end_stream() {
                 true => Body::empty(),
-                false => Body::new(WatchedRequestBody::new(body, Arc::clone(watch), keeps_alive)),
+                false => Body::new(WatchedRequestBody::new(body, Arc::clone(tracker), keeps_alive)),
             };
             let pending_response =
                 pending_response.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -101,18 +101,18 @@ impl HyperFallback<'_> {
                         .insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
                 if response.headers().contains_key(header::CONNECTION) {
-                    watch.set_between_requests(false);
+                    tracker.set_between_requests(false);
                 }
-                watch.start_response(response.extensions().get::<EndlessStream>().is_some());
+                tracker.start_response(response.extensions().get::<EndlessStream>().is_some());
                 Ok::<_, Infallible>(
-                    response.map(|body| WatchedResponseBody::new(body, Arc::clone(watch))),
+                    response.map(|body| WatchedResponseBody::new(body, Arc::clone(tracker))),
                 )
             }
         });
         let connection = http.serve_connection(TokioIo::new(io), service);
-        let mut until_fast_path = UntilFastPath { connection, watch };
-        let end = closing
-            .drive(permit, watch, &mut until_fast_path, |future| {
+        let mut until_fast_path = UntilFastPath { connection, tracker };
+        let end = closer
+            .drive(permit, tracker, &mut until_fast_path, |future| {
                 Pin::new(&mut future.connection).graceful_shutdown()
             })
             .await;
@@ -120,18 +120,18 @@ impl HyperFallback<'_> {
         let mut io = parts.io.into_inner();
         match end {
             CloseReason::Protocol(Ok(NextStep::ResumeFastPath)) => {
-                watch.set_between_requests(false);
+                tracker.set_between_requests(false);
                 io.unread(parts.read_buf);
                 HyperExit::FastPath(io)
             }
             CloseReason::Protocol(Ok(_)) if let Some(upgrade) = upgrade.get() => {
                 HyperExit::Upgraded(upgrade.clone(), io)
             }
-            CloseReason::Protocol(Ok(_)) if !watch.is_read_closed() && !closing.is_draining() => {
+            CloseReason::Protocol(Ok(_)) if !tracker.is_read_closed() && !closer.is_draining() => {
                 HyperExit::Lingering(io)
             }
             CloseReason::Protocol(Err(error))
-                if error.is_timeout() && watch.has_partial_headers() =>
+                if error.is_timeout() && tracker.has_partial_headers() =>
             {
                 HyperExit::Rejected(
                     io,
@@ -142,11 +142,11 @@ impl HyperFallback<'_> {
                     ),
                 )
             }
-            CloseReason::Protocol(Err(_)) if watch.ran_out_of_memory() => {
+            CloseReason::Protocol(Err(_)) if tracker.ran_out_of_memory() => {
                 HyperExit::Rejected(io, Reason::BuffersFull.into())
             }
             // The body is incomplete, so the request has not been executed.
-            CloseReason::Evicted if watch.is_handling_request() => {
+            CloseReason::Evicted if tracker.is_handling_request() => {
                 HyperExit::Rejected(io, Reason::TooManyConnections.into())
             }
             CloseReason::Protocol(_) | CloseReason::Evicted | CloseReason::Aborted => {
@@ -165,7 +165,7 @@ enum NextStep {
 /// A hyper connection future that completes as soon as the fast path can handle the next request.
 struct UntilFastPath<'a, S: HttpService<Incoming>, I> {
     connection: Connection<I, S>,
-    watch: &'a RequestTracker,
+    tracker: &'a RequestTracker,
 }
 
 impl<S, I, B> Future for UntilFastPath<'_, S, I>
@@ -182,17 +182,17 @@ where
         if let Poll::Ready(ended) = Pin::new(&mut self.connection).poll(cx) {
             return Poll::Ready(ended.map(|()| NextStep::Finish));
         }
-        if !self.watch.is_handoff_pending() {
+        if !self.tracker.is_handoff_pending() {
             return Poll::Pending;
         }
         // Between requests, a graceful shutdown completes immediately. `set_keep_open` prevents it
         // from closing the socket.
-        self.watch.set_keep_open(true);
+        self.tracker.set_keep_open(true);
         Pin::new(&mut self.connection).graceful_shutdown();
         let ended = Pin::new(&mut self.connection).poll(cx);
-        self.watch.set_keep_open(false);
+        self.tracker.set_keep_open(false);
         if ended.is_pending() {
-            self.watch.set_between_requests(false);
+            self.tracker.set_between_requests(false);
             cx.waker().wake_by_ref();
         }
         Poll::Ready(ready!(ended).map(|()| NextStep::ResumeFastPath))

@@ -11,8 +11,8 @@ pub(crate) const BODY_COPIES: u64 = 2;
 pub(crate) const HEADER_TIMEOUT_MS_DEFAULT: u64 = 90_000;
 /// The time within which the next `BODY_PROGRESS_BYTES` of a request body must arrive.
 pub(crate) const BODY_IDLE_TIMEOUT_MS_DEFAULT: u64 = 15_000;
-/// The number of body bytes that count as progress, unless fewer remain. This sets the minimum
-/// upload rate.
+/// The number of body bytes that must arrive within the body idle timeout, unless fewer remain.
+/// This sets the minimum upload rate.
 pub(crate) const BODY_PROGRESS_BYTES: usize = 16 << 10;
 /// The timeout for receiving an entire request body.
 pub(crate) const BODY_TIMEOUT_MS_DEFAULT: u64 = 120_000;

@@ -83,8 +83,9 @@ impl OperationMetrics {
 fn describe() {
     describe_counter!(
         "kvstore_requests_total",
-        "Completed HTTP requests. A series appears with its first response, but status 503 starts \
-         at 0 for reads and writes, and so do 504 and 507 for writes."
+        "Completed HTTP requests. A series normally appears when its first response is counted. \
+         The series for status 503 (reads and writes) and for 504 and 507 (writes only) are \
+         initialized to 0 at startup."
     );
     describe_histogram!(
         "kvstore_request_duration_seconds",

@@ -23,12 +23,12 @@ pub(crate) const TOKENS: &str = "/kv-store/v1/tokens/";
 enum OperationClass {
     /// Reads keys. It requires a token and is rejected if too many requests are in flight.
     Read,
-    /// May change data. It is treated like a read, except that a 5xx response also reports the
-    /// write's outcome.
+    /// May change data. It has the same token and load shedding rules as `Read`, and a 5xx response
+    /// also reports the write's outcome.
     Write,
     /// Requires a token but is exempt from load shedding, because it has a separate limit or must
     /// work during an overload.
-    Unshed,
+    NeverShed,
     /// A health check for supervisors and load balancers. It needs no token and is always served.
     Probe,
     /// Static content. It needs no token because it is identical on every server and a browser
@@ -68,23 +68,23 @@ macro_rules! with_operations {
             Batch        batch         Write     [POST "/kv-store/v1/kv/batch/"]                             [PatchConflict]
             Restore      restore       Write     [POST "/kv-store/v1/restore/"]                              []
             ReadMany     read_many     Read      [POST "/kv-store/v1/read/"]                                 []
-            Backup       backup        Unshed    [GET "/kv-store/v1/backup/", HEAD "/kv-store/v1/backup/"]   [BadQuery, TooManyBackups, Unavailable, NotSupported, NoSpace]
-            SnapshotArchive snapshot_archive Unshed [POST "/kv-store/v1/archive/snapshot/"]                  [BadQuery, NotSupported]
-            Changes      changes       Unshed    [GET "/kv-store/v1/changes/", HEAD "/kv-store/v1/changes/"] [BadQuery, ChangesPurged, NotSupported, Unavailable]
+            Backup       backup        NeverShed    [GET "/kv-store/v1/backup/", HEAD "/kv-store/v1/backup/"]   [BadQuery, TooManyBackups, Unavailable, NotSupported, NoSpace]
+            SnapshotArchive snapshot_archive NeverShed [POST "/kv-store/v1/archive/snapshot/"]                  [BadQuery, NotSupported]
+            Changes      changes       NeverShed    [GET "/kv-store/v1/changes/", HEAD "/kv-store/v1/changes/"] [BadQuery, ChangesPurged, NotSupported, Unavailable]
             Health       health        Probe     [GET "/kv-store/v1/health/", HEAD "/kv-store/v1/health/"]   [BadQuery]
-            ReadMembers  read_members  Unshed    [GET "/kv-store/v1/cluster/members/", HEAD "/kv-store/v1/cluster/members/"] [BadQuery, NotSupported]
-            AddMember    add_member    Unshed    [POST "/kv-store/v1/cluster/members/"]                      [BadQuery, BadJson, BadBody, MediaType, MembershipConflict, NotSupported, Unavailable]
-            RemoveMember remove_member Unshed    [DELETE "/kv-store/v1/cluster/members/{id}/"]               [BadQuery, MembershipConflict, NotSupported, Unavailable]
-            MoveLead     move_lead     Unshed    [POST "/kv-store/v1/cluster/leader/"]                       [BadQuery, BadJson, BadBody, MediaType, MembershipConflict, NotSupported, Unavailable]
-            ReadTokens   read_tokens   Unshed    [GET "/kv-store/v1/tokens/", HEAD "/kv-store/v1/tokens/"]   [BadQuery, TokenConflict, Unavailable]
-            CreateToken  create_token  Unshed    [POST "/kv-store/v1/tokens/"]                               [BadQuery, BadJson, BadBody, MediaType, TokenConflict, Unavailable]
-            RevokeToken  revoke_token  Unshed    [DELETE "/kv-store/v1/tokens/{name}/"]                      [BadQuery, TokenConflict, TokenNotFound, Unavailable]
-            ReadAccess   read_access   Unshed    [GET "/kv-store/v1/access/", HEAD "/kv-store/v1/access/"]   [BadQuery, Unavailable]
-            CreateLink   create_link   Unshed    [POST "/kv-store/v1/links/"]                                [BadQuery, BadJson, BadBody, MediaType]
+            ReadMembers  read_members  NeverShed    [GET "/kv-store/v1/cluster/members/", HEAD "/kv-store/v1/cluster/members/"] [BadQuery, NotSupported]
+            AddMember    add_member    NeverShed    [POST "/kv-store/v1/cluster/members/"]                      [BadQuery, BadJson, BadBody, MediaType, MembershipConflict, NotSupported, Unavailable]
+            RemoveMember remove_member NeverShed    [DELETE "/kv-store/v1/cluster/members/{id}/"]               [BadQuery, MembershipConflict, NotSupported, Unavailable]
+            MoveLead     move_lead     NeverShed    [POST "/kv-store/v1/cluster/leader/"]                       [BadQuery, BadJson, BadBody, MediaType, MembershipConflict, NotSupported, Unavailable]
+            ReadTokens   read_tokens   NeverShed    [GET "/kv-store/v1/tokens/", HEAD "/kv-store/v1/tokens/"]   [BadQuery, TokenConflict, Unavailable]
+            CreateToken  create_token  NeverShed    [POST "/kv-store/v1/tokens/"]                               [BadQuery, BadJson, BadBody, MediaType, TokenConflict, Unavailable]
+            RevokeToken  revoke_token  NeverShed    [DELETE "/kv-store/v1/tokens/{name}/"]                      [BadQuery, TokenConflict, TokenNotFound, Unavailable]
+            ReadAccess   read_access   NeverShed    [GET "/kv-store/v1/access/", HEAD "/kv-store/v1/access/"]   [BadQuery, Unavailable]
+            CreateLink   create_link   NeverShed    [POST "/kv-store/v1/links/"]                                [BadQuery, BadJson, BadBody, MediaType]
             Leads        leads         Probe     [GET "/kv-store/v1/health/leader/", HEAD "/kv-store/v1/health/leader/"] []
             Livez        livez         Probe     [GET "/livez", HEAD "/livez"]                               []
             Readyz       readyz        Probe     [GET "/readyz", HEAD "/readyz"]                             []
-            Metrics      metrics       Unshed    [GET "/metrics", HEAD "/metrics"]                           []
+            Metrics      metrics       NeverShed    [GET "/metrics", HEAD "/metrics"]                           []
             Schema       schema        Document  [GET "/kv-store/schema/", HEAD "/kv-store/schema/"]         [BadQuery]
             Admin        admin         Document  [GET "/kv-store/admin/", HEAD "/kv-store/admin/"]           [BadQuery, PreconditionFailed]
             Docs         docs          Document  [GET "/kv-store/docs/", HEAD "/kv-store/docs/"]             [BadQuery, PreconditionFailed]
@@ -121,7 +121,7 @@ macro_rules! define {
             const fn class(self) -> OperationClass {
                 match self {
                     $(Self::$operation => OperationClass::$class,)+
-                    Self::Unknown => OperationClass::Unshed,
+                    Self::Unknown => OperationClass::NeverShed,
                 }
             }
 

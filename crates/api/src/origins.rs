@@ -1,8 +1,9 @@
 //! Implements CORS for the allowed origins and protects against cross-site request forgery (CSRF).
 //!
-//! A browser sends a simple request on behalf of any page and only hides the response from that
-//! page. The server therefore rejects writes that come from a page of another origin. This check is
-//! unnecessary if a token is required, because browsers do not add the token automatically.
+//! A browser sends requests that need no CORS preflight on behalf of any page and only hides the
+//! response from that page. The server therefore rejects writes that come from a page of another
+//! origin. This check is unnecessary if a token is required, because browsers do not add the token
+//! automatically.
 
 use std::time::Duration;
 

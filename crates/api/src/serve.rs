@@ -133,27 +133,27 @@ impl Protocol for HttpProtocol {
         &self,
         stream: Stream,
         permit: ConnectionPermit,
-        serves: AllowedRequests,
-        closing: &ConnectionCloser,
+        allowed_requests: AllowedRequests,
+        closer: &ConnectionCloser,
     ) {
         let app = &self
             .app
             .with_peer(request_log::is_enabled().then(|| stream.peer_addr().ok()).flatten());
-        let watch = Arc::new(RequestTracker::new(&permit));
+        let tracker = Arc::new(RequestTracker::new(&permit));
         let mut buffers = self.buffers.empty_reservation();
-        let mut io = GuardedIo::new(stream, Arc::clone(&watch), self.timeouts, move |bytes| {
+        let mut io = GuardedIo::new(stream, Arc::clone(&tracker), self.timeouts, move |bytes| {
             buffers.resize(bytes)
         })
         .with_handoff(fast_path::can_handle);
-        let mut fast_path = FastPath::new(app, &watch, closing);
+        let mut fast_path = FastPath::new(app, &tracker, closer);
         let mut timer = pin!(tokio::time::sleep(self.idle_timeout));
         loop {
             let mut response = None;
-            if serves == AllowedRequests::All {
+            if allowed_requests == AllowedRequests::All {
                 let idle = IdleTimeout { timer: timer.as_mut(), limit: self.idle_timeout };
                 let end = {
                     let mut serving = pin!(fast_path.serve(&mut io, idle));
-                    closing.drive(&permit, &watch, &mut serving, |_| ()).await
+                    closer.drive(&permit, &tracker, &mut serving, |_| ()).await
                 };
                 match end {
                     CloseReason::Protocol(Ok(FastPathExit::Fallback(bytes, pending))) => {
@@ -166,12 +166,16 @@ impl Protocol for HttpProtocol {
                 }
             }
             let fallback = HyperFallback {
-                http: if serves == AllowedRequests::All { &self.http } else { &self.http_once },
+                http: if allowed_requests == AllowedRequests::All {
+                    &self.http
+                } else {
+                    &self.http_once
+                },
                 app,
-                serves,
+                allowed_requests,
                 response,
             };
-            match fallback.serve(io, &watch, &permit, closing).await {
+            match fallback.serve(io, &tracker, &permit, closer).await {
                 HyperExit::FastPath(returned) => io = returned,
                 HyperExit::Ended => return,
                 HyperExit::Upgraded(PeerUpgrade(handle_peer), io) => {
@@ -182,12 +186,12 @@ impl Protocol for HttpProtocol {
                     drop(permit);
                     // Mark a request as started, so that the remaining bytes count as a body and
                     // are not charged to the header buffer budget.
-                    watch.start_request();
-                    return closing.linger(io).await;
+                    tracker.start_request();
+                    return closer.linger(io).await;
                 }
                 HyperExit::Rejected(io, problem) => {
                     drop(permit);
-                    return closing.reject(io, &problem.into_bytes()).await;
+                    return closer.reject(io, &problem.into_bytes()).await;
                 }
             }
         }

@@ -1,5 +1,5 @@
-//! The state that handlers use. `Api` combines the caller's service session with the state that all
-//! requests share.
+//! The state that handlers use. `RequestContext` combines the caller's service session with the
+//! state that all requests share.
 
 use std::{ops::Deref, sync::LazyLock};
 
@@ -18,12 +18,12 @@ pub(crate) struct OpenApiDocument {
 }
 
 /// The context of one request.
-pub(crate) struct Api<'a> {
+pub(crate) struct RequestContext<'a> {
     pub(crate) service: Session<'a>,
     shared: &'a ApiState,
 }
 
-impl Deref for Api<'_> {
+impl Deref for RequestContext<'_> {
     type Target = ApiState;
 
     fn deref(&self) -> &ApiState {
@@ -47,8 +47,8 @@ pub(crate) struct ApiState {
 
 impl ApiState {
     /// Creates the context for an admitted request.
-    pub(crate) const fn with_session<'a>(&'a self, session: Session<'a>) -> Api<'a> {
-        Api { service: session, shared: self }
+    pub(crate) const fn with_session<'a>(&'a self, session: Session<'a>) -> RequestContext<'a> {
+        RequestContext { service: session, shared: self }
     }
 
     pub(crate) fn new(service: Service, options: ApiOptions, document: OpenApiDocument) -> Self {

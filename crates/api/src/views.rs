@@ -35,13 +35,13 @@ use crate::{
     operation::{Operation, with_operations},
     problem::{Kind, Problem},
     response::Response,
-    state::Api,
+    state::RequestContext,
 };
 
 macro_rules! define {
     ($($operation:ident $view:ident $class:ident $routes:tt $problems:tt)+) => {
         /// Calls the handler for `operation`.
-        pub(crate) async fn call(api: &Api<'_>, operation: Operation, request: Request) -> Result<Response, Problem> {
+        pub(crate) async fn call(api: &RequestContext<'_>, operation: Operation, request: Request) -> Result<Response, Problem> {
             match operation {
                 $(Operation::$operation => $view(api, request).await,)+
                 Operation::Unknown => Err(Problem::new(Kind::UnknownPath, "This path does not exist.")),

@@ -16,14 +16,14 @@ use kvstore_net::RequestTracker;
 /// A request body that records when the server is waiting for more data from the client.
 pub(crate) struct WatchedRequestBody {
     body: Incoming,
-    watch: Arc<RequestTracker>,
+    tracker: Arc<RequestTracker>,
     /// Whether another request may follow on this connection.
     keeps_alive: bool,
 }
 
 impl WatchedRequestBody {
-    pub(crate) fn new(body: Incoming, watch: Arc<RequestTracker>, keeps_alive: bool) -> Self {
-        Self { body, watch, keeps_alive }
+    pub(crate) fn new(body: Incoming, tracker: Arc<RequestTracker>, keeps_alive: bool) -> Self {
+        Self { body, tracker, keeps_alive }
     }
 }
 
@@ -37,12 +37,12 @@ impl http_body::Body for WatchedRequestBody {
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(cx);
         if frame.is_pending() {
-            self.watch.state.mark_stalled();
+            self.tracker.state.mark_stalled();
         } else {
-            self.watch.state.clear_stalled();
+            self.tracker.state.clear_stalled();
         }
         if matches!(frame, Poll::Ready(None)) {
-            self.watch.set_between_requests(self.keeps_alive);
+            self.tracker.set_between_requests(self.keeps_alive);
         }
         frame
     }
@@ -58,19 +58,19 @@ impl http_body::Body for WatchedRequestBody {
 
 impl Drop for WatchedRequestBody {
     fn drop(&mut self) {
-        self.watch.state.clear_stalled();
+        self.tracker.state.clear_stalled();
     }
 }
 
 /// A response body that notifies the connection state when it is dropped.
 pub(crate) struct WatchedResponseBody {
     body: Body,
-    watch: Arc<RequestTracker>,
+    tracker: Arc<RequestTracker>,
 }
 
 impl WatchedResponseBody {
-    pub(crate) fn new(body: Body, watch: Arc<RequestTracker>) -> Self {
-        Self { body, watch }
+    pub(crate) fn new(body: Body, tracker: Arc<RequestTracker>) -> Self {
+        Self { body, tracker }
     }
 }
 
@@ -96,6 +96,6 @@ impl http_body::Body for WatchedResponseBody {
 
 impl Drop for WatchedResponseBody {
     fn drop(&mut self) {
-        self.watch.state.mark_idle();
+        self.tracker.state.mark_idle();
     }
 }

@@ -1,5 +1,6 @@
 //! Wraps an object store with the operations that the archive needs, and counts every request in a
-//! metric. Reads can be retried here, whereas the archiver retries its own steps.
+//! metric. Reads are retried here if `Archive::retrying` enables that. The archiver does not enable
+//! it, because it retries whole steps itself.
 
 use std::{
     collections::HashMap,
@@ -112,8 +113,9 @@ impl Archive {
         }
     }
 
-    /// Marks the location as a directory. An empty directory may be a mount point without its disk,
-    /// so it is not treated as emptied.
+    /// Marks the location as a local directory. If it is later found empty, the archiver reports an
+    /// error instead of starting a new archive, because the directory may be a mount point whose
+    /// disk is not mounted.
     #[must_use]
     pub fn in_directory(self) -> Self {
         Self { is_directory: true, ..self }
@@ -130,7 +132,7 @@ impl Archive {
         Self { is_transient, ..self }
     }
 
-    /// Returns whether this store has not used this location before.
+    /// Returns whether the store `source` has not archived to this location before.
     #[must_use]
     pub fn is_new_to(&self, source: &dyn ArchiveSource) -> bool {
         source.saved_location().as_deref() != Some(self.location())

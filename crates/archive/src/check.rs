@@ -89,7 +89,7 @@ pub async fn check(
     };
     let ranges: Vec<_> = histories_before
         .iter()
-        .flat_map(|history| restorable_ranges(&history.retaining(is_intact)))
+        .flat_map(|history| restorable_ranges(&history.filtered(is_intact)))
         .collect();
     let reaches_end = |newest: &History<'_>| {
         ranges.iter().any(|range| {

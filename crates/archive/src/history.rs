@@ -55,7 +55,7 @@ pub(crate) struct History<'a> {
     pub(crate) ranges: Vec<ContiguousRange<'a>>,
     /// The incarnations in this history, each with the number of its last record that belongs to
     /// the history.
-    limits: BTreeMap<u64, u64>,
+    last_records: BTreeMap<u64, u64>,
 }
 
 /// A group of objects that covers a range of records without gaps.
@@ -168,10 +168,10 @@ impl<'a> History<'a> {
             written: last.objects.iter().map(|object| object.written).max().unwrap_or_default(),
             time: taken.fold(last.end.position.stamp, Timestamp::max),
             ranges: Vec::new(),
-            limits: ancestors.map(|id| (id.incarnation, id.number)).collect(),
+            last_records: ancestors.map(|id| (id.incarnation, id.number)).collect(),
         };
         let candidates = history
-            .limits
+            .last_records
             .keys()
             .filter_map(|incarnation| incarnations.get(incarnation))
             .flat_map(|incarnation| incarnation.objects.iter().copied());
@@ -183,10 +183,10 @@ impl<'a> History<'a> {
     }
 
     /// Returns a view of this history with only the objects that match a predicate.
-    pub(crate) fn retaining(&self, predicate: impl Fn(&ArchiveObject) -> bool) -> Self {
+    pub(crate) fn filtered(&self, predicate: impl Fn(&ArchiveObject) -> bool) -> Self {
         Self {
             ranges: self.build_ranges(self.objects().filter(|object| predicate(object))),
-            limits: self.limits.clone(),
+            last_records: self.last_records.clone(),
             ..*self
         }
     }
@@ -218,21 +218,21 @@ impl<'a> History<'a> {
     }
 
     pub(crate) fn contains(&self, record: RecordId) -> bool {
-        self.limits.get(&record.incarnation).is_some_and(|limit| record.number <= *limit)
+        self.last_records.get(&record.incarnation).is_some_and(|limit| record.number <= *limit)
     }
 
-    /// Returns whether the histories share an incarnation, other than the empty initial state of
-    /// every store.
+    /// Returns whether the histories share an incarnation. The empty initial state, which every
+    /// store has, does not count.
     pub(crate) fn is_related_to(&self, other: &Self) -> bool {
-        self.limits
+        self.last_records
             .iter()
-            .any(|(incarnation, limit)| *limit > 0 && other.limits.contains_key(incarnation))
+            .any(|(incarnation, limit)| *limit > 0 && other.last_records.contains_key(incarnation))
     }
 
     /// Returns the last record of an object that belongs to this history. A history can branch off
     /// in the middle of an object.
     pub(crate) fn last_of(&self, object: &ArchiveObject) -> RecordId {
-        let limit = self.limits.get(&object.last.incarnation).copied().unwrap_or_default();
+        let limit = self.last_records.get(&object.last.incarnation).copied().unwrap_or_default();
         RecordId { number: object.last.number.min(limit), ..object.last }
     }
 
@@ -301,10 +301,11 @@ impl<'a> History<'a> {
         earlier.written > later.diverged_at(earlier) && earlier.written > minus(later.written, DAY)
     }
 
-    /// Returns whether it is uncertain that this history supersedes one whose last upload is older.
+    /// Returns whether it is unclear that this history supersedes `older`, although `older`
+    /// received its last upload earlier.
     pub(crate) fn conflicts_with(&self, older: &Self) -> bool {
-        // Copying an archive assigns new upload times in arbitrary order, so the store clock
-        // timestamps must agree with them.
+        // Copying an archive assigns new upload times in arbitrary order, so their order is only
+        // trusted if the store clock timestamps have the same order.
         self.is_concurrent_with(older) || older.time > self.time || self.resumed_after(older)
     }
 

@@ -15,7 +15,7 @@ pub(crate) const PART_BYTES: u64 = 8 << 20;
 pub(crate) const PARTS_IN_FLIGHT: usize = 2;
 /// The number of concurrent downloads during a restore or a check.
 pub(crate) const DOWNLOADS_IN_FLIGHT: usize = 16;
-/// How long such a download is retried while the object store is unavailable.
+/// How long a read during a restore or a check is retried while the object store is unavailable.
 pub(crate) const READ_RETRY_MAX: Duration = Duration::from_secs(60);
 pub(crate) const READ_RETRY_WAIT: Duration = Duration::from_millis(500);
 /// The rate limit for reading a checkpoint to check and hash it.
@@ -37,8 +37,8 @@ pub(crate) const SNAPSHOT_LOG_FACTOR: u64 = 4;
 pub(crate) const SNAPSHOT_LOG_BYTES_MIN: u64 = 256 << 20;
 /// This much log always triggers a snapshot.
 pub(crate) const SNAPSHOT_LOG_BYTES_MAX: u64 = 32 << 30;
-/// Below that maximum, the size of the log triggers at most one snapshot in this interval, because
-/// every scan reads every manifest.
+/// Below `SNAPSHOT_LOG_BYTES_MAX`, the size of the log triggers at most one snapshot in this
+/// interval. This limits the number of manifests, all of which every scan must read.
 pub(crate) const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(3_600);
 /// The age at which a store with writes takes a new snapshot, and at which the files of an
 /// unfinished snapshot are deleted.
@@ -68,8 +68,8 @@ pub(crate) const LOG_TAIL_OBJECTS_MAX: usize = 1_000;
 /// Health reports a lost snapshot for at least this long, so that monitoring sees the loss even if
 /// it is repaired at once.
 pub(crate) const LOSS_REPORT_MIN: Duration = Duration::from_secs(60);
-/// A server's listing keeps this many objects individually. After that, it merges consecutive log
-/// objects to save memory.
+/// When a server lists the archive, it keeps up to this many objects as separate entries. Beyond
+/// that, it merges consecutive log objects into one entry to save memory.
 pub(crate) const UNMERGED_OBJECTS_MAX: usize = 10_000;
 pub(crate) const OBJECTS_PER_MERGE_MAX: u32 = 256;
 /// The minimum number of snapshots that are kept regardless of their age.

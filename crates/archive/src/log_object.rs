@@ -89,14 +89,14 @@ fn records(object: &ArchiveObject, uncompressed: &Bytes) -> Result<Vec<LogRecord
     for number in object.first()..=object.last.number {
         let position =
             Some(Position { revision: Revision(rest.take_varint()?), stamp: rest.take_time()? });
-        let (heads, values) = (
+        let (header_bytes, values) = (
             uncompressed.slice_ref(rest.take_bytes()?),
             uncompressed.slice_ref(rest.take_bytes()?),
         );
         records.push(LogRecord {
             id: RecordId { number, ..object.last },
             position,
-            headers: heads,
+            headers: header_bytes,
             values,
         });
     }
@@ -115,11 +115,11 @@ mod tests {
             revision: Revision(revision),
             stamp: Timestamp::from_micros(micros),
         };
-        let record = |number, position, heads: &'static [u8]| LogRecord {
+        let record = |number, position, header_bytes: &'static [u8]| LogRecord {
             id: RecordId { number, incarnation: 9 },
             position,
-            headers: heads.into(),
-            values: heads.repeat(3).into(),
+            headers: header_bytes.into(),
+            values: header_bytes.repeat(3).into(),
         };
         let records = vec![
             record(5, None, b""),

@@ -82,7 +82,9 @@ impl SnapshotManifest {
     }
 
     pub(crate) fn abandoned(&self) -> impl Iterator<Item = RecordId> {
-        self.abandoned.iter().map(|&(number, run)| RecordId { number, incarnation: run })
+        self.abandoned
+            .iter()
+            .map(|&(number, incarnation_id)| RecordId { number, incarnation: incarnation_id })
     }
 
     pub(crate) fn keep(&self) -> Option<Duration> {

@@ -19,7 +19,7 @@ pub(crate) const STORE_SUBDIRS: [&str; 3] = [GAPS, LOG, SNAPSHOTS];
 const GAPS: &str = "gaps";
 pub(crate) const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
-const FIRST_DIGITS: usize = 20;
+const RECORD_NUMBER_DIGITS: usize = 20;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ArchiveObject {
@@ -90,7 +90,7 @@ impl ArchiveObject {
             {
                 ParsedPath::Object(object)
             }
-            _ if name.bytes().take_while(u8::is_ascii_digit).count() == FIRST_DIGITS => {
+            _ if name.bytes().take_while(u8::is_ascii_digit).count() == RECORD_NUMBER_DIGITS => {
                 ParsedPath::Unknown
             }
             _ => ParsedPath::Foreign,
@@ -110,8 +110,8 @@ impl ArchiveObject {
         }
     }
 
-    /// Returns the record number after which this object's contiguous range starts. For a snapshot
-    /// or a gap marker, that is its last record.
+    /// Returns the record number after which this object's contiguous range starts. Snapshots and
+    /// gap markers contain no log records, so for them this is the number in `last`.
     pub(crate) const fn after(&self) -> u64 {
         match self.kind {
             ObjectKind::Log { before, .. } => before.number,
@@ -129,7 +129,8 @@ impl ArchiveObject {
         if let ObjectKind::Log { lowest, .. } = self.kind { lowest } else { self.position }
     }
 
-    /// Returns whether this object shows that the archive has reached a record.
+    /// Returns whether `record` is one of this log object's records, or is the last record of this
+    /// snapshot or gap marker.
     pub(crate) const fn covers(&self, record: RecordId) -> bool {
         self.last.incarnation == record.incarnation
             && self.first() <= record.number
@@ -153,13 +154,13 @@ impl ArchiveObject {
 /// Formats the object's path relative to the archive location.
 impl fmt::Display for ArchiveObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (store, RecordId { number, incarnation: run }) = (&self.store, self.last);
+        let (store, RecordId { number, incarnation: incarnation_id }) = (&self.store, self.last);
         let micros = |time: Timestamp| time.as_micros().cast_unsigned();
         let text =
             |position: Position| format!("{}-{}", position.revision.0, micros(position.stamp));
         let range = |before: RecordId| {
             format!(
-                "{:020}-{number}-{run:016x}-{:016x}-{}",
+                "{:020}-{number}-{incarnation_id:016x}-{:016x}-{}",
                 before.number + 1,
                 before.incarnation,
                 text(self.position)
@@ -172,7 +173,7 @@ impl fmt::Display for ArchiveObject {
             ObjectKind::Gap { before } => write!(f, "{store}/{GAPS}/{}", range(before)),
             ObjectKind::Snapshot { taken } => write!(
                 f,
-                "{store}/{SNAPSHOTS}/{number:020}-{run:016x}-{}-{}",
+                "{store}/{SNAPSHOTS}/{number:020}-{incarnation_id:016x}-{}-{}",
                 text(self.position),
                 micros(taken)
             ),
@@ -181,14 +182,15 @@ impl fmt::Display for ArchiveObject {
 }
 
 fn parse_fields(store: &Arc<str>, subdir: &str, name: &str) -> Option<ArchiveObject> {
-    let id = |number: &str, run: &str| {
+    let id = |number: &str, incarnation_id: &str| {
         Some(RecordId {
             number: number.parse().ok()?,
-            incarnation: u64::from_str_radix(run, 16).ok()?,
+            incarnation: u64::from_str_radix(incarnation_id, 16).ok()?,
         })
     };
-    let before = |first: &str, run: &str| {
-        id(first, run).and_then(|id| Some(RecordId { number: id.number.checked_sub(1)?, ..id }))
+    let before = |first: &str, incarnation_id: &str| {
+        id(first, incarnation_id)
+            .and_then(|id| Some(RecordId { number: id.number.checked_sub(1)?, ..id }))
     };
     let time =
         |micros: &str| Some(Timestamp::from_micros(micros.parse::<u64>().ok()?.cast_signed()));
@@ -196,22 +198,25 @@ fn parse_fields(store: &Arc<str>, subdir: &str, name: &str) -> Option<ArchiveObj
         Some(Position { revision: Revision(revision.parse().ok()?), stamp: time(stamp)? })
     };
     let (kind, last, position) = match (subdir, &name.split('-').collect::<Vec<_>>()[..]) {
-        (LOG, [first, last, run, run_before, revision, stamp, lowest, earliest]) => (
+        (
+            LOG,
+            [first, last, incarnation_id, previous_incarnation, revision, stamp, lowest, earliest],
+        ) => (
             ObjectKind::Log {
-                before: before(first, run_before)?,
+                before: before(first, previous_incarnation)?,
                 lowest: position(lowest, earliest)?,
             },
-            id(last, run)?,
+            id(last, incarnation_id)?,
             position(revision, stamp)?,
         ),
-        (GAPS, [first, last, run, run_before, revision, stamp]) => (
-            ObjectKind::Gap { before: before(first, run_before)? },
-            id(last, run)?,
+        (GAPS, [first, last, incarnation_id, previous_incarnation, revision, stamp]) => (
+            ObjectKind::Gap { before: before(first, previous_incarnation)? },
+            id(last, incarnation_id)?,
             position(revision, stamp)?,
         ),
-        (SNAPSHOTS, [last, run, revision, stamp, taken]) => (
+        (SNAPSHOTS, [last, incarnation_id, revision, stamp, taken]) => (
             ObjectKind::Snapshot { taken: time(taken)? },
-            id(last, run)?,
+            id(last, incarnation_id)?,
             position(revision, stamp)?,
         ),
         _ => return None,

@@ -195,12 +195,12 @@ async fn find_target<'a>(
     let reject = |obstacle: &SelectionError<'_>| {
         selection_error(archive.location(), histories, (request, unix_time), obstacle)
     };
-    // In a directory, the upload times come from the server's clock. If they are far in the future,
-    // the order of the histories is unreliable.
+    // If the archive is a local directory, the upload times come from the clock of the server that
+    // wrote it. If they are far in the future, the order of the histories is unreliable.
     if let ([newest, other, ..], None) = (histories, request.history)
         && minus(newest.written, DAY) > now
     {
-        return Err(reject(&SelectionError::SideBySide(newest.id(), other.id())));
+        return Err(reject(&SelectionError::AmbiguousNewestHistory(newest.id(), other.id())));
     }
     let mut positions = Positions::new();
     loop {
@@ -239,13 +239,13 @@ fn selection_error(
         SelectionError::UnknownHistory => format!(
             "{location} has no such history; a history gets a new ID each time its server starts"
         ),
-        SelectionError::SideBySide(one, other) => {
+        SelectionError::AmbiguousNewestHistory(one, other) => {
             format!(
                 "{location} has the histories {one} and {other}, and it is unclear which is \
                  newer; {choose}"
             )
         }
-        SelectionError::BetweenBranches(newer, older) => {
+        SelectionError::AmbiguousPointInTime(newer, older) => {
             format!(
                 "{at} is ambiguous, because history {newer} is newer but history {older} has \
                  different writes up to that point; {choose}"

@@ -48,8 +48,8 @@ pub(crate) fn expired<'a>(
         .map(|history| {
             let is_ours = history.is_related_to(own)
                 || context.stores.iter().any(|store| **store == *history.end.store);
-            // An idle history remained in use until this one started, even if it received no
-            // uploads.
+            // An idle history remained in use until the server's own history diverged from it, even
+            // if it received no uploads.
             let served_until = history.written.max(own.diverged_at(history));
             if !is_ours {
                 0

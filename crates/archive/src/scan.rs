@@ -70,7 +70,7 @@ impl ArchiveScan {
     /// Returns the ranges of a history that can be restored from its usable snapshots, oldest
     /// first.
     pub(crate) fn restorable(&self, history: &History<'_>) -> Vec<RestorableRange> {
-        restorable_ranges(&history.retaining(|object| self.defect(object).is_none()))
+        restorable_ranges(&history.filtered(|object| self.defect(object).is_none()))
     }
 
     /// Returns the last records of the histories that point-in-time restores deliberately

@@ -110,12 +110,13 @@ pub(crate) enum SelectionError<'a> {
     Unread(&'a ArchiveObject),
     UnknownHistory,
     /// It is unclear which of the two histories is newer.
-    SideBySide(HistoryId, HistoryId),
+    AmbiguousNewestHistory(HistoryId, HistoryId),
     /// The first history is newer, but the second has different writes up to the requested point.
-    BetweenBranches(HistoryId, HistoryId),
+    AmbiguousPointInTime(HistoryId, HistoryId),
     BeforeFirstSnapshot,
     AfterLastRevision,
-    /// The revision is far inside a range of revisions that an earlier restore skipped.
+    /// The revision is in a range of revisions that an earlier restore skipped, and is too far past
+    /// the last write before that range to belong to it.
     SkippedRevision,
     /// The requested point is in a marked gap, or after a gap but before the next snapshot.
     InGap,
@@ -138,7 +139,7 @@ pub(crate) fn select<'a>(
     let (newest, others) = histories.split_first().ok_or(SelectionError::UnknownHistory)?;
     let Some(at) = request.at else {
         if let Some(other) = others.iter().find(|other| newest.conflicts_with(other)) {
-            return Err(SelectionError::SideBySide(newest.id(), other.id()));
+            return Err(SelectionError::AmbiguousNewestHistory(newest.id(), other.id()));
         }
         return reachable(
             RestoreTarget {
@@ -168,11 +169,17 @@ pub(crate) fn select<'a>(
         let (own, theirs) = (at.distance(target.position), at.distance(other.position));
         let have_diverged = !other.history.contains(target.record);
         if have_diverged && target.history.conflicts_with(other.history) {
-            return Err(SelectionError::SideBySide(target.history.id(), other.history.id()));
+            return Err(SelectionError::AmbiguousNewestHistory(
+                target.history.id(),
+                other.history.id(),
+            ));
         }
         if theirs < own || have_diverged && theirs == own && matches!(at, PointInTime::Revision(_))
         {
-            return Err(SelectionError::BetweenBranches(target.history.id(), other.history.id()));
+            return Err(SelectionError::AmbiguousPointInTime(
+                target.history.id(),
+                other.history.id(),
+            ));
         }
     }
     let target = reachable(*target, Some(at))?;
@@ -185,7 +192,7 @@ pub(crate) fn select<'a>(
     };
     match others.iter().filter(|other| other.record == target.record).find(ends_at_hole) {
         Some(other) => {
-            Err(SelectionError::BetweenBranches(target.history.id(), other.history.id()))
+            Err(SelectionError::AmbiguousPointInTime(target.history.id(), other.history.id()))
         }
         None => Ok(target),
     }

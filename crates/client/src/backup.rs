@@ -1,4 +1,4 @@
-//! Downloads a backup as a stream of chunks. The caller is responsible for parsing the archive.
+//! Downloads a backup as a stream of chunks. The caller is responsible for parsing the tar archive.
 
 use bytes::Bytes;
 

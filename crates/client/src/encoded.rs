@@ -9,7 +9,8 @@ pub struct EncodedItems {
 }
 
 impl EncodedItems {
-    /// Adds an item, which must be a JSON object such as [`ImportLine`](crate::ImportLine) writes.
+    /// Adds an item, which must be a JSON object, such as the output of
+    /// [`ImportLine::write_to`](crate::ImportLine::write_to).
     pub fn push(&mut self, item: &[u8]) {
         if !self.json.is_empty() {
             self.json.push(b',');

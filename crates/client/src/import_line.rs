@@ -31,8 +31,8 @@ pub enum Lines {
 pub struct ImportLine<'a> {
     /// The item's key.
     pub key: Key,
-    /// Whether the entry had already expired at the reference time for puts, so that it should be
-    /// skipped.
+    /// Whether the entry had already expired at the time given in [`Lines::Puts`]. Such an entry
+    /// should be skipped.
     pub has_expired: bool,
     /// Whether the TTL exceeded the maximum and was reduced to it.
     pub expires_earlier: bool,

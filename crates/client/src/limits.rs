@@ -3,10 +3,11 @@
 /// The maximum size of a probe response. It is large enough for a problem document from a different
 /// server.
 pub(crate) const CLIENT_PROBE_BYTES_MAX: usize = 4 << 10;
-/// The maximum retries against a server that has never responded. A write with an idempotency key
-/// also gets this many retries after its time has run out.
+/// The maximum number of retries against a server that has never responded. A write with an
+/// idempotency key is also retried up to this many times after the client's timeout has elapsed.
 pub(crate) const CLIENT_BRIEF_RETRIES_MAX: u32 = 4;
-/// The initial delay between attempts. The second half of each delay is random jitter.
+/// The initial delay between attempts. Because of jitter, each actual delay is between half and all
+/// of its nominal value.
 pub(crate) const CLIENT_RETRY_WAIT_MS_MIN: u64 = 100;
 /// The maximum delay between attempts, not counting `Retry-After`.
 pub(crate) const CLIENT_RETRY_WAIT_MS_MAX: u64 = 2_000;

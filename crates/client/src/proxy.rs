@@ -80,9 +80,10 @@ fn matches_exception(host: &Host<String>, except: &str) -> bool {
     let (network, bits) =
         except.split_once('/').map_or((except, None), |(network, bits)| (network, Some(bits)));
     let Ok(network) = network.trim_matches(['[', ']']).parse::<IpAddr>() else { return false };
-    let ((address, width), (network, other)) = (address_bits(address), address_bits(network));
+    let ((address, width), (network, network_width)) =
+        (address_bits(address), address_bits(network));
     let bits = bits.map_or(Some(width), |bits| bits.parse().ok().filter(|bits| *bits <= width));
-    width == other
+    width == network_width
         && bits.is_some_and(|bits| (address ^ network).checked_shr(width - bits).unwrap_or(0) == 0)
 }
 

@@ -15,7 +15,8 @@ use crate::{
 /// Only safe requests are retried: reads, writes with an idempotency key, and writes that were
 /// definitely not applied. No attempt starts before `Retry-After` has passed. No attempt starts
 /// after the client's timeout either, except for a few retries of a write with an idempotency key
-/// whose response was lost. The client does not wait for a server that has never responded.
+/// whose response was lost. If the server has never responded, the client retries at most a few
+/// times instead of until the timeout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Retries {
     /// Retries until the client's timeout has passed.
@@ -74,7 +75,7 @@ pub(crate) struct Attempts {
     safety: RetrySafety,
     started: Instant,
     timeout: Duration,
-    counted: u32,
+    counted_failures: u32,
     backoff: Backoff,
 }
 
@@ -85,7 +86,7 @@ impl Attempts {
             safety,
             started: Instant::now(),
             timeout,
-            counted: 0,
+            counted_failures: 0,
             backoff: Backoff::default(),
         }
     }
@@ -111,15 +112,15 @@ impl Attempts {
             Retries::UntilTimeout | Retries::KeyedWrites if is_keyed => CLIENT_BRIEF_RETRIES_MAX,
             Retries::UntilTimeout | Retries::KeyedWrites => 0,
         };
-        self.counted += u32::from(error.status() != Some(429));
-        if !is_safe || !error.is_retryable() || allowed == 0 || self.counted > allowed {
+        self.counted_failures += u32::from(error.status() != Some(429));
+        if !is_safe || !error.is_retryable() || allowed == 0 || self.counted_failures > allowed {
             return None;
         }
         let next_delay = self.backoff.after(error);
         // An idempotent write gets a few retries even after the timeout, because a retry reveals
         // its outcome.
         let has_grace_retry = is_keyed
-            && self.counted <= CLIENT_BRIEF_RETRIES_MAX
+            && self.counted_failures <= CLIENT_BRIEF_RETRIES_MAX
             && matches!(error, ClientError::Interrupted { .. });
         (has_grace_retry || self.started.elapsed().saturating_add(next_delay) < self.timeout)
             .then_some(next_delay)

@@ -95,7 +95,7 @@ impl Client {
         F: Future<Output = Result<T, ClientError>>,
     {
         let mut attempts = Attempts::new(self.retries, safety, self.timeout);
-        let mut uncertain = None;
+        let mut unknown_outcome_error = None;
         loop {
             let error = match attempt().await {
                 Ok(response) => return Ok(response),
@@ -108,12 +108,12 @@ impl Client {
                 // attempt was not applied.
                 let is_undecided =
                     error.is_retryable() || matches!(error, ClientError::Untrusted { .. });
-                return Err(uncertain
+                return Err(unknown_outcome_error
                     .filter(|_| is_undecided && error.outcome() == WriteOutcome::NotApplied)
                     .unwrap_or(error));
             };
             if safety == RetrySafety::Idempotent && error.outcome() == WriteOutcome::Unknown {
-                uncertain = Some(error);
+                unknown_outcome_error = Some(error);
             }
             tokio::time::sleep(pause).await;
         }
@@ -218,7 +218,8 @@ impl BufferedResponse {
                 })
             }
             (400..500, Some(problem)) => Err(ClientError::Refused { problem: problem.into() }),
-            // A kvstore server would have sent a problem document with its limit.
+            // This response comes from a proxy, because a kvstore server would have sent a problem
+            // document that states its size limit.
             (413, None) => {
                 let detail =
                     "a proxy in front of the server rejected the request body as too large".into();

@@ -9,7 +9,7 @@ use openraft::BasicNode;
 
 use crate::raft::{
     codec::{
-        CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, decode_stored_membership,
+        CLUSTER_NUMBER_META_KEY, MEMBERSHIP_META_KEY, cluster_number, decode_stored_membership,
         encode_stored_membership,
     },
     raft_log::{RaftLog, is_purged},
@@ -20,7 +20,9 @@ use crate::raft::{
 /// Returns the Raft node ID, which is the first half of the data directory's identity.
 pub(crate) fn node_id(identity: &str) -> Result<u64, OpenError> {
     let id = identity.get(..16).and_then(|half| u64::from_str_radix(half, 16).ok());
-    id.ok_or_else(|| OpenError::Other("its identity is not a hexadecimal number".into()))
+    id.ok_or_else(|| {
+        OpenError::Other("the data directory's identity is not a hexadecimal number".into())
+    })
 }
 
 fn open_error(error: impl std::fmt::Display) -> OpenError {
@@ -40,7 +42,10 @@ pub(crate) fn single_node_meta(identity: &str, url: &str) -> Result<ClusterMeta,
     let membership = membership.map_err(open_error)?;
     let membership = encode_stored_membership(&StoredMembership::new(None, membership));
     let number = cluster_number(std::iter::once(id)).to_be_bytes().to_vec();
-    Ok(vec![(MEMBERSHIP_NAME.to_owned(), membership), (CLUSTER_NAME.to_owned(), number)])
+    Ok(vec![
+        (MEMBERSHIP_META_KEY.to_owned(), membership),
+        (CLUSTER_NUMBER_META_KEY.to_owned(), number),
+    ])
 }
 
 /// Advice for a member that has a gap between its storage engine and the start of its log.
@@ -100,7 +105,7 @@ pub(crate) fn own_url(state: &StateMachine, id: u64) -> Option<String> {
 /// the node its new ID.
 pub(crate) fn is_half_recovered(replica: &dyn Replica, id: u64) -> bool {
     let members = replica
-        .meta(MEMBERSHIP_NAME)
+        .meta(MEMBERSHIP_META_KEY)
         .ok()
         .flatten()
         .and_then(|bytes| decode_stored_membership(&bytes).ok());
@@ -118,7 +123,7 @@ pub(crate) fn convert_to_single_node_cluster(
     let mut record = replica.noop_record();
     record.meta.extend(meta);
     // Skip ahead, because the lost nodes may have issued later revisions that clients still hold.
-    if !mutant::is("recovers-without-a-skip") {
+    if !mutant::is_enabled("recovers-without-a-skip") {
         record.position.revision.0 =
             record.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
     }

@@ -19,11 +19,11 @@ use kvstore_types::Timestamp;
 use parking_lot::Mutex;
 
 /// Clocks that differ by at most this many microseconds are considered to agree.
-const TOLERANCE: i64 = 5_000_000;
+const TOLERANCE_MICROS: i64 = 5_000_000;
 
 pub(crate) struct ClusterClock {
     /// The local clock. Corrections are applied to its monotonic time.
-    pub(crate) machine: Arc<dyn Clock>,
+    pub(crate) local_clock: Arc<dyn Clock>,
     state: Mutex<ClusterClockState>,
 }
 
@@ -52,15 +52,15 @@ pub(crate) fn micros(duration: Duration) -> i64 {
 }
 
 impl ClusterClock {
-    pub(crate) fn new(machine: Arc<dyn Clock>) -> Self {
-        Self { machine, state: Mutex::default() }
+    pub(crate) fn new(local_clock: Arc<dyn Clock>) -> Self {
+        Self { local_clock, state: Mutex::default() }
     }
 
     /// Returns the cluster time, or `None` until this node has heard from a leader or a majority.
     pub(crate) fn now(&self) -> Option<Timestamp> {
         let mut state = self.state.lock();
         state.corrected_at?;
-        state.latest = state.latest.max(self.machine.now());
+        state.latest = state.latest.max(self.local_clock.now());
         Some(state.latest)
     }
 
@@ -71,21 +71,24 @@ impl ClusterClock {
 
     pub(crate) fn correct(&self, readings: &ClockReadings, at: Instant) {
         let mut state = self.state.lock();
-        let (wall, now) = (self.machine.wall().as_micros(), self.machine.now().as_micros());
+        let (wall, now) = (self.local_clock.wall().as_micros(), self.local_clock.now().as_micros());
         let Some(time) = readings
             .corrected(now, state.corrected_at.map(|last| at.saturating_duration_since(last)))
         else {
             return;
         };
-        self.machine.correct(time - now);
+        self.local_clock.correct(time - now);
         state.corrected_at = Some(at);
         metrics::gauge!("kvstore_clock_ahead_seconds").set((time - wall) as f64 / 1e6);
         // A clock that agrees with a majority is not at fault, even while the cluster clock is
         // still converging.
-        let agreeing =
-            readings.voters.iter().filter(|(other, _)| (other - wall).abs() <= TOLERANCE).count();
-        let problem =
-            ((wall - time).abs() > TOLERANCE && agreeing < readings.majority).then(|| {
+        let agreeing = readings
+            .voters
+            .iter()
+            .filter(|(other, _)| (other - wall).abs() <= TOLERANCE_MICROS)
+            .count();
+        let problem = ((wall - time).abs() > TOLERANCE_MICROS && agreeing < readings.majority)
+            .then(|| {
                 let seconds = (wall - time).abs() / 1_000_000;
                 format!(
                     "the clock of this machine differs by {seconds} seconds from the cluster's \
@@ -117,7 +120,8 @@ impl ClockReadings {
         );
         let Some(elapsed) = elapsed else { return Some(lower.max(self.leader)?.max(self.stamp)) };
         let span = |clocks: &[i64]| Some(clocks.last()? - clocks.first()?);
-        let agree = earliest.windows(self.majority).any(|clocks| span(clocks) <= Some(TOLERANCE));
+        let agree =
+            earliest.windows(self.majority).any(|clocks| span(clocks) <= Some(TOLERANCE_MICROS));
         let slew = micros(elapsed.min(Duration::from_secs(1))) / 2;
         let ahead = lower
             .map(|lower| if agree { lower } else { lower.min(now + slew) })

@@ -41,7 +41,7 @@ pub use self::{
         ELECTION_TIMEOUT_MS_DEFAULT, bootstrap_cluster, check_log, open_cluster,
         open_cluster_with_timeout, recover_cluster,
     },
-    store::{Accept, Membership},
+    store::{Accept, MembershipSettings},
     transport::{
         peer_connection::{BoxStream, Stream},
         peers::Connect,

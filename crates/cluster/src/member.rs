@@ -40,7 +40,8 @@ use crate::{
     },
 };
 
-/// How long the response to a forwarded write is delayed until this node has applied the write too.
+/// The maximum time for which the response to a forwarded write waits for this node to apply the
+/// write too.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
 /// A callback that returns the reason why this node cannot accept new connections, or `None` if it
@@ -162,7 +163,7 @@ impl<E: Replica> Member<E> {
     }
 
     /// Returns the number of this node's cluster, or 0 until it has joined one.
-    pub(crate) fn cluster(&self) -> u32 {
+    pub(crate) fn cluster_number(&self) -> u32 {
         self.log.feed.end().store
     }
 
@@ -269,7 +270,9 @@ impl<E: Replica> Member<E> {
                 }
             }
             Err(CallError::NotSent(_)) => WriteReply::NotLeader,
-            Err(CallError::Lost) if mutant::is("errors-mean-not-applied") => WriteReply::NotLeader,
+            Err(CallError::Lost) if mutant::is_enabled("errors-mean-not-applied") => {
+                WriteReply::NotLeader
+            }
             Err(error @ CallError::Lost) => {
                 WriteReply::Done(Err(Reason::LeaderUnreachable.outcome_unknown(error)))
             }

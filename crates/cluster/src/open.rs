@@ -25,7 +25,7 @@ use crate::{
         state_machine::StateMachine,
         timing::Timing,
     },
-    store::{Accept, ClusterStore, Membership},
+    store::{Accept, ClusterStore, MembershipSettings},
 };
 
 /// The default election timeout of a cluster.
@@ -39,7 +39,7 @@ pub const ELECTION_TIMEOUT_MS_DEFAULT: u64 = 1_000;
 pub fn open_cluster(
     config: &EmbeddedConfig,
     clock: Arc<dyn Clock>,
-    membership: Membership,
+    membership: MembershipSettings,
 ) -> Result<(Arc<dyn Store>, Accept), OpenError> {
     open_cluster_with_timeout(
         config,
@@ -56,7 +56,7 @@ pub fn open_cluster(
 pub fn open_cluster_with_timeout(
     config: &EmbeddedConfig,
     clock: Arc<dyn Clock>,
-    membership: Membership,
+    membership: MembershipSettings,
     election_timeout: Duration,
 ) -> Result<(Arc<dyn Store>, Accept), OpenError> {
     if config.data_dir.join(ACCEPT_LOSS_FILE).exists() {
@@ -193,7 +193,7 @@ pub fn bootstrap_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenE
 /// See [`OpenError`].
 pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(), OpenError> {
     require_existing_store(config)?;
-    let missing_log = if mutant::is("recover-cannot-be-repeated") {
+    let missing_log = if mutant::is_enabled("recover-cannot-be-repeated") {
         MissingLog::Fail
     } else {
         MissingLog::UseStoredData

@@ -34,7 +34,7 @@ use self::{
 use crate::{
     raft::{
         codec::{
-            MEMBERSHIP_NAME, decode_stored_membership, encode_stored_membership, encoded,
+            MEMBERSHIP_META_KEY, decode_stored_membership, encode_stored_membership, encoded,
             put_log_id, put_vote, take_log_id, take_required_vote,
         },
         raft_log::RaftLog,
@@ -81,8 +81,9 @@ impl Snapshots {
         Ok(checkpoint)
     }
 
-    /// Sends a snapshot to a node and returns that node's vote. Raft resumes replication with the
-    /// entry after `announced`, so the log is retained from there.
+    /// Sends a snapshot to a node and returns that node's vote. `announced` is the last entry of
+    /// the snapshot according to Raft. Raft resumes replication with the entry after it, so the log
+    /// is retained from there.
     pub(crate) async fn send(
         &self,
         vote: Vote,
@@ -162,7 +163,7 @@ impl Snapshots {
     fn read_meta(&self, checkpoint: &SnapshotDir) -> io::Result<SnapshotMeta> {
         let (applied, membership) = self
             .replica
-            .inspect_snapshot(&checkpoint.path, MEMBERSHIP_NAME)
+            .inspect_snapshot(&checkpoint.path, MEMBERSHIP_META_KEY)
             .map_err(io::Error::other)?;
         let membership = membership
             .map(|bytes| decode_stored_membership(&bytes))

@@ -48,13 +48,13 @@ pub type Accept = Arc<dyn Fn(BoxStream) + Send + Sync>;
 
 /// The settings that a node needs to bootstrap or join a cluster.
 #[derive(Clone)]
-pub struct Membership {
+pub struct MembershipSettings {
     /// The URLs of all initial nodes, including this one.
     pub nodes: Vec<String>,
     /// The shared secret that cluster nodes use to authenticate each other.
     pub secret: String,
     /// A second secret that is also accepted from other nodes during a rotation.
-    pub secret_also: Option<String>,
+    pub secondary_secret: Option<String>,
     /// The reason why this node must not bootstrap a new cluster, if any. The node may still join
     /// an existing cluster.
     pub bootstrap_blocker: Option<String>,
@@ -78,14 +78,20 @@ impl<E: Replica> ClusterStore<E> {
         id: u64,
         (engine, log): (Arc<E>, Arc<QuorumLog>),
         config: &EmbeddedConfig,
-        membership: Membership,
+        membership: MembershipSettings,
         clock: Arc<dyn Clock>,
         timing: Timing,
     ) -> io::Result<(Arc<Self>, Accept)> {
         let (raft_log, log_ends) =
             (log.raft_log.clone(), Arc::new(LogEnds::open(&config.data_dir)));
-        let Membership { nodes, secret, secret_also, bootstrap_blocker, listener_problem, connect } =
-            membership;
+        let MembershipSettings {
+            nodes,
+            secret,
+            secondary_secret,
+            bootstrap_blocker,
+            listener_problem,
+            connect,
+        } = membership;
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .thread_name("raft")
@@ -93,7 +99,7 @@ impl<E: Replica> ClusterStore<E> {
             .build()?;
         let peers = Arc::new(Peers::new(
             id,
-            Secrets::new(&secret, secret_also.as_deref()),
+            Secrets::new(&secret, secondary_secret.as_deref()),
             connect,
             timing.connect(),
         ));
@@ -164,7 +170,7 @@ impl<E: Replica> ClusterStore<E> {
         member.spawn(Member::track_leader);
         member.spawn(Member::run_election_timer);
         member.spawn(Member::transfer_when_impaired);
-        member.spawn(|member| member.form(bootstrap_blocker));
+        member.spawn(|member| member.form_cluster(bootstrap_blocker));
         member.spawn(Member::add_configured_nodes);
         member.spawn(Member::watch_members);
         member.spawn(Member::maintain_connections);
@@ -194,7 +200,8 @@ impl<E: Replica> ClusterStore<E> {
 
 impl<E: Replica> Member<E> {
     fn archive_role(&self) -> ArchiveRole {
-        // A former leader whose disk has stalled only learns about its successor from the polls.
+        // A former leader whose disk has stalled only learns about its successor by polling the
+        // other members. Only a leader reports a `time` in its status.
         let has_successor =
             self.contacts.last_round().iter().any(|other| {
                 other.node.time.is_some() && other.node.term >= self.log.raft_log.term()
@@ -251,7 +258,7 @@ impl<E: Replica> Store for ClusterStore<E> {
             self.member
                 .clock
                 .now()
-                .unwrap_or_else(|| self.member.clock.machine.now())
+                .unwrap_or_else(|| self.member.clock.local_clock.now())
                 .max(self.now()),
         )
     }
@@ -364,7 +371,8 @@ impl<E: Replica> Store for ClusterStore<E> {
         member.engine.stop_waiting();
         member.log.feed.close();
         finished?;
-        // The result can be ignored, because Raft reports it to the tasks that wait for Raft.
+        // The result can be ignored, because Raft also reports any error to the tasks that are
+        // waiting on it.
         let _ = timeout(Duration::from_millis(CLOSE_MS_MAX), member.raft.shutdown()).await;
         let member = Arc::clone(member);
         let flush = tokio::task::spawn_blocking(move || {

@@ -24,14 +24,15 @@ use crate::{engine::ExpiredEntry, limits::CLOCK_PROBATION_SECONDS};
 /// The metadata key under which the engine stores the [`ClockRecord`].
 pub(crate) const CLOCK_METADATA_KEY: &str = "clock";
 
-const MICROS: i64 = 1_000_000;
-const JUMP_THRESHOLD_MICROS: i64 = CLOCK_DOUBT_SECONDS as i64 * MICROS;
-const PROBATION_MICROS: i64 = CLOCK_PROBATION_SECONDS as i64 * MICROS;
+const MICROS_PER_SECOND: i64 = 1_000_000;
+const JUMP_THRESHOLD_MICROS: i64 = CLOCK_DOUBT_SECONDS as i64 * MICROS_PER_SECOND;
+const PROBATION_MICROS: i64 = CLOCK_PROBATION_SECONDS as i64 * MICROS_PER_SECOND;
 
 /// The clock state that is persisted alongside the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ClockRecord {
-    /// The time that the store clock is known to have reached. Set only during probation.
+    /// A lower bound on the real time that does not rely on the system clock on probation: the time
+    /// of the last trusted write plus the uptime since then. Set only during probation.
     pub(crate) confirmed: Option<Timestamp>,
     /// The latest timestamp that was assigned before the store clock moved back.
     pub(crate) latest: Timestamp,
@@ -80,7 +81,7 @@ pub struct ClockDiscipline {
 }
 
 struct Probation {
-    /// The time that the store clock is known to have reached.
+    /// See [`ClockRecord::confirmed`].
     confirmed: Timestamp,
     /// Microseconds until the system clock is trusted.
     remaining_micros: i64,
@@ -124,13 +125,13 @@ impl ClockDiscipline {
             log_rewind(micros_between(time, last.stamp));
         } else if micros_between(system_time, time) > JUMP_THRESHOLD_MICROS {
             tracing::warn!(
-                seconds = micros_between(system_time, time) / MICROS,
+                seconds = micros_between(system_time, time) / MICROS_PER_SECOND,
                 "the system clock is behind the last write, so the store clock resumes from that \
                  write and runs at half speed until the two agree. Check the system clock"
             );
         } else if is_on_probation {
             tracing::info!(
-                seconds = unverified_micros / MICROS,
+                seconds = unverified_micros / MICROS_PER_SECOND,
                 "according to the system clock, a long time has passed since the last write. \
                  Entries that expired since then are hidden and will be deleted in an hour"
             );
@@ -150,7 +151,7 @@ impl ClockDiscipline {
         let now = self.clock.now();
         let elapsed = micros_between(self.last_checked, now).max(0);
         let ahead = micros_between(self.clock.wall(), now);
-        metrics::gauge!("kvstore_clock_ahead_seconds").set(ahead as f64 / MICROS as f64);
+        metrics::gauge!("kvstore_clock_ahead_seconds").set(ahead as f64 / MICROS_PER_SECOND as f64);
         let verdict = self.update_probation(elapsed, add_micros(now, -ahead), ahead);
         if !matches!(verdict, ClockVerdict::Rewind(_)) {
             self.correct(ahead, elapsed);
@@ -163,7 +164,7 @@ impl ClockDiscipline {
         let is_jump = ahead.saturating_abs() > JUMP_THRESHOLD_MICROS;
         if is_jump && !self.jump_was_logged {
             tracing::error!(
-                jump_seconds = -ahead / MICROS,
+                jump_seconds = -ahead / MICROS_PER_SECOND,
                 "the system clock jumped. A forward jump takes effect at the next startup. After \
                  a backward jump, the store clock runs at half speed until the two agree. Check \
                  the system clock"
@@ -171,7 +172,7 @@ impl ClockDiscipline {
         }
         self.jump_was_logged = is_jump;
         if ahead > 0 {
-            self.clock.correct(-ahead.min(elapsed / 2).min(MICROS / 2));
+            self.clock.correct(-ahead.min(elapsed / 2).min(MICROS_PER_SECOND / 2));
         } else if !is_jump {
             self.clock.correct(-ahead);
         }
@@ -208,7 +209,7 @@ impl ClockDiscipline {
             .filter(|probation| micros_between(probation.confirmed, to) > JUMP_THRESHOLD_MICROS);
     }
 
-    /// Returns the time that the store clock is known to have reached, which is `now` except during
+    /// Returns the latest time that is known to have really passed, which is `now` except during
     /// probation.
     pub(crate) fn confirmed(&self, now: Timestamp) -> Timestamp {
         self.probation.as_ref().map_or(now, |probation| probation.confirmed.min(now))
@@ -225,7 +226,7 @@ impl ClockDiscipline {
 
 fn log_rewind(micros: i64) {
     tracing::error!(
-        seconds = micros / MICROS,
+        seconds = micros / MICROS_PER_SECOND,
         "the system clock was ahead and has been corrected, so the store clock moved back too. \
          Entries that appeared expired are visible again. TTLs set while the clock was wrong are \
          extended by the size of the error"

@@ -67,7 +67,7 @@ pub struct ExpiredEntry {
 pub struct ReclaimCounts {
     pub entries: usize,
     /// The number of expired idempotency records that were deleted, at most 1,000.
-    pub requests: usize,
+    pub idempotency_records: usize,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,17 +111,17 @@ pub trait Engine: Send + Sync + 'static {
     fn apply(
         &self,
         group: &[Proposal],
-        proposed: Timestamp,
+        proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError>;
 
     /// Deletes the given entries unless they have been overwritten, along with the idempotency
-    /// records that had expired by `confirmed`. This is one atomic write with a new timestamp.
-    /// Fails like `apply`.
+    /// records that had expired by `confirmed`, the latest time that is known to have really
+    /// passed. This is one atomic write with a new timestamp. Fails like `apply`.
     fn reclaim(
         &self,
         expired: &[ExpiredEntry],
         confirmed: Timestamp,
-        proposed: Timestamp,
+        proposed_stamp: Timestamp,
     ) -> Result<ReclaimCounts, EngineError>;
 
     /// Restores entries in one atomic write, following [`kvstore_types::evaluate_restore`]. Fails
@@ -129,7 +129,7 @@ pub trait Engine: Send + Sync + 'static {
     fn restore(
         &self,
         batch: &RestoreBatch,
-        proposed: Timestamp,
+        proposed_stamp: Timestamp,
     ) -> Result<RestoreOutcome, EngineError>;
 
     /// Returns entries that have expired at `now`, in order of expiry. The scan starts after the
@@ -158,13 +158,13 @@ pub trait Engine: Send + Sync + 'static {
         tier: ReadTier,
     ) -> Result<Option<Entry>, EngineError>;
 
-    /// Passes small cached values to `show`, stopping at the first key that requires [`Self::get`].
-    /// Returns the number of keys handled, or `None` if `show` asked to stop.
+    /// Passes small cached values to the visitor, stopping at the first key that requires
+    /// [`Self::get`]. Returns the number of keys handled, or `None` if the visitor asked to stop.
     fn visit_cached(
         &self,
         _keys: &[&str],
         _now: Timestamp,
-        _show: &mut kvstore_storage::ValueVisitor<'_>,
+        _visit: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Option<usize> {
         Some(0)
     }

@@ -115,8 +115,8 @@ impl<E: Engine> SweeperThread<E> {
                 published = Some(Instant::now());
                 let engine = self.engine.upgrade()?;
                 if let Err(error) = engine.maintain_disk() {
-                    // This task makes the store fail. If the queue is full, the next check tries
-                    // again.
+                    // Submit a task that only returns the error, which makes the committer stop the
+                    // store. If the queue is full, the next check tries again.
                     if self.committer.upgrade()?.submit_task(Box::new(|| Err(error))).is_ok() {
                         return None;
                     }
@@ -170,7 +170,7 @@ impl<E: Engine> SweeperThread<E> {
             time.advance_to(engine.position().stamp);
             Ok(reclaimed)
         })?;
-        Some(reclaimed.map(|ReclaimCounts { entries, requests }| {
+        Some(reclaimed.map(|ReclaimCounts { entries, idempotency_records: requests }| {
             metrics::record_reclaimed(entries);
             if is_end && requests < RECLAIM_ITEMS_MAX {
                 SweepProgress::Finished
@@ -183,24 +183,26 @@ impl<E: Engine> SweeperThread<E> {
     /// Corrects the store clock and persists the clock state for the next startup.
     fn adjust_clock(&mut self) -> Option<()> {
         let Some(discipline) = &mut self.discipline else { return Some(()) };
-        let to = match discipline.check() {
+        let rewind_to = match discipline.check() {
             ClockVerdict::NoAction => return Some(()),
             ClockVerdict::Trusted => None,
-            ClockVerdict::Rewind(to) => Some(to),
+            ClockVerdict::Rewind(rewind_to) => Some(rewind_to),
         };
         let (engine, committer) = (self.engine.upgrade()?, self.committer.upgrade()?);
         let last = engine.position().stamp;
-        if let Some(to) = to {
-            discipline.rewind(to, last);
+        if let Some(rewind_to) = rewind_to {
+            discipline.rewind(rewind_to, last);
         }
         self.last = None;
         let (time, saved) = (Arc::clone(&self.time), discipline.record().encode());
         let result = self.run_on_committer(&committer, move || {
             let last = engine.position().stamp;
-            engine
-                .set_stamp(to.map_or(last, |to| to.min(last)), &[(CLOCK_METADATA_KEY, &saved)])?;
-            if let Some(to) = to {
-                time.rewind(to);
+            engine.set_stamp(
+                rewind_to.map_or(last, |rewind_to| rewind_to.min(last)),
+                &[(CLOCK_METADATA_KEY, &saved)],
+            )?;
+            if let Some(rewind_to) = rewind_to {
+                time.rewind(rewind_to);
             }
             Ok(())
         })?;

@@ -73,8 +73,9 @@ impl<T: StorageEngine> ArchiveRestore<T> {
         let unwritable = |source| BackupError::Write { path: root.clone(), source };
         replay.map_or(Ok(()), Replay::finish).map_err(startup_error)?;
         let access_document = read_only::access_document::<T>(&target.database())?;
-        // The archive has no record of an earlier restore that ran without archiving. The random
-        // offset keeps the revisions of the two stores apart.
+        // Another store may have been restored from the same archive and run without archiving, so
+        // the archive does not know which revisions it used. The random offset keeps the revisions
+        // of the two stores apart.
         let offset = getrandom::u64().map_err(|error| unwritable(io::Error::other(error)))?
             % RESTORED_REVISIONS_RANDOM_MAX;
         let lineage = Lineage {
@@ -102,7 +103,7 @@ impl<T: StorageEngine> ArchiveRestore<T> {
 impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
     fn begin(&mut self) -> io::Result<PathBuf> {
         self.replay = None;
-        self.target.empty_database()?;
+        self.target.reset_database_dir()?;
         Ok(self.target.database())
     }
 
@@ -123,7 +124,7 @@ impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
         };
         if record.id.number != replay.tip.record.number + 1 {
             return Err(io::Error::other(format!(
-                "record {} follows record {}",
+                "record {} follows record {}, but records must be consecutive",
                 record.id.number, replay.tip.record.number
             )));
         }
@@ -141,19 +142,22 @@ struct Replay<T> {
 impl<T: StorageEngine> Replay<T> {
     fn apply(
         &mut self,
-        LogRecord { id, headers: heads, values, .. }: &LogRecord,
+        LogRecord { id, headers, values, .. }: &LogRecord,
     ) -> Result<(), EngineError> {
-        let record = if heads.is_empty() {
+        let record = if headers.is_empty() {
             CommitRecord {
                 position: self.tip.position,
-                request_bytes: self.tip.request_bytes,
+                idempotency_bytes: self.tip.idempotency_bytes,
                 ..CommitRecord::default()
             }
         } else {
-            CommitRecord::decode(heads, values.clone())?
+            CommitRecord::decode(headers, values.clone())?
         };
-        self.tip =
-            Tip { position: record.position, record: *id, request_bytes: record.request_bytes };
+        self.tip = Tip {
+            position: record.position,
+            record: *id,
+            idempotency_bytes: record.idempotency_bytes,
+        };
         self.batch.add_record(&record, self.tip);
         for change in &record.keys {
             let entry = if let NewState::Put(header, value) = &change.after {

@@ -43,20 +43,23 @@ impl Engine for MemoryEngine {
     fn apply(
         &self,
         group: &[Proposal],
-        proposed: Timestamp,
+        proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let mut contents = self.contents.write();
-        Ok(group.iter().map(|proposal| Ok(contents.apply(&proposal.batch, proposed))).collect())
+        Ok(group
+            .iter()
+            .map(|proposal| Ok(contents.apply(&proposal.batch, proposed_stamp)))
+            .collect())
     }
 
     fn reclaim(
         &self,
         expired_entries: &[ExpiredEntry],
         confirmed: Timestamp,
-        proposed: Timestamp,
+        proposed_stamp: Timestamp,
     ) -> Result<ReclaimCounts, EngineError> {
         let mut contents = self.contents.write();
-        let stamp = next_stamp(contents.position.stamp, proposed);
+        let stamp = next_stamp(contents.position.stamp, proposed_stamp);
         let mut entries = 0;
         for ExpiredEntry { key, revision, .. } in expired_entries {
             let is_expired = |(header, _): &(Header, Value)| {
@@ -71,13 +74,13 @@ impl Engine for MemoryEngine {
         if entries + requests > 0 {
             contents.position.stamp = stamp;
         }
-        Ok(ReclaimCounts { entries, requests })
+        Ok(ReclaimCounts { entries, idempotency_records: requests })
     }
 
     fn restore(
         &self,
         batch: &RestoreBatch,
-        proposed: Timestamp,
+        proposed_stamp: Timestamp,
     ) -> Result<RestoreOutcome, EngineError> {
         let mut contents = self.contents.write();
         let current: Vec<_> = batch
@@ -86,7 +89,7 @@ impl Engine for MemoryEngine {
             .map(|item| contents.entries.get(&item.key).map(|(header, _)| *header))
             .collect();
         let Position { revision, stamp } = contents.position;
-        let evaluation = evaluate_restore(batch, &current, revision, stamp, proposed);
+        let evaluation = evaluate_restore(batch, &current, revision, stamp, proposed_stamp);
         for item in evaluation.entries {
             contents.entries.insert(item.key.clone(), (item.header, item.value.clone()));
         }

@@ -12,12 +12,12 @@ pub fn mutate(name: String) {
 }
 
 #[cfg(feature = "mutants")]
-pub fn is(name: &str) -> bool {
+pub fn is_enabled(name: &str) -> bool {
     NAME.get().is_some_and(|own| own == name)
 }
 
 #[cfg(not(feature = "mutants"))]
 #[inline]
-pub const fn is(_: &str) -> bool {
+pub const fn is_enabled(_: &str) -> bool {
     false
 }

@@ -33,7 +33,7 @@ pub use crate::{
 /// replayed.
 ///
 /// # Errors
-/// See [`OpenError`]. Nothing on disk is changed after an error.
+/// See [`OpenError`]. A directory that is rejected keeps its data.
 pub fn open_embedded(
     config: &EmbeddedConfig,
     clock: Arc<dyn Clock>,
@@ -81,7 +81,7 @@ pub fn open_memory_with_budget(
 /// suite.
 ///
 /// # Errors
-/// See [`OpenError`]. Nothing on disk is changed after an error.
+/// See [`OpenError`]. A directory that is rejected keeps its data.
 pub fn open_engine(config: &EmbeddedConfig) -> Result<Arc<dyn Engine>, OpenError> {
     Ok(Arc::new(RocksEngine::open(config)?))
 }
@@ -149,8 +149,9 @@ pub fn archive_names(data_dir: &Path) -> Vec<String> {
     check_identity(data_dir, &text, None).into_iter().chain(Lineage::parse(&text).origins).collect()
 }
 
-/// Returns the last record of a stopped standalone node and the revision after that record. Returns
-/// `None` for a cluster node and for a directory that is in use or unreadable. Blocks.
+/// Returns the last log record of a stopped standalone node, and the store's revision once that
+/// record is applied. Returns `None` for a cluster node and for a directory that is in use or
+/// unreadable. Blocks.
 #[must_use]
 pub fn last_record(data_dir: &Path) -> Option<(RecordId, Revision)> {
     check_identity(

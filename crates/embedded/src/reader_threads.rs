@@ -25,7 +25,7 @@ use tokio::{sync::oneshot, time::timeout};
 
 use crate::fifo::Fifo;
 
-/// A read that returns the number of bytes it loaded.
+/// A read job. It returns the number of bytes that it loaded.
 type Job = Box<dyn FnOnce() -> u64 + Send>;
 
 /// A thread is replaced after reading more than this. A page of small entries is below the limit,
@@ -86,7 +86,7 @@ impl ReaderThreads {
             let _ = reply.send(outcome);
             bytes
         };
-        let mut slot = QueueSlot { shared: &self.0, number: Some(self.0.queue(Box::new(job))?) };
+        let mut slot = QueueSlot { shared: &self.0, number: Some(self.0.enqueue(Box::new(job))?) };
         let received = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
         if received.is_ok() {
             slot.number = None;
@@ -153,7 +153,7 @@ impl ReadQueue {
 }
 
 impl PoolState {
-    fn queue(&self, job: Job) -> Result<u64, StoreError> {
+    fn enqueue(&self, job: Job) -> Result<u64, StoreError> {
         let mut state = self.state.lock();
         if state.jobs.len() >= READ_QUEUE_MAX {
             return Err(Reason::ReadQueueFull.into());

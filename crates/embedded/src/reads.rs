@@ -118,21 +118,21 @@ impl<E: Engine> EngineReader<E> {
         }
     }
 
-    /// Passes each key's value to `show`. `now` is called again after each wait, because an entry
-    /// may be renewed or expire during the wait.
+    /// Passes each key's value to the visitor. `now` is called again after each wait, because an
+    /// entry may be renewed or expire during the wait.
     pub async fn read_each(
         &self,
         mut keys: &[&str],
         now: impl Fn() -> Timestamp,
-        show: &mut kvstore_storage::ValueVisitor<'_>,
+        visit: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Result<(), StoreError> {
-        while let Some(visited) = self.engine.visit_cached(keys, now(), show) {
+        while let Some(visited) = self.engine.visit_cached(keys, now(), visit) {
             let Some([key, rest @ ..]) = keys.get(visited..) else { break };
             let entry = match Key::new(key) {
                 Ok(key) => self.read(&key, Projection::Full, now()).await?,
                 Err(_) => None,
             };
-            if !show(entry.and_then(|entry| entry.value).as_ref()) || rest.is_empty() {
+            if !visit(entry.and_then(|entry| entry.value).as_ref()) || rest.is_empty() {
                 break;
             }
             keys = rest;
@@ -221,10 +221,10 @@ impl<E: Engine> EngineReader<E> {
             query.after = page.value.next;
             let Some(mut waiting) = changes.wait(&query) else { continue };
             match waiting.wait_until(deadline).await {
-                Ok(Wakeup { after, read_at: turn }) => {
+                Ok(Wakeup { after, read_at }) => {
                     query.after = after;
-                    if turn > Instant::now() {
-                        tokio::time::sleep_until(turn.into()).await;
+                    if read_at > Instant::now() {
+                        tokio::time::sleep_until(read_at.into()).await;
                     }
                     matches = waiting.matches();
                 }

@@ -3,7 +3,7 @@
 //! A cluster node runs the same engine as a single node, but replaces the local commit log with a
 //! replicated one:
 //!
-//! 1. The node opens a [`RocksEngine`] with `open_member` and supplies its own [`CommitLog`].
+//! 1. The node opens a [`RocksEngine`] with `open_cluster_node` and supplies its own [`CommitLog`].
 //! 2. On the leader, a [`Writer`] evaluates each group of writes and passes the resulting
 //!    [`CommitRecord`] to that log.
 //! 3. Every node applies committed records through [`Replica`] and serves clients through
@@ -53,5 +53,5 @@ pub mod reserve {
 /// Deliberate bugs that the fault tests must detect. They exist only in builds with the `mutants`
 /// feature.
 pub mod mutant {
-    pub use crate::mutant::is;
+    pub use crate::mutant::is_enabled;
 }

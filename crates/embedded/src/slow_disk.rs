@@ -63,13 +63,13 @@ pub(crate) async fn wait_for_group_start(groups: &Semaphore) {
 #[rustfmt::skip]
 impl Engine for SlowDisk {
     fn name(&self) -> &'static str { "slow disk" }
-    fn apply(&self, group: &[Proposal], proposed: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+    fn apply(&self, group: &[Proposal], proposed_stamp: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         self.started.add_permits(1);
         let _disk = self.disk.blocking_lock();
-        self.inner.apply(group, proposed)
+        self.inner.apply(group, proposed_stamp)
     }
-    fn reclaim(&self, expired: &[ExpiredEntry], confirmed: Timestamp, proposed: Timestamp) -> Result<ReclaimCounts, EngineError> { self.inner.reclaim(expired, confirmed, proposed) }
-    fn restore(&self, batch: &RestoreBatch, proposed: Timestamp) -> Result<RestoreOutcome, EngineError> { self.inner.restore(batch, proposed) }
+    fn reclaim(&self, expired: &[ExpiredEntry], confirmed: Timestamp, proposed_stamp: Timestamp) -> Result<ReclaimCounts, EngineError> { self.inner.reclaim(expired, confirmed, proposed_stamp) }
+    fn restore(&self, batch: &RestoreBatch, proposed_stamp: Timestamp) -> Result<RestoreOutcome, EngineError> { self.inner.restore(batch, proposed_stamp) }
     fn expired_entries(&self, after: Option<&ExpiredEntry>, now: Timestamp, limit: usize) -> Result<Vec<ExpiredEntry>, EngineError> { self.inner.expired_entries(after, now, limit) }
     fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> { self.inner.set_stamp(stamp, meta) }
     fn get(&self, key: &Key, projection: Projection, now: Timestamp, tier: ReadTier) -> Result<Option<Entry>, EngineError> { self.inner.get(key, projection, now, tier) }

@@ -2,7 +2,7 @@
 //! the state, and commit records are applied to it.
 //!
 //! New writes and records replayed at startup both go through `apply`. A state must not depend on
-//! how records are ordered.
+//! which commit log orders the records.
 
 use kvstore_storage::{EngineError, Position};
 use kvstore_types::{Header, IdempotencyKey, IdempotencyRecord, Key, Value};
@@ -21,7 +21,7 @@ pub trait State: Send + Sync {
     /// Returns the position after the last applied record.
     fn position(&self) -> Position;
 
-    fn request_bytes(&self) -> u64;
+    fn idempotency_bytes(&self) -> u64;
 
     fn recent_changes(&self) -> MutexGuard<'_, RecentChanges>;
 
@@ -32,7 +32,10 @@ pub trait State: Send + Sync {
     fn value(&self, key: &Key) -> Result<Value, EngineError>;
 
     /// Returns the record stored for an idempotency key.
-    fn request(&self, key: &IdempotencyKey) -> Result<Option<IdempotencyRecord>, EngineError>;
+    fn idempotency_record(
+        &self,
+        key: &IdempotencyKey,
+    ) -> Result<Option<IdempotencyRecord>, EngineError>;
 
     /// Applies the next log record and makes it visible to readers. Waits if the disk is full.
     ///

@@ -67,9 +67,9 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         &self,
         keys: &[&str],
         _: Consistency,
-        show: &mut kvstore_storage::ValueVisitor<'_>,
+        visit: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Result<(), StoreError> {
-        self.reads.read_each(keys, || self.writer.time.now(), show).await
+        self.reads.read_each(keys, || self.writer.time.now(), visit).await
     }
 
     fn time(&self) -> Option<kvstore_types::Timestamp> {

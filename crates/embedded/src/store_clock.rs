@@ -109,8 +109,8 @@ impl StoreClock {
     /// Unfreezes the clock once the group is visible. `last` is the most recently assigned
     /// timestamp.
     pub(crate) fn end_group(&self, last: Timestamp) {
-        // Advance past `last`, because a condition that failed after the last change was evaluated
-        // at the next timestamp.
+        // Advance past `last`, because a batch that was rejected after the group's last change was
+        // evaluated at `last.next()`, and reads must not use an earlier time.
         let resume_at = packed(last.next()).max(self.state.load(Ordering::Relaxed) & !FROZEN);
         self.state.store(resume_at, Ordering::Release);
     }

@@ -62,14 +62,14 @@ impl Watchdog {
     ) -> std::io::Result<Self> {
         let (engine, committer) = (Arc::downgrade(engine), Arc::downgrade(committer));
         let signal = Arc::<StopSignal>::default();
-        let pause = Arc::clone(&signal);
+        let stop_signal = Arc::clone(&signal);
         let watch = move || {
             let (mut detector, mut logger) = (
                 StallDetector::default(),
                 WriteStateLogger { logged: StoreState::Ready, healthy_checks: 0 },
             );
             while check(&engine, &committer, &mut detector, &mut logger)
-                && pause.wait(CHECK_INTERVAL)
+                && stop_signal.wait(CHECK_INTERVAL)
             {}
         };
         let thread = std::thread::Builder::new().name("watchdog".into()).spawn(watch)?;

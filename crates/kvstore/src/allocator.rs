@@ -14,14 +14,14 @@ use std::ffi::{c_int, c_long};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The value of `mi_option_purge_delay` in `mimalloc.h`.
-const PURGE_DELAY: c_int = 15;
+const OPTION_PURGE_DELAY: c_int = 15;
 /// How long freed memory is kept for reuse. With the default of one second, the retained memory can
 /// exceed the memory budget.
 const PURGE_DELAY_MS: c_long = 10;
 
 /// The value of `mi_option_allow_thp`, which enables transparent huge pages. A few live bytes can
 /// keep an entire 2 MiB huge page resident.
-const HUGE_PAGES: c_int = 43;
+const OPTION_ALLOW_THP: c_int = 43;
 
 #[expect(
     unsafe_code,
@@ -38,8 +38,8 @@ unsafe extern "C" {
 /// Configures the allocator to release freed memory quickly, unless `MIMALLOC_PURGE_DELAY`
 /// overrides the delay. Call this before any large allocation.
 pub(crate) fn configure() {
-    mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS);
-    mi_option_set_default(HUGE_PAGES, 0);
+    mi_option_set_default(OPTION_PURGE_DELAY, PURGE_DELAY_MS);
+    mi_option_set_default(OPTION_ALLOW_THP, 0);
     // mimalloc requests huge pages during its initialization, before any option can be set, so
     // disable them for the whole process. If this fails, the process only uses more memory.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -52,8 +52,14 @@ mod tests {
     /// Options are identified by number, and a different mimalloc version may renumber them.
     #[test]
     fn option_numbers_match_the_linked_mimalloc_version() {
-        assert_eq!((mi_option_get(PURGE_DELAY), mi_option_get(HUGE_PAGES)), (1_000, 1));
+        assert_eq!(
+            (mi_option_get(OPTION_PURGE_DELAY), mi_option_get(OPTION_ALLOW_THP)),
+            (1_000, 1)
+        );
         configure();
-        assert_eq!((mi_option_get(PURGE_DELAY), mi_option_get(HUGE_PAGES)), (PURGE_DELAY_MS, 0));
+        assert_eq!(
+            (mi_option_get(OPTION_PURGE_DELAY), mi_option_get(OPTION_ALLOW_THP)),
+            (PURGE_DELAY_MS, 0)
+        );
     }
 }

@@ -45,11 +45,11 @@ pub(crate) const HELP: &str = "Exit codes: 0 success; 1 the key was not found or
     The help for each command lists the exit codes that it uses.";
 
 /// Exit codes of `get`.
-pub(crate) const READ_HELP: &str = "Exit codes: 0 success; 1 the key was not found; 2 invalid \
+pub(crate) const GET_HELP: &str = "Exit codes: 0 success; 1 the key was not found; 2 invalid \
     usage or a rejected request; 7 the server is unreachable.";
 
 /// Exit codes of `delete`.
-pub(crate) const KEY_HELP: &str = "Exit codes: 0 success; 1 the key was not found; 2 invalid \
+pub(crate) const DELETE_HELP: &str = "Exit codes: 0 success; 1 the key was not found; 2 invalid \
     usage or a rejected request; 7 the server is unreachable; 8 a precondition failed.";
 
 /// Exit codes of `list` and `token`.
@@ -57,7 +57,7 @@ pub(crate) const REQUEST_HELP: &str = "Exit codes: 0 success; 2 invalid usage or
     request; 7 the server is unreachable.";
 
 /// Exit codes of `put` and `batch`.
-pub(crate) const CLIENT_HELP: &str = "Exit codes: 0 success; 2 invalid usage or a rejected \
+pub(crate) const WRITE_HELP: &str = "Exit codes: 0 success; 2 invalid usage or a rejected \
     request; 7 the server is unreachable; 8 a precondition failed.";
 
 /// Exit codes of `watch`.

@@ -11,12 +11,13 @@ pub(crate) fn keep_files_private() {
     umask(Mode::RWXG | Mode::RWXO);
 }
 
-/// The number of file descriptors reserved for the store. Each SST file contains about 64 MiB.
+/// The number of file descriptors reserved for the store. Each SST file needs one descriptor and
+/// contains about 64 MiB of data.
 pub(crate) const STORE_FILES: u64 = 4_096;
 
 /// Raises the soft open file limit to the hard limit, because both connections and SST files need
 /// file descriptors.
-pub(crate) fn raise_open_files() {
+pub(crate) fn raise_open_file_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {
         return;

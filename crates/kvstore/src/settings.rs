@@ -23,14 +23,15 @@ use kvstore_postgres::CacheConfig;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
-    archive::object_access,
+    archive::aws_settings,
     args::SettingsArgs,
     environment::{
-        check_environment, https_proxy, journal_stream, notify_socket, without_unset_variable,
+        find_unknown_variables, https_proxy, journal_stream, notify_socket,
+        without_ignored_variable,
     },
     flags::Settings,
     origin::{EffectiveSetting, explain},
-    token::from_file,
+    token::read_token,
 };
 use crate::limits::MEMORY_MB_MIN;
 

@@ -21,11 +21,11 @@ use crate::{
     shutdown_signal::ShutdownSignal,
 };
 
-/// How long the server keeps reading from a connection that it closes before the client has
-/// finished sending, so that the client can read the response.
+/// How long the server keeps reading after it closes a connection on which the client is still
+/// sending. This lets the client read the response.
 const LINGER: Duration = Duration::from_secs(2);
-/// The maximum number of lingering connections, in addition to the connection limit. Further
-/// connections are closed immediately.
+/// The maximum number of lingering connections. They do not count toward the connection limit.
+/// Further connections are closed immediately.
 const LINGERING_MAX: usize = 128;
 
 /// Coordinates the closing of a listener's connections.
@@ -88,7 +88,7 @@ impl ConnectionCloser {
         let (mut drain, mut abort) =
             (pin!(self.drain.token.cancelled()), pin!(self.abort.token.cancelled()));
         let mut close_requested = pin!(state.notify_close.notified());
-        let mut is_registered = false;
+        let mut is_waker_registered = false;
         let mut is_closing = false;
         let reason = poll_fn(|cx| {
             // Poll the protocol first, so that a connection with a pending request is not evicted
@@ -96,10 +96,10 @@ impl ConnectionCloser {
             if let Poll::Ready(result) = Pin::new(&mut *protocol).poll(cx) {
                 return Poll::Ready(CloseReason::Protocol(result));
             }
-            if is_registered && !self.drain.is_set() && !state.is_close_requested() {
+            if is_waker_registered && !self.drain.is_set() && !state.is_close_requested() {
                 return Poll::Pending;
             }
-            is_registered = true;
+            is_waker_registered = true;
             state.task.get_or_init(|| cx.waker().clone());
             if abort.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(CloseReason::Aborted);

@@ -19,9 +19,9 @@ use std::{
 
 use tokio::sync::Notify;
 
-/// The maximum number of connections that were asked to close and have not closed yet. The same
-/// number of connections may stay open because a request arrived after they were asked to close.
-/// Both are in addition to the connection limit.
+/// The maximum number of connections that were asked to close and have not closed yet. It is also
+/// the maximum number of extra connections that stay open because a request arrived after they were
+/// asked to close. Both kinds are allowed on top of the connection limit.
 const OVERFLOW_MAX: usize = 128;
 /// How long a new connection waits for evicted connections to close.
 const CLOSE_WAIT: Duration = Duration::from_millis(10);
@@ -31,8 +31,8 @@ const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How long the result of a scan for eviction candidates is reused. Scanning all connections for
 /// each new connection would be too slow.
 const SCAN_INTERVAL: Duration = Duration::from_millis(50);
-/// The interval between sweeps for slow requests. Sweeps avoid the cost of setting a timer for
-/// every request.
+/// The interval between sweeps, which scan all connections for slow requests. Sweeps avoid the cost
+/// of setting a timer for every request.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 /// A request is slow once this many sweeps have seen it.
 const SWEEPS_UNTIL_SLOW: u8 = 2;
@@ -177,14 +177,21 @@ impl ConnectionState {
     fn evictable_since(&self) -> Option<(EvictionReason, u64)> {
         let (idle, stalled) =
             (self.idle_since.load(Ordering::Relaxed), self.stalled_since.load(Ordering::Relaxed));
-        let is_long = |since| self.epoch.elapsed() >= Duration::from_nanos(since) + GRACE_PERIOD;
+        let is_past_grace_period =
+            |since| self.epoch.elapsed() >= Duration::from_nanos(since) + GRACE_PERIOD;
         match (idle, stalled) {
             (NEVER, NEVER) => None,
             (idle, NEVER) => Some((
-                if is_long(idle) { EvictionReason::Idle } else { EvictionReason::RecentlyActive },
+                if is_past_grace_period(idle) {
+                    EvictionReason::Idle
+                } else {
+                    EvictionReason::RecentlyActive
+                },
                 idle,
             )),
-            (_, stalled) => is_long(stalled).then_some((EvictionReason::Stalled, stalled)),
+            (_, stalled) => {
+                is_past_grace_period(stalled).then_some((EvictionReason::Stalled, stalled))
+            }
         }
     }
 }
@@ -208,7 +215,7 @@ struct SlotTable {
     /// last.
     candidates: Vec<(EvictionReason, u64, u64)>,
     scanned_at: Option<Instant>,
-    found_none: bool,
+    last_scan_was_empty: bool,
     swept_at: Option<Instant>,
 }
 
@@ -241,8 +248,9 @@ impl ConnectionSlots {
             return None;
         }
         if table.by_id.len() >= self.max {
-            // Evict a second connection, because earlier evictions were declined and the pool is
-            // over its limit.
+            // The pool is still at or over its limit, because connections that were asked to close
+            // earlier became busy and kept their slots. Evict a second connection to make up for
+            // them.
             table.evict();
         }
         table.last_id += 1;
@@ -287,7 +295,7 @@ impl SlotTable {
         if self.evict_next(is_recent) {
             return true;
         }
-        if is_recent && self.found_none {
+        if is_recent && self.last_scan_was_empty {
             return false;
         }
         self.candidates.clear();
@@ -295,7 +303,7 @@ impl SlotTable {
             state.evictable_since().map(|(reason, since)| (reason, since, *id))
         }));
         self.candidates.sort_unstable_by(|a, b| b.cmp(a));
-        self.found_none = self.candidates.is_empty();
+        self.last_scan_was_empty = self.candidates.is_empty();
         self.scanned_at = Some(Instant::now());
         self.evict_next(true)
     }

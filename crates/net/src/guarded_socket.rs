@@ -49,7 +49,7 @@ pub struct GuardedIo<S, R> {
     timeouts: SendTimeouts,
     /// The timer that runs while a write is waiting for the peer.
     write_timer: Option<Pin<Box<Sleep>>>,
-    is_waiting: bool,
+    is_write_blocked: bool,
     /// The waker of a read that is paused while a write is waiting.
     read_waker: Option<Waker>,
     /// Bytes that were read ahead, or that another protocol handler has read but not consumed.
@@ -73,7 +73,7 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
             buffer_limit: INITIAL_BUFFER_BYTES,
             timeouts,
             write_timer: None,
-            is_waiting: false,
+            is_write_blocked: false,
             read_waker: None,
             unread: Bytes::new(),
             should_hand_off: |_| false,
@@ -108,7 +108,7 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
         written: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if written.is_ready() {
-            if std::mem::take(&mut self.is_waiting) {
+            if std::mem::take(&mut self.is_write_blocked) {
                 self.tracker.state.clear_stalled();
                 if let Some(read_waker) = self.read_waker.take() {
                     read_waker.wake();
@@ -121,8 +121,8 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
         let until = Instant::now() + timeout;
         let sleep =
             self.write_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
-        if !self.is_waiting {
-            self.is_waiting = true;
+        if !self.is_write_blocked {
+            self.is_write_blocked = true;
             self.tracker.state.mark_stalled();
             sleep.as_mut().reset(until);
         }
@@ -185,7 +185,7 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.is_waiting {
+        if self.is_write_blocked {
             // Stop reading requests from a client that is not reading responses, because the
             // protocol would otherwise buffer response headers without limit.
             self.read_waker = Some(cx.waker().clone());

@@ -17,7 +17,7 @@ impl ConnectionMetrics {
         describe_gauge!("kvstore_connections", "Open client connections.");
         describe_counter!(
             "kvstore_connections_evicted_total",
-            "Idle connections closed to admit new ones."
+            "Idle or stalled connections closed to admit new ones."
         );
         describe_counter!(
             "kvstore_connections_refused_total",

@@ -1,4 +1,4 @@
-//! The state that a guarded socket shares with its protocol: where requests and responses start and
+//! The state that a `GuardedIo` shares with its protocol: where requests and responses start and
 //! end, and why reading stopped.
 
 use std::sync::{

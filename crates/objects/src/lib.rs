@@ -28,15 +28,13 @@ pub use location::{ArchiveLocation, LocationError};
 /// [`error_kind`].
 ///
 /// # Errors
-/// Fails if a variable in `access` is invalid.
+/// Fails if a variable in `aws` is invalid.
 pub fn open(
     location: &ArchiveLocation,
-    access: &AwsSettings,
+    aws: &AwsSettings,
 ) -> Result<Arc<dyn ObjectStore>, LocationError> {
     Ok(match &location.0 {
         LocationTarget::Directory(root) => Arc::new(directory::DirectoryStore::open(root)?),
-        LocationTarget::Bucket { name, prefix } => {
-            Arc::new(s3::open(location, name, prefix, access)?)
-        }
+        LocationTarget::Bucket { name, prefix } => Arc::new(s3::open(location, name, prefix, aws)?),
     })
 }

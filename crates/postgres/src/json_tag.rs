@@ -1,11 +1,12 @@
 //! Tags the media type of JSON values in PostgreSQL and Redis with the revision for which it was
 //! written.
 //!
-//! A node of an earlier version that shares the database overwrites a value without updating its
-//! media type. Responses embed JSON values verbatim, so a value that is wrongly labeled as JSON
-//! would make them unparsable. If a JSON media type has a different revision or none, the value is
-//! therefore parsed to verify it. No other value needs to be inspected. Versions that do not know
-//! the tag read it as a media type parameter, which they drop for JSON.
+//! A node that runs an earlier version of kvstore and shares the database overwrites a value
+//! without updating its media type. Responses embed JSON values verbatim, so a value that is
+//! wrongly labeled as JSON would make them unparsable. If a JSON media type is untagged, or its tag
+//! differs from the entry's revision, the value is therefore parsed to verify it. No other value
+//! needs to be inspected. Versions that do not know the tag read it as a media type parameter,
+//! which they drop for JSON.
 
 use std::borrow::Cow;
 

@@ -3,9 +3,9 @@
 /// How long a node's heartbeats must have stopped before another node removes it from the fence. By
 /// then, none of its writes can take effect, because this exceeds the sum of these limits:
 ///
-/// - A write is protected within `CACHE_LAPSE_MS` of a heartbeat, and must start within twice that
-///   time afterwards.
+/// - A write gets its cache guard at most `CACHE_HEARTBEAT_AGE_MS_MAX` after the node's last
+///   heartbeat, and must start within twice `CACHE_HEARTBEAT_AGE_MS_MAX` after that.
 /// - It must reach the database within `DATABASE_ARRIVAL_MS_MAX`.
 /// - It runs for at most `DATABASE_STATEMENT_MS_MAX`.
-/// - The database waits for its COMMIT for at most `DATABASE_IDLE_MS_MAX`.
-pub(crate) const CACHE_REMOVAL_MS: u64 = 100_000;
+/// - The database waits for its COMMIT for at most `DATABASE_IDLE_IN_TRANSACTION_MS_MAX`.
+pub(crate) const CACHE_NODE_REMOVAL_MS: u64 = 100_000;

@@ -1,6 +1,6 @@
 //! Deletes more keys than fit in a transaction. This covers `FLUSHDB`, `FLUSHALL` and a `DEL` of
-//! all keys returned by `KEYS`, which is how many frameworks clear a cache. Keys are deleted in
-//! unconditional batches, so keys that expire concurrently do not cause conflicts.
+//! all keys returned by `KEYS`, which is how many frameworks clear their caches. Keys are deleted
+//! in unconditional batches, so keys that expire concurrently do not cause conflicts.
 
 use kvstore_service::{BatchItemOutcome, BatchOutcome, Caller, Permission, Session};
 use kvstore_types::{

@@ -25,8 +25,9 @@ use crate::{
     mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, Message},
 };
 
-/// The maximum time that one read waits for changes. If a connection needs the delivery task to
-/// catch up, the task rereads at most this period of the log.
+/// The maximum time that one read of the change feed waits for changes. When a connection needs the
+/// delivery task to catch up, that read is canceled and restarted, so this also limits how much of
+/// the log is read twice.
 const WATCH_TIMEOUT: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long a message waits for memory before the slowest subscriber is disconnected.
@@ -46,7 +47,7 @@ pub(crate) fn channel(name: &[u8]) -> Result<Channel, CommandError> {
 
 /// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Topic {
+pub(crate) enum SubscriptionKind {
     Channel,
     Pattern,
 }
@@ -75,7 +76,7 @@ pub(crate) struct Channels {
     registry: Mutex<Registry>,
     budget: Budget,
     last_id: AtomicU64,
-    /// `delivered` is the last log record whose messages are in the mailboxes. `awaited` is the
+    /// The last log record whose messages are in the mailboxes. The next field, `awaited`, is the
     /// last record that a connection is waiting for.
     delivered: watch::Sender<u64>,
     awaited: watch::Sender<u64>,
@@ -92,10 +93,10 @@ struct Registry {
 }
 
 impl Registry {
-    const fn subscribers_mut(&mut self, topic: Topic) -> &mut Subscribers {
+    const fn subscribers_mut(&mut self, topic: SubscriptionKind) -> &mut Subscribers {
         match topic {
-            Topic::Channel => &mut self.channels,
-            Topic::Pattern => &mut self.patterns,
+            SubscriptionKind::Channel => &mut self.channels,
+            SubscriptionKind::Pattern => &mut self.patterns,
         }
     }
 
@@ -115,7 +116,7 @@ impl Channels {
     pub(crate) fn subscribe(
         self: &Arc<Self>,
         (session, caller): (&Session<'_>, &Arc<Caller>),
-        (topic, name): (Topic, Bytes),
+        (topic, name): (SubscriptionKind, Bytes),
         (connection, mailbox): (u64, &Arc<Mailbox>),
     ) -> Result<Arc<Subscription>, ServiceError> {
         let mut registry = self.registry.lock();
@@ -127,7 +128,7 @@ impl Channels {
             id: self.last_id.fetch_add(1, Ordering::Relaxed),
             mailbox: Arc::clone(mailbox),
             caller: Arc::clone(caller),
-            pattern: (topic == Topic::Pattern).then(|| name.clone()),
+            pattern: (topic == SubscriptionKind::Pattern).then(|| name.clone()),
             since: session.applied_revision(),
             publishers: TaskTracker::new(),
             is_cancelled: AtomicBool::new(false),
@@ -143,7 +144,7 @@ impl Channels {
     }
 
     /// Removes a subscription. After this call, it adds no more messages to its mailbox.
-    pub(crate) fn unsubscribe(&self, topic: Topic, name: &Bytes, connection: u64) {
+    pub(crate) fn unsubscribe(&self, topic: SubscriptionKind, name: &Bytes, connection: u64) {
         let mut registry = self.registry.lock();
         let subscribers = registry.subscribers_mut(topic);
         let Some(by_connection) = subscribers.get_mut(name) else { return };
@@ -155,11 +156,11 @@ impl Channels {
         }
     }
 
-    pub(crate) fn names(&self, topic: Topic) -> Vec<Bytes> {
+    pub(crate) fn names(&self, topic: SubscriptionKind) -> Vec<Bytes> {
         self.registry.lock().subscribers_mut(topic).keys().cloned().collect()
     }
 
-    pub(crate) fn name_count(&self, topic: Topic) -> usize {
+    pub(crate) fn name_count(&self, topic: SubscriptionKind) -> usize {
         self.registry.lock().subscribers_mut(topic).len()
     }
 
@@ -180,8 +181,9 @@ impl Channels {
         deadline: &Deadline,
     ) -> Result<usize, CommandError> {
         let will_receive = |subscription: &Arc<Subscription>| {
-            // Acquire the token before the check, so that either the subscriber waits for the token
-            // or the check sees that it is unsubscribing.
+            // Acquire the tracker token before checking whether the tracker is closed. Then either
+            // an unsubscribing connection waits for this token, or this check sees that the
+            // connection is unsubscribing.
             let token = subscription.publishers.token();
             let is_open = !subscription.publishers.is_closed();
             if is_open {
@@ -250,8 +252,8 @@ impl Channels {
                     for (channel, entry) in Channel::messages(&page.events) {
                         self.deliver(&channel, entry, round).await;
                     }
-                    // The connections must get a chance to send these messages before the next
-                    // round checks their limits.
+                    // Let the connections send these messages before the next delivery round checks
+                    // their mailbox size limits.
                     tokio::task::yield_now().await;
                     true
                 }
@@ -335,7 +337,7 @@ fn matching_patterns<'a>(
         let glob = Glob::new(pattern)?;
         if deadline.map_or_else(
             || Ok(glob.matches(name)),
-            |deadline| glob.matches_before(name, deadline),
+            |deadline| glob.matches_with_deadline(name, deadline),
         )? {
             found.push(pattern.clone());
         }

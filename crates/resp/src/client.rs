@@ -55,7 +55,8 @@ impl Client {
         }
     }
 
-    /// Returns whether the next reply should be sent, and counts it if it is skipped.
+    /// Returns whether the next reply should be sent. In `Skip` mode, this also decrements the
+    /// number of replies to skip.
     pub(crate) const fn should_send_reply(&mut self) -> bool {
         match self.reply_mode {
             ReplyMode::On => return true,

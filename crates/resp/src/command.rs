@@ -20,7 +20,8 @@ use crate::{
     reply::Reply,
 };
 
-/// Copying this many bytes counts as one step of work.
+/// Copying this many bytes counts as one step, the unit in which [`Call::steps`] estimates the cost
+/// of a command.
 const STEP_BYTES: usize = 256;
 
 pub(crate) type CommandResult = Result<Reply, CommandError>;
@@ -93,8 +94,8 @@ impl CommandSpec {
         matches!(self.kind, CommandKind::Write | CommandKind::Transfer | CommandKind::Flush)
     }
 
-    /// Returns whether this command, or a later one in the same transaction, may use keys that are
-    /// not known in advance.
+    /// Returns whether the transaction must run on a blocking thread. That is the case if this
+    /// command, or a later one in the same transaction, may use keys that are not known in advance.
     pub(crate) fn may_block(&self) -> bool {
         matches!(
             self.kind,
@@ -218,7 +219,7 @@ impl CommandTable {
 }
 
 /// The state that the commands of one transaction or one group of reads share, in addition to their
-/// view.
+/// `TransactionView`.
 #[derive(Default)]
 pub(crate) struct GroupState {
     pub(crate) hashes: HashCache,
@@ -239,7 +240,7 @@ pub(crate) struct Context<'a> {
 
 impl Context<'_> {
     /// Returns the client's settings for modification.
-    pub(crate) fn settings(&mut self) -> &mut Client {
+    pub(crate) fn settings_mut(&mut self) -> &mut Client {
         Arc::make_mut(self.client)
     }
 
@@ -279,8 +280,8 @@ impl Context<'_> {
         if spec.is_hash_command() {
             return (spec.handler)(self, arguments);
         }
-        // This must happen before the savepoint. Otherwise a failure of the command would also undo
-        // the earlier changes to the hashes.
+        // Write back the cached hashes before `atomically` takes its savepoint. Otherwise a failure
+        // of this command would also undo the changes that earlier commands made to those hashes.
         self.write_hashes_for(spec, arguments)?;
         self.atomically(|context| (spec.handler)(context, arguments))
     }

@@ -14,7 +14,7 @@ use kvstore_service::{Caller, CallerCache, Reservation};
 use kvstore_types::{Key, Revision};
 
 use crate::{
-    channels::{Subscription, Topic},
+    channels::{Subscription, SubscriptionKind},
     client::{Client, ReplyMode},
     command::{Call, CommandResult, CommandSpec, Keys},
     error::{CommandError, display_bytes},
@@ -38,10 +38,10 @@ pub(crate) struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    pub(crate) fn range(&self, index: usize) -> &'a [u8] {
+    pub(crate) fn argument(&self, index: usize) -> &'a [u8] {
         self.argument_ranges
             .get(index)
-            .and_then(|range| self.bytes.get(range.clone()))
+            .and_then(|argument| self.bytes.get(argument.clone()))
             .unwrap_or_default()
     }
 
@@ -51,7 +51,7 @@ impl<'a> Request<'a> {
     }
 
     pub(crate) fn arguments(&self) -> impl Iterator<Item = Bytes> {
-        self.argument_ranges.iter().skip(1).map(|range| self.bytes.slice(range.clone()))
+        self.argument_ranges.iter().skip(1).map(|argument| self.bytes.slice(argument.clone()))
     }
 
     pub(crate) fn call(&self) -> Option<Call> {
@@ -64,14 +64,14 @@ impl<'a> Request<'a> {
             return CommandError::arity(spec.name);
         }
         let mut preview = String::new();
-        for argument in (1..self.argument_ranges.len()).map(|index| self.range(index)) {
+        for argument in (1..self.argument_ranges.len()).map(|index| self.argument(index)) {
             let Some(remaining @ 1..) = 128_usize.checked_sub(preview.len()) else { break };
             preview +=
                 &format!("'{}' ", display_bytes(argument.get(..remaining).unwrap_or(argument)));
         }
         format!(
             "ERR unknown command '{}', with args beginning with: {preview}",
-            display_bytes(self.range(0))
+            display_bytes(self.argument(0))
         )
         .into()
     }
@@ -96,10 +96,11 @@ pub(crate) struct WatchedKeys {
 
 /// The subscriptions of a connection. Between commands, there is always at least one.
 pub(crate) struct Subscriptions {
-    /// The connection is closed if this caller's permissions are revoked or expire.
+    /// The caller that subscribed. The connection is closed if its permissions are revoked or
+    /// expire.
     pub(crate) caller: Arc<Caller>,
     pub(crate) mailbox: Arc<Mailbox>,
-    pub(crate) topics: HashMap<(Topic, Bytes), Arc<Subscription>>,
+    pub(crate) topics: HashMap<(SubscriptionKind, Bytes), Arc<Subscription>>,
 }
 
 pub(crate) struct Connection<'a> {
@@ -130,18 +131,18 @@ impl Connection<'_> {
         self.client.token.is_some() || !self.node.service.token_cache().has_root()
     }
 
-    /// Publishes the client's settings for `CLIENT LIST`.
+    /// Stores the client's current settings in the node's client list, which `CLIENT LIST` reads.
     pub(crate) fn register(&self) {
         self.node.clients.lock().insert(self.client.id, Arc::clone(&self.client));
     }
 
     /// Counts, logs and sends the reply to a command.
-    pub(crate) async fn result(
+    pub(crate) async fn send_result(
         &mut self,
         request: &Request<'_>,
-        result: CommandResult,
+        send_result: CommandResult,
     ) -> io::Result<()> {
-        let reply = result.unwrap_or_else(CommandError::into_reply);
+        let reply = send_result.unwrap_or_else(CommandError::into_reply);
         let error = if let Reply::Error(text) = &reply {
             text.split(|byte| *byte == b' ').next()
         } else {
@@ -177,7 +178,7 @@ impl Connection<'_> {
             peer = self.client.peer.map(tracing::field::display),
             token = Some(&*self.client.user).filter(|user| !user.is_empty()),
             command = request.spec.map_or("unknown", |spec| spec.name),
-            key = request.spec.filter(|spec| !matches!(spec.keys, Keys::None | Keys::Counted)).map(|_| tracing::field::debug(display_bytes(request.range(1)))),
+            key = request.spec.filter(|spec| !matches!(spec.keys, Keys::None | Keys::Counted)).map(|_| tracing::field::debug(display_bytes(request.argument(1)))),
             error = error.map(|code| tracing::field::debug(display_bytes(code))),
             "answered"
         );

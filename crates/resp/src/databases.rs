@@ -22,8 +22,8 @@ const PREFIXES: [&str; DATABASES as usize] = [
 pub(crate) struct Database(u8);
 
 impl Database {
-    pub(crate) fn parse(text: &[u8]) -> Result<Self, CommandError> {
-        let number = u8::try_from(integer(text).ok_or(NOT_INTEGER)?)
+    pub(crate) fn parse(key_text: &[u8]) -> Result<Self, CommandError> {
+        let number = u8::try_from(integer(key_text).ok_or(NOT_INTEGER)?)
             .ok()
             .filter(|number| *number < DATABASES);
         number.map(Self).ok_or(CommandError::text("ERR DB index is out of range"))
@@ -42,13 +42,15 @@ impl Database {
     }
 
     /// Converts a Redis key name to the string form of the stored key.
-    pub(crate) fn text(self, name: &[u8]) -> Result<Cow<'_, str>, CommandError> {
+    pub(crate) fn key_text(self, name: &[u8]) -> Result<Cow<'_, str>, CommandError> {
         let limit = KEY_CHARS_MAX - self.prefix().len();
         // A character has at most four bytes, so a longer name can be rejected without decoding it.
-        let text = (1..=limit * 4).contains(&name.len()).then(|| escape::to_text(name));
-        match text.filter(|text| text.len() <= limit || text.chars().count() <= limit) {
-            Some(text) if self.0 == 0 => Ok(text),
-            Some(text) => Ok([self.prefix(), &text].concat().into()),
+        let key_text = (1..=limit * 4).contains(&name.len()).then(|| escape::to_text(name));
+        match key_text
+            .filter(|key_text| key_text.len() <= limit || key_text.chars().count() <= limit)
+        {
+            Some(key_text) if self.0 == 0 => Ok(key_text),
+            Some(key_text) => Ok([self.prefix(), &key_text].concat().into()),
             None => Err(format!(
                 "ERR the key is {} bytes long, but keys in this database must have 1 to {limit} \
                  characters",
@@ -59,7 +61,7 @@ impl Database {
     }
 
     pub(crate) fn key(self, name: &[u8]) -> Result<Key, CommandError> {
-        Key::new(&self.text(name)?).map_err(|error| format!("ERR {error}").into())
+        Key::new(&self.key_text(name)?).map_err(|error| format!("ERR {error}").into())
     }
 
     /// Converts a stored key in this database to its Redis key name.
@@ -69,10 +71,10 @@ impl Database {
 
     /// Returns the database that a key belongs to. For a prefix, returns the database of all keys
     /// with that prefix, or 0 if they may be in different databases.
-    pub(crate) fn containing(text: &str) -> Self {
-        let other = text
+    pub(crate) fn containing(key_text: &str) -> Self {
+        let other = key_text
             .starts_with("db")
-            .then(|| Self::all().skip(1).find(|database| text.starts_with(database.prefix())));
+            .then(|| Self::all().skip(1).find(|database| key_text.starts_with(database.prefix())));
         other.flatten().unwrap_or_default()
     }
 }

@@ -30,10 +30,11 @@ pub(crate) const ABANDONED: CommandError =
 /// The reason why a command failed.
 #[derive(Debug, Clone)]
 pub(crate) enum CommandError {
-    /// An error of this command only, starting with its error code. The other commands of an `EXEC`
-    /// still run.
+    /// An error that affects only this command, so the other commands of an `EXEC` still run. The
+    /// text starts with the error code.
     Text(Cow<'static, str>),
-    /// A limit that Redis does not have. Like a rejection, it rolls back the whole `EXEC`.
+    /// The command exceeded a limit that Redis does not have. Like `Rejected`, this rolls back the
+    /// whole `EXEC`.
     Limit(&'static str),
     Rejected(Box<ViewError>),
 }
@@ -86,8 +87,8 @@ impl CommandError {
         matches!(self, Self::Rejected(error) if matches!(&**error, ViewError::Service(error) if error.is_retryable()))
     }
 
-    /// Returns whether the commands of a group that failed with this error may succeed
-    /// individually. In that case, none of them was applied.
+    /// Returns whether, after a group of pipelined commands failed with this error, the commands
+    /// may succeed if they are retried one at a time. If so, none of them was applied.
     pub(crate) fn may_succeed_individually(&self) -> bool {
         let Self::Rejected(error) = self else { return matches!(self, Self::Limit(_)) };
         match &**error {
@@ -96,8 +97,8 @@ impl CommandError {
         }
     }
 
-    /// Returns whether the command failed because earlier commands in its transaction used up the
-    /// time or memory.
+    /// Returns whether the command ran out of time, memory or another resource, which earlier
+    /// commands in its transaction may have used up.
     pub(crate) fn is_resource_exhaustion(&self) -> bool {
         let Self::Rejected(error) = self else { return matches!(self, Self::Limit(_)) };
         !matches!(&**error, ViewError::Service(error) if !error.may_succeed_in_parts() && !error.is_too_large_to_read())

@@ -145,11 +145,11 @@ impl Connection<'_> {
                     return Ok(CommandResults::new(vec![Ok(Reply::NullArray)]));
                 }
             }
-            let CommandResults { results: all, meter } =
+            let CommandResults { results: call_results, meter } =
                 CommandResults::execute(context, calls, |failure| {
                     !matches!(failure, CommandError::Text(_))
                 })?;
-            let replies = all
+            let replies = call_results
                 .into_iter()
                 .map(|result| result.unwrap_or_else(CommandError::into_reply))
                 .collect();

@@ -41,7 +41,7 @@ impl<'a> Glob<'a> {
 
     /// Like [`Self::matches`], but checks a deadline. Use this for long names or many names,
     /// because the matching time can be proportional to the product of the two lengths.
-    pub(crate) fn matches_before(
+    pub(crate) fn matches_with_deadline(
         self,
         name: &[u8],
         deadline: &Deadline,

@@ -85,8 +85,8 @@ impl HashCache {
             self.put_back(key, open);
             return written.and(result);
         }
-        // The new value may be rejected. Earlier changes are written first, so that they survive if
-        // the hash has to be dropped.
+        // The view may reject the new value, and the changed hash is then dropped from the cache.
+        // Write the changes of earlier commands first, so that they are not lost with it.
         if let Err(error) = open.write(view, &key) {
             self.put_back(key, open);
             return Err(error);
@@ -163,8 +163,8 @@ impl OpenHash {
     }
 }
 
-/// Reserves memory for a hash. One hash reserves at most a third of the budget, so that any stored
-/// hash can be used on an idle server.
+/// Reserves memory for a hash. The reservation is capped at a third of the budget even if the hash
+/// needs more, so that any stored hash can be used on an idle server.
 fn reserve(
     reservation: &mut Option<Reservation>,
     budget: &Budget,

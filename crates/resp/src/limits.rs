@@ -43,8 +43,9 @@ pub(crate) const READ_SLICE_TIME: Duration = Duration::from_millis(50);
 /// The maximum number of retries of a transaction that conflicts with HTTP writes or with other
 /// nodes.
 pub(crate) const RETRIES_MAX: u32 = 32;
-/// The maximum number of retries for commands that have a fallback: a group can be split, and the
-/// store itself can compute an increment or set a new TTL.
+/// The maximum number of retries for commands that have a fallback. The fallback for a group of
+/// commands is to split it. The fallback for an increment or a TTL change is to let the store apply
+/// it directly.
 pub(crate) const RETRIES_BEFORE_FALLBACK: u32 = 1;
 /// The time limit for one attempt of a script, an `EXEC` or a group of pipelined writes.
 pub(crate) const TRANSACTION_TIME_MAX: Duration = Duration::from_secs(5);

@@ -17,19 +17,20 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    /// Lists the keys whose names start with `start` and for which the caller has `permission`.
+    /// Lists the keys whose names start with `name_prefix` and for which the caller has
+    /// `permission`.
     pub(crate) fn new(
         caller: &Caller,
         permission: Permission,
         database: Database,
-        start: &str,
+        name_prefix: &str,
         after: Option<Key>,
     ) -> Result<Self, CommandError> {
         Self::with_prefix(
             caller,
             permission,
             Some(database),
-            &[database.prefix(), &escape::to_text(start.as_bytes())].concat(),
+            &[database.prefix(), &escape::to_text(name_prefix.as_bytes())].concat(),
             after,
         )
     }
@@ -90,12 +91,13 @@ impl Listing {
     /// its range.
     pub(crate) fn advance(&mut self, next: Option<Key>) -> Result<(), CommandError> {
         let Some(next) = next else {
-            self.after = self.prefixes.pop().and_then(|prefix| last_key_with(&prefix));
+            self.after = self.prefixes.pop().and_then(|prefix| last_key_with_prefix(&prefix));
             return Ok(());
         };
         let owner = Database::containing(next.as_str());
         let is_foreign = self.database.is_some_and(|database| database != owner);
-        let after = is_foreign.then(|| last_key_with(owner.prefix())).flatten().unwrap_or(next);
+        let after =
+            is_foreign.then(|| last_key_with_prefix(owner.prefix())).flatten().unwrap_or(next);
         let is_in_range =
             self.prefixes.last().is_some_and(|prefix| after.as_str().starts_with(prefix));
         if !is_in_range || self.after.as_ref().is_some_and(|previous| after <= *previous) {
@@ -114,7 +116,7 @@ impl Listing {
 }
 
 /// Returns the greatest possible key that starts with `prefix`.
-fn last_key_with(prefix: &str) -> Option<Key> {
+fn last_key_with_prefix(prefix: &str) -> Option<Key> {
     Key::new(
         &prefix.chars().chain(std::iter::repeat(char::MAX)).take(KEY_CHARS_MAX).collect::<String>(),
     )

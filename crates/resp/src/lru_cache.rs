@@ -1,6 +1,6 @@
 //! An LRU cache with limits on the number of entries and their total size. Unlike common cache
-//! libraries, it never evicts a new entry first. This matters because a client uses a script or a
-//! cursor right after it is stored.
+//! libraries, it never evicts a newly inserted entry before older ones. This matters because a
+//! client uses a script or a cursor right after it is stored.
 
 use std::{
     collections::{BTreeMap, HashMap},

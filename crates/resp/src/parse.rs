@@ -73,7 +73,8 @@ impl Parser {
         arguments: &mut Vec<Range<usize>>,
     ) -> ParseResult<usize> {
         if let Some(mut incomplete) = self.0.take() {
-            let end = bulks(input, &mut incomplete.next, limits, &mut incomplete.arguments)?;
+            let end =
+                parse_bulk_strings(input, &mut incomplete.next, limits, &mut incomplete.arguments)?;
             match end {
                 Some(_) => arguments.append(&mut incomplete.arguments),
                 None => self.0 = Some(incomplete),
@@ -90,7 +91,7 @@ impl Parser {
                 limits.arguments
             )));
         }
-        let end = bulks(input, &mut next, limits, arguments)?;
+        let end = parse_bulk_strings(input, &mut next, limits, arguments)?;
         if end.is_none() {
             self.0 = Some(Box::new(PartialArray { arguments: arguments.split_off(before), next }));
         }
@@ -98,10 +99,10 @@ impl Parser {
     }
 }
 
-/// Appends the missing arguments that have arrived. Returns the end offset once all of them have
-/// been parsed.
+/// Parses the remaining arguments of an array, as far as they have been received, and appends them
+/// to `arguments`. Returns the end offset once all of them have been parsed.
 #[inline]
-fn bulks(
+fn parse_bulk_strings(
     input: &[u8],
     (at, missing): &mut (usize, usize),
     limits: CommandLimits,
@@ -172,8 +173,8 @@ fn bulk(input: &[u8], at: usize, limits: CommandLimits) -> ParseResult<Range<usi
     match input.get(end..end + 2) {
         None => Ok(None),
         Some(b"\r\n") => Ok(Some(start..end)),
-        // Redis accepts any two bytes here, so it stores a wrong value if the client miscalculated
-        // the length.
+        // Redis accepts any two bytes here, and therefore stores a wrong value if the client
+        // miscalculated the length. This parser rejects the command instead.
         Some(_) => Err(malformed("invalid bulk length; the value is not followed by CRLF")),
     }
 }
@@ -191,7 +192,7 @@ fn inline(
             Err(malformed("too big inline request"))
         };
     };
-    let words = split(input.get(..end).unwrap_or_default().trim_ascii_end())?;
+    let words = split_inline_command(input.get(..end).unwrap_or_default().trim_ascii_end())?;
     // The unquoted arguments fit in place, because they are never longer than the quoted ones.
     let mut at = 0;
     for word in words {
@@ -203,7 +204,7 @@ fn inline(
 }
 
 /// Splits a line into arguments, using the quoting and escaping rules of `redis-cli`.
-fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
+fn split_inline_command(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
     let name = line.split(u8::is_ascii_whitespace).next().unwrap_or_default();
     if line.ends_with(b" HTTP/1.1")
         || line.ends_with(b" HTTP/1.0")

@@ -1,6 +1,6 @@
-//! Executes pipelined commands. It splits the received commands into groups of the same kind, runs
-//! admission control once per group, and replies in command order. A read waits for the writes
-//! before it, and the reply to a write waits for its sync.
+//! Executes pipelined commands. This module splits the received commands into groups of the same
+//! kind, runs admission control once per group, and replies in command order. A read waits for the
+//! writes before it, and a write is only acknowledged after it has been synced to disk.
 
 use std::{
     io,
@@ -13,7 +13,7 @@ use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 
 use crate::{
     bulk_delete::{delete_all, flush},
-    channels::Topic,
+    channels::SubscriptionKind,
     client::{Client, ReplyMode},
     command::{Call, CommandKind, CommandSpec},
     commands::check_subcommand,
@@ -109,7 +109,7 @@ impl Connection<'_> {
             {
                 drop(session);
                 for request in group {
-                    self.result(request, result.clone()).await?;
+                    self.send_result(request, result.clone()).await?;
                 }
             }
             _ => Box::pin(self.execute_general(&session, &caller, group, is_queued)).await?,
@@ -131,7 +131,7 @@ impl Connection<'_> {
                 "the command has too many arguments; split it into smaller commands",
             ));
         }
-        check_subcommand(spec.name, request.range(1), request.argument_ranges.len())?;
+        check_subcommand(spec.name, request.argument(1), request.argument_ranges.len())?;
         let caller = match spec.name {
             "auth" | "hello" | "quit" | "reset" => Arc::clone(Caller::anonymous()),
             // These commands are exempt from rate limits and from token lookup failures. If they
@@ -178,7 +178,7 @@ impl Connection<'_> {
                 .into();
             }
         }
-        self.result(request, Err(error)).await.map(|()| 1)
+        self.send_result(request, Err(error)).await.map(|()| 1)
     }
 
     async fn execute_general(
@@ -199,10 +199,12 @@ impl Connection<'_> {
         let results = match (call.spec.kind, call.spec.name) {
             _ if is_queued => single(self.enqueue(call).inspect_err(|_| self.abort())),
             (_, "unsubscribe") => Ok(CommandResults::new(
-                self.unsubscribe(("unsubscribe", Topic::Channel), call.arguments).await?,
+                self.unsubscribe(("unsubscribe", SubscriptionKind::Channel), call.arguments)
+                    .await?,
             )),
             (_, "punsubscribe") => Ok(CommandResults::new(
-                self.unsubscribe(("punsubscribe", Topic::Pattern), call.arguments).await?,
+                self.unsubscribe(("punsubscribe", SubscriptionKind::Pattern), call.arguments)
+                    .await?,
             )),
             (CommandKind::Mode, _) => self.change_mode(session, caller, call).await,
             (CommandKind::Flush, _) => {
@@ -238,14 +240,14 @@ impl Connection<'_> {
                 return self.transact_all(session, caller, group).await;
             }
         };
-        let CommandResults { results: all, meter: _meter } =
+        let CommandResults { results: pending_results, meter: _meter } =
             results.unwrap_or_else(|error| CommandResults::new(vec![Err(error)]));
         let _paused = session.pause();
-        let mut all = all.into_iter();
-        if let Some(result) = all.next() {
-            self.result(first, result).await?;
+        let mut pending_results = pending_results.into_iter();
+        if let Some(result) = pending_results.next() {
+            self.send_result(first, result).await?;
         }
-        for confirmation in all.flatten() {
+        for confirmation in pending_results.flatten() {
             self.socket.send(confirmation, self.client.version).await?;
         }
         Ok(())
@@ -258,7 +260,14 @@ impl Connection<'_> {
         call: Call,
     ) -> Result<CommandResults, CommandError> {
         let Call { spec: CommandSpec { name, .. }, arguments } = call;
-        let topic = (*name, if name.starts_with('p') { Topic::Pattern } else { Topic::Channel });
+        let topic = (
+            *name,
+            if name.starts_with('p') {
+                SubscriptionKind::Pattern
+            } else {
+                SubscriptionKind::Channel
+            },
+        );
         let result = match *name {
             "exec" => return self.exec(session, caller).await,
             "subscribe" | "psubscribe" => {

@@ -22,7 +22,7 @@ use crate::{
     writes::CommandResults,
 };
 
-/// The memory of one parsed argument.
+/// The memory used by one parsed argument.
 const ARGUMENT_BYTES: usize = size_of::<Bytes>() + size_of::<std::ops::Range<usize>>();
 /// A pattern longer than this can take a long time to match against a large hash.
 const SHORT_PATTERN_BYTES_MAX: usize = 64;
@@ -40,8 +40,9 @@ impl Connection<'_> {
         let mut rest = requests;
         while let Some(first) = rest.first() {
             let mut key_strings = Vec::with_capacity(rest.len());
-            key_strings
-                .extend(rest.iter().map_while(|request| database.text(request.range(1)).ok()));
+            key_strings.extend(
+                rest.iter().map_while(|request| database.key_text(request.argument(1)).ok()),
+            );
             let keys: Vec<&str> = key_strings.iter().map(AsRef::as_ref).collect();
             let (output, mut written, mut large) = (&mut self.socket.output, 0, None);
             output.reserve((keys.len() * 128).min(SEND_BYTES));
@@ -59,7 +60,7 @@ impl Connection<'_> {
                     .read_each(&keys, consistency, &mut write_reply)
                     .await
                     .map_err(CommandError::from),
-                None => database.text(first.range(1)).map(drop),
+                None => database.key_text(first.argument(1)).map(drop),
             };
             let (completed, remaining) = rest.split_at(written.min(rest.len()));
             self.record_replies(completed);
@@ -74,7 +75,7 @@ impl Connection<'_> {
             };
             let _paused = session.pause();
             for request in rest.split_off(..count).unwrap_or_default() {
-                self.result(request, result.clone()).await?;
+                self.send_result(request, result.clone()).await?;
             }
             if self.socket.is_full() {
                 self.socket.flush().await?;
@@ -93,8 +94,8 @@ impl Connection<'_> {
         let mut groups = vec![requests];
         while let Some(group) = groups.pop() {
             let calls: Arc<[Call]> = group.iter().filter_map(Request::call).collect();
-            let mut arguments = MemoryMeter::default();
-            let reserved = arguments.add(
+            let mut arguments_meter = MemoryMeter::default();
+            let reserved = arguments_meter.add(
                 &self.node.reply_budget,
                 group.iter().map(|request| request.argument_ranges.len() * ARGUMENT_BYTES).sum(),
             );

@@ -59,13 +59,13 @@ struct RespProtocol {
 }
 
 impl RespProtocol {
-    fn connection(&self, stream: Stream, watch: &RequestTracker) -> Box<Connection<'_>> {
+    fn connection(&self, stream: Stream, tracker: &RequestTracker) -> Box<Connection<'_>> {
         let id = self.node.stats.connections.fetch_add(1, Ordering::Relaxed) + 1;
         let connection = Box::new(Connection {
             node: &self.node,
             metrics: &self.metrics,
             client: Arc::new(Client::new(id, stream.peer_addr().ok(), Instant::now())),
-            socket: Socket::new(stream, Arc::clone(&watch.state), &self.node.anonymous_budget),
+            socket: Socket::new(stream, Arc::clone(&tracker.state), &self.node.anonymous_budget),
             callers: CallerCache::default(),
             queue: None,
             watched: None,
@@ -79,26 +79,26 @@ impl RespProtocol {
 }
 
 impl Protocol for RespProtocol {
-    // An idle connection consists of its task and this future. Boxing the future separately lets
-    // both use smaller allocator blocks, because tasks have a large alignment.
+    // The memory of an idle connection is its task and this future. Tasks have a large alignment,
+    // so boxing the future separately lets both fit into smaller allocator blocks.
     fn serve(
         &self,
         stream: Stream,
         permit: ConnectionPermit,
-        serves: AllowedRequests,
+        allowed_requests: AllowedRequests,
         closing: &ConnectionCloser,
     ) -> impl Future<Output = ()> + Send {
-        if serves == AllowedRequests::Probes {
+        if allowed_requests == AllowedRequests::Probes {
             return Either::Left(Box::pin(async move {
                 let _permit = permit;
                 closing.reject(stream, &self.overload_response()).await;
             }));
         }
-        let watch = RequestTracker::new(&permit);
-        let mut connection = self.connection(stream, &watch);
+        let tracker = RequestTracker::new(&permit);
+        let mut connection = self.connection(stream, &tracker);
         Either::Right(Box::pin(async move {
             let CloseReason::Protocol(Ok(())) = closing
-                .drive(&permit, &watch, &mut pin!(connection.serve(&watch, closing)), |_| ())
+                .drive(&permit, &tracker, &mut pin!(connection.serve(&tracker, closing)), |_| ())
                 .await
             else {
                 return;
@@ -132,7 +132,7 @@ impl Connection<'_> {
     )]
     fn serve(
         &mut self,
-        watch: &RequestTracker,
+        tracker: &RequestTracker,
         closing: &ConnectionCloser,
     ) -> impl Future<Output = io::Result<()>> + Send {
         async move {
@@ -140,15 +140,15 @@ impl Connection<'_> {
             while !self.is_closing && !closing.is_draining() {
                 if self.socket.input.is_empty() && self.subscriptions.is_none() {
                     if self.queue.is_none() && self.watched.is_none() && !self.client.no_evict {
-                        watch.state.mark_idle();
+                        tracker.state.mark_idle();
                     }
                     poll_fn(|cx| self.poll_receive(cx, closing)).await?;
                 } else if self.socket.input.is_empty() || self.incomplete_since.is_some() {
-                    Box::pin(self.wait(watch, closing)).await?;
+                    Box::pin(self.wait(tracker, closing)).await?;
                 } else {
                     tokio::task::yield_now().await;
                 }
-                watch.start_request();
+                tracker.start_request();
                 // The future is boxed, so that an idle connection does not hold its memory.
                 let made_progress = Box::pin(self.process_input(&mut parser)).await?;
                 self.incomplete_since = (!made_progress && !self.socket.input.is_empty())
@@ -172,7 +172,11 @@ impl Connection<'_> {
     }
 
     /// Waits for the rest of a command or, on a subscriber connection, for a command or a message.
-    async fn wait(&mut self, watch: &RequestTracker, closing: &ConnectionCloser) -> io::Result<()> {
+    async fn wait(
+        &mut self,
+        tracker: &RequestTracker,
+        closing: &ConnectionCloser,
+    ) -> io::Result<()> {
         let incomplete_since = self.incomplete_since;
         let subscriber = self.subscriptions.as_ref().map(|subscriptions| {
             (Arc::clone(&subscriptions.mailbox), Arc::clone(&subscriptions.caller))
@@ -187,7 +191,7 @@ impl Connection<'_> {
         };
         let timeout = async {
             let Some(since) = incomplete_since else { return pending().await };
-            watch.state.mark_stalled();
+            tracker.state.mark_stalled();
             tokio::time::sleep_until((since + COMMAND_TIMEOUT).into()).await;
         };
         let result = tokio::select! {
@@ -195,7 +199,7 @@ impl Connection<'_> {
             message = message => message,
             () = timeout => Err(io::ErrorKind::TimedOut.into()),
         };
-        watch.state.clear_stalled();
+        tracker.state.clear_stalled();
         match result {
             Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
                 self.close_with_error(Reason::MemoryFull.into()).await
@@ -273,8 +277,8 @@ impl Connection<'_> {
         Ok(parsed > 0)
     }
 
-    /// Sends an error after which the remaining input cannot be parsed, and marks the connection
-    /// for closing.
+    /// Sends the reply for an error that makes the remaining input unusable, discards that input
+    /// and marks the connection for closing.
     async fn close_with_error(&mut self, error: CommandError) -> io::Result<()> {
         self.is_closing = true;
         self.socket.input.clear();

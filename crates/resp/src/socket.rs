@@ -30,7 +30,7 @@ use crate::{
 /// The factor by which the memory for received bytes may exceed their size. The buffer doubles as
 /// it grows, and a value is copied once on its way to the disk.
 const MEMORY_FACTOR: u64 = 2;
-/// How often a listing checks whether its client is still connected.
+/// How often a slow command, such as a listing, checks whether its client is still connected.
 const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Socket {
@@ -39,8 +39,8 @@ pub(crate) struct Socket {
     /// Received bytes that have not been parsed yet.
     pub(crate) input: BytesMut,
     pub(crate) output: Vec<u8>,
-    /// The number of bytes received in this iteration, plus the earlier bytes that have not been
-    /// processed yet. `reservation` covers their memory.
+    /// The number of bytes received in this iteration of the connection's main loop, plus the
+    /// earlier bytes that have not been processed yet. `reservation` covers their memory.
     received: usize,
     reservation: Reservation,
     /// The maximum input that is buffered while the client is not reading. Many clients send a
@@ -54,8 +54,8 @@ pub(crate) struct Socket {
 }
 
 /// Replies that the client has not read because it is still sending. The backlog never exceeds the
-/// size of the pending input. A long pipeline of writes has short replies, so it can be processed
-/// as it arrives.
+/// size of the pending input. The replies to a long pipeline of writes are short enough to fit, so
+/// the server can process such a pipeline as it arrives.
 struct ReplyBacklog {
     bytes: BytesMut,
     reservation: Reservation,
@@ -179,11 +179,11 @@ impl Socket {
 
     /// Appends a reply to the output buffer, and flushes whenever the buffer is full.
     pub(crate) async fn send(&mut self, reply: Reply, version: Version) -> io::Result<()> {
-        let (mut next, mut open) = (Some(reply), Vec::new());
+        let (mut next, mut open_aggregates) = (Some(reply), Vec::new());
         loop {
             match next.map(|reply| reply.write_header(&mut self.output, version)) {
                 Some(ReplyBody::Empty) => {}
-                Some(ReplyBody::Elements(elements)) => open.push(elements.into_iter()),
+                Some(ReplyBody::Elements(elements)) => open_aggregates.push(elements.into_iter()),
                 Some(ReplyBody::Bytes(bytes)) => {
                     if bytes.len() < SEND_BYTES {
                         self.output.extend_from_slice(&bytes);
@@ -193,12 +193,12 @@ impl Socket {
                     }
                     self.output.extend_from_slice(b"\r\n");
                 }
-                None => drop(open.pop()),
+                None => drop(open_aggregates.pop()),
             }
             if self.is_full() {
                 self.flush().await?;
             }
-            let Some(innermost) = open.last_mut() else { return Ok(()) };
+            let Some(innermost) = open_aggregates.last_mut() else { return Ok(()) };
             next = innermost.next();
         }
     }
@@ -214,7 +214,8 @@ impl Socket {
     }
 
     /// Writes `bytes` to the socket or the backlog. `buffer_bytes` is the size of the output
-    /// buffer, which is reserved while the write waits.
+    /// buffer. If the write has to wait, this memory is reserved from the reply budget in the
+    /// meantime.
     async fn write(&mut self, mut bytes: &[u8], buffer_bytes: usize) -> io::Result<()> {
         if let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(self.poll_write(cx, &mut bytes))).await
         {
@@ -234,7 +235,7 @@ impl Socket {
                 return Poll::Ready(done);
             }
             loop {
-                if self.defer(bytes) {
+                if self.append_to_backlog(bytes) {
                     return Poll::Ready(Ok(()));
                 }
                 if self.input.len() >= self.read_ahead_bytes
@@ -260,7 +261,7 @@ impl Socket {
     }
 
     /// Appends bytes to the backlog if they fit, and returns whether they did.
-    fn defer(&mut self, bytes: &[u8]) -> bool {
+    fn append_to_backlog(&mut self, bytes: &[u8]) -> bool {
         let length = self.backlog_bytes() + bytes.len();
         let Some(budget) = self
             .backlog_budget

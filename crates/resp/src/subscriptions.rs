@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvstore_service::{Caller, Permission, Session};
 
 use crate::{
-    channels::{Topic, channel},
+    channels::{SubscriptionKind, channel},
     command::CommandResult,
     connection::{Connection, Subscriptions},
     error::CommandError,
@@ -31,7 +31,7 @@ impl Connection<'_> {
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        (command, topic): (&'static str, Topic),
+        (command, topic): (&'static str, SubscriptionKind),
         names: &[Bytes],
     ) -> Result<Vec<CommandResult>, CommandError> {
         if self.subscription_count() + names.len() > SUBSCRIPTIONS_MAX {
@@ -43,10 +43,10 @@ impl Connection<'_> {
         session.check(Permission::Read)?;
         for name in names {
             match topic {
-                Topic::Channel => {
+                SubscriptionKind::Channel => {
                     caller.check_key(Permission::Read, channel(name)?.permission_key())?
                 }
-                Topic::Pattern => drop(Glob::new(name)?),
+                SubscriptionKind::Pattern => drop(Glob::new(name)?),
             }
         }
         let mailbox = self
@@ -78,12 +78,12 @@ impl Connection<'_> {
         Ok(confirmations)
     }
 
-    /// Sends every message that `PUBLISH` has counted for these subscriptions, removes the
-    /// subscriptions and returns the confirmations. If `names` is empty, removes all subscriptions
-    /// of this kind.
+    /// Sends every message for which `PUBLISH` has counted these subscriptions as receivers. Then
+    /// removes the subscriptions and returns the confirmations. If `names` is empty, removes all
+    /// subscriptions of this kind.
     pub(crate) async fn unsubscribe(
         &mut self,
-        (command, topic): (&'static str, Topic),
+        (command, topic): (&'static str, SubscriptionKind),
         mut names: Vec<Bytes>,
     ) -> io::Result<Vec<CommandResult>> {
         if names.is_empty() {
@@ -140,7 +140,8 @@ impl Connection<'_> {
     }
 
     async fn deliver_queued(&mut self) -> io::Result<()> {
-        // Requesting one extra message also detects a missed message if the queue is empty.
+        // The mailbox only reports a missed message once its queue is empty, so request one more
+        // message than it holds.
         self.deliver_up_to(self.mailbox().map_or(0, |mailbox| mailbox.len() + 1)).await
     }
 

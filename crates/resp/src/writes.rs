@@ -79,7 +79,7 @@ impl Connection<'_> {
         let CommandResults { results, meter: _meter } = answers;
         let _paused = session.pause();
         for (request, result) in group.iter().zip(results) {
-            self.result(request, result).await?;
+            self.send_result(request, result).await?;
         }
         Ok(())
     }
@@ -133,7 +133,7 @@ impl Connection<'_> {
             let results = match (self.transact(session, caller, plan, body).await, group, patch) {
                 (Ok(Some(results)), ..) => results,
                 (Ok(None), [request], Some(patch)) => CommandResults::new(vec![
-                    self.apply_patch(session, request.range(1), patch).await,
+                    self.apply_patch(session, request.argument(1), patch).await,
                 ]),
                 (Ok(None), [_], None) => CommandResults::new(vec![Err(Reason::Contention.into())]),
                 // Halving isolates the contended commands with far fewer syncs than running each
@@ -199,8 +199,9 @@ impl Connection<'_> {
             );
             result.map(|result| (result, client, state.counted))
         };
-        // The counted subscribers may unsubscribe once the transaction has ended, because its
-        // messages are in the log by then.
+        // Until `_counted` is dropped, the subscribers that `PUBLISH` counted as receivers cannot
+        // finish unsubscribing. It can be dropped once the transaction has ended, because the
+        // transaction's messages are in the log by then.
         let Some((result, client, _counted)) =
             session.transact(&self.node.transactions, transaction, closure).await?.transpose()?
         else {

@@ -125,7 +125,8 @@ impl Caller {
         self.revocation.cancel();
     }
 
-    /// Returns a token that is canceled when the caller's permissions are revoked or expire.
+    /// Returns a cancellation token that is canceled when the caller's permissions are revoked or
+    /// expire.
     #[must_use]
     pub fn revocation(&self) -> CancellationToken {
         self.revocation.clone()

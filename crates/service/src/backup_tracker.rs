@@ -30,7 +30,7 @@ struct BackupState {
     clock: Arc<dyn Clock>,
     last: Option<Timestamp>,
     has_failed: bool,
-    last_seconds: Gauge,
+    last_success_gauge: Gauge,
 }
 
 impl BackupTracker {
@@ -43,16 +43,16 @@ impl BackupTracker {
             "Unix time at which the last successful scheduled backup started, or 0 if there is \
              none."
         );
-        let last_seconds = gauge!("kvstore_backup_last_success_timestamp_seconds");
-        last_seconds.set(last.map_or(0.0, seconds));
-        *self.lock() = Some(BackupState { clock, last, has_failed: false, last_seconds });
+        let last_success_gauge = gauge!("kvstore_backup_last_success_timestamp_seconds");
+        last_success_gauge.set(last.map_or(0.0, seconds));
+        *self.lock() = Some(BackupState { clock, last, has_failed: false, last_success_gauge });
     }
 
     /// Records a successful backup that started at `started_at`.
     pub(crate) fn succeeded(&self, started_at: Timestamp) {
         if let Some(state) = &mut *self.lock() {
             (state.last, state.has_failed) = (Some(started_at), false);
-            state.last_seconds.set(seconds(started_at));
+            state.last_success_gauge.set(seconds(started_at));
         }
     }
 

@@ -51,8 +51,8 @@ pub struct ChangesQuery {
     pub from_beginning: bool,
     /// Only keys with this prefix are returned.
     pub prefix: Box<str>,
-    /// A page ends with the batch that contains this many changes. It may also contain this many
-    /// listed entries.
+    /// A page ends once it has this many changes, but a batch is never split. The page may also
+    /// contain this many listed entries.
     pub limit: usize,
     /// Whether entries include their values.
     pub projection: Projection,
@@ -98,7 +98,8 @@ pub struct Watcher {
     query: ChangesQuery,
     /// Whether the client has already been notified that it is current.
     is_current: bool,
-    /// Whether published messages are returned as the entries in which they are stored.
+    /// Whether events are returned unfiltered, so that published messages appear as the entries in
+    /// which they are stored.
     is_internal: bool,
     stopping: CancellationToken,
     /// Canceled when the client's token is revoked or expires.

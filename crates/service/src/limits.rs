@@ -41,7 +41,8 @@ pub(crate) const TRANSACTION_READS_MAX: usize = 64;
 pub(crate) const TRANSACTION_THREADS: usize = 32;
 /// The minimum number of threads for heavy reads, which applies on machines with few cores.
 pub(crate) const HEAVY_READ_THREADS_MIN: usize = 4;
-/// How long transactions that may block can run as part of a larger group.
+/// How long a group of several transactions may run before its remaining transactions that may
+/// block are postponed.
 pub(crate) const GROUP_TIME_MS_MAX: u64 = 100;
 /// The maximum number of value bytes that commands may parse on an async worker thread.
 pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;

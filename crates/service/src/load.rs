@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicIsize, Ordering};
 
 use metrics::{Gauge, Unit, describe_gauge, gauge};
 
-/// Counts the sessions in flight. The counters are signed because a session may be paused twice.
+/// Counts the sessions in flight. The counters are signed because each `Session::pause` decrements
+/// one, and a session can have two pauses at the same time.
 pub(crate) struct NodeLoad {
     /// The sessions that count against `Limits::requests_max`.
     pub(crate) working: AtomicIsize,

@@ -26,7 +26,7 @@ const ATTEMPTS_MAX: u32 = 20;
 impl Session<'_> {
     /// Returns the caller. No permission is needed to see one's own permissions.
     #[must_use]
-    pub const fn access(&self) -> &Caller {
+    pub const fn caller(&self) -> &Caller {
         self.caller
     }
 
@@ -184,8 +184,8 @@ impl Service {
     pub async fn run_token_reloader(self, stop: CancellationToken) {
         loop {
             self.reload_tokens(Consistency::Linearizable).await;
-            // A cluster node may have applied more of its log since startup or since it was
-            // partitioned, so reload from its local data.
+            // The linearizable read failed, so fall back to this node's local data. A cluster node
+            // may have applied more of its log since startup or since it was partitioned.
             if self.store.capabilities().store_wide_order && !self.token_cache().is_current() {
                 self.reload_tokens(Consistency::Stale).await;
             }

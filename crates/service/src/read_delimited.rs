@@ -63,8 +63,9 @@ impl Session<'_> {
             reservations: Vec::new(),
         };
         let (limit, started) = (query.limit, Instant::now());
-        // Start with one key, because a common prefix is often followed by another. The step
-        // doubles after each read that finds no common prefix.
+        // Read only one key at first, because a common prefix is often followed by another, and any
+        // keys read after a common prefix are discarded. The number of keys doubles after each read
+        // that finds no common prefix.
         let mut step = 1;
         loop {
             query.after =
@@ -81,9 +82,9 @@ impl Session<'_> {
                     // The key ends with the delimiter, so it is an entry and not a common prefix.
                     None if prefixes_only => {}
                     None => listing.entries.push(entry),
-                    Some(folder) => {
-                        next = Some(cursor_after(folder, query.reverse)?);
-                        listing.prefixes.push(folder.to_owned());
+                    Some(shared_prefix) => {
+                        next = Some(cursor_after(shared_prefix, query.reverse)?);
+                        listing.prefixes.push(shared_prefix.to_owned());
                         step = 1;
                         break;
                     }
@@ -118,8 +119,9 @@ fn cursor_after(common_prefix: &str, reverse: bool) -> Result<Key, ServiceError>
 /// If `after` marks a listed common prefix, returns the last possible key under that prefix in scan
 /// order. Any other cursor is returned unchanged.
 fn expand_cursor(after: Key, prefix: &str, delimiter: &str, reverse: bool) -> Key {
-    let is_prefix_cursor = common_prefix(&after, prefix, delimiter)
-        .is_some_and(|folder| cursor_after(folder, reverse).is_ok_and(|passed| passed == after));
+    let is_prefix_cursor = common_prefix(&after, prefix, delimiter).is_some_and(|shared_prefix| {
+        cursor_after(shared_prefix, reverse).is_ok_and(|prefix_cursor| prefix_cursor == after)
+    });
     if reverse || !is_prefix_cursor {
         return after;
     }
@@ -149,9 +151,9 @@ mod tests {
             );
         }
         for (reverse, from, to) in [(false, "a/zzz\u{10ffff}", "a0"), (true, "a/", "a/a")] {
-            let passed = cursor_after("a/", reverse).expect("a key");
-            assert_eq!(passed.as_str().chars().count(), 3, "the cursor should be short");
-            let last = expand_cursor(passed, "", "/", reverse);
+            let prefix_cursor = cursor_after("a/", reverse).expect("a key");
+            assert_eq!(prefix_cursor.as_str().chars().count(), 3, "the cursor should be short");
+            let last = expand_cursor(prefix_cursor, "", "/", reverse);
             assert!(last > key(from) && last < key(to), "{last:?}");
         }
         assert_eq!(expand_cursor(key("a/b"), "", "/", false), key("a/b"));

@@ -83,14 +83,15 @@ impl Session<'_> {
             // Copy the bytes, because a slice would keep the whole value in memory.
             entry.value = Some(Bytes::copy_from_slice(preview));
         }
-        // Escaping can double the size of a preview. Shrinking a reservation cannot fail.
+        // Escaping a preview in the response can double its size. Shrinking a reservation cannot
+        // fail.
         let _ = reservation.resize(reservation.bytes().min(2 * preview_bytes));
         Ok(reservation)
     }
 }
 
-/// Returns the number of leading entries whose previewable values reach `limit` bytes in total. The
-/// result is at least 1 unless `entries` is empty.
+/// Counts leading entries up to and including the one at which their previewable values reach
+/// `limit` bytes in total. The result is at least 1 unless `entries` is empty.
 fn count_within_limit<'a>(entries: impl Iterator<Item = &'a Entry>, limit: u64) -> usize {
     let mut total = 0;
     let within = |entry: &&Entry| {

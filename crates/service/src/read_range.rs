@@ -43,24 +43,24 @@ pub(crate) async fn read_page(
         page.entries.retain(|entry| !messages::is_reserved(entry.key.as_str()));
         before - page.entries.len()
     };
-    let mut held = store.read_range(query, consistency).await?;
-    if remove_messages(&mut held.value) == 0
-        || held.value.next.is_none()
+    let mut reserved_page = store.read_range(query, consistency).await?;
+    if remove_messages(&mut reserved_page.value) == 0
+        || reserved_page.value.next.is_none()
         || query.limit >= PAGE_ENTRIES_MAX
     {
-        return Ok(held);
+        return Ok(reserved_page);
     }
     // Messages have used up part of the limit. A page must be one snapshot, so read it again with
     // the largest limit instead of extending it.
-    drop(held);
-    let mut held = store
+    drop(reserved_page);
+    let mut reserved_page = store
         .read_range(&RangeQuery { limit: PAGE_ENTRIES_MAX, ..query.clone() }, consistency)
         .await?;
-    let page = &mut held.value;
+    let page = &mut reserved_page.value;
     remove_messages(page);
     if page.entries.len() > query.limit.max(1) {
         page.entries.truncate(query.limit.max(1));
         page.next = page.entries.last().map(|entry| entry.key.clone());
     }
-    Ok(held)
+    Ok(reserved_page)
 }

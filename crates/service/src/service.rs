@@ -190,7 +190,8 @@ impl Service {
         if keys.len() < 2 || error.reason() != Some(Reason::MemoryFull) {
             return error;
         }
-        // Reads may use three quarters of the budget, and each value needs some extra memory.
+        // Reads may use three quarters of the budget. The limit is five eighths, because each value
+        // needs some extra memory.
         let limit = self.budget.limit() / 8 * 5;
         let (mut total, mut largest) = (0, 0);
         for key in keys {

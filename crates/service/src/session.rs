@@ -1,8 +1,8 @@
 //! Admission control for all protocols.
 //!
-//! Every operation is a method of `Session`. The only way to obtain a session checks that the
-//! caller's token is still valid, sheds load, reserves memory, applies the rate limit, and counts
-//! the request.
+//! Every operation is a method of `Session`. A session can be obtained only from `Service::enter`
+//! or `Service::enter_group`, which check that the caller's token is still valid, shed load,
+//! reserve memory, apply the rate limit, and count the request.
 
 use std::{
     ops::Deref,

@@ -130,8 +130,9 @@ impl TokenCache {
         self.root.load().is_some()
     }
 
-    /// Returns whether the node is ready to authenticate callers. It must have confirmed the
-    /// store's tokens once. A node without a root token must also be able to read them.
+    /// Returns whether the node is ready to authenticate callers. It is not ready while it knows
+    /// the store's tokens only from stale reads. A node without a root token must also be able to
+    /// read them.
     #[must_use]
     pub fn can_admit(&self) -> bool {
         let table = self.table.load();
@@ -155,7 +156,7 @@ impl TokenCache {
     }
 
     /// Returns a counter for cache invalidation. A result of [`Self::caller`] remains valid until
-    /// it changes.
+    /// the counter changes.
     pub(crate) fn generation(&self) -> u64 {
         self.invalidate_if_expired();
         self.generation.load(Ordering::Acquire)

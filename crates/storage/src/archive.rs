@@ -29,8 +29,8 @@ pub struct RecordId {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogRecord {
     pub id: RecordId,
-    /// The store's position after this record. A source returns `None` if `headers` is empty, which
-    /// means that the position is unchanged.
+    /// The store's position after this record. An [`ArchiveSource`] sets this to `None` if
+    /// `headers` is empty, because such a record leaves the position unchanged.
     pub position: Option<Position>,
     /// Everything in the record except the values. Empty for a Raft log entry that changed no data.
     pub headers: Bytes,
@@ -65,8 +65,8 @@ pub trait ArchiveSource: Send + Sync {
     /// known.
     fn inherited_until(&self, origin: &str) -> Option<u64>;
 
-    /// Returns the end of the history that the operator deliberately abandoned by restoring this
-    /// store to an earlier point in time.
+    /// If the operator restored this store to an earlier point in time, returns the last record of
+    /// the later history that the restore deliberately discarded.
     fn abandoned(&self) -> Option<RecordId>;
 
     fn role(&self) -> ArchiveRole;
@@ -77,9 +77,10 @@ pub trait ArchiveSource: Send + Sync {
     /// Returns the number of bytes appended to the log since it was opened.
     fn written_bytes(&self) -> u64;
 
-    /// Returns the records of this store that an archive may already contain. The last one saved
-    /// with `save_progress` comes first, followed by those from which the store continued after a
-    /// startup or a restore.
+    /// Returns the records of this store that an archive may already contain, so that archiving can
+    /// resume after one of them. They are, in this order: the record last saved with
+    /// `save_progress`, the last record at startup, and the record from which the store continued
+    /// after a restore.
     fn resume_points(&self) -> Vec<RecordId>;
 
     /// Reads the applied records that follow `after`, until their size reaches `bytes_max` or the
@@ -144,7 +145,8 @@ pub struct RestorePoint {
     pub position: Position,
     /// The highest revision in any history of the archive. The restored store continues above it.
     pub highest_revision: Revision,
-    /// The end of the restored history, if the restore stopped before it.
+    /// The last record of the archived history, if the restore stopped at an earlier point and
+    /// therefore discarded the records up to this one.
     pub abandoned: Option<RecordId>,
 }
 

@@ -5,6 +5,9 @@
 //! store, with one row for each node that writes. The cache decides how the fence changes. The
 //! backing store only persists it and runs each operation as one transaction, so it needs no
 //! knowledge of Redis.
+//!
+//! An invalidation marker is set on a key in Redis before the key is written, and it prevents the
+//! cached entry from being used while the write is in flight.
 
 use std::sync::Arc;
 
@@ -75,8 +78,7 @@ pub enum FenceOperation {
     /// Inserts the node's row or increments its heartbeat counter, and records the node's
     /// agreement.
     Heartbeat {
-        /// The closed epoch that the node is ready to leave, and the Redis instance that has its
-        /// invalidation markers.
+        /// The node's agreement to reopen the fence, if it is ready to do so.
         agreed: Option<FenceAgreement>,
     },
     /// Advances the epoch, closes the fence, and writes the node's row without an agreement.
@@ -108,8 +110,9 @@ pub struct FenceAgreement {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fence {
-    /// Identifies this data on this incarnation of the database server, and distinguishes it from
-    /// all other data, including copies. Cached entries with a different identifier are ignored.
+    /// Identifies the stored data on this incarnation of the database server. Any other data, even
+    /// a copy of this data, has a different identifier. Cached entries with a different identifier
+    /// are ignored.
     pub store: u64,
     /// The incarnation of the database server. A failover can roll the fence back, so fence
     /// operations performed on another incarnation are void.

@@ -42,9 +42,9 @@
 //! - C16. `updated_at` increases with every update, regardless of the system clock. `created_at`
 //!   does not change until the key is deleted.
 //! - C17. Once the store clock reaches `expires_at`, every read and write treats the key as
-//!   missing. A put without a TTL clears an existing expiry, and an update preserves it. The store
-//!   clock moves back only if the system clock was wrong at startup and is corrected within an
-//!   hour.
+//!   missing. A put without a TTL clears an existing expiry, and `Mutation::Update` preserves it.
+//!   The store clock moves back only if the system clock was wrong at startup and is corrected
+//!   within an hour.
 //! - C18. Reclaiming an expired entry has no effect that a caller can observe, and never removes a
 //!   later entry with the same key.
 //!
@@ -101,8 +101,9 @@
 //!   contains it.
 //!
 //! **Sequential reads and deadlines**
-//! - C33. `read_each` visits the values of the first keys in order, as individual reads would
-//!   return them. It visits at least one key, and stops as soon as `visit` returns `false`.
+//! - C33. `read_each` visits the values of the requested keys in order, as individual reads would
+//!   return them. It may stop early, but it visits at least one key. It stops as soon as `visit`
+//!   returns `false`.
 //! - C34. A TTL has millisecond precision. A deadline becomes the expiry time unchanged, unless it
 //!   is not later than the timestamp of the write. In that case the entry expires one microsecond
 //!   after the write.

@@ -115,8 +115,8 @@ pub fn describe_metrics() {
     );
     describe_gauge!(
         "kvstore_changes_kept_seconds",
-        "How long a change feed client can be disconnected without missing changes, as a lower \
-         bound."
+        "A lower bound on how long a change feed client can be disconnected without missing \
+         changes."
     );
     describe_gauge!("kvstore_engine_memtable_bytes", "Size of the RocksDB write buffers.");
     describe_gauge!("kvstore_engine_table_files_bytes", "Size of the SST files on disk.");
@@ -177,8 +177,8 @@ pub fn describe_metrics() {
     describe_counter!("kvstore_cache_fills_total", "Entries added to the Redis cache.");
     describe_counter!(
         "kvstore_cache_fills_refused_total",
-        "Entries not cached because a write was in progress, another reader was first, or Redis \
-         was full."
+        "Entries not cached because a write was in progress, another reader had already started \
+         to cache them, or Redis was full."
     );
     describe_counter!(
         "kvstore_cache_errors_total",

@@ -84,8 +84,8 @@ pub fn permission_error(root: &Path, file: PathBuf) -> OpenError {
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     OpenError::NotPermitted {
         file,
-        owner: name(&users, owner),
-        user: name(&users, user),
+        owner: display_name(&users, owner),
+        user: display_name(&users, user),
         remedy: remedy(&users, root, owner, user),
     }
 }
@@ -100,17 +100,22 @@ fn remedy(users: &str, root: &Path, owner: u32, user: u32) -> String {
     }
     // The `name:` syntax also sets the group to the user's login group, but does not work with a
     // numeric ID.
-    let new_owner = login(users, user).map_or_else(|| user.to_string(), |name| format!("{name}:"));
+    let new_owner =
+        user_name(users, user).map_or_else(|| user.to_string(), |name| format!("{name}:"));
     let command = format!("run as root: chown -R {new_owner} '{dir}'");
-    if owner == 0 { command } else { format!("run this as {}, or {command}", name(users, owner)) }
+    if owner == 0 {
+        command
+    } else {
+        format!("run this as {}, or {command}", display_name(users, owner))
+    }
 }
 
-fn name(users: &str, id: u32) -> String {
-    login(users, id).map_or_else(|| format!("user {id}"), str::to_owned)
+fn display_name(users: &str, id: u32) -> String {
+    user_name(users, id).map_or_else(|| format!("user {id}"), str::to_owned)
 }
 
 /// Looks up a user name in the contents of `/etc/passwd`.
-fn login(users: &str, id: u32) -> Option<&str> {
+fn user_name(users: &str, id: u32) -> Option<&str> {
     let id = id.to_string();
     users.lines().find_map(|line| {
         let mut fields = line.split(':');

@@ -75,8 +75,8 @@ reasons! {
     /// Send fewer or shorter headers, such as cookies, or raise `--memory-mb`.
     BuffersFull         "buffers_full"         Overloaded  "the memory budget for large request \
         headers is exhausted"
-    /// Reads arrive faster than the disk, database or leader can serve them, or a Redis listing or
-    /// large hash read waited 10 seconds for a thread.
+    /// Reads arrive faster than the disk, database or leader can serve them, or a Redis command
+    /// that lists keys or reads a large hash waited 10 seconds for a thread.
     ///
     /// Reduce the load, raise `--memory-mb` for a larger cache, or use a faster disk.
     ReadQueueFull       "read_queue_full"      Overloaded  "too many reads are waiting"
@@ -157,7 +157,8 @@ reasons! {
     /// The last known leader does not respond, and no other has been elected. Writes already
     /// forwarded fail with 504.
     ///
-    /// Use another node. If all nodes fail, quorum is lost, so start the missing nodes.
+    /// Use another node. If every node returns this error, quorum is lost, so start the missing
+    /// nodes.
     LeaderUnreachable   "leader_unreachable"   Unavailable "this node cannot reach the cluster \
         leader"
     /// The node is still catching up with the cluster.

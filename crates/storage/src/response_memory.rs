@@ -116,8 +116,8 @@ fn shrink_for_sending(reservation: &mut Reservation, bytes: u64) {
     let _ = reservation.resize((bytes + bytes.min(CHUNK_BYTES)).min(reservation.bytes()));
 }
 
-/// Returns the largest reservation made for a value of any size. The budget is rarely completely
-/// free, so without this cap a very large value could never be read.
+/// Returns the cap on a single reservation, which applies however large the value is. The budget is
+/// rarely completely free, so without this cap a very large value could never be read.
 fn reservation_max(budget: &Budget) -> u64 {
     budget.limit() / 4 * 3
 }

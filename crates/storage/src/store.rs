@@ -197,7 +197,8 @@ pub struct Capabilities {
     pub store_wide_order: bool,
     /// Multi-key reads and pages come from one snapshot (C1, C4, C5, C9). Without this guarantee,
     /// each entry is still complete and as recent as C4 requires. However, a read may see part of a
-    /// batch that is being committed, and so may the evaluation of a write that changes nothing.
+    /// batch that is being committed. A write that changes nothing, such as one whose condition
+    /// fails, may also be evaluated against such a partial state.
     pub common_snapshot: bool,
 }
 

@@ -24,7 +24,8 @@ use crate::provider;
 
 /// Returns a verifier that accepts any certificate.
 ///
-/// It has its own signature checks because the shared ones reject X.509 version 1 certificates.
+/// It checks handshake signatures itself, because the checks that the other verifiers share (in
+/// `policy.rs`) reject X.509 version 1 certificates.
 #[must_use]
 pub fn any_certificate_verifier() -> Arc<dyn ServerCertVerifier> {
     Arc::new(AcceptAnyCertificate(provider()))

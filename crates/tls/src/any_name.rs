@@ -13,10 +13,10 @@ use rustls::{
 
 use crate::policy::{CertificatePolicy, with_policy};
 
-/// Returns a verifier that accepts the same certificates as `authorities`, for any host name.
+/// Returns a verifier that accepts the same certificates as `ca_verifier`, for any host name.
 #[must_use]
-pub fn any_name_verifier(authorities: Arc<WebPkiServerVerifier>) -> Arc<dyn ServerCertVerifier> {
-    with_policy(IgnoreHostName(authorities))
+pub fn any_name_verifier(ca_verifier: Arc<WebPkiServerVerifier>) -> Arc<dyn ServerCertVerifier> {
+    with_policy(IgnoreHostName(ca_verifier))
 }
 
 /// A verifier that ignores host name mismatches. The name is checked last, so a certificate that

@@ -123,17 +123,17 @@ pub fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Err
     None
 }
 
-/// Explains a TLS error and how to fix it. `server` describes the server, and `roots` names the
-/// setting for CA certificates.
+/// Explains a TLS error and how to fix it. `server` describes the server, and `ca_setting` is the
+/// name of the setting for CA certificates.
 #[must_use]
-pub fn explain_error(tls_error: &rustls::Error, server: &str, roots: &str) -> String {
+pub fn explain_error(tls_error: &rustls::Error, server: &str, ca_setting: &str) -> String {
     match tls_error {
         rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => {
             format!(
                 "the certificate of {server} is not signed by a trusted CA; provide the CA \
-                 certificate as {roots}"
+                 certificate as {ca_setting}"
             )
         }
         rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext {

@@ -47,11 +47,9 @@ pub fn client_config(trust: TrustSource<'_>) -> Result<ClientConfig, String> {
     Ok(builder.dangerous().with_custom_certificate_verifier(verifier(trust)?).with_no_client_auth())
 }
 
-/// Builds a TLS configuration that trusts no server. It is for HTTP clients that require a
-/// configuration even for plain HTTP, because the machine may have no CA certificates.
-///
-/// # Errors
-/// Returns a message if TLS cannot be initialized.
+/// Builds a TLS configuration that trusts no server. It is for HTTP clients that require a TLS
+/// configuration even for plain HTTP. It loads no CA certificates, because the machine may not have
+/// any.
 pub fn config_without_roots() -> Result<ClientConfig, String> {
     let builder =
         ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
@@ -112,7 +110,8 @@ impl CertificatePolicy for CertificateVerifier {
             {
                 verify_name(certificate, name)
             }
-            // Report that the certificate is untrusted, which matters more than its CA flag.
+            // The certificate is both untrusted and marked as a CA certificate. Report that it is
+            // untrusted, because that is the more important problem.
             CertificateError::Other(error)
                 if format!("{error:?}").contains("CaUsedAsEndEntity") =>
             {

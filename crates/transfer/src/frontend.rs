@@ -32,18 +32,18 @@ pub trait Frontend {
 /// Receives the progress of one import or export.
 pub trait ProgressReporter {
     /// Reports the amount transferred so far.
-    fn at(&mut self, amount: ProgressAmount);
+    fn update(&mut self, amount: ProgressAmount);
 
     /// Reports the final amount, whether or not the transfer succeeded.
     fn end(&mut self, amount: ProgressAmount);
 
     /// Returns a handle for showing messages alongside the progress.
-    fn teller(&self) -> Arc<dyn Messages>;
+    fn message_sink(&self) -> Arc<dyn MessageSink>;
 }
 
 /// Shows messages to the user from any thread.
-pub trait Messages: Send + Sync {
-    fn say(&self, text: &str);
+pub trait MessageSink: Send + Sync {
+    fn show(&self, text: &str);
 }
 
 /// A source of requests to stop, such as SIGINT and SIGTERM.

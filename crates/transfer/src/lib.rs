@@ -22,9 +22,9 @@ mod wording;
 
 pub use amount::{ProgressAmount, ProgressTotal, ProgressUnit};
 pub use escape::{escape, escape_for_terminal, escape_json, escape_lines};
-pub use export::{Export, ExportDestination, Exported, Format as ExportFormat, PassEnd};
+pub use export::{Export, ExportDestination, Exported, Format as ExportFormat, PassOutcome};
 pub use files::{read_error_message, write_error_message};
-pub use frontend::{Frontend, Messages, ProgressReporter, StopSignals};
+pub use frontend::{Frontend, MessageSink, ProgressReporter, StopSignals};
 pub use import::{
     BatchError, Format as ImportFormat, Import, ImportOutcome, ImportTotals, Imported,
     OpenedSource, RowOptions,

@@ -9,7 +9,7 @@ use std::{
 use kvstore_client::{Backoff, Client, ClientError, Retries};
 use parking_lot::Mutex;
 
-use crate::frontend::Messages;
+use crate::frontend::MessageSink;
 
 /// Tracks the server's availability for all requests of a transfer.
 #[derive(Clone)]
@@ -19,7 +19,7 @@ pub(crate) struct OutageTracker {
 
 struct OutageTrackerInner {
     retry_for: Duration,
-    printer: Arc<dyn Messages>,
+    printer: Arc<dyn MessageSink>,
     state: Mutex<OutageState>,
 }
 
@@ -38,7 +38,7 @@ impl OutageTracker {
     pub(crate) fn new(
         client: Client,
         retry_for: Duration,
-        printer: Arc<dyn Messages>,
+        printer: Arc<dyn MessageSink>,
     ) -> (Self, Client) {
         (
             Self {
@@ -53,7 +53,7 @@ impl OutageTracker {
         let mut state = self.inner.state.lock();
         state.since = None;
         if std::mem::take(&mut state.is_reported) {
-            self.inner.printer.say("the server is responding again");
+            self.inner.printer.show("the server is responding again");
         }
     }
 
@@ -76,12 +76,12 @@ impl OutageTracker {
             .filter(|remaining| *remaining > error.retry_after().unwrap_or_default())?;
         if error.status() == Some(429) {
             if !std::mem::replace(&mut state.is_limit_reported, true) {
-                self.inner.printer.say(&format!("{error}; continuing at a lower rate"));
+                self.inner.printer.show(&format!("{error}; continuing at a lower rate"));
             }
         } else if !std::mem::replace(&mut state.is_reported, true) {
             self.inner
                 .printer
-                .say(&format!("{error}; retrying for up to {} s", self.inner.retry_for.as_secs()));
+                .show(&format!("{error}; retrying for up to {} s", self.inner.retry_for.as_secs()));
         }
         Some(backoff.after(error).min(remaining))
     }

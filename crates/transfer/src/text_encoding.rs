@@ -66,7 +66,7 @@ pub(crate) struct Utf8Reader<R> {
 enum TextEncoding {
     /// The encoding has not been detected yet.
     Unknown,
-    Plain,
+    Utf8,
     Utf16(UnitDecoder),
 }
 
@@ -109,7 +109,7 @@ impl<R: BufRead> BufRead for Utf8Reader<R> {
             let found = detect_utf_16(self.inner.fill_buf()?);
             self.inner.consume(found.map_or(0, |(_, bom_len)| bom_len));
             self.encoding = found
-                .map_or(TextEncoding::Plain, |(decode_unit, _)| TextEncoding::Utf16(decode_unit));
+                .map_or(TextEncoding::Utf8, |(decode_unit, _)| TextEncoding::Utf16(decode_unit));
         }
         let TextEncoding::Utf16(decode_unit) = self.encoding else { return self.inner.fill_buf() };
         if self.read >= self.decoded.len() {
@@ -121,7 +121,7 @@ impl<R: BufRead> BufRead for Utf8Reader<R> {
     fn consume(&mut self, bytes: usize) {
         match self.encoding {
             TextEncoding::Utf16(_) => self.read += bytes,
-            TextEncoding::Unknown | TextEncoding::Plain => self.inner.consume(bytes),
+            TextEncoding::Unknown | TextEncoding::Utf8 => self.inner.consume(bytes),
         }
     }
 }

@@ -206,9 +206,9 @@ impl RequestHash {
 }
 
 impl RequestHash {
-    /// Hashes the items without their media types, as versions that did not store media types do.
-    /// This lets a retry match an idempotency record written by such a version until the record
-    /// expires.
+    /// Hashes the items without their media types, as older versions of kvstore did before media
+    /// types were stored. This lets a retry match an idempotency record written by such a version
+    /// until the record expires.
     pub(crate) fn without_media_types(items: &[Item]) -> Self {
         let mut items = items.to_vec();
         for item in &mut items {

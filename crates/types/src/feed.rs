@@ -45,8 +45,9 @@ pub struct FeedCursor {
     pub store: u32,
     /// The number of the last log record that was read completely.
     pub record: u64,
-    /// Distinguishes the last record that was read, completely or partially, from a record with the
-    /// same number in a different history.
+    /// Identifies the history that contains the last record that was read, completely or partially.
+    /// Two histories of a store can contain different records with the same number, and this value
+    /// tells them apart.
     pub run: u64,
     /// The number of changes already read from the record after `record`.
     pub changes: u64,
@@ -210,7 +211,8 @@ mod tests {
             let cursor = ChangesCursor { feed, known };
             assert_eq!(cursor.to_string().parse(), Ok(cursor));
         }
-        // A version that only knows `FeedCursor` must reject a cursor with a key suffix.
+        // An older version of kvstore, which can only parse `FeedCursor`, must reject a cursor with
+        // a key suffix.
         assert_eq!(format!("{feed}-k61").parse::<FeedCursor>(), Err(FeedCursorError));
         for text in ["-k6", "-k00", "-kff", "-k+1", "-k61-k61"] {
             assert_eq!(

@@ -36,9 +36,10 @@ pub struct IdempotencyRecord {
     /// The outcome of each batch item, in item order.
     pub items: Vec<RecordedItem>,
     /// The comma-separated results of the batch's increments, which cannot be derived from the
-    /// request. A result that is not stored as JSON is quoted, so that a version that only supports
-    /// JSON counters returns the same result. If any quoted result has a media type, the results
-    /// are followed by one line per quoted result with its media type.
+    /// request. The result for a counter that is stored as text instead of JSON is enclosed in
+    /// quotes. An older version of kvstore, which reads every result as JSON, then returns it as
+    /// the same string. If any quoted result has a media type, the results are followed by one line
+    /// per quoted result with its media type.
     pub memo: Bytes,
 }
 

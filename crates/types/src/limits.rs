@@ -44,7 +44,7 @@ pub const INLINE_VALUE_BYTES_MAX: usize = 4 << 10;
 pub const FREE_SPACE_FLOOR_BYTES_DEFAULT: u64 = 256 << 20;
 /// The default amount of log retained for change feed readers.
 pub const CHANGES_KEPT_BYTES_DEFAULT: u64 = 256 << 20;
-/// The default time for which log is retained for change feed readers.
+/// The default time for which log records are retained for change feed readers.
 pub const CHANGES_KEPT_HOURS_DEFAULT: u64 = 24;
 
 /// The default maximum number of database connections per node.
@@ -52,11 +52,11 @@ pub const DATABASE_CONNECTIONS_MAX_DEFAULT: usize = 16;
 
 /// The default memory budget in MiB.
 pub const MEMORY_MB_DEFAULT: u64 = 512;
-/// A larger jump of the database server's clock is reported. This is also how far the timestamps of
-/// restored entries may be ahead of the clock.
+/// A jump of the database server's clock is reported if it exceeds this many seconds. This is also
+/// how far the timestamps of restored entries may be ahead of the clock.
 pub const CLOCK_JUMP_SECONDS_MAX: u64 = 3_600;
-/// A clock that differs from the expected time by more than this may be wrong. A clock mistakenly
-/// set to local time is off by at least twice this amount.
+/// A clock that differs from the expected time by more than this is suspected of being wrong. A
+/// clock that is mistakenly set to local time instead of UTC is off by at least twice this amount.
 pub const CLOCK_DOUBT_SECONDS: u64 = 15 * 60;
 
 /// The maximum nesting depth of a JSON value.

@@ -1,8 +1,8 @@
 //! JSON merge patch (RFC 7396), applied directly to JSON text. Fields that the patch does not
 //! mention keep their position and their exact numeric representation.
 //!
-//! Each document is scanned only once, regardless of its depth, because patches are computed on the
-//! serialized write path and delay all other writes.
+//! Each document is scanned only once, regardless of its depth, because writes are evaluated one at
+//! a time and a slow patch would delay all other writes.
 
 use std::{borrow::Cow, collections::HashMap};
 

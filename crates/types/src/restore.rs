@@ -179,8 +179,9 @@ pub fn evaluate_restore<'a>(
     };
     let pairs = || batch.items.iter().zip(current);
     if batch.expected != revision {
-        // At least one entry must be stored, because missing expired entries do not prove that this
-        // batch was ever restored here.
+        // At least one of the entries must be present in the store. An expired entry counts as
+        // restored even if it is missing, so a batch of only such entries does not prove that it
+        // was ever restored here.
         let is_retry = pairs().all(|(item, stored)| is_restored(item, stored))
             && current.iter().any(Option::is_some);
         return without_changes(if is_retry {
@@ -291,8 +292,9 @@ mod tests {
         }
     }
 
-    /// If a batch of expired entries were mistaken for a retry, a store that had never seen them
-    /// would return its revision and then accept the next batch.
+    /// If a batch of expired entries were mistaken for a retry, a store that contains unrelated
+    /// data would report success and return its current revision. The next batch would expect that
+    /// revision and would be restored into the wrong store.
     #[test]
     fn batch_of_only_expired_entries_is_not_treated_as_retry() {
         let mut expired = item("a", 9);

@@ -1,5 +1,8 @@
 //! Defines `Timestamp`, a UTC time in microseconds. Callers supply all timestamps, because this
 //! crate never reads a clock.
+//!
+//! The "store clock" is the time that a store uses to timestamp writes and to expire entries. It is
+//! based on the system clock, but normally does not move back when the system clock does.
 
 /// Microseconds since 1970-01-01T00:00:00Z, without leap seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]

@@ -32,14 +32,16 @@ enum CgroupVersion {
 pub(crate) struct Cgroup {
     version: CgroupVersion,
     dir: PathBuf,
-    /// An error here is reported only if a read limit is requested.
+    /// The I/O controller, or the error from setting it up. The error is reported only if a read
+    /// limit is requested.
     disk: Result<IoController>,
 }
 
 /// The I/O controller of the cgroup.
 #[derive(Debug)]
 struct IoController {
-    /// In version 1, each controller has a separate hierarchy.
+    /// The cgroup's directory for this controller. In version 1, each controller has a separate
+    /// hierarchy.
     dir: PathBuf,
     /// The device number, as `major:minor`.
     device: String,
@@ -175,16 +177,16 @@ impl IoController {
 /// Returns the cgroup version and the directory of a controller. `file` is a file that exists only
 /// in version 1.
 fn find_controller(controller: &str, file: &str) -> Result<(CgroupVersion, PathBuf)> {
-    let one = Path::new(ROOT).join(controller);
-    if one.join(file).exists() {
-        return Ok((CgroupVersion::One, one));
+    let v1_dir = Path::new(ROOT).join(controller);
+    if v1_dir.join(file).exists() {
+        return Ok((CgroupVersion::One, v1_dir));
     }
     let controllers =
         fs::read_to_string(Path::new(ROOT).join("cgroup.controllers")).unwrap_or_default();
     if controllers.split_whitespace().any(|name| name == controller) {
-        let switch = Path::new(ROOT).join("cgroup.subtree_control");
-        fs::write(&switch, format!("+{controller}"))
-            .with_context(|| format!("writing {}", switch.display()))?;
+        let subtree_control = Path::new(ROOT).join("cgroup.subtree_control");
+        fs::write(&subtree_control, format!("+{controller}"))
+            .with_context(|| format!("writing {}", subtree_control.display()))?;
         return Ok((CgroupVersion::Two, PathBuf::from(ROOT)));
     }
     bail!("no cgroup controller {controller} under {ROOT}")

@@ -33,7 +33,8 @@ const BLOCKS: u64 = 256;
 pub(crate) struct FsyncStats {
     median: Duration,
     longest: Duration,
-    /// The fraction of time spent in stalls. Pauses count as time without stalls.
+    /// The fraction of time spent in stalls. The probe's own pauses between syncs count as time
+    /// without stalls.
     stall_fraction: f64,
 }
 
@@ -115,7 +116,8 @@ fn overwrite(file: &File, pause: Duration, stop: &RunDeadline) -> Result<FsyncSt
         std::thread::sleep(pause);
     }
     let stall_fraction = stalled.as_secs_f64() / started.elapsed().as_secs_f64();
-    // The histogram returns the upper bound of a bucket.
+    // The histogram returns the upper bound of a bucket, which can exceed the longest measured
+    // latency.
     let median = Duration::from_micros(latencies.value_at_quantile(0.5)).min(longest);
     Ok(FsyncStats { median, longest, stall_fraction })
 }

@@ -47,13 +47,14 @@ impl Kvstore {
         launch
             .environment
             .extend(setup.settings.into_iter().map(|(name, value)| (name, value.into())));
-        let mut server = Self { process: launch.start()?, port: launch.port(), launch, _dir: dir };
-        server.wait_for(&format!("{BASE}/health/")).await?;
-        Ok(server)
+        let mut load_target =
+            Self { process: launch.start()?, port: launch.port(), launch, _dir: dir };
+        load_target.wait_for(&format!("{BASE}/health/")).await?;
+        Ok(load_target)
     }
 
     /// Returns the target for load generators.
-    pub(crate) const fn server(&self) -> LoadTarget {
+    pub(crate) const fn load_target(&self) -> LoadTarget {
         LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Kvstore }
     }
 
@@ -62,8 +63,8 @@ impl Kvstore {
         total_file_bytes(&self.launch.data_dir, extension)
     }
 
-    /// Starts a new process with the same data. Returns the time from exec until the key `known`
-    /// can be read.
+    /// Starts a new process with the same data. Returns the time from the start of the process
+    /// until the key with the number `known` can be read.
     pub(crate) async fn restart(&mut self, known: u64) -> Result<Duration> {
         self.process = self.launch.start()?;
         self.wait_for(&key_path(known)).await

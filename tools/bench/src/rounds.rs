@@ -46,7 +46,7 @@ impl Contender {
 }
 
 /// Creates a contender for the same workload on each of `servers`.
-pub(crate) fn on_each(
+pub(crate) fn contenders_for_servers(
     load: &str,
     plan: WorkloadSpec,
     servers: &[(&'static str, LoadTarget)],
@@ -70,7 +70,8 @@ impl Runner {
     async fn run(&mut self, connections: usize, time: Duration) -> Result<Sample> {
         match self {
             Self::BuiltIn(server, plan) => {
-                let load = Load { server: *server, plan: *plan, connections, pace: Pace::Closed };
+                let load =
+                    Load { server: *server, workload: *plan, connections, pace: Pace::Closed };
                 load.run_for(time).await?.sample()
             }
             Self::Redis(redis) => redis.run(connections, time).await,

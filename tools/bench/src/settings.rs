@@ -20,7 +20,7 @@ const QUICK_TIME: Duration = Duration::from_millis(100);
 /// The options that all subcommands share.
 #[derive(Debug, Args)]
 pub(crate) struct Settings {
-    /// Measure only this group. Can be repeated
+    /// Run only this benchmark group, for example `put`. Can be repeated
     #[arg(long, global = true, value_name = "NAME")]
     only: Vec<String>,
 

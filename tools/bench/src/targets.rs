@@ -1,5 +1,6 @@
-//! Defines the performance targets. Each has a minimum that the measured value must meet and an
-//! optional, more ambitious goal.
+//! Defines the performance targets. Each has a minimum requirement (`floor`) that the measured
+//! value must meet and an optional, more ambitious goal (`reach_for`). If lower values are better,
+//! both are upper bounds.
 
 use serde::Serialize;
 

@@ -29,7 +29,7 @@ pub(crate) fn use_few_keys() {
 }
 
 /// Returns the number of keys.
-pub(crate) fn keys() -> u64 {
+pub(crate) fn key_count() -> u64 {
     if IS_QUICK.load(Ordering::Relaxed) { QUICK_KEYS } else { KEYS }
 }
 

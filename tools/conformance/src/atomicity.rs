@@ -9,9 +9,10 @@ use kvstore_types::{
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
+    assertions::{cases, ensure, ensure_eq},
     test_store::{
-        TestStore, applied, at, delete, failed_conditions, if_absent, if_present, put, put_ttl,
+        TestStore, applied, delete, failed_conditions, if_absent, if_present, if_revision, put,
+        put_ttl,
     },
 };
 
@@ -63,7 +64,7 @@ async fn failed_condition_rejects_the_whole_batch(harness: TestStore) -> Result<
     for failing in [
         if_absent(put("guard", "2")),
         if_present(put("none", "2")),
-        at(Revision(u64::MAX), delete("guard")),
+        if_revision(Revision(u64::MAX), delete("guard")),
     ] {
         // Put the failing item first, in the middle and last. None of the other items may be
         // applied.
@@ -233,7 +234,11 @@ async fn outcomes_match_evaluate(harness: TestStore) -> Result<(), CaseError> {
         (vec![if_absent(put("a", "2")), put("b", "2")], None),
         (vec![if_present(put("a", "2")), put_ttl("b", "2", 5)], Some("two")),
         (
-            vec![at(r(u64::MAX), put("a", "3")), if_absent(put("b", "3")), if_present(delete("c"))],
+            vec![
+                if_revision(r(u64::MAX), put("a", "3")),
+                if_absent(put("b", "3")),
+                if_present(delete("c")),
+            ],
             Some("three"),
         ),
         (vec![delete("c"), delete("a")], Some("three")),

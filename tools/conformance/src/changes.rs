@@ -7,7 +7,7 @@ use kvstore_types::{ChangeEvent, Entry, FeedCursor, FeedPage, FeedQuery, Key, Pr
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
+    assertions::{cases, ensure, ensure_eq},
     test_store::{TestStore, delete, pattern, put, put_ttl},
 };
 use kvstore_storage::StoreError;

@@ -7,7 +7,7 @@ use kvstore_types::Entry;
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
+    assertions::{cases, ensure, ensure_eq},
     test_store::{TestStore, delete, pattern, put, put_ttl},
 };
 use kvstore_storage::{Checkpoint, StoreError};
@@ -29,12 +29,12 @@ async fn checkpoint(harness: &TestStore) -> Result<Checkpoint, CaseError> {
 async fn checkpoint_contains_acknowledged_writes_and_is_immutable(
     harness: TestStore,
 ) -> Result<(), CaseError> {
-    let once = vec![
+    let idempotent_items = vec![
         put("small", "1"),
         put("large", pattern(50_000)),
         put_ttl("mortal", pattern(5000), 1_000),
     ];
-    harness.write_once(once.clone(), "once").await?;
+    harness.write_with_idempotency_key(idempotent_items.clone(), "once").await?;
     harness.apply(vec![put("small", "2"), put("gone", "1")]).await?;
     harness.delete("gone").await?;
     let (before, revision) = (harness.contents().await?, harness.store.applied_revision());
@@ -66,8 +66,8 @@ async fn checkpoint_contains_acknowledged_writes_and_is_immutable(
     ensure_eq!(restored.contents().await?, before, "the contents of the checkpoint");
     ensure_eq!(restored.store.applied_revision(), revision, "the revision of the checkpoint");
     ensure_eq!(
-        restored.write_once(once.clone(), "once").await?,
-        harness.write_once(once, "once").await?,
+        restored.write_with_idempotency_key(idempotent_items.clone(), "once").await?,
+        harness.write_with_idempotency_key(idempotent_items, "once").await?,
         "the outcome of a retry"
     );
     ensure!(

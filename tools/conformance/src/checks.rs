@@ -7,10 +7,10 @@ use kvstore_types::{
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
+    assertions::{cases, ensure, ensure_eq},
     test_store::{
-        TestStore, applied, at, delete, failed_conditions, if_absent, if_present, key_of, pattern,
-        put, put_ttl,
+        TestStore, applied, delete, failed_conditions, if_absent, if_present, if_revision, key_of,
+        pattern, put, put_ttl,
     },
 };
 
@@ -97,7 +97,7 @@ async fn check_passes_or_rejects_its_batch(harness: TestStore) -> Result<(), Cas
     let existing = harness.put("there", "1").await?;
     let checked = ItemOutcome { kind: Kind::Checked, header: None };
     let passing_checks = [
-        at(existing.revision, check("there")),
+        if_revision(existing.revision, check("there")),
         if_present(check("there")),
         if_absent(check("none")),
     ];
@@ -186,7 +186,7 @@ async fn check_no_write_skew(nodes: [&TestStore; 2]) -> Result<(), CaseError> {
             .race(2, |_, task| {
                 let (node, items) = (
                     nodes[task].clone(),
-                    vec![at(done.revision, check(&keys[task])), put(&keys[1 - task], "1")],
+                    vec![if_revision(done.revision, check(&keys[task])), put(&keys[1 - task], "1")],
                 );
                 async move { node.write(items).await }
             })
@@ -209,7 +209,7 @@ async fn update_preserves_the_expiry(harness: TestStore) -> Result<(), CaseError
     {
         let before = harness.apply(vec![item]).await?.items[0].header;
         harness.advance(10);
-        let after = applied(harness.write_once(vec![update(name)], name).await?)?;
+        let after = applied(harness.write_with_idempotency_key(vec![update(name)], name).await?)?;
         let expiry =
             |header: Option<kvstore_types::Header>| header.and_then(|header| header.expires_at);
         ensure_eq!(
@@ -218,7 +218,7 @@ async fn update_preserves_the_expiry(harness: TestStore) -> Result<(), CaseError
             "the expiry of the {name} key after an update"
         );
         ensure_eq!(harness.header(name).await?, after.items[0].header, "the stored header");
-        let retry = applied(harness.write_once(vec![update(name)], name).await?)?;
+        let retry = applied(harness.write_with_idempotency_key(vec![update(name)], name).await?)?;
         ensure!(
             retry.replayed && retry.items == after.items,
             "the retry of an update must be replayed: {retry:?}"

@@ -22,8 +22,15 @@ pub const CLAUSES: &[(&str, &str)] = &[
     ("C17", "expiry hides a key from reads and writes"),
     ("C18", "reclaiming expired entries has no visible effect"),
     ("C19", "a retry gets the original outcome"),
-    ("C20", "an idempotency mismatch is rejected, and applied batches are remembered"),
-    ("C21", "idempotency records are durable, apply within a group, and expire"),
+    (
+        "C20",
+        "reusing an idempotency key for a different batch is rejected, and applied batches are \
+         remembered",
+    ),
+    (
+        "C21",
+        "idempotency records are durable, also cover retries in the same commit group, and expire",
+    ),
     ("C22", "acknowledged writes are durable"),
     ("C23", "errors report whether the write may have been applied"),
     ("C24", "values and keys round-trip byte for byte"),

@@ -4,8 +4,8 @@ use kvstore_types::{FailedCondition, Item, Kind, Outcome, Revision};
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
-    test_store::{TestStore, at, delete, failed_conditions, if_absent, if_present, put},
+    assertions::{cases, ensure, ensure_eq},
+    test_store::{TestStore, delete, failed_conditions, if_absent, if_present, if_revision, put},
 };
 
 cases! {
@@ -24,14 +24,14 @@ async fn each_condition_passes_and_fails_as_specified(harness: TestStore) -> Res
         ("present", |_, _, item| if_present(item), true, false),
         (
             "the current revision",
-            |_, current_revision, item| at(current_revision, item),
+            |_, current_revision, item| if_revision(current_revision, item),
             true,
             false,
         ),
-        ("an older revision", |old, _, item| at(old, item), false, false),
+        ("an older revision", |old, _, item| if_revision(old, item), false, false),
         (
             "a later revision",
-            |_, current_revision, item| at(Revision(current_revision.0 + 1_000_000), item),
+            |_, current_revision, item| if_revision(Revision(current_revision.0 + 1_000_000), item),
             false,
             false,
         ),
@@ -108,10 +108,10 @@ async fn every_failed_item_is_reported(harness: TestStore) -> Result<(), CaseErr
     let items = vec![
         if_absent(put("a", "2")),
         if_absent(put("b", "2")),
-        at(a.revision, delete("c")),
+        if_revision(a.revision, delete("c")),
         if_present(put("d", "2")),
         put("e", "2"),
-        at(c.revision, put("f", "2")),
+        if_revision(c.revision, put("f", "2")),
     ];
     let expected = [(0, Some(a)), (2, Some(c)), (3, None), (5, None)]
         .map(|(index, current)| FailedCondition { index, current });
@@ -177,7 +177,8 @@ async fn revision_detects_a_recreated_key_but_version_does_not(
         first.revision
     );
     for item in [put("lock", "mine again"), delete("lock")] {
-        let failed = failed_conditions(harness.write(vec![at(first.revision, item)]).await?)?;
+        let failed =
+            failed_conditions(harness.write(vec![if_revision(first.revision, item)]).await?)?;
         ensure_eq!(
             failed,
             vec![FailedCondition { index: 0, current: Some(second) }],
@@ -185,6 +186,8 @@ async fn revision_detects_a_recreated_key_but_version_does_not(
         );
     }
     ensure_eq!(harness.value("lock").await?, Some(b"theirs".to_vec()), "the value");
-    super::test_store::applied(harness.write(vec![at(second.revision, delete("lock"))]).await?)?;
+    super::test_store::applied(
+        harness.write(vec![if_revision(second.revision, delete("lock"))]).await?,
+    )?;
     Ok(())
 }

@@ -16,11 +16,13 @@ pub fn config(dir: &Path, reclaim_interval: Option<Duration>) -> EmbeddedConfig 
     }
 }
 
-/// Copies a directory. The copy is consistent as long as nothing but expiry is modifying it.
+/// Copies a data directory. The store may be open, but the copy is only consistent if its only
+/// writes during the copy are those that reclaim expired entries.
 pub fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
     fs::create_dir(to)?;
     let mut items = fs::read_dir(from)?.collect::<Result<Vec<_>, _>>()?;
-    // Copy the high-water mark first, because after a real crash it is never ahead of the log.
+    // Copy the `MARK` file (the log's high-water mark) first, because after a real crash it is
+    // never ahead of the log.
     items.sort_by_key(|item| item.file_name() != "MARK");
     for item in items {
         let target = to.join(item.file_name());

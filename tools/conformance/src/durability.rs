@@ -7,7 +7,7 @@ use kvstore_types::{Entry, Outcome, limits::KEY_CHARS_MAX};
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
+    assertions::{cases, ensure, ensure_eq},
     test_store::{TestStore, applied, batch, delete, pattern, put, put_ttl},
 };
 use kvstore_storage::{StoreError, StoreState};
@@ -68,8 +68,8 @@ async fn acknowledged_writes_survive_reopening(harness: TestStore) -> Result<(),
 
 async fn acknowledged_writes_survive_a_crash(harness: TestStore) -> Result<(), CaseError> {
     write_mixed_workload(&harness).await?;
-    let once = vec![put("last", pattern(5000)), put("last-too", "1")];
-    let first = harness.write_once(once.clone(), "once").await?;
+    let idempotent_items = vec![put("last", pattern(5000)), put("last-too", "1")];
+    let first = harness.write_with_idempotency_key(idempotent_items.clone(), "once").await?;
     let (before, revision) = (harness.contents().await?, applied(first.clone())?.revision);
     let after = harness.crash().await?;
     ensure_eq!(
@@ -78,7 +78,7 @@ async fn acknowledged_writes_survive_a_crash(harness: TestStore) -> Result<(), C
         "the contents after a crash right after the acknowledgment"
     );
     ensure!(
-        applied(after.write_once(once, "once").await?)?.replayed,
+        applied(after.write_with_idempotency_key(idempotent_items, "once").await?)?.replayed,
         "the idempotency record must survive a crash"
     );
     ensure!(

@@ -30,7 +30,7 @@ pub fn cases() -> Vec<EngineCase> {
 /// Runs each case on a separate thread with a timeout. A panic or a hang fails only that case.
 #[must_use]
 pub fn run_all(factory: EngineFactory<'_>) -> ConformanceReport {
-    let rulings = cases()
+    let case_results = cases()
         .iter()
         .map(|case| CaseResult {
             name: case.name,
@@ -38,7 +38,7 @@ pub fn run_all(factory: EngineFactory<'_>) -> ConformanceReport {
             verdict: run_case(case, factory()),
         })
         .collect();
-    ConformanceReport { backend: format!("{} (engine)", factory().name()), results: rulings }
+    ConformanceReport { backend: format!("{} (engine)", factory().name()), results: case_results }
 }
 
 fn run_case(case: &EngineCase, fixture: Arc<dyn EngineFixture>) -> CaseVerdict {

@@ -6,10 +6,10 @@ use kvstore_types::{
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
+    assertions::{cases, ensure, ensure_eq},
     test_store::{
-        TestStore, at, delete, failed_conditions, if_absent, if_present, key_of, keys, pattern,
-        put, put_ttl,
+        TestStore, delete, failed_conditions, if_absent, if_present, if_revision, key_of, keys,
+        pattern, put, put_ttl,
     },
 };
 
@@ -34,7 +34,7 @@ fn just_before(at: Timestamp) -> Timestamp {
 /// Returns whether the key exists, and checks that every kind of read agrees.
 async fn key_exists(harness: &TestStore, key: &str) -> Result<bool, CaseError> {
     let exists = harness.get(key).await?.is_some();
-    let id = key_of(key)?;
+    let parsed_key = key_of(key)?;
     ensure_eq!(
         harness.get_many(&[key]).await?[0].is_some(),
         exists,
@@ -42,7 +42,7 @@ async fn key_exists(harness: &TestStore, key: &str) -> Result<bool, CaseError> {
     );
     for projection in [Projection::Header, Projection::Full] {
         ensure_eq!(
-            harness.store.read(&id, projection, Consistency::Stale).await?.is_some(),
+            harness.store.read(&parsed_key, projection, Consistency::Stale).await?.is_some(),
             exists,
             "whether a {projection:?} read finds {key}"
         );
@@ -131,7 +131,7 @@ async fn every_write_treats_an_expired_key_as_missing(harness: TestStore) -> Res
     harness.set_clock(expiry_of(&harness, "put").await?);
     for item in [
         if_present(put("present", "new")),
-        at(revision, put("revision", "new")),
+        if_revision(revision, put("revision", "new")),
         if_present(delete("present")),
     ] {
         let failed = failed_conditions(harness.write(vec![item]).await?)?;

@@ -4,7 +4,7 @@ use kvstore_types::{Kind, Outcome, limits::IDEMPOTENCY_KEPT_SECONDS};
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
+    assertions::{cases, ensure, ensure_eq},
     test_store::{
         TestStore, applied, delete, failed_conditions, if_absent, if_present, put, put_ttl,
     },
@@ -53,7 +53,7 @@ async fn retry_gets_the_original_outcome(harness: TestStore) -> Result<(), CaseE
     ];
     let mut originals = Vec::new();
     for (key, items) in &requests {
-        originals.push(harness.write_once(items.clone(), key).await?);
+        originals.push(harness.write_with_idempotency_key(items.clone(), key).await?);
     }
     harness.put("n", "later").await?;
     harness.put("a", "later").await?;
@@ -61,7 +61,7 @@ async fn retry_gets_the_original_outcome(harness: TestStore) -> Result<(), CaseE
     for round in 0..2 {
         for ((key, items), first) in requests.iter().zip(&originals) {
             ensure_eq!(
-                harness.write_once(items.clone(), key).await?,
+                harness.write_with_idempotency_key(items.clone(), key).await?,
                 replay_of(first)?,
                 "retry {round} of {key}"
             );
@@ -78,21 +78,21 @@ async fn retry_gets_the_original_outcome(harness: TestStore) -> Result<(), CaseE
 
 async fn retry_does_not_reevaluate_conditions(harness: TestStore) -> Result<(), CaseError> {
     let create = vec![if_absent(put("a", "1"))];
-    let first = harness.write_once(create.clone(), "create").await?;
+    let first = harness.write_with_idempotency_key(create.clone(), "create").await?;
     ensure_eq!(
-        harness.write_once(create.clone(), "create").await?,
+        harness.write_with_idempotency_key(create.clone(), "create").await?,
         replay_of(&first)?,
         "a retry whose condition is no longer true"
     );
     let remove = vec![if_present(delete("a"))];
-    let removed = harness.write_once(remove.clone(), "remove").await?;
+    let removed = harness.write_with_idempotency_key(remove.clone(), "remove").await?;
     ensure_eq!(
-        harness.write_once(remove, "remove").await?,
+        harness.write_with_idempotency_key(remove, "remove").await?,
         replay_of(&removed)?,
         "a retry of a conditional delete"
     );
     ensure_eq!(
-        harness.write_once(create, "create").await?,
+        harness.write_with_idempotency_key(create, "create").await?,
         replay_of(&first)?,
         "a retry whose condition is true again"
     );
@@ -104,12 +104,12 @@ async fn retry_after_key_expiry_gets_the_original_outcome(
     harness: TestStore,
 ) -> Result<(), CaseError> {
     let items = vec![put_ttl("key", "1", 10)];
-    let first = harness.write_once(items.clone(), "once").await?;
+    let first = harness.write_with_idempotency_key(items.clone(), "once").await?;
     harness.advance(20);
     for round in 0..50 {
         harness.advance(1);
         ensure_eq!(
-            harness.write_once(items.clone(), "once").await?,
+            harness.write_with_idempotency_key(items.clone(), "once").await?,
             replay_of(&first)?,
             "retry {round}, long after the key expired"
         );
@@ -121,7 +121,7 @@ async fn retry_after_key_expiry_gets_the_original_outcome(
 async fn different_request_with_the_same_idempotency_key_is_a_mismatch(
     harness: TestStore,
 ) -> Result<(), CaseError> {
-    let first = harness.write_once(vec![put_ttl("key", "1", 60)], "once").await?;
+    let first = harness.write_with_idempotency_key(vec![put_ttl("key", "1", 60)], "once").await?;
     let before = harness.contents().await?;
     let others = [
         ("value", vec![put_ttl("key", "2", 60)]),
@@ -136,7 +136,7 @@ async fn different_request_with_the_same_idempotency_key_is_a_mismatch(
     ];
     for (difference, items) in others {
         ensure_eq!(
-            harness.write_once(items, "once").await?,
+            harness.write_with_idempotency_key(items, "once").await?,
             Outcome::IdempotencyMismatch,
             "a request that differs in its {difference}"
         );
@@ -147,11 +147,12 @@ async fn different_request_with_the_same_idempotency_key_is_a_mismatch(
         );
     }
     ensure_eq!(
-        harness.write_once(vec![put_ttl("key", "1", 60)], "once").await?,
+        harness.write_with_idempotency_key(vec![put_ttl("key", "1", 60)], "once").await?,
         replay_of(&first)?,
         "a retry of the original request"
     );
-    let done = applied(harness.write_once(vec![put_ttl("key", "1", 60)], "twice").await?)?;
+    let done =
+        applied(harness.write_with_idempotency_key(vec![put_ttl("key", "1", 60)], "twice").await?)?;
     ensure!(
         !done.replayed && done.items[0].kind == Kind::Updated,
         "the same request with a different idempotency key must be applied again: {done:?}"
@@ -161,31 +162,31 @@ async fn different_request_with_the_same_idempotency_key_is_a_mismatch(
 
 async fn failures_are_not_remembered(harness: TestStore) -> Result<(), CaseError> {
     let update = vec![if_present(put("key", "1"))];
-    failed_conditions(harness.write_once(update.clone(), "update").await?)?;
+    failed_conditions(harness.write_with_idempotency_key(update.clone(), "update").await?)?;
     harness.put("key", "0").await?;
-    let done = applied(harness.write_once(update, "update").await?)?;
+    let done = applied(harness.write_with_idempotency_key(update, "update").await?)?;
     ensure!(!done.replayed, "a request that failed earlier must be evaluated again");
     Ok(())
 }
 
-/// Otherwise, the retry of a delete that found nothing would delete a value that another client has
-/// stored since.
+/// If a batch that changed nothing were not remembered, the retry of a delete that found nothing
+/// would delete a value that another client has stored since.
 async fn noop_batch_is_remembered(harness: TestStore) -> Result<(), CaseError> {
     let items = vec![delete("key"), delete("none")];
-    let first = harness.write_once(items.clone(), "delete").await?;
+    let first = harness.write_with_idempotency_key(items.clone(), "delete").await?;
     ensure!(
         applied(first.clone())?.items.iter().all(|item| item.kind == Kind::Missing),
         "the deletes must report missing keys: {first:?}"
     );
     let stored = harness.put("key", "1").await?;
     ensure_eq!(
-        harness.write_once(items, "delete").await?,
+        harness.write_with_idempotency_key(items, "delete").await?,
         replay_of(&first)?,
         "a retry after another client stored the key"
     );
     ensure_eq!(harness.header("key").await?, Some(stored), "the key is not deleted");
     ensure_eq!(
-        harness.write_once(vec![put("key", "x")], "delete").await?,
+        harness.write_with_idempotency_key(vec![put("key", "x")], "delete").await?,
         Outcome::IdempotencyMismatch,
         "a different request with the same idempotency key"
     );
@@ -199,7 +200,12 @@ async fn concurrent_retries_are_applied_once(harness: TestStore) -> Result<(), C
             .race(16, |harness, _| {
                 let idempotency = idempotency.clone();
                 async move {
-                    harness.write_once(vec![put("key", "x"), put("other", "y")], &idempotency).await
+                    harness
+                        .write_with_idempotency_key(
+                            vec![put("key", "x"), put("other", "y")],
+                            &idempotency,
+                        )
+                        .await
                 }
             })
             .await?;
@@ -232,7 +238,10 @@ async fn only_one_of_two_mismatching_concurrent_requests_is_applied(
                 let idempotency = idempotency.clone();
                 async move {
                     harness
-                        .write_once(vec![put("key", format!("side {}", task % 2))], &idempotency)
+                        .write_with_idempotency_key(
+                            vec![put("key", format!("side {}", task % 2))],
+                            &idempotency,
+                        )
                         .await
                 }
             })
@@ -260,18 +269,18 @@ async fn only_one_of_two_mismatching_concurrent_requests_is_applied(
 
 async fn idempotency_records_survive_reopening(harness: TestStore) -> Result<(), CaseError> {
     let items = vec![put("key", "1"), put_ttl("large", vec![1; 5000], 60), delete("none")];
-    let first = harness.write_once(items.clone(), "once").await?;
+    let first = harness.write_with_idempotency_key(items.clone(), "once").await?;
     let before = harness.contents().await?;
     let mut harness = harness;
     for round in 0..2 {
         harness = harness.reopen().await?;
         ensure_eq!(
-            harness.write_once(items.clone(), "once").await?,
+            harness.write_with_idempotency_key(items.clone(), "once").await?,
             replay_of(&first)?,
             "a retry after reopening in round {round}"
         );
         ensure_eq!(
-            harness.write_once(vec![delete("key")], "once").await?,
+            harness.write_with_idempotency_key(vec![delete("key")], "once").await?,
             Outcome::IdempotencyMismatch,
             "a different request with the same idempotency key"
         );
@@ -296,15 +305,15 @@ fn set_clock_before_record_expiry(
 }
 
 async fn idempotency_records_expire_after_a_day(harness: TestStore) -> Result<(), CaseError> {
-    let first = harness.write_once(vec![put("key", "1")], "once").await?;
+    let first = harness.write_with_idempotency_key(vec![put("key", "1")], "once").await?;
     set_clock_before_record_expiry(&harness, &first, 1)?;
     ensure_eq!(
-        harness.write_once(vec![put("key", "1")], "once").await?,
+        harness.write_with_idempotency_key(vec![put("key", "1")], "once").await?,
         replay_of(&first)?,
         "a retry just before the record expires"
     );
     set_clock_before_record_expiry(&harness, &first, 0)?;
-    let second = harness.write_once(vec![put("key", "1")], "once").await?;
+    let second = harness.write_with_idempotency_key(vec![put("key", "1")], "once").await?;
     let done = applied(second.clone())?;
     ensure!(
         !done.replayed && done.items[0].kind == Kind::Updated,
@@ -314,12 +323,13 @@ async fn idempotency_records_expire_after_a_day(harness: TestStore) -> Result<()
     // reclaimed.
     harness.advance(IDEMPOTENCY_KEPT_SECONDS / 2);
     ensure_eq!(
-        harness.write_once(vec![put("key", "1")], "once").await?,
+        harness.write_with_idempotency_key(vec![put("key", "1")], "once").await?,
         replay_of(&second)?,
         "a retry of the new request"
     );
     set_clock_before_record_expiry(&harness, &second, 0)?;
-    let done = applied(harness.write_once(vec![put("key", "other")], "once").await?)?;
+    let done =
+        applied(harness.write_with_idempotency_key(vec![put("key", "other")], "once").await?)?;
     ensure!(!done.replayed, "the idempotency key must be free for a different request");
     Ok(())
 }
@@ -327,19 +337,20 @@ async fn idempotency_records_expire_after_a_day(harness: TestStore) -> Result<()
 async fn replay_does_not_extend_the_idempotency_record(
     harness: TestStore,
 ) -> Result<(), CaseError> {
-    let first = harness.write_once(vec![put("key", "1")], "once").await?;
+    let first = harness.write_with_idempotency_key(vec![put("key", "1")], "once").await?;
     for hour in 1..24 {
         harness.advance(3600);
         harness.put("other", format!("{hour}")).await?;
         ensure_eq!(
-            harness.write_once(vec![put("key", "1")], "once").await?,
+            harness.write_with_idempotency_key(vec![put("key", "1")], "once").await?,
             replay_of(&first)?,
             "a retry after {hour} hours"
         );
     }
     set_clock_before_record_expiry(&harness, &first, 0)?;
     ensure!(
-        !applied(harness.write_once(vec![put("key", "1")], "once").await?)?.replayed,
+        !applied(harness.write_with_idempotency_key(vec![put("key", "1")], "once").await?)?
+            .replayed,
         "the record must expire a day after the original request"
     );
     Ok(())

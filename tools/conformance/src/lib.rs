@@ -10,9 +10,9 @@
     reason = "this is a test suite, so an out-of-range index only fails the current case"
 )]
 
+mod assertions;
 mod atomicity;
 mod changes;
-mod check;
 mod checkpoints;
 mod checks;
 mod clauses;
@@ -40,7 +40,7 @@ use std::{future::Future, pin::Pin, sync::Arc};
 use async_trait::async_trait;
 
 pub use self::{
-    check::CaseError,
+    assertions::CaseError,
     clauses::CLAUSES,
     harness::{
         EAGER_RECLAIM_INTERVAL, PERSISTENCE_CLAUSES, START, assert_passed, run_suite,

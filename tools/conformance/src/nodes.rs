@@ -7,8 +7,8 @@ use kvstore_types::{Kind, Outcome, Revision};
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
-    test_store::{TestStore, applied, at, delete, if_absent, put, put_ttl},
+    assertions::{cases, ensure, ensure_eq},
+    test_store::{TestStore, applied, delete, if_absent, if_revision, put, put_ttl},
 };
 
 cases! {
@@ -86,8 +86,9 @@ async fn try_increment(node: &TestStore) -> Result<bool, CaseError> {
         return Err(CaseError::Failed("the counter is missing".into()));
     };
     let number: u64 = String::from_utf8_lossy(&entry.value.unwrap_or_default()).parse()?;
-    let outcome =
-        node.write(vec![at(entry.header.revision, put("count", (number + 1).to_string()))]).await?;
+    let outcome = node
+        .write(vec![if_revision(entry.header.revision, put("count", (number + 1).to_string()))])
+        .await?;
     Ok(matches!(outcome, Outcome::Applied(_)))
 }
 
@@ -166,17 +167,23 @@ async fn retry_on_the_other_node_gets_the_original_outcome(
 ) -> Result<(), CaseError> {
     let nodes = two_nodes(harness).await?;
     for round in 0..10_usize {
-        let (items, once) =
+        let (items, idempotency_key) =
             (vec![put(&format!("key-{round}"), "1"), delete("none")], format!("once-{round}"));
-        let first = applied(nodes[round % 2].write_once(items.clone(), &once).await?)?;
-        let again = applied(nodes[(round + 1) % 2].write_once(items, &once).await?)?;
+        let first = applied(
+            nodes[round % 2].write_with_idempotency_key(items.clone(), &idempotency_key).await?,
+        )?;
+        let again = applied(
+            nodes[(round + 1) % 2].write_with_idempotency_key(items, &idempotency_key).await?,
+        )?;
         ensure!(again.replayed && !first.replayed, "only the retry must be marked as replayed");
         ensure_eq!(
             (again.revision, again.stamp, &again.items),
             (first.revision, first.stamp, &first.items),
             "the outcome of the retry"
         );
-        let other = nodes[(round + 1) % 2].write_once(vec![put("else", "1")], &once).await?;
+        let other = nodes[(round + 1) % 2]
+            .write_with_idempotency_key(vec![put("else", "1")], &idempotency_key)
+            .await?;
         ensure_eq!(
             other,
             Outcome::IdempotencyMismatch,
@@ -191,10 +198,15 @@ async fn concurrent_retries_on_two_nodes_are_applied_once(
 ) -> Result<(), CaseError> {
     let nodes = two_nodes(harness).await?;
     for round in 0..20_u64 {
-        let once = format!("once-{round}");
+        let idempotency_key = format!("once-{round}");
         let outcomes = nodes[0].race(8, |_, task| {
-            let (node, once) = (nodes[task % 2].clone(), once.clone());
-            async move { applied(node.write_once(vec![put("key", "x")], &once).await?) }
+            let (node, idempotency_key) = (nodes[task % 2].clone(), idempotency_key.clone());
+            async move {
+                applied(
+                    node.write_with_idempotency_key(vec![put("key", "x")], &idempotency_key)
+                        .await?,
+                )
+            }
         });
         let originals = outcomes.await?.iter().filter(|done| !done.replayed).count();
         ensure_eq!(originals, 1, "the number of writes that were not replayed in round {round}");
@@ -257,7 +269,7 @@ async fn transfer(node: &TestStore, from: &str, to: &str) -> Result<(), CaseErro
     let mut items = Vec::new();
     for (entry, change) in read.into_iter().flatten().zip([-1, 1]) {
         let balance: i64 = String::from_utf8_lossy(&entry.value.unwrap_or_default()).parse()?;
-        items.push(at(
+        items.push(if_revision(
             entry.header.revision,
             put(entry.key.as_str(), (balance + change).to_string()),
         ));

@@ -12,7 +12,7 @@ use kvstore_types::{
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
+    assertions::{cases, ensure, ensure_eq},
     test_store::{TestStore, delete, keys, pattern, put, put_ttl},
 };
 
@@ -163,7 +163,8 @@ async fn page_ends_at_its_scan_budget(harness: TestStore) -> Result<(), CaseErro
         for page in &pages {
             ensure!(
                 !page.entries.is_empty() || page.next.is_some() || pages.len() > 1,
-                "an empty page must be followed by another page"
+                "a range with live keys must not be returned as a single empty page without a \
+                 cursor"
             );
         }
         let mut expected = vec!["a-first", "z-last"];

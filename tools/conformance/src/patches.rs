@@ -7,7 +7,7 @@ use kvstore_types::{
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
+    assertions::{cases, ensure, ensure_eq},
     test_store::{TestStore, applied, delete, failed_conditions, if_absent, pattern, put, put_ttl},
 };
 
@@ -183,16 +183,16 @@ async fn inapplicable_patch_has_no_effect(harness: TestStore) -> Result<(), Case
     harness.put("text", "text").await?;
     let before = harness.contents().await?;
     let absent = UnfitItem { index: 2, reason: Unfit::Absent };
-    for (conflicting, reason) in [
+    for (inapplicable, reason) in [
         (increment("text", 1), Unfit::NotInteger),
         (merge("text", "{}"), Unfit::NotJson),
         (patch("none", Edit::Keep), Unfit::Absent),
     ] {
-        let description = format!("{conflicting:?}");
+        let description = format!("{inapplicable:?}");
         let outcome = harness
             .write(vec![
                 put("other", "1"),
-                conflicting,
+                inapplicable,
                 merge("missing", "{}"),
                 increment("count", 1),
             ])
@@ -204,17 +204,21 @@ async fn inapplicable_patch_has_no_effect(harness: TestStore) -> Result<(), Case
         );
         ensure_eq!(harness.contents().await?, before, "all entries after {description}");
     }
-    let late = harness.write(vec![if_absent(merge("text", "{}"))]).await?;
-    ensure_eq!(failed_conditions(late)?.len(), 1, "a condition is checked before the patch");
+    let with_failing_condition = harness.write(vec![if_absent(merge("text", "{}"))]).await?;
+    ensure_eq!(
+        failed_conditions(with_failing_condition)?.len(),
+        1,
+        "a condition is checked before the patch"
+    );
     // A failed patch leaves no idempotency record, so the same request can succeed later.
     let once = || vec![merge("doc", r#"{"a":1}"#)];
     ensure!(
-        matches!(harness.write_once(once(), "once").await?, Outcome::Unfit(_)),
+        matches!(harness.write_with_idempotency_key(once(), "once").await?, Outcome::Unfit(_)),
         "a merge into a missing key must fail"
     );
     harness.apply(vec![put_json("doc", "{}")]).await?;
     ensure_eq!(
-        values(&applied(harness.write_once(once(), "once").await?)?),
+        values(&applied(harness.write_with_idempotency_key(once(), "once").await?)?),
         [(0, r#"{"a":1}"#.to_owned())],
         "the same request once the key exists"
     );
@@ -249,9 +253,9 @@ async fn retried_increment_returns_the_original_result(
     harness: TestStore,
 ) -> Result<(), CaseError> {
     let items = || vec![increment("a", 2), put("b", "1"), increment("c", -3)];
-    let first = applied(harness.write_once(items(), "once").await?)?;
+    let first = applied(harness.write_with_idempotency_key(items(), "once").await?)?;
     harness.apply(vec![increment("a", 40), delete("c")]).await?;
-    let again = applied(harness.write_once(items(), "once").await?)?;
+    let again = applied(harness.write_with_idempotency_key(items(), "once").await?)?;
     ensure_eq!(again, Applied { replayed: true, ..first.clone() }, "the outcome of a retry");
     ensure_eq!(
         values(&first),
@@ -263,7 +267,7 @@ async fn retried_increment_returns_the_original_result(
         Some("42".into()),
         "the counter is incremented only once"
     );
-    let other = harness.write_once(vec![increment("a", 3)], "once").await?;
+    let other = harness.write_with_idempotency_key(vec![increment("a", 3)], "once").await?;
     ensure_eq!(
         other,
         Outcome::IdempotencyMismatch,
@@ -278,12 +282,12 @@ async fn large_document_is_merged(harness: TestStore) -> Result<(), CaseError> {
     let merged = format!(r#"{{"long":"{long}","n":2}}"#);
     harness.apply(vec![merge("doc", r#"{"n":2}"#)]).await?;
     ensure_eq!(text(&harness, "doc").await?, Some(merged.clone()), "the document");
-    let doubled = harness
+    let oversized = harness
         .write(vec![merge("doc", &format!(r#"{{"a":"{long}","b":"{long}","c":"{long}"}}"#))])
         .await?;
     let bytes = merged.len() + 3 * (300_000 + 7);
     ensure_eq!(
-        doubled,
+        oversized,
         Outcome::Unfit(vec![UnfitItem { index: 0, reason: Unfit::TooLarge { bytes } }]),
         "a document over the limit"
     );
@@ -302,7 +306,7 @@ async fn incrementing_a_string_preserves_its_media_type(
         ])
         .await?;
     let items = || vec![increment("text", 1), increment("new", 1), increment("plain", -8)];
-    let first = applied(harness.write_once(items(), "once").await?)?;
+    let first = applied(harness.write_with_idempotency_key(items(), "once").await?)?;
     let media_types =
         first.values.iter().map(|(_, value)| value.media_type.as_ref().map(MediaType::as_str));
     ensure_eq!(
@@ -316,7 +320,7 @@ async fn incrementing_a_string_preserves_its_media_type(
         "the increment results"
     );
     ensure_eq!(
-        applied(harness.write_once(items(), "once").await?)?,
+        applied(harness.write_with_idempotency_key(items(), "once").await?)?,
         Applied { replayed: true, ..first },
         "the outcome of a retry"
     );

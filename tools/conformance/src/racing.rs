@@ -5,8 +5,8 @@ use kvstore_types::{Kind, Outcome};
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
-    test_store::{TestStore, at, delete, failed_conditions, if_absent, if_present, put},
+    assertions::{cases, ensure, ensure_eq},
+    test_store::{TestStore, delete, failed_conditions, if_absent, if_present, if_revision, put},
 };
 
 cases! {
@@ -60,7 +60,9 @@ async fn concurrent_updates_of_one_revision_have_one_winner(
         let revision = known.revision;
         let outcomes = harness
             .race(WRITERS, |harness, task| async move {
-                harness.write(vec![at(revision, put("key", format!("{round}-{task}")))]).await
+                harness
+                    .write(vec![if_revision(revision, put("key", format!("{round}-{task}")))])
+                    .await
             })
             .await?;
         let winner = only_winner(&outcomes)?;
@@ -161,7 +163,10 @@ async fn add_one(harness: &TestStore) -> Result<(), CaseError> {
         };
         let count: u64 = String::from_utf8_lossy(&entry.value.unwrap_or_default()).parse()?;
         if let Outcome::Applied(_) = harness
-            .write(vec![at(entry.header.revision, put("counter", (count + 1).to_string()))])
+            .write(vec![if_revision(
+                entry.header.revision,
+                put("counter", (count + 1).to_string()),
+            )])
             .await?
         {
             return Ok(());
@@ -215,7 +220,7 @@ async fn transfer(harness: &TestStore, task: usize) -> Result<usize, CaseError> 
         for (entry, (key, delta)) in read.iter().zip([(from, -1), (to, 1)]) {
             let amount: i64 =
                 String::from_utf8_lossy(entry.value.as_deref().unwrap_or_default()).parse()?;
-            items.push(at(entry.header.revision, put(key, (amount + delta).to_string())));
+            items.push(if_revision(entry.header.revision, put(key, (amount + delta).to_string())));
         }
         moved += usize::from(matches!(harness.write(items).await?, Outcome::Applied(_)));
     }

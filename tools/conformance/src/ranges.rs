@@ -8,7 +8,7 @@ use kvstore_types::{
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
+    assertions::{cases, ensure, ensure_eq},
     test_store::{TestStore, key_of, keys, put},
 };
 
@@ -199,7 +199,7 @@ async fn start_end_and_prefix_restrict_together(harness: TestStore) -> Result<()
     Ok(())
 }
 
-/// The reference implementation of the clause, comparing bytes.
+/// The reference implementation of clause C7, which compares keys as bytes.
 fn in_range(key: &Key, start: Option<&str>, end: Option<&str>, prefix: Option<&str>) -> bool {
     let bytes = key.as_bytes();
     start.is_none_or(|start| bytes >= start.as_bytes())
@@ -351,7 +351,8 @@ async fn filter_selects_keys_that_contain_a_substring(harness: TestStore) -> Res
                     let has_value = projection == Projection::Full;
                     ensure!(
                         read.iter().all(|entry| entry.value.is_some() == has_value),
-                        "values with {text:?}: {has_value}"
+                        "with filter {text:?}, entries must have values only in a full read (full \
+                         read: {has_value})"
                     );
                 }
             }

@@ -10,7 +10,7 @@ use kvstore_types::{Consistency, Entry, KeyRange, Projection, RangeQuery};
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
+    assertions::{cases, ensure, ensure_eq},
     test_store::{TestStore, key_of, keys, pattern, put, put_ttl},
 };
 

@@ -9,7 +9,7 @@ use kvstore_types::{
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
+    assertions::{cases, ensure, ensure_eq},
     test_store::{TestStore, delete, key_of, pattern, put, put_ttl},
 };
 
@@ -123,13 +123,13 @@ async fn writes_after_a_restore_are_ordered_after_it(harness: TestStore) -> Resu
     ensure_eq!(after.created_at, before.created_at, "created_at after an update");
     ensure!(
         after.revision > before.revision,
-        "revision {} comes after {}",
+        "revision {} should be greater than the restored revision {}",
         after.revision,
         before.revision
     );
     ensure!(
         after.updated_at > before.updated_at,
-        "{:?} comes after {:?}",
+        "updated_at {:?} should be later than the restored {:?}",
         after.updated_at,
         before.updated_at
     );

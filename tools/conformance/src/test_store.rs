@@ -69,8 +69,8 @@ impl TestStore {
         Ok(Self { fixture: Arc::clone(&self.fixture), store })
     }
 
-    /// Returns the result for a case that depends on snapshots, which passes only with a weaker
-    /// guarantee if multi-key reads have no common snapshot.
+    /// Returns the result for a case that depends on snapshots. If multi-key reads do not use a
+    /// single snapshot, the case counts as passed with a weaker guarantee.
     pub(super) fn snapshot_verdict(&self) -> Result<(), CaseError> {
         if self.store.capabilities().common_snapshot {
             return Ok(());
@@ -102,8 +102,8 @@ impl TestStore {
         self.fixture.clock().now()
     }
 
-    pub(super) fn set_clock(&self, at: Timestamp) {
-        self.fixture.clock().set(at);
+    pub(super) fn set_clock(&self, if_revision: Timestamp) {
+        self.fixture.clock().set(if_revision);
     }
 
     pub(super) fn advance(&self, seconds: u64) {
@@ -118,7 +118,7 @@ impl TestStore {
         Ok(self.store.write(batch(items, None)?).await?)
     }
 
-    pub(super) async fn write_once(
+    pub(super) async fn write_with_idempotency_key(
         &self,
         items: Vec<Item>,
         idempotency: &str,
@@ -318,7 +318,7 @@ pub(super) fn when(condition: Condition, item: Item) -> Item {
     Item { condition: Some(condition), ..item }
 }
 
-pub(super) fn at(revision: Revision, item: Item) -> Item {
+pub(super) fn if_revision(revision: Revision, item: Item) -> Item {
     when(Condition::Revision(revision), item)
 }
 
@@ -363,7 +363,7 @@ pub(super) fn keys(entries: &[Entry]) -> Vec<&str> {
 pub(super) fn pattern(len: usize) -> Vec<u8> {
     // Copy in chunks with varying offsets, because byte-by-byte generation is slow in unoptimized
     // builds.
-    let steps: Vec<u8> = (0..512_usize).map(|at| (at * 31 % 256) as u8).collect();
+    let steps: Vec<u8> = (0..512_usize).map(|if_revision| (if_revision * 31 % 256) as u8).collect();
     let mut bytes = Vec::with_capacity(len + 256);
     while bytes.len() < len {
         let from = (bytes.len() / 256 + len) % 256;

@@ -6,7 +6,7 @@ use kvstore_types::{Kind, Outcome, Timestamp};
 
 use super::{
     CaseError,
-    check::{cases, ensure, ensure_eq},
+    assertions::{cases, ensure, ensure_eq},
     test_store::{TestStore, delete, put, put_ttl},
 };
 
@@ -183,7 +183,7 @@ async fn updated_at_increases_while_the_clock_is_stopped(
         let header = harness.put("key", round.to_string()).await?;
         ensure!(
             header.updated_at > last.updated_at,
-            "{:?} after {:?} in round {round}",
+            "updated_at {:?} should be later than {:?} in round {round}",
             header.updated_at,
             last.updated_at
         );
@@ -203,7 +203,7 @@ async fn updated_at_increases_while_the_clock_moves_back(
         let header = harness.put("key", round.to_string()).await?;
         ensure!(
             header.updated_at > last.updated_at,
-            "{:?} after {:?} in round {round}",
+            "updated_at {:?} should be later than {:?} in round {round}",
             header.updated_at,
             last.updated_at
         );

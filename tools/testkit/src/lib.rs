@@ -1,12 +1,12 @@
 //! Starts the servers that tests need. PostgreSQL, PgBouncer, Redis, nginx and Prometheus come from
-//! Debian packages, and each runs in a temporary directory on free loopback ports. The S3 server
-//! comes from PyPI. The crate also provides a TCP proxy that injects network faults, and runs
-//! `kvstore serve` processes that tests can measure and kill.
+//! Debian packages, and each runs in a temporary directory on free loopback ports. The S3 server is
+//! moto, which comes from PyPI. The crate also provides a TCP proxy that injects network faults,
+//! and runs `kvstore serve` processes that tests can measure and kill.
 //!
 //! A server stops when the value that started it is dropped. The Debian servers also stop if the
 //! test process is killed. No process or directory is left behind, except for a PostgreSQL cluster
-//! template and moto in the user's cache directory. The crate only depends on kvstore's command
-//! line.
+//! template and the moto installation in the user's cache directory. The crate uses kvstore only
+//! through its command line.
 
 mod cache;
 mod certificates;

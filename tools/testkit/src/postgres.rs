@@ -234,7 +234,7 @@ impl Postgres {
     ///
     /// # Errors
     /// Returns an error if the database cannot be created.
-    pub fn database(&self) -> Result<String> {
+    pub fn create_database(&self) -> Result<String> {
         let name = format!("test_{}", self.databases.fetch_add(1, Ordering::Relaxed) + 1);
         self.sql("postgres", &format!("CREATE DATABASE {name}"))?;
         Ok(self.url(&name))
@@ -242,8 +242,8 @@ impl Postgres {
 
     /// Returns the URL for connecting to a database as the superuser over TCP.
     #[must_use]
-    pub fn url(&self, database: &str) -> String {
-        format!("postgres://postgres@127.0.0.1:{}/{database}", self.port)
+    pub fn url(&self, create_database: &str) -> String {
+        format!("postgres://postgres@127.0.0.1:{}/{create_database}", self.port)
     }
 
     /// Returns the port on 127.0.0.1.
@@ -268,7 +268,7 @@ impl Postgres {
     ///
     /// # Errors
     /// Returns an error if the SQL fails.
-    pub fn sql(&self, database: &str, sql: &str) -> Result<String> {
+    pub fn sql(&self, create_database: &str, sql: &str) -> Result<String> {
         let mut psql = self.tool("psql")?;
         psql.args([
             "-X",
@@ -280,7 +280,7 @@ impl Postgres {
             "-U",
             "postgres",
             "-d",
-            database,
+            create_database,
             "-c",
             sql,
         ]);
@@ -332,11 +332,9 @@ fn init_data_dir(data: &Path) -> Result<()> {
         return copy_files(template, data);
     }
     let mut initdb = as_postgres(&initdb)?;
-    initdb
-        .args(options)
-        .arg("-D")
-        .arg(data)
-        .current_dir(data.parent().context("a parent directory for the cluster")?);
+    initdb.args(options).arg("-D").arg(data).current_dir(
+        data.parent().context("the cluster's data directory has no parent directory")?,
+    );
     checked_stdout("initdb", initdb.output()?)?;
     if let Some(template) = template {
         // Ignore errors, because a missing template only makes the next cluster slower to create.
@@ -346,7 +344,7 @@ fn init_data_dir(data: &Path) -> Result<()> {
 }
 
 fn save_template(data: &Path, template: &Path) -> Result<()> {
-    let dir = template.parent().context("a parent directory for the template")?;
+    let dir = template.parent().context("the template path has no parent directory")?;
     fs::create_dir_all(dir)?;
     let staging = tempfile::tempdir_in(dir)?;
     let copy = staging.path().join("data");
@@ -428,7 +426,7 @@ fn as_postgres(program: &Path) -> Result<Command> {
     let mut parts = run_as_postgres_prefix()?;
     parts.push(program.display().to_string());
     let mut parts = parts.into_iter();
-    let mut command = Command::new(parts.next().context("a program")?);
+    let mut command = Command::new(parts.next().context("the command line is empty")?);
     command.args(parts);
     Ok(command)
 }

@@ -38,7 +38,7 @@ impl Prometheus {
         let dir = tempfile::Builder::new().prefix("kvstore-prometheus-").tempdir()?.keep();
         let (file, log, port) = (dir.join("prometheus.yml"), dir.join("log"), free_port()?);
         fs::write(&file, configuration)?;
-        fs::copy(rules, dir.join(rules.file_name().context("the name of the rules file")?))?;
+        fs::copy(rules, dir.join(rules.file_name().context("the rules path has no file name")?))?;
         let command = [
             PROGRAM.to_owned(),
             format!("--config.file={}", file.display()),

@@ -75,7 +75,7 @@ pub struct Proxy {
     port: u16,
     state: watch::Sender<ProxyState>,
     accepted: Arc<AtomicUsize>,
-    open: Arc<AtomicUsize>,
+    open_connections: Arc<AtomicUsize>,
     /// A dedicated runtime, so that the proxy works in both sync and async tests. It is only `None`
     /// during drop.
     runtime: Option<Runtime>,
@@ -99,10 +99,11 @@ impl Proxy {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let (state, states) = watch::channel(ProxyState { server, ..ProxyState::default() });
-        let (accepted, open) = (Arc::default(), Arc::default());
-        let accepting = accept(listener, states, Arc::clone(&accepted), Arc::clone(&open));
+        let (accepted, open_connections) = (Arc::default(), Arc::default());
+        let accepting =
+            accept(listener, states, Arc::clone(&accepted), Arc::clone(&open_connections));
         runtime.spawn(accepting);
-        Ok(Self { port, state, accepted, open, runtime: Some(runtime) })
+        Ok(Self { port, state, accepted, open_connections, runtime: Some(runtime) })
     }
 
     /// Returns the port on 127.0.0.1 that clients connect to.
@@ -191,8 +192,8 @@ impl Proxy {
 
     /// Returns the number of open connections.
     #[must_use]
-    pub fn open(&self) -> usize {
-        self.open.load(Ordering::SeqCst)
+    pub fn open_connections(&self) -> usize {
+        self.open_connections.load(Ordering::SeqCst)
     }
 }
 

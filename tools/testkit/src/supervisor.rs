@@ -60,9 +60,14 @@ impl SupervisedServer {
         shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).process_group(0);
         let mut shell = shell.spawn().context("starting a shell")?;
         let mut line = String::new();
-        BufReader::new(shell.stdout.take().context("the shell's output")?).read_line(&mut line)?;
-        let pid =
-            line.trim().parse().ok().and_then(Pid::from_raw).context("the server's process ID")?;
+        BufReader::new(shell.stdout.take().context("the shell has no stdout pipe")?)
+            .read_line(&mut line)?;
+        let pid = line
+            .trim()
+            .parse()
+            .ok()
+            .and_then(Pid::from_raw)
+            .context("the shell did not print the server's process ID")?;
         Ok(Self { shell, pid })
     }
 
@@ -86,7 +91,7 @@ impl SupervisedServer {
 
     /// Stops the server with this signal and waits for it to exit, without removing its directory.
     pub(crate) fn stop(mut self, signal: &str) -> Result<()> {
-        let pipe = self.shell.stdin.as_mut().context("the pipe to the shell")?;
+        let pipe = self.shell.stdin.as_mut().context("the shell has no stdin pipe")?;
         writeln!(pipe, "{signal} keep").context("writing to the shell")?;
         // Resume a stopped process, because it handles no signal except SIGKILL while it is
         // stopped.

@@ -10,7 +10,7 @@ use crate::server::Server;
 use crate::setup::Setup;
 use crate::summary::{TestReport, print_line};
 
-/// The minimum time that the load runs before each kill is chosen randomly from this range.
+/// The load runs for at least a random time in this range before each kill.
 const LOAD_MS: std::ops::Range<u64> = 200..1_800;
 
 /// The number of cycles between two progress messages.

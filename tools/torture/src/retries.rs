@@ -120,8 +120,8 @@ mod tests {
 
     #[test]
     fn duplicate_application_is_detected() {
-        let replayed = |revision| Ack { revision, created: true, replayed: true };
-        let fresh = |revision| Ack { revision, created: false, replayed: false };
+        let replayed = |revision| Ack { revision, created_or_deleted: true, replayed: true };
+        let fresh = |revision| Ack { revision, created_or_deleted: false, replayed: false };
         for original in [OriginalOutcome::Acknowledged(7), OriginalOutcome::Visible(7)] {
             assert_eq!(check_retry(original, &replayed(7)), None);
             assert!(check_retry(original, &fresh(8)).is_some(), "{original:?} applied again");

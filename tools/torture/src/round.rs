@@ -22,7 +22,7 @@ pub(crate) struct RoundRunner {
     baseline: Baseline,
     /// Reads the change feed during the load, if the store has a change feed.
     watcher: Option<FeedWatcher>,
-    shape: LoadConfig,
+    load_config: LoadConfig,
     pub(crate) violations: Vec<String>,
     /// The acknowledged requests of all cycles.
     pub(crate) counts: AckCounts,
@@ -38,8 +38,8 @@ pub(crate) const ALL_KINDS_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl RoundRunner {
-    pub(crate) fn with_shape(shape: LoadConfig) -> Self {
-        Self { shape, ..Self::default() }
+    pub(crate) fn with_load_config(load_config: LoadConfig) -> Self {
+        Self { load_config, ..Self::default() }
     }
 
     /// Starts or resumes the watcher. Call this before the first load, and again after a crash if
@@ -56,7 +56,7 @@ impl RoundRunner {
     }
 
     pub(crate) fn start_load(&self, clients: &[Client]) -> RunningLoad {
-        RunningLoad::start(clients, &self.journal, self.shape)
+        RunningLoad::start(clients, &self.journal, self.load_config)
     }
 
     /// Runs the load for at least `min_duration`, and until every kind of request has been

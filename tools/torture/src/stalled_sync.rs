@@ -154,18 +154,20 @@ async fn livez(port: u16) -> anyhow::Result<()> {
 /// wrong.
 fn check_write_response(
     response: &Result<(), ClientError>,
-    is_early: bool,
+    responded_during_stall: bool,
     stall: Duration,
 ) -> Option<String> {
     match response {
-        Ok(()) if is_early => {
+        Ok(()) if responded_during_stall => {
             Some("a write was acknowledged before its sync had finished".to_owned())
         }
         Ok(()) if stall > REPORT_TIMEOUT => {
             Some(format!("a write waited {stall:?} for its response"))
         }
         Err(error)
-            if stall < REPORT_TIMEOUT || !is_early || error.outcome() != WriteOutcome::Unknown =>
+            if stall < REPORT_TIMEOUT
+                || !responded_during_stall
+                || error.outcome() != WriteOutcome::Unknown =>
         {
             Some(format!("the write that waited for the sync failed unexpectedly: {error:?}"))
         }

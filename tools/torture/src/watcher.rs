@@ -68,8 +68,8 @@ pub(crate) struct ReceivedPut {
 }
 
 impl FeedWatcher {
-    /// Creates a watcher for a node that may fall behind the log. It accepts 410 responses and
-    /// records the puts that it receives.
+    /// Creates a watcher for a node that may purge changes before the watcher has read them. The
+    /// watcher accepts 410 responses and records the puts that it receives.
     pub(crate) fn resyncing() -> Self {
         Self {
             rebuilt: Arc::new(Mutex::new(RebuiltState {

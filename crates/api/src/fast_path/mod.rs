@@ -69,8 +69,8 @@ pub(crate) enum FastPathExit {
 /// The fast path's state for one connection.
 pub(crate) struct FastPath<'a> {
     app: &'a App,
-    watch: &'a RequestTracker,
-    closing: &'a ConnectionCloser,
+    tracker: &'a RequestTracker,
+    closer: &'a ConnectionCloser,
     auth_cache: ConnectionAuthCache,
     responses: ResponseBuffer<'a>,
 }
@@ -90,15 +90,15 @@ enum RequestOutcome {
 impl<'a> FastPath<'a> {
     pub(crate) fn new(
         app: &'a App,
-        watch: &'a RequestTracker,
-        closing: &'a ConnectionCloser,
+        tracker: &'a RequestTracker,
+        closer: &'a ConnectionCloser,
     ) -> Self {
         Self {
             app,
-            watch,
-            closing,
+            tracker,
+            closer,
             auth_cache: ConnectionAuthCache::default(),
-            responses: ResponseBuffer::new(closing),
+            responses: ResponseBuffer::new(closer),
         }
     }
 
@@ -133,12 +133,13 @@ impl<'a> FastPath<'a> {
         S: AsyncRead + AsyncWrite + Unpin,
         R: FnMut(u64) -> bool + Unpin,
     {
-        let is_shutting_down = self.closing.is_draining() || self.app.is_shutting_down();
+        let is_shutting_down = self.closer.is_draining() || self.app.is_shutting_down();
         while !input.is_empty() {
             let (length, outcome) = match request::parse(input) {
                 ParsedRequest::Simple(simple) if !is_shutting_down => {
-                    self.watch.start_request();
-                    let outcome = stream.unless_abandoned(pin!(self.response(&simple))).await;
+                    self.tracker.start_request();
+                    let outcome =
+                        stream.unless_abandoned(pin!(self.execute_request(&simple))).await;
                     (simple.bytes.len(), outcome.unwrap_or(Ok(RequestOutcome::Abandoned))?)
                 }
                 ParsedRequest::Partial(has_headers) => {
@@ -182,10 +183,10 @@ impl<'a> FastPath<'a> {
         has_headers: bool,
     ) -> io::Result<bool> {
         if has_headers {
-            self.watch.start_request();
+            self.tracker.start_request();
         }
         let read = tokio::time::timeout(PARTIAL_REQUEST_TIMEOUT, read(stream, input)).await;
-        self.watch.start_response(false);
+        self.tracker.start_response(false);
         Ok(read.unwrap_or(Ok(0))? > 0)
     }
 
@@ -202,9 +203,9 @@ impl<'a> FastPath<'a> {
             if let Poll::Ready(read) = poll_read_buf(Pin::new(&mut *stream), cx, input) {
                 return Poll::Ready(read.map(|bytes| bytes > 0));
             }
-            while !self.closing.is_draining() {
+            while !self.closer.is_draining() {
                 ready!(idle.timer.as_mut().poll(cx));
-                let remaining = idle.limit.saturating_sub(self.watch.state.idle_for());
+                let remaining = idle.limit.saturating_sub(self.tracker.state.idle_for());
                 if remaining.is_zero() {
                     break;
                 }
@@ -222,13 +223,13 @@ impl<'a> FastPath<'a> {
             stream.flush().await?;
             self.responses.clear();
         }
-        self.watch.start_response(false);
-        self.watch.state.mark_idle();
+        self.tracker.start_response(false);
+        self.tracker.state.mark_idle();
         Ok(())
     }
 
     /// Executes one request and buffers its response if possible.
-    async fn response(&mut self, simple: &SimpleRequest<'_>) -> io::Result<RequestOutcome> {
+    async fn execute_request(&mut self, simple: &SimpleRequest<'_>) -> io::Result<RequestOutcome> {
         let response = match (simple.kind, self.app.fast_path_state()) {
             (SimpleRequestKind::Get, Some(api)) => self.get(api, simple).await,
             (SimpleRequestKind::Put, Some(api)) => self.put(api, simple).await,
@@ -265,7 +266,7 @@ impl<'a> FastPath<'a> {
             Ok(Ok(ReadValueResult { entry: Some(entry), .. }))
                 if entry.header.value_len <= INLINE_VALUE_BYTES_MAX as u64 =>
             {
-                self.responses.entry(&entry, None);
+                self.responses.push_entry(&entry, None);
                 exchange.record_metrics(api, StatusCode::OK);
                 Ok(())
             }
@@ -292,7 +293,7 @@ impl<'a> FastPath<'a> {
             PutValue { key: key.clone(), value, expiry, condition: None, idempotency_key: None };
         match catch_panic(async { session.put_value(put).await.map_err(Problem::from) }).await {
             Ok(PutOutcome::Stored { entry, created, replayed: false }) => {
-                self.responses.entry(&entry, Some((&key, created)));
+                self.responses.push_entry(&entry, Some((&key, created)));
                 exchange.record_metrics(
                     api,
                     if created { StatusCode::CREATED } else { StatusCode::OK },

@@ -187,11 +187,11 @@ impl SimpleRequest<'_> {
         }
         let body =
             if self.body.is_empty() { Body::empty() } else { Body::from(self.body.to_vec()) };
-        let mut to_http_request = Request::new(body);
-        *to_http_request.method_mut() = Method::from_bytes(parsed.method?.as_bytes()).ok()?;
-        *to_http_request.uri_mut() = Uri::try_from(parsed.path?).ok()?;
-        *to_http_request.headers_mut() = headers;
-        Some(to_http_request)
+        let mut request = Request::new(body);
+        *request.method_mut() = Method::from_bytes(parsed.method?.as_bytes()).ok()?;
+        *request.uri_mut() = Uri::try_from(parsed.path?).ok()?;
+        *request.headers_mut() = headers;
+        Some(request)
     }
 }
 

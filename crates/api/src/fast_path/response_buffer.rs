@@ -26,7 +26,7 @@ const RETAINED_BYTES_MAX: usize = 8 << 10;
 
 /// Serialized responses that will be sent in one write.
 pub(super) struct ResponseBuffer<'a> {
-    closing: &'a ConnectionCloser,
+    closer: &'a ConnectionCloser,
     pub(super) bytes: Vec<u8>,
     /// Whether the last response contains `Connection: close`.
     pub(super) closes_connection: bool,
@@ -35,13 +35,13 @@ pub(super) struct ResponseBuffer<'a> {
 }
 
 impl<'a> ResponseBuffer<'a> {
-    pub(super) const fn new(closing: &'a ConnectionCloser) -> Self {
-        Self { closing, bytes: Vec::new(), closes_connection: false, body: Vec::new() }
+    pub(super) const fn new(closer: &'a ConnectionCloser) -> Self {
+        Self { closer, bytes: Vec::new(), closes_connection: false, body: Vec::new() }
     }
 
     /// Appends a response that contains `entry`. For a write, `stored` contains the key and whether
     /// the write created it.
-    pub(super) fn entry(&mut self, entry: &Entry, stored: Option<(&Key, bool)>) {
+    pub(super) fn push_entry(&mut self, entry: &Entry, stored: Option<(&Key, bool)>) {
         let mut body = std::mem::take(&mut self.body);
         write_entry(&mut body, entry);
         let out = &mut self.bytes;
@@ -108,7 +108,7 @@ impl<'a> ResponseBuffer<'a> {
     /// Appends the headers common to all responses and the blank line that ends the headers.
     fn finish_headers(&mut self, length: Option<usize>) {
         let out = &mut self.bytes;
-        if self.closing.is_draining() {
+        if self.closer.is_draining() {
             self.closes_connection = true;
             write_header(out, "connection", b"close");
         }
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn buffers_shrink_after_a_large_response() {
-        let (at, closing) = (Timestamp::ZERO, ConnectionCloser::default());
+        let (at, closer) = (Timestamp::ZERO, ConnectionCloser::default());
         let header = Header {
             version: 1,
             revision: Revision(1),
@@ -166,8 +166,8 @@ mod tests {
             value_len: 4_096,
         };
         let entry = Entry::new(Key::new("a").unwrap(), header, Value::from("\u{1}".repeat(4_096)));
-        let mut responses = ResponseBuffer::new(&closing);
-        responses.entry(&entry, None);
+        let mut responses = ResponseBuffer::new(&closer);
+        responses.push_entry(&entry, None);
         assert!(responses.bytes.len() > 3 * RETAINED_BYTES_MAX, "every byte should be escaped");
         responses.clear();
         assert!(responses.bytes.capacity().max(responses.body.capacity()) <= RETAINED_BYTES_MAX);

@@ -93,9 +93,9 @@ fn status_description(status: u16) -> &'static str {
         400 => "The request is malformed or invalid. `detail` explains what to change.",
         401 => "A valid token is required.",
         403 => {
-            "The token lacks the required permission or does not cover these keys. A server \
-             without a token also returns this status for a request from a page of another \
-             origin."
+            "The token lacks the required permission or does not cover these keys. A server that \
+             does not require a token also returns this status for a cross-origin request from a \
+             browser."
         }
         404 => "The key, token or file does not exist.",
         408 => "The request did not arrive in time.",
@@ -154,19 +154,19 @@ pub(super) fn add_components(components: &mut Components) {
             if is_write || !only_writes {
                 let mut example = Example::new();
                 example.summary = kind.row().2.to_owned();
-                example.value = Some(document(kind, is_write));
+                example.value = Some(example_document(kind, is_write));
                 components.examples.insert(example_name(kind, is_write), RefOr::T(example));
             }
         }
     }
 }
 
-fn document(kind: Kind, is_write: bool) -> Value {
+fn example_document(kind: Kind, is_write: bool) -> Value {
     let (status, slug, title) = kind.row();
-    let mut document = json!({
+    let mut example_document = json!({
         "type": format!("{TYPE_PREFIX}{slug}"), "title": title, "status": status.as_u16(), "detail": example_detail(kind),
     });
-    let Some(fields) = document.as_object_mut() else { return document };
+    let Some(fields) = example_document.as_object_mut() else { return example_document };
     if let Some(errors) = example_errors(kind) {
         fields.insert("errors".to_owned(), errors);
     }
@@ -188,7 +188,7 @@ fn document(kind: Kind, is_write: bool) -> Value {
         fields.insert("outcome".to_owned(), outcome.into());
     }
     fields.insert("request_id".to_owned(), "5f6c3ad20e9b7184-42".into());
-    document
+    example_document
 }
 
 #[rustfmt::skip]

@@ -1,5 +1,5 @@
-//! Generates `docs/reference/errors.md` from the problem types and the reason codes. The binary's
-//! crate generates the other pages.
+//! Generates `docs/reference/errors.md` from the problem types and the reason codes. The crate of
+//! the `kvstore` binary generates the other reference pages.
 #![cfg(test)]
 
 use std::{fs, path::Path};
@@ -51,8 +51,8 @@ fn reason_row(reason: Reason) -> String {
     let [meaning, advice] = <[&str; 2]>::from(paragraphs)
         .map(|text| text.split_whitespace().collect::<Vec<_>>().join(" "));
     let (status, _) = from_rejection(reason.into()).document("-", true);
-    // The code that reports a reason decides whether the outcome is unknown, so only the doc
-    // comment records that 504 is possible.
+    // Whether a write's outcome is unknown depends on where the error is raised, not on the reason
+    // itself, so only the reason's doc comment records that 504 is possible.
     let other_status = if meaning.contains("504") { ", 504" } else { "" };
     format!("| `{}` | {}{other_status} | {meaning} | {advice} |\n", reason.code(), status.as_u16())
 }

@@ -61,7 +61,7 @@ fn best_match(headers: &HeaderMap, kind: &str, subtype: &str) -> RangeMatch {
 fn match_range(range: &str, kind: &str, subtype: &str) -> Option<RangeMatch> {
     let mut parts = range.split(';').map(str::trim);
     let (range_kind, range_subtype) = parts.next()?.split_once('/')?;
-    let match_range = match (range_kind, range_subtype) {
+    let specificity = match (range_kind, range_subtype) {
         ("*", "*") => 1,
         (name, "*") if name.eq_ignore_ascii_case(kind) => 2,
         (name, sub) if name.eq_ignore_ascii_case(kind) && sub.eq_ignore_ascii_case(subtype) => 3,
@@ -69,7 +69,7 @@ fn match_range(range: &str, kind: &str, subtype: &str) -> Option<RangeMatch> {
     };
     let q = parts.find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")));
     let q = q.map_or(1.0, |q| q.parse::<f32>().unwrap_or(0.0)).clamp(0.0, 1.0);
-    Some((match_range, (q * 1000.0) as u16))
+    Some((specificity, (q * 1000.0) as u16))
 }
 
 #[cfg(test)]

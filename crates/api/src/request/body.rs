@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::{
     limits::{BODY_COPIES, BODY_PROGRESS_BYTES},
     problem::{Kind, Problem},
-    state::Api,
+    state::RequestContext,
 };
 
 /// The maximum initial capacity of a body buffer, unless more than this has already arrived.
@@ -47,20 +47,20 @@ impl ReceivedBody<'_> {
     }
 
     /// Drops the body and resizes its reservation for the parsed batch, which has `items` items and
-    /// `weight` bytes. The batch needs more memory than the body if its items are short, and less
-    /// if its values were base64. The reservation is held until the response is sent.
+    /// `batch_bytes` bytes. The batch needs more memory than the body if its items are short, and
+    /// less if its values were base64. The reservation is held until the response is sent.
     ///
     /// # Errors
     /// Returns 503 if the memory budget is exhausted. Nothing has been written at that point.
     pub(crate) async fn into_batch_reservation(
         self,
-        api: &Api<'_>,
+        api: &RequestContext<'_>,
         items: usize,
-        weight: usize,
+        batch_bytes: usize,
     ) -> Result<Reservation, Problem> {
         let Self { bytes, mut upload } = self;
         drop(bytes);
-        let needed = peak_memory(weight) + (items * ITEM_OVERHEAD_BYTES) as u64;
+        let needed = peak_memory(batch_bytes) + (items * ITEM_OVERHEAD_BYTES) as u64;
         // Cap the reservation so that a body that just fit the budget is not rejected for its
         // per-item overhead.
         upload.resize(needed.min(api.service.budget().limit())).await?;
@@ -81,7 +81,7 @@ const fn peak_memory(bytes: usize) -> u64 {
 /// Returns 413 if the body exceeds the limit, 503 if the memory budget is exhausted, 408 if the
 /// upload is too slow, and 400 if it is interrupted.
 pub(crate) async fn receive<'a>(
-    api: &'a Api<'_>,
+    api: &'a RequestContext<'_>,
     headers: &HeaderMap,
     mut body: Body,
     limit: BodyLimit,
@@ -144,7 +144,7 @@ struct UploadDeadlines {
 }
 
 impl UploadDeadlines {
-    fn new(api: &Api<'_>) -> Self {
+    fn new(api: &RequestContext<'_>) -> Self {
         let (now, period) = (Instant::now(), api.options.body_idle_timeout);
         Self {
             period,
@@ -177,7 +177,7 @@ impl UploadDeadlines {
 
 /// Returns the next chunk of a body. No timer is created if the chunk is already available.
 async fn next_data(
-    api: &Api<'_>,
+    api: &RequestContext<'_>,
     body: &mut Body,
     upload: &Upload<'_>,
     deadlines: &UploadDeadlines,
@@ -227,7 +227,7 @@ fn memory_exhausted() -> Problem {
     Problem::from(Reason::MemoryFull).close()
 }
 
-fn over_budget(api: &Api<'_>) -> Problem {
+fn over_budget(api: &RequestContext<'_>) -> Problem {
     let limit = api.service.budget().limit() / BODY_COPIES;
     let detail = format!(
         "The body exceeds the {limit} bytes that the memory budget for in-flight requests allows \

@@ -87,8 +87,9 @@ pub(crate) fn parse_write_condition(headers: &HeaderMap) -> Result<Option<Condit
         single_value(headers, &header::IF_MATCH)?,
         single_value(headers, &header::IF_NONE_MATCH)?,
     ) {
-        // The date applies only if there is no ETag condition. `If-Match` overrides it (RFC 9110,
-        // 13.1.4), and a missing key has not been modified.
+        // `If-Unmodified-Since` applies only if there is no ETag condition. `If-Match` overrides it
+        // (RFC 9110, 13.1.4). `If-None-Match: *` makes it redundant, because the key must then be
+        // missing, and a missing key counts as unmodified.
         (None, None) => unmodified_since(headers),
         (Some(_), Some(_)) => Err(bad_condition(
             "If-Match and If-None-Match cannot be combined. Send only one condition with a write.",

@@ -21,9 +21,10 @@ pub(crate) enum BodyType {
 }
 
 impl BodyType {
-    /// Returns whether this is an `Other` type that ends with `essence`, ignoring its parameters.
-    pub(crate) fn ends_with(&self, essence: &str) -> bool {
-        matches!(self, Self::Other(media_type) if essence_of(media_type.as_str()).ends_with(essence))
+    /// Returns whether this is an `Other` type whose media type, without its parameters, ends with
+    /// `suffix`.
+    pub(crate) fn ends_with(&self, suffix: &str) -> bool {
+        matches!(self, Self::Other(media_type) if essence_of(media_type.as_str()).ends_with(suffix))
     }
 }
 

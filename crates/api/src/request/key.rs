@@ -56,8 +56,8 @@ pub(crate) fn header_value(key: &Key) -> Option<HeaderValue> {
     HeaderValue::from_str(&utf8_percent_encode(key.as_str(), ENCODED).to_string()).ok()
 }
 
-/// Returns the `LocationTarget` of a key. If a client or proxy might normalize the path, the key is
-/// put in the query string instead.
+/// Returns the value of the `Location` header for `key`. If a client or proxy might normalize the
+/// path, the key is put in the query string instead.
 pub(crate) fn location(key: &Key) -> Option<HeaderValue> {
     let encoded = utf8_percent_encode(key.as_str(), ENCODED).to_string();
     let may_be_normalized =

@@ -78,7 +78,7 @@ impl BackupStream {
         };
         tokio::time::sleep_until(self.next_send_at).await;
         let length = chunk.as_ref().map_or(0, Bytes::len);
-        // A client that read more slowly than the rate does not earn a burst.
+        // Time lost to a slow client is not made up later by sending faster than the rate limit.
         self.next_send_at = self.next_send_at.max(Instant::now()) + self.rate.duration_for(length);
         self.transfer.record_chunk_sent();
         Some((chunk, self))

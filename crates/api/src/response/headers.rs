@@ -37,7 +37,11 @@ pub(crate) fn kv_json(status: StatusCode, body: Body) -> Response {
 }
 
 /// Creates an uncacheable response for an operation that does not read or write keys.
-pub(crate) fn plain(status: StatusCode, media: &'static str, bytes: impl Into<Bytes>) -> Response {
+pub(crate) fn uncacheable(
+    status: StatusCode,
+    media: &'static str,
+    bytes: impl Into<Bytes>,
+) -> Response {
     let mut response = Response::new(Body::from(bytes.into()));
     *response.status_mut() = status;
     let headers = response.headers_mut();
@@ -93,14 +97,14 @@ pub(crate) fn set_applied_revision(headers: &mut HeaderMap, revision: Option<Rev
 }
 
 /// Sets `Preference-Applied` if the response is minimal (RFC 7240).
-pub(crate) fn minimal(headers: &mut HeaderMap, minimal: bool) {
+pub(crate) fn set_preference_applied(headers: &mut HeaderMap, minimal: bool) {
     if minimal {
         headers.insert(PREFERENCE_APPLIED, HeaderValue::from_static("return=minimal"));
     }
 }
 
 /// Sets `Idempotency-Replayed` if the response is a replay.
-pub(crate) fn replayed(headers: &mut HeaderMap, replayed: bool) {
+pub(crate) fn set_idempotency_replayed(headers: &mut HeaderMap, replayed: bool) {
     if replayed {
         headers.insert(IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
     }

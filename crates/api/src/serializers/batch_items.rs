@@ -144,7 +144,7 @@ pub(crate) fn parse_batch(
     let mut positions = Vec::with_capacity(drafts.len());
     let mut items = Vec::with_capacity(drafts.len());
     for (index, draft) in drafts.into_iter().enumerate() {
-        if let Some(item) = item(draft, index, value_bytes_max, &mut errors) {
+        if let Some(item) = validate_item(draft, index, value_bytes_max, &mut errors) {
             positions.push(index);
             items.push(item);
         }
@@ -173,8 +173,8 @@ pub(crate) fn parse_batch(
     Err(Problem::with_errors(Kind::BadBody, errors))
 }
 
-/// Parses a batch that failed to deserialize again, field by field, to report every structural
-/// error.
+/// Parses the batch a second time, field by field, after deserialization has failed, so that every
+/// structural error is reported.
 fn parse_batch_by_field<'a>(text: &'a str, errors: &mut ValidationErrors) -> Vec<DraftItem<'a>> {
     let Some([items]) = json::fields(text, "", &["items"], errors) else { return Vec::new() };
     let too_long = |items| BatchError::TooLong { items }.to_string();
@@ -186,7 +186,7 @@ fn parse_batch_by_field<'a>(text: &'a str, errors: &mut ValidationErrors) -> Vec
         if fields[0].is_none() {
             errors.push(json::pointer(&at, "key"), "the field is missing");
         }
-        Some(draft(&at, errors, fields))
+        Some(read_draft_item(&at, errors, fields))
     });
     drafts.map(Option::unwrap_or_default).collect()
 }
@@ -198,7 +198,7 @@ const ITEM_FIELDS: [&str; 12] = [
 ];
 
 /// Reads an item's fields and records an error for each one that has the wrong type.
-fn draft<'a>(
+fn read_draft_item<'a>(
     at: &str,
     errors: &mut ValidationErrors,
     fields: [Option<&'a RawValue>; 12],
@@ -261,7 +261,7 @@ impl<'a> From<BatchItemInput<'a>> for DraftItem<'a> {
 }
 
 /// Validates an item and returns it if it has no errors. Missing fields have already been reported.
-fn item(
+fn validate_item(
     draft: DraftItem<'_>,
     index: usize,
     value_bytes_max: usize,

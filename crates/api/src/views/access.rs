@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use super::tokens::{format_timestamp, json_response};
 use crate::{
     problem::Problem, request::query::Query, response::Response, serializers::grants::Grant,
-    state::Api,
+    state::RequestContext,
 };
 
 /// The caller's permissions.
@@ -44,9 +44,12 @@ struct Access {
         }))),
     ))),
 )]
-pub(crate) async fn read_access(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn read_access(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
-    let caller = api.service.access();
+    let caller = api.service.caller();
     let access = Access {
         name: caller.name().to_owned(),
         token_required: api.needs_token,

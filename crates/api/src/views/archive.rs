@@ -7,7 +7,7 @@ use crate::{
     problem::Problem,
     request::query::Query,
     response::{Response, headers},
-    state::Api,
+    state::RequestContext,
 };
 
 /// Take an archive snapshot
@@ -21,7 +21,10 @@ use crate::{
     tag = "operation",
     responses((status = 202, description = "The snapshot has been scheduled")),
 )]
-pub(crate) async fn snapshot_archive(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn snapshot_archive(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     api.service.request_archive_snapshot()?;
     let mut response = headers::no_content();

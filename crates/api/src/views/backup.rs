@@ -16,7 +16,7 @@ use crate::{
         headers,
     },
     serializers::{parameters, schemas},
-    state::Api,
+    state::RequestContext,
 };
 
 /// Back up the store
@@ -41,12 +41,15 @@ use crate::{
         ),
     ),
 )]
-pub(crate) async fn backup(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn backup(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let query = Query::parse(request.uri().query(), &["rate_mb"])?;
     let rate = query.get("rate_mb").map_or(Ok(BACKUP_RATE_MB_DEFAULT), parse_rate_mb)?;
     let body = if request.method() == Method::HEAD {
-        // HEAD does not create a checkpoint because probes must be cheap. Only GET therefore
-        // reports whether a backup is possible.
+        // HEAD does not create a checkpoint because probes must be cheap. As a result, only a GET
+        // request reveals whether a backup is possible.
         Body::new(UnknownLengthBody)
     } else {
         backup_archive::body(

@@ -19,7 +19,7 @@ use crate::{
         entry::{ArrayElement, array_body, write_escaped},
         examples, parameters, schemas,
     },
-    state::Api,
+    state::RequestContext,
 };
 
 /// Store, patch, delete and check multiple keys atomically
@@ -62,7 +62,7 @@ use crate::{
         )),
     ),
 )]
-pub(crate) async fn batch(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn batch(api: &RequestContext<'_>, request: Request) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
     Query::parse(parts.uri.query(), &[])?;
     conditions::reject_on_batch(&parts.headers)?;
@@ -92,11 +92,11 @@ pub(crate) async fn batch(api: &Api<'_>, request: Request) -> Result<Response, P
             };
             let mut response = headers::kv_json(StatusCode::OK, body);
             let headers = response.headers_mut();
-            headers::replayed(headers, replayed);
+            headers::set_idempotency_replayed(headers, replayed);
             if expires {
                 headers::no_store(headers);
             }
-            headers::minimal(headers, minimal);
+            headers::set_preference_applied(headers, minimal);
             Ok(response)
         }
         BatchOutcome::ConditionFailed(failed) => Err(conditions_failed(&failed)),

@@ -24,7 +24,7 @@ use crate::{
         entry::{ArrayElement, array_body, write_escaped},
         examples, parameters, schemas,
     },
-    state::Api,
+    state::RequestContext,
 };
 
 /// Watch for changes
@@ -69,7 +69,10 @@ use crate::{
         ),
     ),
 )]
-pub(crate) async fn changes(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn changes(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let query = Query::parse(
         request.uri().query(),
         &["cursor", "initial", "prefix", "limit", "wait", "keys_only"],
@@ -77,7 +80,7 @@ pub(crate) async fn changes(api: &Api<'_>, request: Request) -> Result<Response,
     let is_stream = accept::prefers(request.headers(), "text", "event-stream");
     let resumed = if is_stream { last_event_id(request.headers()) } else { None };
     let after = resumed.or(query.non_empty("cursor")).map(parse_cursor).transpose()?;
-    let wait = query.get("wait").map_or(Ok(Duration::ZERO), wait)?;
+    let wait = query.get("wait").map_or(Ok(Duration::ZERO), parse_wait)?;
     // HEAD is used by probes and returns no changes, so it does not wait.
     let wait = if request.method() == Method::HEAD { Duration::ZERO } else { wait };
     let from_beginning = query.flag("initial")?;
@@ -113,7 +116,7 @@ pub(crate) async fn changes(api: &Api<'_>, request: Request) -> Result<Response,
     }
     let page = if has_start { watcher.next(wait).await? } else { None };
     let page = page.unwrap_or_else(|| ChangesPage::empty(watcher.cursor().clone()));
-    let end = end(&page);
+    let end = json_suffix(&page);
     let body = array_body(
         b"{\"changes\":[".to_vec(),
         change_elements(page.events),
@@ -139,7 +142,7 @@ fn last_event_id(headers: &HeaderMap) -> Option<&str> {
     headers.get("last-event-id")?.to_str().ok().filter(|id| !id.is_empty())
 }
 
-fn wait(text: &str) -> Result<Duration, Problem> {
+fn parse_wait(text: &str) -> Result<Duration, Problem> {
     let seconds = text.parse().ok().filter(|seconds| *seconds <= CHANGES_WAIT_SECONDS_MAX);
     seconds.map(Duration::from_secs).ok_or_else(|| {
         bad_query(format!(
@@ -169,7 +172,7 @@ fn removal_json(kind: &str, key: &Key, revision: Revision) -> Vec<u8> {
 }
 
 /// Returns the JSON that follows the array of changes.
-fn end(page: &ChangesPage) -> Vec<u8> {
+fn json_suffix(page: &ChangesPage) -> Vec<u8> {
     let current = if page.is_current { ",\"current\":true" } else { "" };
     let reset = if page.is_reset { ",\"reset\":true" } else { "" };
     format!("]{current}{reset},\"next_cursor\":\"{}\"}}", page.next).into_bytes()
@@ -203,13 +206,15 @@ async fn next_page(watcher: &mut Watcher) -> Option<ChangesPage> {
     }
 }
 
-/// A placeholder for the event's own line breaks until it is sent. This byte cannot occur in JSON.
+/// A placeholder for the line breaks that separate the fields of a server-sent event. It
+/// distinguishes them from line breaks in the JSON data, and `translate_line_break` replaces it
+/// before the event is sent. This byte cannot occur in JSON.
 const LINE_END: char = '\0';
 
 fn event(page: ChangesPage) -> impl Stream<Item = Result<Bytes, axum::Error>> {
     let id = format!("id: {}{LINE_END}", page.next);
     let body = if page.has_updates {
-        let end = [end(&page), vec![LINE_END as u8; 2]].concat();
+        let end = [json_suffix(&page), vec![LINE_END as u8; 2]].concat();
         array_body(
             format!("{id}data: {{\"changes\":[").into_bytes(),
             change_elements(page.events),

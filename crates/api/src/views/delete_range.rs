@@ -9,7 +9,7 @@ use crate::{
     request::query::{Query, bad_query},
     response::{Response, headers},
     serializers::{parameters, schemas},
-    state::Api,
+    state::RequestContext,
 };
 
 /// Delete a range of keys
@@ -28,7 +28,10 @@ use crate::{
         )),
     ),
 )]
-pub(crate) async fn delete_range(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn delete_range(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     reject_conditions(request.headers())?;
     let query = Query::parse(request.uri().query(), &["prefix", "start", "end", "cursor"])?;
     // Reject empty parameters, so that an unset variable in a script cannot delete every key.

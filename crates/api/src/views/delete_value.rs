@@ -14,7 +14,7 @@ use crate::{
     request::{conditions, headers::idempotency_key, key},
     response::{Response, headers},
     serializers::parameters,
-    state::Api,
+    state::RequestContext,
 };
 
 /// Delete a key
@@ -27,12 +27,19 @@ use crate::{
         (status = 204, description = "The key was deleted"),
     ),
 )]
-pub(crate) async fn delete_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn delete_value(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let (key, _) = key::key_and_query(request.uri(), &[])?;
     with_key_header(delete(api, &key, request.headers()).await, &key)
 }
 
-async fn delete(api: &Api<'_>, key: &Key, headers: &HeaderMap) -> Result<Response, Problem> {
+async fn delete(
+    api: &RequestContext<'_>,
+    key: &Key,
+    headers: &HeaderMap,
+) -> Result<Response, Problem> {
     let condition = conditions::parse_write_condition(headers)?;
     let idempotency_key = idempotency_key(headers)?;
     match api
@@ -42,7 +49,7 @@ async fn delete(api: &Api<'_>, key: &Key, headers: &HeaderMap) -> Result<Respons
     {
         DeleteOutcome::Deleted { replayed } => {
             let mut response = headers::kv(StatusCode::NO_CONTENT, Body::empty());
-            headers::replayed(response.headers_mut(), replayed);
+            headers::set_idempotency_replayed(response.headers_mut(), replayed);
             Ok(response)
         }
         DeleteOutcome::NotFound { replayed: false } => Err(not_found()),

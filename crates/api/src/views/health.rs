@@ -15,7 +15,7 @@ use crate::{
     request::query::Query,
     response::{Response, headers},
     serializers::{schemas, time::write_time},
-    state::Api,
+    state::RequestContext,
 };
 
 /// The health of a node.
@@ -60,8 +60,8 @@ struct Cluster {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(example = "alone")]
     role: Option<&'static str>,
-    /// This node's ID. Both `id` and `term`, the Raft term that increases with each election, are
-    /// present only in a Raft cluster.
+    /// This node's ID. This field and `term` are present only in a Raft cluster. `term` is the Raft
+    /// term, which increases with each election.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -325,7 +325,10 @@ fn time_text(time: Timestamp) -> String {
         )),
     ),
 )]
-pub(crate) async fn health(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn health(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     let health = api.service.health().await;
     let can_serve = health.can_serve();
@@ -356,7 +359,7 @@ pub(crate) async fn health(api: &Api<'_>, request: Request) -> Result<Response, 
         archive: health.archive.map(Archive::new),
     };
     let bytes = serde_json::to_vec(&document).unwrap_or_default();
-    Ok(headers::plain(status_code, "application/json", bytes))
+    Ok(headers::uncacheable(status_code, "application/json", bytes))
 }
 
 /// Converts a duration to milliseconds with microsecond precision.

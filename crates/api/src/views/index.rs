@@ -13,7 +13,7 @@ use crate::{
     request::accept,
     response::{Response, headers},
     serializers::examples,
-    state::Api,
+    state::RequestContext,
     static_files,
 };
 
@@ -92,14 +92,14 @@ impl Index {
         ),
     ),
 )]
-pub(crate) async fn index(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn index(api: &RequestContext<'_>, request: Request) -> Result<Response, Problem> {
     let mut response = if accept::prefers(request.headers(), "text", "html") {
         static_files::with_security_headers(
-            headers::plain(StatusCode::OK, "text/html; charset=utf-8", page(api, &request)),
+            headers::uncacheable(StatusCode::OK, "text/html; charset=utf-8", page(api, &request)),
             POLICY,
         )
     } else {
-        headers::plain(
+        headers::uncacheable(
             StatusCode::OK,
             "application/json",
             serde_json::to_vec(&Index::new(api.options.node_url.clone())).unwrap_or_default(),
@@ -111,7 +111,7 @@ pub(crate) async fn index(api: &Api<'_>, request: Request) -> Result<Response, P
 
 /// Renders the landing page. Its sample commands use the request's `Host` header, which the
 /// middleware has already validated.
-fn page(api: &Api<'_>, request: &Request) -> String {
+fn page(api: &RequestContext<'_>, request: &Request) -> String {
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let node = api.options.node_url.strip_suffix("/kv-store/v1").unwrap_or(&api.options.node_url);
     let origin =

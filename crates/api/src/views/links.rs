@@ -12,7 +12,7 @@ use crate::{
     problem::{Kind, Problem, ValidationErrors},
     response::Response,
     signed_url::{self, FILENAME, SIGNATURE},
-    state::Api,
+    state::RequestContext,
 };
 
 /// The default lifetime of a signed URL.
@@ -60,7 +60,10 @@ struct Link {
         ("link" = (summary = "A URL that works without an Authorization header", value = json!({ "url": "/kv-store/v1/changes/?prefix=todo:&link=todo-app.1795384800.5f6c" }))),
     ))),
 )]
-pub(crate) async fn create_link(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn create_link(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let LinkBody { path, ttl, filename } = json_body(api, request).await?;
     let ttl = ttl.unwrap_or(TTL_SECONDS_DEFAULT);
     let mut errors = ValidationErrors::default();

@@ -12,7 +12,7 @@ use crate::{
     problem::{Kind, Problem, ValidationErrors},
     request::query::Query,
     response::{Response, headers},
-    state::Api,
+    state::RequestContext,
 };
 
 /// The members of a cluster.
@@ -83,7 +83,10 @@ pub(crate) struct NewLeader {
         ], "has_leader": true, "nodes_to_spare": 0 }))),
     ))),
 )]
-pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn read_members(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     api.service.check(Permission::Admin)?;
     let status = api.service.health().await.status;
@@ -105,7 +108,7 @@ pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Resp
             .map(|last| u64::try_from(last.as_millis()).unwrap_or(u64::MAX)),
     });
     let document = Members { members: members.collect(), has_leader, nodes_to_spare, problem };
-    Ok(headers::plain(
+    Ok(headers::uncacheable(
         StatusCode::OK,
         "application/json",
         serde_json::to_vec(&document).unwrap_or_default(),
@@ -115,7 +118,8 @@ pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Resp
 /// Add a node to the cluster
 ///
 /// Responds when the node has caught up and become a voter, which takes as long as copying the
-/// data. The change is rejected if it would require a majority that is not reachable.
+/// data. The change is rejected if too few nodes are reachable to form a majority of the new
+/// membership.
 #[utoipa::path(
     post,
     path = "/kv-store/v1/cluster/members/",
@@ -125,7 +129,10 @@ pub(crate) async fn read_members(api: &Api<'_>, request: Request) -> Result<Resp
     )),
     responses((status = 204, description = "The node is now a cluster member")),
 )]
-pub(crate) async fn add_member(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn add_member(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let NewMember { url, replaces } = json_body(api, request).await?;
     let replaces = replaces
         .map(|id| {
@@ -152,7 +159,10 @@ pub(crate) async fn add_member(api: &Api<'_>, request: Request) -> Result<Respon
     params(("id" = String, Path, description = "The ID of the node to remove", example = "5ed9ed7b57ffa1c8")),
     responses((status = 204, description = "The node is no longer a cluster member")),
 )]
-pub(crate) async fn remove_member(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn remove_member(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     let id = request.uri().path().strip_prefix(MEMBERS).unwrap_or_default().trim_end_matches('/');
     let id = parse_id(id).ok_or_else(|| {
@@ -177,7 +187,10 @@ pub(crate) async fn remove_member(api: &Api<'_>, request: Request) -> Result<Res
         follower", value = json!({ "id": "5ed9ed7b57ffa1c8" }))))),
     responses((status = 204, description = "The node is now the leader")),
 )]
-pub(crate) async fn move_lead(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn move_lead(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let NewLeader { id } = json_body(api, request).await?;
     let id = parse_id(&id).ok_or_else(|| validation_problem("/id", INVALID_ID.to_owned()))?;
     api.service.change_members(MembershipChange::TransferLeadership { id }).await?;

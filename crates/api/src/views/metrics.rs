@@ -7,7 +7,7 @@ use kvstore_service::Permission;
 use crate::{
     problem::Problem,
     response::{Response, headers},
-    state::Api,
+    state::RequestContext,
 };
 
 /// Get Prometheus metrics
@@ -25,10 +25,10 @@ use crate::{
         )),
     ),
 )]
-pub(crate) async fn metrics(api: &Api<'_>, _: Request) -> Result<Response, Problem> {
+pub(crate) async fn metrics(api: &RequestContext<'_>, _: Request) -> Result<Response, Problem> {
     api.service.check(Permission::Metrics)?;
     api.service.publish_load();
-    Ok(headers::plain(
+    Ok(headers::uncacheable(
         StatusCode::OK,
         "text/plain; version=0.0.4; charset=utf-8",
         (api.options.render_metrics)(),

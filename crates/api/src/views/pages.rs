@@ -15,7 +15,7 @@ use crate::{
     request::query::Query,
     response::Response,
     serializers::examples,
-    state::Api,
+    state::RequestContext,
     static_files::{self, ADMIN, ASSETS_PATH, Asset, DOCS, REDOC},
 };
 
@@ -36,12 +36,13 @@ const ADMIN_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'se
     'self' blob:; connect-src 'self'; require-trusted-types-for 'script'; trusted-types 'none'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Serves a page, or redirects to `name` if the path has no trailing slash. The slash is required
-/// because the page uses relative links, so that a proxy can serve it under a different path.
+/// Serves a page, or redirects to `path_with_slash` if the path has no trailing slash. The page
+/// uses relative links so that a proxy can serve it under a different path, and those links resolve
+/// correctly only with the slash.
 fn page(
     page: &'static Asset,
     policy: &'static str,
-    name: &'static str,
+    path_with_slash: &'static str,
     request: &Request,
 ) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
@@ -53,7 +54,7 @@ fn page(
     }
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
-    response.headers_mut().insert(header::LOCATION, HeaderValue::from_static(name));
+    response.headers_mut().insert(header::LOCATION, HeaderValue::from_static(path_with_slash));
     Ok(response)
 }
 
@@ -74,7 +75,7 @@ fn page(
         (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
 )]
-pub(crate) async fn admin(_: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn admin(_: &RequestContext<'_>, request: Request) -> Result<Response, Problem> {
     page(&ADMIN, ADMIN_POLICY, "admin/", &request)
 }
 
@@ -95,7 +96,7 @@ pub(crate) async fn admin(_: &Api<'_>, request: Request) -> Result<Response, Pro
         (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
 )]
-pub(crate) async fn docs(_: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn docs(_: &RequestContext<'_>, request: Request) -> Result<Response, Problem> {
     page(&DOCS, DOCS_POLICY, "docs/", &request)
 }
 
@@ -116,7 +117,7 @@ pub(crate) async fn docs(_: &Api<'_>, request: Request) -> Result<Response, Prob
         (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
 )]
-pub(crate) async fn redoc(_: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn redoc(_: &RequestContext<'_>, request: Request) -> Result<Response, Problem> {
     page(&REDOC, REDOC_POLICY, "redoc/", &request)
 }
 
@@ -181,7 +182,7 @@ enum File {
         (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
 )]
-pub(crate) async fn asset(_: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn asset(_: &RequestContext<'_>, request: Request) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     let name = request.uri().path().strip_prefix(ASSETS_PATH).unwrap_or_default();
     let asset = static_files::find(name)

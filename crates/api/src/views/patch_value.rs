@@ -23,7 +23,7 @@ use crate::{
         patch_body::{parse_merge, parse_patch},
         schemas,
     },
-    state::Api,
+    state::RequestContext,
 };
 
 const ACCEPT_PATCH: HeaderName = HeaderName::from_static("accept-patch");
@@ -81,12 +81,15 @@ const PATCH_MEDIA_TYPES: &str = "application/merge-patch+json, application/json"
         ),
     ),
 )]
-pub(crate) async fn patch_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn patch_value(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let (key, _) = key::key_and_query(request.uri(), &[])?;
     with_key_header(patch(api, &key, request).await, &key)
 }
 
-async fn patch(api: &Api<'_>, key: &Key, request: Request) -> Result<Response, Problem> {
+async fn patch(api: &RequestContext<'_>, key: &Key, request: Request) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
     let headers = &parts.headers;
     let condition = conditions::parse_write_condition(headers)?;

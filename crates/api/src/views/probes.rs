@@ -8,7 +8,7 @@ use kvstore_service::MemberRole;
 use crate::{
     problem::Problem,
     response::{Response, headers},
-    state::Api,
+    state::RequestContext,
 };
 
 /// Check whether the process is running
@@ -23,8 +23,8 @@ use crate::{
         )),
     ),
 )]
-pub(crate) async fn livez(_: &Api<'_>, _: Request) -> Result<Response, Problem> {
-    Ok(headers::plain(StatusCode::OK, "text/plain; charset=utf-8", "ok\n"))
+pub(crate) async fn livez(_: &RequestContext<'_>, _: Request) -> Result<Response, Problem> {
+    Ok(headers::uncacheable(StatusCode::OK, "text/plain; charset=utf-8", "ok\n"))
 }
 
 /// Check whether the node is ready
@@ -43,10 +43,10 @@ pub(crate) async fn livez(_: &Api<'_>, _: Request) -> Result<Response, Problem> 
         )),
     ),
 )]
-pub(crate) async fn readyz(api: &Api<'_>, _: Request) -> Result<Response, Problem> {
+pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Response, Problem> {
     api.readiness.record_probe();
     if api.readiness.is_shutting_down() {
-        return Ok(headers::plain(
+        return Ok(headers::uncacheable(
             StatusCode::SERVICE_UNAVAILABLE,
             "text/plain; charset=utf-8",
             "stopping\n",
@@ -54,14 +54,14 @@ pub(crate) async fn readyz(api: &Api<'_>, _: Request) -> Result<Response, Proble
     }
     let health = api.service.health().await;
     if !api.service.token_cache().can_admit() {
-        return Ok(headers::plain(
+        return Ok(headers::uncacheable(
             StatusCode::SERVICE_UNAVAILABLE,
             "text/plain; charset=utf-8",
             "unreachable\n",
         ));
     }
     let status = if health.can_serve() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    Ok(headers::plain(
+    Ok(headers::uncacheable(
         status,
         "text/plain; charset=utf-8",
         format!("{}\n", health.status.state.as_str()),
@@ -87,7 +87,7 @@ pub(crate) async fn readyz(api: &Api<'_>, _: Request) -> Result<Response, Proble
         )),
     ),
 )]
-pub(crate) async fn leads(api: &Api<'_>, _: Request) -> Result<Response, Problem> {
+pub(crate) async fn leads(api: &RequestContext<'_>, _: Request) -> Result<Response, Problem> {
     let status = api.service.health().await.status;
     // A node that is still waiting to join a cluster is not a leader.
     let cluster = status.cluster.as_ref();
@@ -100,5 +100,5 @@ pub(crate) async fn leads(api: &Api<'_>, _: Request) -> Result<Response, Problem
         } else {
             StatusCode::SERVICE_UNAVAILABLE
         };
-    Ok(headers::plain(code, "text/plain; charset=utf-8", format!("{}\n", role.as_str())))
+    Ok(headers::uncacheable(code, "text/plain; charset=utf-8", format!("{}\n", role.as_str())))
 }

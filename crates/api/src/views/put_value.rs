@@ -23,7 +23,7 @@ use crate::{
         schemas,
         ttl_input::KEEP,
     },
-    state::Api,
+    state::RequestContext,
 };
 
 /// Store a value
@@ -66,7 +66,10 @@ use crate::{
         )),
     ),
 )]
-pub(crate) async fn put_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn put_value(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
     let (key, query) = key::key_and_query(&parts.uri, &["ttl", "raw"])?;
     let result = put(api, &key, &query, &parts.headers, body).await;
@@ -74,7 +77,7 @@ pub(crate) async fn put_value(api: &Api<'_>, request: Request) -> Result<Respons
 }
 
 async fn put(
-    api: &Api<'_>,
+    api: &RequestContext<'_>,
     key: &Key,
     query: &Query<'_>,
     headers: &HeaderMap,
@@ -151,8 +154,8 @@ pub(super) fn stored_response(
     );
     let headers = response.headers_mut();
     headers::set_entry_headers(headers, &header, ResponseFormat::Json);
-    headers::replayed(headers, replayed);
-    headers::minimal(headers, minimal);
+    headers::set_idempotency_replayed(headers, replayed);
+    headers::set_preference_applied(headers, minimal);
     if let Some(location) = location {
         headers.insert(header::LOCATION, location);
     }

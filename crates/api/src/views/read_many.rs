@@ -18,7 +18,7 @@ use crate::{
         entry::{ArrayElement, array_body},
         examples, json, parameters, schemas,
     },
-    state::Api,
+    state::RequestContext,
 };
 
 /// Read multiple keys
@@ -42,7 +42,10 @@ use crate::{
         )),
     ),
 )]
-pub(crate) async fn read_many(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn read_many(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
     let query = Query::parse(parts.uri.query(), &["consistency"])?;
     let consistency = consistency(&query)?;

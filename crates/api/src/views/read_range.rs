@@ -22,7 +22,7 @@ use crate::{
         preview::preview_element,
         schemas,
     },
-    state::Api,
+    state::RequestContext,
 };
 
 /// List keys
@@ -67,7 +67,10 @@ use crate::{
         )),
     ),
 )]
-pub(crate) async fn read_range(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn read_range(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let query = Query::parse(request.uri().query(), PARAMETERS)?;
     let consistency = consistency(&query)?;
     let mut scan = range_query(&query)?;
@@ -119,7 +122,7 @@ const PARAMETERS: &[&str] = &[
 ];
 
 async fn folders(
-    api: &Api<'_>,
+    api: &RequestContext<'_>,
     scan: RangeQuery,
     query: &Query<'_>,
     delimiter: &str,
@@ -155,7 +158,7 @@ struct Listing {
 
 /// Adds value previews to a page. The page may be shortened as a result.
 async fn with_previews(
-    api: &Api<'_>,
+    api: &RequestContext<'_>,
     mut page: Listing,
     bytes: usize,
     query: &Query<'_>,
@@ -171,7 +174,7 @@ async fn with_previews(
 }
 
 async fn page_response(
-    api: &Api<'_>,
+    api: &RequestContext<'_>,
     page: Listing,
     query: &Query<'_>,
 ) -> Result<Response, Problem> {
@@ -231,7 +234,10 @@ pub(super) fn write_cursor_fields(out: &mut Vec<u8>, next: Option<&Key>) {
         (status = 200, description = "The same headers as for GET, without a body"),
     ),
 )]
-pub(crate) async fn head_range(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn head_range(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let mut response = read_range(api, request).await?;
     *response.body_mut() = Body::new(UnknownLengthBody);
     response.headers_mut().remove(header::CONTENT_LENGTH);

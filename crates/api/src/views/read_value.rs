@@ -19,11 +19,12 @@ use crate::{
     },
     response::{Response, headers},
     serializers::{entry::entry_body, examples, parameters, schemas, time::http_date},
-    state::Api,
+    state::RequestContext,
 };
 
 const KV_VERSION: HeaderName = HeaderName::from_static("kv-version");
-/// Contains the revision even if a compressing proxy changes or removes the ETag.
+/// A response header that gives the entry's revision, which clients can rely on even if a
+/// compressing proxy changes or removes the ETag.
 const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
 
 /// Read a value
@@ -52,7 +53,10 @@ const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
             has not changed since `If-Modified-Since`"),
     ),
 )]
-pub(crate) async fn read_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn read_value(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let read = ReadParameters::parse(&request)?;
     let ReadValueResult { entry, applied } =
         api.service.read_value(&read.key, Projection::Full, read.consistency).await?;
@@ -127,7 +131,10 @@ pub(crate) fn unconditional_read_response(
             has not changed since `If-Modified-Since`"),
     ),
 )]
-pub(crate) async fn head_value(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn head_value(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let read = ReadParameters::parse(&request)?;
     let ReadValueResult { entry, applied } =
         api.service.read_value(&read.key, Projection::Header, read.consistency).await?;

@@ -14,7 +14,7 @@ use crate::{
     },
     response::{Response, headers},
     serializers::{examples, restore_items::parse_restore, schemas},
-    state::Api,
+    state::RequestContext,
 };
 
 /// Restore exported entries
@@ -40,7 +40,10 @@ use crate::{
         )),
     ),
 )]
-pub(crate) async fn restore(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn restore(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
     Query::parse(parts.uri.query(), &[])?;
     conditions::reject_on_batch(&parts.headers)?;

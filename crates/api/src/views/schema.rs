@@ -8,7 +8,7 @@ use crate::{
     request::{accept, query::Query},
     response::{Response, headers},
     serializers::schemas,
-    state::Api,
+    state::RequestContext,
 };
 
 /// Get the OpenAPI document
@@ -28,7 +28,10 @@ use crate::{
         )),
     ),
 )]
-pub(crate) async fn schema(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn schema(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     let yaml =
         ["application/yaml", "application/x-yaml", "text/yaml", "application/vnd.oai.openapi"]
@@ -36,9 +39,9 @@ pub(crate) async fn schema(api: &Api<'_>, request: Request) -> Result<Response, 
             .filter_map(|name| name.split_once('/'))
             .any(|(kind, subtype)| accept::prefers(request.headers(), kind, subtype));
     let mut response = if yaml {
-        headers::plain(StatusCode::OK, "application/yaml", api.document.yaml.clone())
+        headers::uncacheable(StatusCode::OK, "application/yaml", api.document.yaml.clone())
     } else {
-        headers::plain(StatusCode::OK, "application/json", api.document.json.clone())
+        headers::uncacheable(StatusCode::OK, "application/json", api.document.json.clone())
     };
     let headers = response.headers_mut();
     headers.insert(header::VARY, HeaderValue::from_static("Accept"));

@@ -19,7 +19,7 @@ use crate::{
     },
     response::{Response, headers},
     serializers::{grants::Grant, json, time::write_time},
-    state::Api,
+    state::RequestContext,
 };
 
 /// The highest allowed rate limit. A higher limit would have no effect.
@@ -168,7 +168,10 @@ impl TokenBody {
         ] }))),
     ))),
 )]
-pub(crate) async fn read_tokens(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn read_tokens(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     let tokens = api
         .service
@@ -205,7 +208,10 @@ pub(crate) async fn read_tokens(api: &Api<'_>, request: Request) -> Result<Respo
         }))),
     ))),
 )]
-pub(crate) async fn create_token(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn create_token(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     let body: TokenBody = json_body(api, request).await?;
     let (record, token) = api.service.create_token(body.validate()?).await?;
     Ok(json_response(StatusCode::CREATED, &Token::from_record(record, Some(token))))
@@ -222,7 +228,10 @@ pub(crate) async fn create_token(api: &Api<'_>, request: Request) -> Result<Resp
     params(("name" = String, Path, description = "The name of the token to revoke", example = "todo-app")),
     responses((status = 204, description = "The token was revoked")),
 )]
-pub(crate) async fn revoke_token(api: &Api<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn revoke_token(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, Problem> {
     Query::parse(request.uri().query(), &[])?;
     let name = request.uri().path().strip_prefix(TOKENS).unwrap_or_default().trim_end_matches('/');
     if !api.service.revoke_token(name).await? {
@@ -232,15 +241,15 @@ pub(crate) async fn revoke_token(api: &Api<'_>, request: Request) -> Result<Resp
 }
 
 /// Formats a timestamp for a response.
-pub(super) fn format_timestamp(format_timestamp: Timestamp) -> String {
+pub(super) fn format_timestamp(time: Timestamp) -> String {
     let mut text = Vec::new();
-    write_time(&mut text, format_timestamp);
+    write_time(&mut text, time);
     String::from_utf8(text).unwrap_or_default()
 }
 
 /// Receives and deserializes a small JSON request body.
 pub(super) async fn json_body<T: for<'de> Deserialize<'de>>(
-    api: &Api<'_>,
+    api: &RequestContext<'_>,
     request: Request,
 ) -> Result<T, Problem> {
     let (parts, body) = request.into_parts();
@@ -259,5 +268,9 @@ pub(super) async fn json_body<T: for<'de> Deserialize<'de>>(
 
 /// Builds a JSON response that must not be cached.
 pub(super) fn json_response(status: StatusCode, document: &impl Serialize) -> Response {
-    headers::plain(status, "application/json", serde_json::to_vec(document).unwrap_or_default())
+    headers::uncacheable(
+        status,
+        "application/json",
+        serde_json::to_vec(document).unwrap_or_default(),
+    )
 }

@@ -17,8 +17,8 @@ use crate::support::{Connection, START, Server, Setup, StoreMode, request, withi
 const A: &str = "/kv-store/v1/kv/a/";
 const NO_MEMORY: Demand = Demand::Entries { bytes: 0 };
 
-/// Returns a service that admits one request and has a 1 MiB budget, its root caller, and a token
-/// with the given rate limit.
+/// Returns a service, its root caller, and a token with the given rate limit. The service admits
+/// one request at a time and has a 1 MiB memory budget.
 async fn service(rate: u32) -> (Service, Arc<Caller>, String) {
     let budget = Budget::new(1 << 20);
     let store = open_memory_with_budget(budget.clone(), Arc::new(ManualClock::at(START))).unwrap();
@@ -149,8 +149,9 @@ async fn requests_pipelined_after_a_slow_one_are_not_lost() {
         start_blocked_request(&request("GET", A, &[], b"")).await;
     // Send more than the server reads ahead.
     connection.send(&request("GET", A, &[], b"").repeat(300)).await;
-    // Wait until a later blocked request on another server has been detected as abandoned. By then,
-    // this request has also been blocked long enough to be checked.
+    // Wait long enough for the server to check whether this client has disconnected. To measure
+    // that time without sleeping, block a request on a second server, disconnect its client, and
+    // wait until that server notices.
     let (other, abandoned, _never) = start_blocked_request(&request("GET", A, &[], b"")).await;
     other.store.set(StoreMode::Works);
     drop(abandoned);

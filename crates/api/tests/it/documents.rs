@@ -104,7 +104,8 @@ async fn cors_is_disabled_by_default() {
     assert_eq!(other.header("access-control-allow-origin"), None);
 }
 
-/// For example, a page can resume a change stream only if the browser may send `Last-Event-ID`.
+/// A missing header would break a feature in browsers. For example, a page can resume a change
+/// stream only if the browser may send `Last-Event-ID`.
 #[tokio::test]
 async fn cors_allows_every_header_that_the_api_reads() {
     let api =
@@ -335,7 +336,8 @@ async fn every_tag_is_declared() {
     }
 }
 
-/// Swagger UI preselects the first example of each operation, and both operations use the same key.
+/// Swagger UI preselects the first example of each operation, and PUT and PATCH use the same
+/// example key, so a user who tries both in order must not get an error.
 #[tokio::test]
 async fn first_patch_example_applies_to_the_first_put_example() {
     let server = Server::start().await;

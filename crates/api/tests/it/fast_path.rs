@@ -145,7 +145,7 @@ fn raw_request() -> impl Strategy<Value = RawRequest> {
     )
 }
 
-fn mode() -> impl Strategy<Value = Option<StoreError>> {
+fn store_error() -> impl Strategy<Value = Option<StoreError>> {
     let errors = vec![
         Reason::NoLeader.into(),
         Reason::WriteStalled.outcome_unknown("lost"),
@@ -160,14 +160,14 @@ async fn run_requests(
     requests: &[RawRequest],
     extra_header: &str,
     chunk_sizes: &[usize],
-    mode: Option<&StoreError>,
+    store_error: Option<&StoreError>,
 ) -> (Vec<String>, Value) {
     let timeout = Duration::from_millis(100);
     let api =
         ApiOptions { body_idle_timeout: timeout, body_timeout: timeout, ..ApiOptions::default() };
     let server = Server::with(Setup { api, ..Setup::default() }).await;
     server.put_json("/kv-store/v1/kv/a/", r#"{"value":"first"}"#).await;
-    server.store.set(mode.map_or(StoreMode::Works, |error| StoreMode::Fails(error.clone())));
+    server.store.set(store_error.map_or(StoreMode::Works, |error| StoreMode::Fails(error.clone())));
     let last = "GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     let text = requests
         .iter()
@@ -214,7 +214,7 @@ proptest! {
     fn fast_path_and_hyper_send_identical_responses(
         requests in vec(raw_request(), 1..6),
         chunk_sizes in prop_oneof![4 => Just(vec![usize::MAX]), 1 => vec(1_usize..200, 1..8)],
-        mode in mode(),
+        mode in store_error(),
     ) {
         static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
         let (fast, hyper) = RUNTIME.block_on(async {

@@ -22,7 +22,7 @@ async fn populated_server() -> Server {
 
 /// Returns the keys and common prefixes from all pages. Prefixes are enclosed in brackets.
 async fn list_all(server: &Server, query: &str) -> Vec<String> {
-    let (mut list_all, mut cursor) = (Vec::new(), String::new());
+    let (mut listed, mut cursor) = (Vec::new(), String::new());
     loop {
         let page = server.get(&format!("/kv-store/v1/kv/?{query}&cursor={cursor}")).await.json();
         let keys = page["results"]
@@ -35,8 +35,8 @@ async fn list_all(server: &Server, query: &str) -> Vec<String> {
             .unwrap()
             .iter()
             .map(|prefix| format!("[{}]", prefix.as_str().unwrap()));
-        list_all.extend(keys.chain(prefixes));
-        let Some(next) = page.get("next_cursor") else { return list_all };
+        listed.extend(keys.chain(prefixes));
+        let Some(next) = page.get("next_cursor") else { return listed };
         cursor = next.as_str().unwrap().bytes().map(|byte| format!("%{byte:02x}")).collect();
     }
 }

@@ -18,7 +18,7 @@ async fn with_budget(budget: usize) -> Server {
     Server::with(Setup { budget: budget as u64, ..Setup::default() }).await
 }
 
-/// Waits until the budget's usage satisfies `holds`.
+/// Waits until the budget's usage satisfies `condition`.
 async fn wait_for_usage(server: &Server, condition: impl Fn(u64) -> bool) {
     within(async {
         while !condition(server.budget.used()) {

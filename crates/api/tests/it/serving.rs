@@ -24,7 +24,7 @@ async fn assert_usable(connection: &mut Connection) {
     connection.response("GET").await.problem(404, "key-not-found");
 }
 
-/// Otherwise, one client could lock out all others, including supervisors, by holding every
+/// Without eviction, one client could lock out all others, including supervisors, by holding every
 /// connection open.
 #[tokio::test]
 async fn new_connection_evicts_the_longest_idle_one() {
@@ -122,7 +122,7 @@ async fn probes_are_served_while_all_connections_are_busy() {
     within(async { while server.get(A).await.status != 200 {} }).await;
 }
 
-/// Otherwise, a client could lock out all others by sending a few bytes per second on every
+/// Without eviction, a client could lock out all others by sending a few bytes per second on every
 /// connection.
 #[tokio::test]
 async fn stalled_uploads_are_evicted_at_the_connection_limit() {

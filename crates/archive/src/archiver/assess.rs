@@ -35,7 +35,8 @@ pub(super) async fn rescan(
     retention: Retention,
 ) -> Result<(), ArchiveError> {
     let mut expected = context.expected.lock().await;
-    // Read the status before listing, so that the listing is guaranteed to contain this record.
+    // Read the status before listing, so that the listing is guaranteed to contain the last
+    // archived record.
     let (archived, gaps) = {
         let status = context.status.lock();
         (status.archived, status.gaps)
@@ -43,7 +44,7 @@ pub(super) async fn rescan(
     let Some(record) = archived else { return Ok(()) };
     let mut scan =
         ArchiveScan::read(&context.archive, context.archive.list_merged().await?).await?;
-    let findings = Findings::compare(context, &scan, record).await?;
+    let findings = HistoryComparison::compare(context, &scan, record).await?;
     if retention == Retention::Run {
         let deleted = if findings.missing.is_empty() {
             delete_expired(context, store, record, &mut scan).await
@@ -64,14 +65,14 @@ pub(super) async fn rescan(
 }
 
 /// The state of the other histories in the archive.
-pub(super) struct Findings {
+pub(super) struct HistoryComparison {
     /// Writes that this store lacks, each with the last object of their history.
     missing: Vec<(MissingWrites, ArchiveObject)>,
     /// The deliberately abandoned histories that still exist.
     abandoned: Vec<RecordId>,
 }
 
-impl Findings {
+impl HistoryComparison {
     /// Compares the other histories with this store. `record` is this store's last archived record.
     pub(super) async fn compare(
         context: &ArchiverContext,
@@ -191,8 +192,8 @@ fn describe(context: &ArchiverContext, writes: &MissingWrites) -> String {
     )
 }
 
-/// Deletes the expired objects and removes them from the scan. They are removed even after an
-/// error, because any of them may be gone.
+/// Deletes the expired objects and removes them from the scan. They are removed from the scan even
+/// if the deletion fails, because any of them may be gone.
 async fn delete_expired(
     context: &ArchiverContext,
     store: &str,
@@ -240,9 +241,10 @@ async fn delete_expired(
 
 /// Returns the time from which the retention period is measured.
 ///
-/// The clock may be wrong shortly after startup. Until `CLOCK_TRUST_DELAY` has passed, this uses
-/// the time of an upload that is at least that much older than the newest upload. A process that
-/// always restarts before then still deletes the objects that had expired during its previous run.
+/// The clock may be wrong shortly after startup. Until `CLOCK_TRUST_DELAY` has passed, this instead
+/// uses the time of the latest upload that precedes the newest upload by at least
+/// `CLOCK_TRUST_DELAY`. A process that never runs for that long therefore still deletes the objects
+/// that had expired during its previous run.
 fn trusted_now(context: &ArchiverContext, own: &History<'_>) -> Option<Timestamp> {
     let clock = &context.options.clock;
     let now = clock.now().min(clock.wall());

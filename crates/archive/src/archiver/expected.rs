@@ -24,7 +24,7 @@ pub(super) struct ExpectedObjects {
     /// the number of its next record.
     pub(super) other_log: Option<(Arc<str>, u64)>,
     /// The last record number of each writer incarnation.
-    run_ends: HashMap<u64, u64>,
+    incarnation_ends: HashMap<u64, u64>,
 }
 
 impl ExpectedObjects {
@@ -56,9 +56,9 @@ impl ExpectedObjects {
                 .flatten(),
             );
         }
-        let mut run_ends = HashMap::new();
+        let mut incarnation_ends = HashMap::new();
         for object in &scan.objects {
-            let end = run_ends.entry(object.last.incarnation).or_default();
+            let end = incarnation_ends.entry(object.last.incarnation).or_default();
             *end = object.last.number.max(*end);
         }
         let last_log = scan
@@ -82,12 +82,14 @@ impl ExpectedObjects {
                 .collect(),
             log_from: last_log.map_or(record.number + 1, ArchiveObject::first),
             other_log: other.map(|object| (Arc::clone(&object.store), object.last.number + 1)),
-            run_ends,
+            incarnation_ends,
         }
     }
 
     /// Returns whether an object contains records that were not in the archive at the last scan.
     pub(super) fn is_new(&self, object: &ArchiveObject) -> bool {
-        self.run_ends.get(&object.last.incarnation).is_none_or(|end| object.last.number > *end)
+        self.incarnation_ends
+            .get(&object.last.incarnation)
+            .is_none_or(|end| object.last.number > *end)
     }
 }

@@ -21,7 +21,7 @@ use crate::{
     object::{ArchiveObject, ObjectKind},
 };
 
-/// The part of the upload interval that is reserved for the upload itself.
+/// The maximum part of the upload interval that is reserved for the upload itself.
 const UPLOAD_TIME_MAX: Duration = Duration::from_millis(1_500);
 
 struct LogUploader<'a> {
@@ -30,9 +30,9 @@ struct LogUploader<'a> {
     cursor: ArchiveCursor,
     /// Whether the last attempt to save the archive position locally failed.
     save_failed: bool,
-    /// The memory reservation for one upload. It is kept while there is a backlog. Otherwise,
-    /// requests could take the memory under overload and force small uploads just when the log
-    /// grows fastest.
+    /// The memory reservation for one upload. It is kept while there is a backlog. If it were
+    /// released between uploads, client requests could take the memory under overload and force
+    /// small uploads just when the log grows fastest.
     memory: Option<Reservation>,
 }
 
@@ -52,7 +52,7 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
         let is_due = {
             let mut status = context.status.lock();
             if end <= archived {
-                (status.caught_up, status.archived_bytes) = (Some(checked_at), written_bytes);
+                (status.caught_up_at, status.archived_bytes) = (Some(checked_at), written_bytes);
                 if is_finishing && status.base.is_some() {
                     return;
                 }
@@ -65,7 +65,7 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
                 written_bytes.saturating_sub(status.archived_bytes) >= LOG_OBJECT_BYTES;
             is_finishing
                 || has_full_object
-                || status.awaited > archived
+                || status.awaited_record > archived
                 || backoff.failures() > 0
                 || last.is_none_or(|last| last.elapsed() >= period)
         };
@@ -73,7 +73,7 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
             match uploader.upload_until(end).await {
                 Ok(()) => {
                     let mut status = context.status.lock();
-                    (status.caught_up, status.archived_bytes) =
+                    (status.caught_up_at, status.archived_bytes) =
                         (Some(checked_at), status.archived_bytes.max(written_bytes));
                     (last_upload, backoff) = (Some(checked_at), Backoff::default());
                     continue;

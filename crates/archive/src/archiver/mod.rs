@@ -179,9 +179,9 @@ async fn initialize_location(
     Ok(())
 }
 
-/// Records that this store uses the location. This is deferred until the node has joined a cluster,
-/// so that every earlier startup checks the archive and cannot bootstrap a new cluster over the
-/// archive of a lost one.
+/// Records that this store uses the location. A cluster node does this only after it has joined a
+/// cluster. Until then, each startup counts as the first one and checks the archive, so the node
+/// cannot bootstrap a new cluster on top of the archive of a lost cluster.
 fn record_location(archive: &Archive, source: &dyn ArchiveSource) {
     if archive.is_new_to(source)
         && source.name().is_some()

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use kvstore_storage::{ArchiveSource, EngineError, Position, RecordId};
 use kvstore_types::Timestamp;
 
-use super::{assess::Findings, backoff::Backoff, context::ArchiverContext};
+use super::{assess::HistoryComparison, backoff::Backoff, context::ArchiverContext};
 use crate::{
     archive::{Archive, MARKER},
     error::ArchiveError,
@@ -40,7 +40,7 @@ pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> Archi
     let points = context.source.resume_points();
     context.source.retain_after(points.iter().map(|point| point.number).min().unwrap_or_default());
     if let Some(time) = points.first().and_then(|saved| first_write_after(context, *saved).ok()?) {
-        context.status.lock().caught_up = Some(instant_of(context, time));
+        context.status.lock().caught_up_at = Some(instant_of(context, time));
     }
     let mut backoff = Backoff::default();
     loop {
@@ -81,13 +81,13 @@ async fn attempt(
     let scan = ArchiveScan::read(archive, objects).await?;
     let cursor = find_cursor(&scan.objects, store, source)?;
     source.retain_after(cursor.0.number);
-    let findings = Findings::compare(context, &scan, cursor.0).await?;
+    let findings = HistoryComparison::compare(context, &scan, cursor.0).await?;
     let mut expected = context.expected.lock().await;
     // A restart must not reset the lag, or a server that restarts often would never trigger the
     // alert.
     let unarchived_since = first_write_after(context, cursor.0).unwrap_or(Some(cursor.1.stamp));
     let mut status = context.status.lock();
-    status.caught_up =
+    status.caught_up_at =
         Some(unarchived_since.map_or_else(Instant::now, |time| instant_of(context, time)));
     (status.archived, status.log_problem) = (Some(cursor.0), None);
     *expected = findings.report(context, store, &scan, cursor.0, &mut status);
@@ -170,17 +170,17 @@ fn belongs_to(object: &ArchiveObject, names: &[String]) -> bool {
 }
 
 /// Returns the last record that exists in both the archive and the local log. If there is none,
-/// returns the last record that this store archived earlier, so that the following gap gets a
-/// marker. If there is none of those either, returns the end of the log.
+/// returns the last record that this store archived earlier, so that the gap after it gets a
+/// marker. If this store has not archived any record, returns the end of the log.
 fn find_cursor(
     objects: &[ArchiveObject],
     store: &str,
     source: &dyn ArchiveSource,
 ) -> Result<ArchiveCursor, ArchiveError> {
     let (end, names) = (source.last_applied(), names(store, source));
-    let mut run_ends: BTreeMap<u64, &ArchiveObject> = BTreeMap::new();
+    let mut incarnation_ends: BTreeMap<u64, &ArchiveObject> = BTreeMap::new();
     for object in objects.iter().filter(|object| belongs_to(object, &names)) {
-        let known = run_ends.entry(object.last.incarnation).or_insert(object);
+        let known = incarnation_ends.entry(object.last.incarnation).or_insert(object);
         if object.last.number > known.last.number {
             *known = object;
         }
@@ -195,8 +195,11 @@ fn find_cursor(
         .into_iter()
         .filter_map(|point| Some((point, known(point)?.position)))
         .collect();
-    let mut cursors: Vec<ArchiveCursor> =
-        run_ends.values().map(|object| (object.last, object.position)).chain(points).collect();
+    let mut cursors: Vec<ArchiveCursor> = incarnation_ends
+        .values()
+        .map(|object| (object.last, object.position))
+        .chain(points)
+        .collect();
     cursors.sort_by_key(|(record, _)| Reverse(record.number));
     for cursor in &cursors {
         match source.read_after(cursor.0, 0) {
@@ -205,13 +208,16 @@ fn find_cursor(
             Err(error) => return Err(ArchiveError::local(error)),
         }
     }
-    // An origin's later records are not part of this store. Marking the gap after them would hide
-    // that this store lacks them.
+    // If this store was restored from another store, that store's records after the restore point
+    // are not part of this one. A gap marker after those records would hide that this store lacks
+    // them.
     let is_inherited = |object: &&ArchiveObject| {
         source.inherited_until(&object.store).is_some_and(|last| object.last.number <= last)
     };
-    let other_ends =
-        run_ends.values().copied().filter(|object| source.inherited_until(&object.store).is_none());
+    let other_ends = incarnation_ends
+        .values()
+        .copied()
+        .filter(|object| source.inherited_until(&object.store).is_none());
     let before_end = other_ends
         .chain(objects.iter().filter(is_inherited))
         .filter(|object| object.last.number < end.0.number);

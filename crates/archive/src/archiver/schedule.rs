@@ -128,10 +128,12 @@ impl PeriodicScans {
                 || status.log_problem.is_some()
                 || status.retention_problem.is_some()
         };
-        let is_trusted = |time| minus(time, CLOCK_TRUST_DELAY) >= context.started;
+        let is_clock_trusted_at = |time| minus(time, CLOCK_TRUST_DELAY) >= context.started;
         let is_due =
             minus(now, if is_failing { self.retry_wait } else { SCAN_INTERVAL_MAX }) >= self.last;
-        if context.finish.is_cancelled() || !(is_due || is_trusted(now) && !is_trusted(self.last)) {
+        if context.finish.is_cancelled()
+            || !(is_due || is_clock_trusted_at(now) && !is_clock_trusted_at(self.last))
+        {
             return;
         }
         // Uploads and verifications already report an unavailable object store.

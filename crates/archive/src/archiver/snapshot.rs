@@ -58,8 +58,8 @@ pub(super) async fn take_snapshot(
         .run_until_cancelled(wait_for_log(context, &snapshot, gaps))
         .await
         .ok_or_else(canceled)??;
-    // A scan that began before the manifest existed would report an older snapshot as the newest
-    // one.
+    // Block scans while publishing, because a scan that began before the manifest existed would
+    // report an older snapshot as the newest one.
     let _no_scan =
         cancel.run_until_cancelled(context.expected.lock()).await.ok_or_else(canceled)?;
     cancel
@@ -193,7 +193,7 @@ async fn wait_for_log(
             if status.archived.is_some_and(|archived| archived.number >= snapshot.last.number) {
                 return Ok(());
             }
-            status.awaited = snapshot.last.number;
+            status.awaited_record = snapshot.last.number;
         }
         context.tick().await;
     }

@@ -29,16 +29,16 @@ const PROBLEM_KINDS: [&str; 8] = [
     "missing_writes",
     "retention",
 ];
-const DELETED: &str = "objects that a restore needs were deleted from the archive, so earlier \
-    points in time may be lost. A new snapshot replaces them. Remove the lifecycle rule or job \
-    that deleted them. For a directory, check that it is mounted";
+const OBJECTS_DELETED_MESSAGE: &str = "objects that a restore needs were deleted from the \
+    archive, so earlier points in time may be lost. A new snapshot replaces them. Remove the \
+    lifecycle rule or job that deleted them. For a directory, check that it is mounted";
 
 #[derive(Default)]
 pub(super) struct ArchiverStatus {
     /// The start time of the session, or `None` between sessions.
     started: Option<Instant>,
     /// All log written before this time has been archived.
-    pub(super) caught_up: Option<Instant>,
+    pub(super) caught_up_at: Option<Instant>,
     /// The last archived record, or `None` until the archive has been listed.
     pub(super) archived: Option<RecordId>,
     /// How many of the bytes appended since the log was opened have been archived.
@@ -54,7 +54,7 @@ pub(super) struct ArchiverStatus {
     /// Whether a gap was detected but its marker has not been written yet.
     pub(super) has_open_gap: bool,
     /// The record that a pending snapshot needs the archived log to reach.
-    pub(super) awaited: u64,
+    pub(super) awaited_record: u64,
     pub(super) log_problem: Option<String>,
     pub(super) snapshot_problem: Option<String>,
     pub(super) verification_problem: Option<String>,
@@ -87,12 +87,16 @@ pub(super) struct BaseSnapshots {
 
 impl ArchiverStatus {
     pub(super) fn for_new_session() -> Self {
-        Self { started: Some(Instant::now()), caught_up: Some(Instant::now()), ..Self::default() }
+        Self {
+            started: Some(Instant::now()),
+            caught_up_at: Some(Instant::now()),
+            ..Self::default()
+        }
     }
 
     pub(super) fn set_base(&mut self, base: Option<BaseSnapshots>) {
         self.no_base_since =
-            if base.is_some() { None } else { self.no_base_since.or(self.caught_up) };
+            if base.is_some() { None } else { self.no_base_since.or(self.caught_up_at) };
         self.base = base;
     }
 
@@ -117,9 +121,11 @@ impl ArchiverStatus {
     /// Returns the health status, or `None` between sessions. `end` is the number of the store's
     /// last record.
     pub(super) fn health(&self, end: u64, interval: Duration) -> Option<ArchiveHealth> {
-        let (started, caught_up) = self.started.zip(self.caught_up)?;
-        let lag =
-            self.archived.is_none_or(|archived| archived.number < end).then(|| caught_up.elapsed());
+        let (started, caught_up_at) = self.started.zip(self.caught_up_at)?;
+        let lag = self
+            .archived
+            .is_none_or(|archived| archived.number < end)
+            .then(|| caught_up_at.elapsed());
         let behind = self
             .no_base_since
             .map(|since| since.elapsed())
@@ -166,7 +172,7 @@ impl ArchiverStatus {
                 "uploads are falling behind because the object store is slow or not responding",
             ),
             no_snapshot,
-            self.is_deletion_recent().then_some(DELETED).or(self.loss.as_deref()),
+            self.is_deletion_recent().then_some(OBJECTS_DELETED_MESSAGE).or(self.loss.as_deref()),
             self.missing_writes.as_deref(),
             self.retention_problem.as_deref(),
         ]

@@ -45,9 +45,10 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
     let busy_interval =
         context.options.every.saturating_mul(VERIFY_EVERY_UPLOADS).min(VERIFY_INTERVAL);
     let (started, mut verified_record) = (clock.now(), context.status.lock().archived);
-    let (mut verified_at, mut watched_at, mut backoff) = (started, started, Backoff::default());
-    // A server that keeps writing here must not cause a full scan at every verification, so the
-    // wait between such scans doubles.
+    let (mut verified_at, mut writer_checked_at, mut backoff) =
+        (started, started, Backoff::default());
+    // Another server that keeps writing to this archive must not cause a full scan at every
+    // verification, so the wait between such scans doubles.
     let (mut scanned_at, mut scan_wait) = (started, Duration::ZERO);
     loop {
         context.tick().await;
@@ -59,12 +60,12 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
         let interval =
             if archived == verified_record { VERIFY_INTERVAL_IDLE } else { busy_interval };
         let is_full = backoff.failures() > 0 || minus(now, interval) >= verified_at;
-        let is_watching = (is_diverged || minus(now, OVERLAP_WINDOW) < started)
-            && minus(now, VERIFY_INTERVAL) >= watched_at;
+        let is_writer_check_due = (is_diverged || minus(now, OVERLAP_WINDOW) < started)
+            && minus(now, VERIFY_INTERVAL) >= writer_checked_at;
         let may_run = backoff.has_elapsed(context)
             && !context.finish.is_cancelled()
             && context.source.role() == ArchiveRole::Leader;
-        if !may_run || !(is_full || is_watching) {
+        if !may_run || !(is_full || is_writer_check_due) {
             continue;
         }
         let verified = async {
@@ -88,7 +89,7 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
                 tracing::error!(%error, next_try_in_seconds, "failed to verify the archive");
             }
         } else {
-            (watched_at, backoff) = (now, Backoff::default());
+            (writer_checked_at, backoff) = (now, Backoff::default());
             if is_full {
                 (verified_at, verified_record) = (now, archived);
             }

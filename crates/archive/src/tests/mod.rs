@@ -104,7 +104,7 @@ proptest! {
         for (time, served) in &simulation.served {
             match restored(&simulation, &simulation.objects, at(PointInTime::Time(*time), None)) {
                 Ok(record) => prop_assert_eq!(record, *served),
-                Err(obstacle) => prop_assert!(obstacle == "InGap" || obstacle.starts_with("BetweenBranches"), "{obstacle}"),
+                Err(obstacle) => prop_assert!(obstacle == "InGap" || obstacle.starts_with("AmbiguousPointInTime"), "{obstacle}"),
             }
         }
     }
@@ -185,13 +185,13 @@ fn retention_ignores_one_wrong_clock_and_spares_other_stores() {
         ]
         .concat(),
     );
-    let left = histories(&concurrent.objects)[1].end.clone();
-    concurrent.objects.iter_mut().find(|object| **object == left).unwrap().written =
+    let old_history_end = histories(&concurrent.objects)[1].end.clone();
+    concurrent.objects.iter_mut().find(|object| **object == old_history_end).unwrap().written =
         minus(concurrent.now, Duration::from_micros(1));
     let all = histories(&concurrent.objects);
     assert!(matches!(
         select(&all, RestoreRequest::default(), &concurrent.positions),
-        Err(SelectionError::SideBySide(..))
+        Err(SelectionError::AmbiguousNewestHistory(..))
     ));
 
     let mut shared = Simulation::run(&days(30));
@@ -216,7 +216,7 @@ fn copied_archive_does_not_default_to_an_abandoned_branch() {
         .for_each(|object| object.written = copy.now.plus_seconds(60));
     assert!(
         restored(&copy, &copy.objects, RestoreRequest::default())
-            .is_err_and(|obstacle| obstacle.starts_with("SideBySide"))
+            .is_err_and(|obstacle| obstacle.starts_with("AmbiguousNewestHistory"))
     );
     assert!(restored(&copy, &copy.objects, at(PointInTime::Revision(Revision(1)), None)).is_ok());
 }

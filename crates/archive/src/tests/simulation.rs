@@ -52,7 +52,8 @@ pub(super) struct Simulation {
     pub(super) store: Arc<str>,
     pub(super) now: Timestamp,
     pub(super) archived: RecordId,
-    /// The time at which each record was written.
+    /// Each record and the time at which it was written, which is when the simulated server started
+    /// to serve the state after that record.
     pub(super) served: Vec<(Timestamp, RecordId)>,
     /// The predecessor and position of each record, by record number and incarnation.
     records: HashMap<(u64, u64), (Option<RecordId>, Position)>,

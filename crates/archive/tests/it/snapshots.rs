@@ -51,13 +51,13 @@ async fn crash_after_any_request_leaves_no_partial_snapshot() {
         match harness.restored_from(&storage, None).await {
             Err(ArchiveError::Empty(_)) if reached.is_none() => continue,
             restored => {
-                let now =
+                let state_index =
                     states.iter().position(|state| state == restored.as_ref().expect("restorable"));
                 assert!(
-                    now.is_some() && now >= reached,
-                    "the restored state went back from {reached:?} to {now:?}"
+                    state_index.is_some() && state_index >= reached,
+                    "the restored state went back from {reached:?} to {state_index:?}"
                 );
-                reached = now;
+                reached = state_index;
             }
         }
         assert_eq!(run_check(&storage).await.findings, [""; 0], "{:?}", storage.paths(""));

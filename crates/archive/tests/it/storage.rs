@@ -37,7 +37,7 @@ pub(crate) struct MockObjectStore(Arc<MockState>);
 struct MockState {
     objects: InMemory,
     clock: Arc<ManualClock>,
-    dates: Mutex<BTreeMap<Path, u64>>,
+    modified_times: Mutex<BTreeMap<Path, u64>>,
     policy: Mutex<Policy>,
     /// The operation and path of each request.
     requests: Mutex<Vec<(&'static str, String)>>,
@@ -52,7 +52,7 @@ impl MockObjectStore {
 
     fn with_objects(
         objects: InMemory,
-        dates: BTreeMap<Path, u64>,
+        modified_times: BTreeMap<Path, u64>,
         clock: &Arc<ManualClock>,
     ) -> Self {
         let (policy, clock) = (
@@ -62,7 +62,7 @@ impl MockObjectStore {
         Self(Arc::new(MockState {
             objects,
             clock,
-            dates: Mutex::new(dates),
+            modified_times: Mutex::new(modified_times),
             policy,
             requests: Mutex::default(),
             states: Mutex::default(),
@@ -95,7 +95,7 @@ impl MockObjectStore {
     /// Returns the sorted paths that contain a substring.
     pub(crate) fn paths(&self, part: &str) -> Vec<String> {
         self.0
-            .dates
+            .modified_times
             .lock()
             .keys()
             .map(ToString::to_string)
@@ -110,7 +110,7 @@ impl MockObjectStore {
 
     /// Deletes an object without recording a request.
     pub(crate) async fn remove(&self, path: &str) {
-        self.0.dates.lock().remove(&path.into());
+        self.0.modified_times.lock().remove(&path.into());
         self.0.objects.delete(&path.into()).await.expect("deleted");
     }
 
@@ -135,28 +135,33 @@ impl MockObjectStore {
 
     async fn store(&self, path: &Path, payload: PutPayload) -> Result<PutResult> {
         let stored = self.0.objects.put(path, payload).await?;
-        let mut dates = self.0.dates.lock();
+        let mut modified_times = self.0.modified_times.lock();
         // Keep modification times strictly increasing, even while the test clock is frozen.
         let now = self.0.clock.now().as_micros().cast_unsigned();
-        let date = dates
+        let date = modified_times
             .values()
             .filter(|date| (now..now + 1_000_000).contains(date))
             .max()
             .map_or(now, |last| last + 1);
-        dates.insert(path.clone(), date);
+        modified_times.insert(path.clone(), date);
         if let Some(states) = &mut *self.0.states.lock() {
-            states.push(Self::with_objects(self.0.objects.fork(), dates.clone(), &self.0.clock));
+            states.push(Self::with_objects(
+                self.0.objects.fork(),
+                modified_times.clone(),
+                &self.0.clock,
+            ));
         }
         Ok(stored)
     }
 
     async fn listing(&self, prefix: Option<Path>) -> Result<Vec<ObjectMeta>> {
         let listed: Vec<_> = self.0.objects.list(prefix.as_ref()).try_collect().await?;
-        let dates = self.0.dates.lock();
+        let modified_times = self.0.modified_times.lock();
         let dated = |meta: ObjectMeta| {
             Some(ObjectMeta {
-                last_modified: (UNIX_EPOCH + Duration::from_micros(*dates.get(&meta.location)?))
-                    .into(),
+                last_modified: (UNIX_EPOCH
+                    + Duration::from_micros(*modified_times.get(&meta.location)?))
+                .into(),
                 ..meta
             })
         };

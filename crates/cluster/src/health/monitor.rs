@@ -25,17 +25,16 @@ impl<E: Replica> Member<E> {
     pub(crate) async fn watch_members(self: Arc<Self>) {
         // Once Raft responds to this call, it has published its membership.
         let _ = self.raft.is_initialized().await;
-        let mut labeled_urls = BTreeSet::new();
+        let mut published_urls = BTreeSet::new();
         loop {
             if let Some(index) = self.state.diverged_at() {
                 self.exclusion.raise_alarm(&format!(
-                    "log entry {index} was evaluated against a state that differs from this \
-                     node's state"
+                    "its data differs from the leader's at log entry {index}"
                 ));
             }
             self.poll_round().await;
             gauge!("kvstore_cluster_diverged").set(u8::from(self.exclusion.has_diverged()));
-            publish(&self.cluster_status(), self.log.raft_log.sync_delay(), &mut labeled_urls);
+            publish(&self.cluster_status(), self.log.raft_log.sync_delay(), &mut published_urls);
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -115,10 +114,10 @@ pub(crate) fn describe_metrics() {
     metrics::counter!("kvstore_cluster_misplaced_total").increment(0);
 }
 
-/// Publishes the cluster metrics. `labeled_urls` contains the member URLs from the previous call. A
-/// time series cannot be removed, so the series of a former member are set to NaN, which does not
+/// Publishes the cluster metrics. `published_urls` contains the member URLs from the previous call.
+/// A time series cannot be removed, so the series of a former member are set to NaN, which does not
 /// trigger alerts.
-fn publish(cluster: &ClusterStatus, sync_delay: Duration, labeled_urls: &mut BTreeSet<String>) {
+fn publish(cluster: &ClusterStatus, sync_delay: Duration, published_urls: &mut BTreeSet<String>) {
     let (leader, own_id) =
         (cluster.leader().map(|leader| leader.id), cluster.nodes.first().map(|own_id| own_id.id));
     gauge!("kvstore_cluster_has_leader").set(u8::from(leader.is_some()));
@@ -133,10 +132,10 @@ fn publish(cluster: &ClusterStatus, sync_delay: Duration, labeled_urls: &mut BTr
         gauge!("kvstore_cluster_node_reachable", "node" => url.to_owned()).set(reachable);
     };
     let previous_urls = std::mem::replace(
-        labeled_urls,
+        published_urls,
         cluster.nodes.iter().map(|node| node.url.clone()).collect(),
     );
-    previous_urls.difference(labeled_urls).for_each(|url| set(url, f64::NAN, f64::NAN));
+    previous_urls.difference(published_urls).for_each(|url| set(url, f64::NAN, f64::NAN));
     for node in &cluster.nodes {
         set(
             &node.url,

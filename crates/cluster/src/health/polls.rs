@@ -47,14 +47,15 @@ impl<E: Replica> Member<E> {
 
     /// Runs one round of polls, and updates everything that is derived from the responses.
     pub(crate) async fn poll_round(&self) {
-        let (contacts, cluster) = (self.poll_all().await, self.cluster());
+        let (contacts, cluster) = (self.poll_all().await, self.cluster_number());
         let members = contacts
             .iter()
             .map(|contact| &contact.node)
             .filter(|node| node.cluster == cluster || cluster == 0);
         self.record_log_ends(members.clone());
-        // Before an election, a node also adopts the durable log positions that the other nodes
-        // report, so that its vote requests reveal a voter that was rolled back.
+        // While there is no usable leader, also adopt the durable log positions that the other
+        // nodes report for their peers. This node's vote requests can then reveal a voter whose log
+        // was rolled back.
         let reports = members
             .clone()
             .filter(|node| node.eligibility < Eligibility::Excluded)
@@ -80,8 +81,9 @@ impl<E: Replica> Member<E> {
         let other_members = contacts.iter().filter(|contact| voters.contains(&contact.node.id));
         let other_members = other_members
             .map(|contact| (current(contact.node.wall, contact), micros(contact.round_trip)));
-        let own = voters.contains(&self.id).then(|| (self.clock.machine.wall().as_micros(), 0));
-        let members = contacts.iter().filter(|contact| contact.node.cluster == self.cluster());
+        let own = voters.contains(&self.id).then(|| (self.clock.local_clock.wall().as_micros(), 0));
+        let members =
+            contacts.iter().filter(|contact| contact.node.cluster == self.cluster_number());
         let readings = ClockReadings {
             voters: other_members
                 .chain(own)
@@ -120,7 +122,7 @@ impl<E: Replica> Member<E> {
     /// or because the other nodes bootstrapped a new cluster.
     async fn detect_exclusion(&self, contacts: &[Arc<Contact>]) -> Option<ExclusionCause> {
         let (other_members, cluster, mut without_this_node) =
-            (self.other_members(), self.cluster(), 0);
+            (self.other_members(), self.cluster_number(), 0);
         for (id, url) in &other_members {
             let node = match contacts.iter().find(|contact| contact.node.id == *id) {
                 Some(contact) => contact.node.clone(),

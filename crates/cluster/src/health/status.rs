@@ -73,7 +73,9 @@ impl<E: Replica> Member<E> {
         match self.unavailable_reason() {
             Some(Reason::ShuttingDown) => Eligibility::CannotWrite,
             Some(_) => Eligibility::Excluded,
-            None if mutant::is("leads-without-room") || mutant::is("gathers-unsynced-entries") => {
+            None if mutant::is_enabled("leads-without-room")
+                || mutant::is_enabled("gathers-unsynced-entries") =>
+            {
                 Eligibility::Eligible
             }
             None => self.disk_health().1.max(if is_unreachable {
@@ -135,9 +137,9 @@ impl<E: Replica> Member<E> {
 
     /// Returns what the initial bootstrap of the cluster is waiting for, if anything.
     fn bootstrap_problem(&self) -> Option<String> {
-        // The cluster ID is 0 until the first entry is applied.
+        // The cluster number is 0 until the first entry is applied.
         let bootstrap_problem =
-            self.bootstrap_blocker.lock().clone().filter(|_| self.cluster() == 0)?;
+            self.bootstrap_blocker.lock().clone().filter(|_| self.cluster_number() == 0)?;
         Some(format!(
             "waiting for the other nodes in order to bootstrap the cluster: {bootstrap_problem}"
         ))
@@ -241,15 +243,15 @@ impl<E: Replica> Member<E> {
             applied,
             nodes: self.nodes.clone(),
             time: self.local_writer().map(|writer| writer.time.clock()),
-            cluster: self.cluster(),
+            cluster: self.cluster_number(),
             members: self.membership().nodes().map(|(id, _)| *id).collect(),
             state,
             problem,
             eligibility: self.eligibility(),
             term,
-            wall: self.clock.machine.wall(),
+            wall: self.clock.local_clock.wall(),
             position,
-            durable: self.durable(),
+            durable: self.last_durable_entry(),
             peers: peers.collect(),
             sync_delay: self.log.raft_log.sync_delay(),
         }

@@ -139,7 +139,7 @@ impl<E: Replica> Member<E> {
             .await
             .map_err(|_| format!("{url} is not responding"))??;
         let has_moved = members.get_node(&node.id).is_some_and(|known| known.addr != url)
-            && !mutant::is("ignores-new-addresses");
+            && !mutant::is_enabled("ignores-new-addresses");
         match replaces {
             Some(lost) if is_voter(node.id) && lost != node.id => {
                 return Err(format!(
@@ -270,8 +270,9 @@ impl<E: Replica> Member<E> {
         }
     }
 
-    /// Changes the voters, but preserves concurrent changes, because a learner may have taken an
-    /// hour to catch up.
+    /// Adds and removes voters relative to the current membership instead of replacing the whole
+    /// set. This preserves changes that were made in the meantime, because a learner may have taken
+    /// an hour to catch up.
     pub(crate) async fn change_voters(
         &self,
         added: &[u64],

@@ -42,8 +42,8 @@ impl<E: Replica> Member<E> {
         // Raft may truncate the log just before it installs a snapshot.
         let Some(_guard) = self.receiver.try_block_snapshot_install() else { return Ok(()) };
         let end = self.log.raft_log.last().max(entry_id(self.engine.applied()));
-        let Some(known) =
-            known.filter(|known| end < Some(*known) && !mutant::is("takes-back-a-reverted-log"))
+        let Some(known) = known
+            .filter(|known| end < Some(*known) && !mutant::is_enabled("takes-back-a-reverted-log"))
         else {
             return Ok(());
         };
@@ -61,7 +61,7 @@ impl<E: Replica> Member<E> {
             end > committed && end.map(|id| id.index) < committed.map(|id| id.index);
         let is_rolled_back =
             lacks_committed || end < self.log_ends.get(request.vote.leader_id.voted_for);
-        if is_rolled_back && !mutant::is("takes-back-a-reverted-log") {
+        if is_rolled_back && !mutant::is_enabled("takes-back-a-reverted-log") {
             Err("the candidate lacks committed entries".into())
         } else {
             Ok(())
@@ -108,7 +108,7 @@ impl<E: Replica> Member<E> {
                 take_position(&mut rest)
                     .ok()
                     .zip(self.last_write(entry))
-                    .is_some_and(|(leaders, own)| leaders != own)
+                    .is_some_and(|(leader_position, own)| leader_position != own)
             };
             if reply.split_first().is_some_and(|(has_entry, rest)| *has_entry == 0 || differs(rest))
             {
@@ -123,8 +123,8 @@ impl<E: Replica> Member<E> {
         Ok(())
     }
 
-    /// The leader's side of [`Self::check_leader`]. The reply is empty if a later leader may have
-    /// committed the entry.
+    /// The leader's side of [`Self::check_leader`]. The reply is empty if this node cannot confirm
+    /// that it is still the leader, because a later leader may then have committed the entry.
     pub(crate) async fn handle_entry_check(&self, mut body: &[u8]) -> Result<Bytes, DecodeError> {
         let entry = take_log_id(&mut body)?.ok_or(DecodeError::OutOfRange)?;
         // Nodes of message version 2 send no term.
@@ -163,7 +163,7 @@ impl<E: Replica> Member<E> {
     /// Returns the last committed entry that this node has on disk. Returns `None` while the
     /// committed and the flushed entry have different terms, because they may then belong to
     /// different logs.
-    pub(crate) fn durable(&self) -> Option<LogId> {
+    pub(crate) fn last_durable_entry(&self) -> Option<LogId> {
         let committed = self.raft.metrics().borrow_watched().local_committed?;
         let flushed = self.raft.watch_log_progress().get()?.last_log_id?;
         (flushed.leader_id == committed.leader_id).then(|| flushed.min(committed))
@@ -173,7 +173,7 @@ impl<E: Replica> Member<E> {
     pub(crate) fn record_log_ends<'a>(&self, members: impl Iterator<Item = &'a NodeStatus>) {
         members
             .map(|node| (node.id, node.durable))
-            .chain([(self.id, self.durable())])
+            .chain([(self.id, self.last_durable_entry())])
             .for_each(|(id, end)| self.log_ends.raise(id, end));
     }
 
@@ -181,7 +181,7 @@ impl<E: Replica> Member<E> {
     fn committed(&self) -> Option<LogId> {
         entry_id(self.engine.applied())
             .max(self.log_ends.get(self.id))
-            .filter(|_| !mutant::is("takes-back-a-reverted-log"))
+            .filter(|_| !mutant::is_enabled("takes-back-a-reverted-log"))
     }
 
     /// Returns the position of the last write at or before `up_to`, if the log contains both

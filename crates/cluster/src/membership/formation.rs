@@ -15,13 +15,14 @@ use crate::{health::node_status::NodeStatus, member::Member, raft::timing::POLL_
 
 impl<E: Replica> Member<E> {
     /// Waits until this node is a member of a cluster, and bootstraps the cluster if this node has
-    /// the lowest ID. If `objection` is set, it gives the reason why this node must not bootstrap.
-    pub(crate) async fn form(self: Arc<Self>, objection: Option<String>) {
+    /// the lowest ID. If `bootstrap_blocker` is set, it gives the reason why this node must not
+    /// bootstrap.
+    pub(crate) async fn form_cluster(self: Arc<Self>, bootstrap_blocker: Option<String>) {
         while !self.raft.is_initialized().await.unwrap_or(true) {
             match self
                 .discover_nodes_consistently()
                 .await
-                .and_then(|all| objection.clone().map_or(Ok(all), Err))
+                .and_then(|all| bootstrap_blocker.clone().map_or(Ok(all), Err))
             {
                 Ok(all) if all.keys().next() == Some(&self.id) => {
                     tracing::info!(nodes = ?self.nodes, "all nodes are reachable and empty, so \

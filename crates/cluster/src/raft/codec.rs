@@ -28,9 +28,9 @@ use openraft::{BasicNode, EntryPayload, entry::RaftEntry as _, impls::leader_id_
 use super::raft_types::{Entry, LogId, Membership, Proposal, StoredMembership, Vote, log_id};
 
 /// The engine metadata key for the membership.
-pub(crate) const MEMBERSHIP_NAME: &str = "membership";
+pub(crate) const MEMBERSHIP_META_KEY: &str = "membership";
 /// The engine metadata key for the cluster number.
-pub(crate) const CLUSTER_NAME: &str = "cluster";
+pub(crate) const CLUSTER_NUMBER_META_KEY: &str = "cluster";
 const BLANK: u8 = 0;
 const DATA: u8 = 1;
 const MEMBERSHIP: u8 = 2;

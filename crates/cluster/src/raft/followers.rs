@@ -97,7 +97,8 @@ impl Followers {
     /// Waits until the entry after `previous` is no longer retained.
     pub(crate) async fn wait_until_discarded(&self, previous: Option<LogId>) {
         let is_discarded = |retained_from: &u64| {
-            previous.next_index() < *retained_from && !mutant::is("waits-for-a-full-follower")
+            previous.next_index() < *retained_from
+                && !mutant::is_enabled("waits-for-a-full-follower")
         };
         // The sender is a field of `self`, so the channel stays open.
         let _ = self.retained_from.subscribe().wait_for(is_discarded).await;

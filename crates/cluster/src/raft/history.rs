@@ -64,7 +64,7 @@ impl HistoryReader for RaftHistoryReader<'_> {
         let values = proposal.into_iter().flat_map(|proposal| proposal.record.values());
         let mut record = Record {
             id: record_id(&entry.log_id),
-            predecessor_run: predecessor_incarnation,
+            predecessor_incarnation,
             entry_headers: proposal.map_or_else(no_changes, |proposal| proposal.headers.clone()),
             values: Bytes::new(),
             values_len: values.clone().map(|value| value.len() as u64).sum(),

@@ -74,7 +74,8 @@ impl<E: Replica> Member<E> {
                 self.raft.write_blank().await.is_ok_and(|blank| blank.log_id.leader_id.term == term)
             };
             let may_lead = self.unavailable_reason().is_none() && self.clock.now().is_some();
-            if !may_lead || !(mutant::is("leads-before-it-caught-up") || is_caught_up.await) {
+            if !may_lead || !(mutant::is_enabled("leads-before-it-caught-up") || is_caught_up.await)
+            {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
@@ -82,7 +83,7 @@ impl<E: Replica> Member<E> {
             self.correct_clock();
             let (engine, time) = (
                 Arc::clone(&self.engine),
-                StoreClock::new(Arc::clone(&self.clock.machine), self.engine.position().stamp),
+                StoreClock::new(Arc::clone(&self.clock.local_clock), self.engine.position().stamp),
             );
             let started = tokio::task::spawn_blocking(move || {
                 Writer::start(&engine, time, None, reclaim_every)

@@ -49,7 +49,7 @@ struct RetentionInputs {
     /// The number of entries that have been flushed to SST files.
     persisted: u64,
     change_retention: ChangeRetention,
-    nodes: Vec<LogDemand>,
+    log_demands: Vec<LogDemand>,
     archive: Option<RetainedLog>,
     /// The size of the storage engine's files.
     data_bytes: u64,
@@ -61,7 +61,8 @@ struct RetentionInputs {
 
 impl RetentionInputs {
     fn retains(&self, file: &LogFile) -> bool {
-        let for_restart = file.end > self.persisted && !mutant::is("purges-what-is-in-no-table");
+        let for_restart =
+            file.end > self.persisted && !mutant::is_enabled("purges-what-is-in-no-table");
         let for_watchers =
             file.later_bytes < self.change_retention.bytes && file.age <= self.change_retention.age;
         let for_archive = self.archive.is_some_and(|retained| {
@@ -72,12 +73,12 @@ impl RetentionInputs {
             || !must_free
                 && (for_watchers
                     || for_archive
-                    || self.nodes.iter().any(|demand| self.retains_for_node(demand, file)))
+                    || self.log_demands.iter().any(|demand| self.retains_for_node(demand, file)))
     }
 
     fn retains_for_node(&self, demand: &LogDemand, file: &LogFile) -> bool {
         let (bytes_min, idle_max) = match demand.mode {
-            CatchUpMode::Snapshot if mutant::is("purges-during-a-copy") => return false,
+            CatchUpMode::Snapshot if mutant::is_enabled("purges-during-a-copy") => return false,
             CatchUpMode::Snapshot => (SNAPSHOT_BYTES_MIN, SNAPSHOT_IDLE_MAX),
             CatchUpMode::Entries => (FOLLOWER_BYTES_MIN, FOLLOWER_IDLE_MAX),
         };
@@ -140,7 +141,7 @@ impl<E: Replica> Member<E> {
         RetentionInputs {
             persisted,
             change_retention: self.change_retention,
-            nodes: log.followers().log_demands(),
+            log_demands: log.followers().log_demands(),
             archive: self.engine.retained_for_archive(),
             data_bytes: used_bytes.saturating_sub(log_bytes),
             capacity_bytes: free_bytes.saturating_add(log_bytes).saturating_sub(min_free_bytes),
@@ -152,7 +153,7 @@ impl<E: Replica> Member<E> {
 
     /// Makes Raft register a snapshot that covers the first `end` entries, and returns the number
     /// of entries that its snapshot covers. Raft only purges entries that are in a snapshot.
-    /// Creating one is free, because the snapshot is just the live state.
+    /// Creating one costs nothing, because the snapshot is just the live state.
     async fn snapshot_until(&self, end: u64) -> u64 {
         let known = || self.raft.metrics().borrow_watched().snapshot.next_index();
         if known() < end && self.raft.trigger().snapshot().await.is_ok() {

@@ -36,19 +36,20 @@ impl Proposals {
 
     /// Reports that the next entry to be applied has this term.
     pub(crate) fn reached_term(&self, term: u64) {
-        self.sender(ProposalOutcome::Discarded, |proposed| proposed < term);
+        self.resolve(ProposalOutcome::Discarded, |proposed| proposed < term);
     }
 
     pub(crate) fn applied(&self, term: u64) {
-        self.sender(ProposalOutcome::Applied, |proposed| proposed == term);
+        self.resolve(ProposalOutcome::Applied, |proposed| proposed == term);
     }
 
-    /// This node will not apply the proposal, because it installed a snapshot or has diverged.
+    /// Reports an unknown outcome. Call this if this node will not apply the proposal itself,
+    /// because it installed a snapshot or has diverged.
     pub(crate) fn abandon(&self) {
-        self.sender(ProposalOutcome::Unknown, |_| true);
+        self.resolve(ProposalOutcome::Unknown, |_| true);
     }
 
-    fn sender(&self, outcome: ProposalOutcome, matches_term: impl FnOnce(u64) -> bool) {
+    fn resolve(&self, outcome: ProposalOutcome, matches_term: impl FnOnce(u64) -> bool) {
         if let Some((_, sender)) = self.0.lock().take_if(|(term, _)| matches_term(*term)) {
             // The proposer may have stopped waiting.
             let _ = sender.send(outcome);

@@ -1,4 +1,5 @@
-//! The Raft log of a cluster node, stored in the format of the write-ahead log (`crate::log::wal`).
+//! The Raft log of a cluster node, stored in the format of the write-ahead log (`log::wal` in
+//! `kvstore-embedded`).
 //!
 //! Everything that is appended during a sync is written as a single record with a single sync. At
 //! most one record is therefore unsynced at any time, and recovery works as it does on a single
@@ -95,7 +96,7 @@ fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(Recovery, Appl
     }
 }
 
-/// Verifies the log in an unused directory without modifying it, and returns the number of entries.
+/// Verifies the log of a stopped node without modifying it, and returns the number of entries.
 /// `applied` is the last entry that was flushed to the storage engine.
 ///
 /// # Errors
@@ -133,7 +134,7 @@ impl RaftLog {
         let files = LogFiles::new(wal.reader());
         let mut contents =
             LogContents::read(&files, applied, RECENT_BYTES_MAX.min(memory.in_flight / 2))?;
-        if mutant::is("resumes-without-its-vote") {
+        if mutant::is_enabled("resumes-without-its-vote") {
             contents.vote = None;
         }
         contents.closed = wal.closed_segments();
@@ -156,8 +157,8 @@ impl RaftLog {
         contents.vote.is_none() && contents.last.is_none()
     }
 
-    /// Starts the log after `last`, the last entry that an existing state contains, with `node` as
-    /// the leader.
+    /// Starts a new log after `last`, the last entry that the storage engine already contains, with
+    /// `node` as the leader.
     pub(crate) fn start_after(&self, last: LogId, node: u64) {
         let mut contents = self.contents();
         contents.vote = Some(Vote {

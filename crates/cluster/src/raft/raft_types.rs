@@ -45,7 +45,7 @@ pub(crate) struct Proposal {
 impl Proposal {
     pub(crate) fn new(evaluated_on: Position, record: CommitRecord) -> Self {
         let mut headers =
-            Vec::with_capacity(128 * (record.keys.len() + record.requests.len()) + 64);
+            Vec::with_capacity(128 * (record.keys.len() + record.idempotency_changes.len()) + 64);
         record.encode_headers(&mut headers);
         Self { evaluated_on, headers: headers.into(), record: Arc::new(record) }
     }

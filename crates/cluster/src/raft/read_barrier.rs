@@ -33,14 +33,14 @@ impl<E: Replica> Member<E> {
         let check_available =
             || self.unavailable_reason().map_or(Ok(()), |reason| Err(StoreError::from(reason)));
         check_available()?;
-        let has_passed = mutant::is("reads-without-a-barrier")
+        let has_passed_barrier = mutant::is_enabled("reads-without-a-barrier")
             || self.read_rounds.wait_for_next(self.timing.request()).await;
         check_available()?;
-        if has_passed { Ok(()) } else { Err(self.read_error()) }
+        if has_passed_barrier { Ok(()) } else { Err(self.read_error()) }
     }
 
     /// Returns whether this node is ready. It stays ready until reads have failed for a full
-    /// request timeout, because a shorter election only delays requests.
+    /// request timeout, because an election that takes less time than that only delays requests.
     pub(crate) fn is_ready(&self) -> bool {
         self.read_rounds.has_succeeded_within(self.timing.request())
     }
@@ -85,7 +85,8 @@ impl<E: Replica> Member<E> {
             .call(id, url, ConnectionPurpose::Control, READ_INDEX, Bytes::new())
             .await
             .ok()?;
-        // A node that is not the leader sends an empty reply, or 0 in message version 2.
+        // A node that is not the leader sends an empty reply, or 0 if it uses version 2 of the
+        // message format.
         (&mut &reply[..]).take_varint().ok().filter(|committed| *committed > 0)
     }
 

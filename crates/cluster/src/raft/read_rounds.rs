@@ -28,8 +28,8 @@ impl ReadRounds {
         self.started.fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    /// Releases the reads that wait for a successful round, and then waits until the next read
-    /// arrives or `pause` elapses.
+    /// Records that `round` has succeeded, which releases the reads that are waiting for it. Then
+    /// waits until the next read arrives or `pause` elapses.
     pub(crate) async fn finish(&self, round: u64, pause: Duration) {
         self.last_success.send_replace(Some((round, Instant::now())));
         let _ = timeout(pause, self.requested.notified()).await;

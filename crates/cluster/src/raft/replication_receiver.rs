@@ -49,10 +49,11 @@ impl ReplicationReceiver {
         &self,
         mut request: AppendEntriesRequest<Types>,
     ) -> Result<AppendEntriesResponse<Types>, String> {
-        // An older version may combine its own term with the commit index of a later term, which
-        // proves nothing about the entries of its own term.
+        // A leader that runs an older version of kvstore may send its own term together with a
+        // commit index from a later term. Ignore that index, because it does not prove that the
+        // entries from the sender's term were committed.
         request.leader_commit.take_if(|commit| commit.leader_id.term > request.vote.leader_id.term);
-        if mutant::is("waits-for-a-full-follower") {
+        if mutant::is_enabled("waits-for-a-full-follower") {
             return self.pass_to_raft(request).await;
         }
         if request.entries.is_empty() {
@@ -76,10 +77,10 @@ impl ReplicationReceiver {
     /// Asks Raft to install a snapshot, and returns this node's vote. Raft ignores the snapshot if
     /// it is redundant or its sender is no longer the leader.
     ///
-    /// All earlier entries are synced first, which avoids two bugs in openraft. It would
-    /// acknowledge a redundant snapshot while the entries that make it redundant are only in
-    /// memory. If a snapshot were queued behind log writes, it would also apply entries that were
-    /// never committed.
+    /// All earlier entries are synced first, which avoids two bugs in openraft. First, openraft
+    /// would acknowledge a redundant snapshot while the entries that make it redundant are only in
+    /// memory. Second, if a snapshot were queued behind log writes, openraft would apply entries
+    /// that were never committed.
     pub(crate) async fn install(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, String> {
         let synced = async {
             let guard = self.snapshot_lock.write().await;

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use super::{
     codec::{
-        CLUSTER_NAME, MEMBERSHIP_NAME, cluster_number, decode_cluster_number,
+        CLUSTER_NUMBER_META_KEY, MEMBERSHIP_META_KEY, cluster_number, decode_cluster_number,
         decode_stored_membership, encode_stored_membership,
     },
     proposals::Proposals,
@@ -122,8 +122,9 @@ impl StateMachine {
         *self.0.next_expiry.lock()
     }
 
-    /// Applies entries without going through Raft. A node that continues standalone uses this for
-    /// entries that other nodes may not have.
+    /// Applies entries without going through Raft. A node uses this at startup for its committed
+    /// entries. After a permanent loss of quorum, `recover_cluster` also uses it for entries that
+    /// other nodes may not have.
     pub(crate) fn apply_all(&self, entries: &[Entry]) -> Result<(), EngineError> {
         entries.iter().try_for_each(|entry| self.0.apply(entry))
     }
@@ -148,12 +149,12 @@ fn next_expiry(replica: &dyn Replica) -> Result<Timestamp, EngineError> {
 impl StateMachineInner {
     /// Loads the state from the engine after startup or after a snapshot is installed.
     fn load(&self) -> Result<(), EngineError> {
-        if let Some(number) = self.replica.meta(CLUSTER_NAME)? {
+        if let Some(number) = self.replica.meta(CLUSTER_NUMBER_META_KEY)? {
             self.feed.set_store_id(decode_cluster_number(&number)?);
         }
         let membership = self
             .replica
-            .meta(MEMBERSHIP_NAME)?
+            .meta(MEMBERSHIP_META_KEY)?
             .map(|bytes| decode_stored_membership(&bytes))
             .transpose()?;
         *self.membership.lock() = membership.unwrap_or_default();
@@ -181,7 +182,7 @@ impl StateMachineInner {
         self.proposals.reached_term(term);
         match &entry.payload {
             EntryPayload::Normal(proposal) => {
-                if mutant::is("leader-misses-a-change")
+                if mutant::is_enabled("leader-misses-a-change")
                     && self.proposals.is_waiting()
                     && id.number % 100 == 0
                 {
@@ -196,15 +197,19 @@ impl StateMachineInner {
             }
             payload => {
                 let mut noop = self.replica.noop_record();
-                // The first entry of a term never contains data, so term starts only need to be
-                // recorded here.
+                // The first entry of a term never contains data, so this is the only branch that
+                // needs to record the start of a term.
                 noop.meta.extend(term_starts::meta_update_for(&*self.replica, &entry.log_id)?);
                 if let EntryPayload::Membership(membership) = payload {
                     let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
-                    noop.meta.push((MEMBERSHIP_NAME.to_owned(), encode_stored_membership(&stored)));
-                    if self.replica.meta(CLUSTER_NAME)?.is_none() {
+                    noop.meta
+                        .push((MEMBERSHIP_META_KEY.to_owned(), encode_stored_membership(&stored)));
+                    if self.replica.meta(CLUSTER_NUMBER_META_KEY)?.is_none() {
                         let number = cluster_number(membership.voter_ids());
-                        noop.meta.push((CLUSTER_NAME.to_owned(), number.to_be_bytes().to_vec()));
+                        noop.meta.push((
+                            CLUSTER_NUMBER_META_KEY.to_owned(),
+                            number.to_be_bytes().to_vec(),
+                        ));
                         self.feed.set_store_id(number);
                     }
                     *self.membership.lock() = stored;

@@ -1,8 +1,8 @@
 //! Stores the index of the first entry of each recent term in the engine metadata, so that
 //! `divergence.rs` can look up the term of a purged entry.
 //!
-//! The list is stored as LEB128 pairs of term and index. The first version of the cluster did not
-//! maintain it, so the list is reset when a gap is detected.
+//! The list is stored as LEB128 pairs of term and index. The first kvstore version that supported
+//! clusters did not maintain it, so the list is reset when a gap is detected.
 
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::EngineError;

@@ -75,12 +75,13 @@ impl Timing {
             // `log_retention.rs` decides when to build a snapshot and purge the log.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
-            // A follower whose log was rolled back must not crash the leader. The follower excludes
-            // itself (`divergence.rs`).
+            // A follower whose log was rolled back must not crash the leader. Instead, the follower
+            // detects the rollback and excludes itself from the cluster (see `divergence.rs`).
             allow_log_reversion: Some(true),
-            // Otherwise a restarted leader would continue in the same term, and could overwrite
-            // entries that a majority had synced but that it had lost itself.
-            enable_leader_restore: Some(mutant::is("leads-on-after-a-restart")),
+            // Leader restore is disabled outside of mutation tests. With it, a restarted leader
+            // would continue in the same term, and could overwrite entries that a majority had
+            // synced but that it had lost itself.
+            enable_leader_restore: Some(mutant::is_enabled("leads-on-after-a-restart")),
             ..Config::default()
         };
         config.validate().map(Arc::new)

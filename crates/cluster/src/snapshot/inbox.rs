@@ -20,8 +20,8 @@ use crate::raft::codec::text;
 
 /// Both sides abandon a transfer if no chunk arrives for this long.
 pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
-/// The idle timeout if this node has applied entries since the last chunk, which means that it is
-/// catching up from the log instead.
+/// The idle timeout if this node has applied entries since the last chunk. In that case, it is
+/// catching up from the log and no longer needs the snapshot.
 const CATCHING_UP_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The idle timeout in all other cases. It is long because the sender may still be verifying its
 /// files after the last chunk.

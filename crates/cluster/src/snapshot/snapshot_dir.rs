@@ -23,7 +23,7 @@ impl SnapshotDir {
         replica: &Arc<dyn Replica>,
         origin: SnapshotOrigin,
     ) -> io::Result<()> {
-        if mutant::is("sends-unverified-copies") {
+        if mutant::is_enabled("sends-unverified-copies") {
             return Ok(());
         }
         let (snapshot, replica, cancel) =

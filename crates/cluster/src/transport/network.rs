@@ -97,13 +97,15 @@ impl RaftNetworkV2<Types> for RaftClient {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let Network { peers, log, log_ends, .. } = &self.network;
-        // openraft reads the commit index after it has checked its term, so the commit index may
-        // belong to a later term.
+        // Do not send a request whose term has ended. openraft reads the commit index after it has
+        // checked its term, so the request's commit index may belong to a later term.
         if log.term() > request.vote.leader_id.term {
             return Err(to_rpc_error(CallError::NotSent("this node's term has ended".into())));
         }
         let body = messages::encode_append(&request, log_ends.get(self.id));
-        let reply = if request.entries.is_empty() || mutant::is("appends-within-a-heartbeat") {
+        let reply = if request.entries.is_empty()
+            || mutant::is_enabled("appends-within-a-heartbeat")
+        {
             timeout(option.hard_ttl(), self.call(APPEND, body))
                 .await
                 .map_err(|_| to_rpc_error(CallError::Lost))??

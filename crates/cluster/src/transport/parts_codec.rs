@@ -30,7 +30,7 @@ impl<'a> BodyReader<'a> {
         self.rest.take_varint()
     }
 
-    /// Reads an in-memory length or offset.
+    /// Reads a varint as a `usize`, such as a length or an index.
     pub(crate) fn size(&mut self) -> Decoded<usize> {
         usize::try_from(self.varint()?).map_err(|_| DecodeError::OutOfRange)
     }

@@ -120,7 +120,7 @@ impl Peers {
     pub(crate) async fn locate(&self, id: u64, url: &str, other_urls: &[String]) {
         let dial_error = self.dial_node(id, url, ConnectionPurpose::Control).await.err();
         let mut address = url;
-        if dial_error.is_some() && !mutant::is("ignores-new-addresses") {
+        if dial_error.is_some() && !mutant::is_enabled("ignores-new-addresses") {
             let found =
                 join_all(other_urls.iter().filter(|other| *other != url).map(async |url| {
                     self.dial_node(id, url, ConnectionPurpose::Control).await.ok().map(|_| url)
@@ -224,7 +224,7 @@ impl Peers {
             .find(|connection| {
                 connection.offered_for() == Some(purpose as u8)
                     && !connection.is_closed()
-                    && !mutant::is("ignores-new-addresses")
+                    && !mutant::is_enabled("ignores-new-addresses")
             })
             .cloned()
     }

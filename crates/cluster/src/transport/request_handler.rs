@@ -101,8 +101,10 @@ impl<E: Replica> Member<E> {
             VOTE | PRE_VOTE => {
                 let (request, known_end) =
                     messages::decode_vote(&body).map_err(malformed_request)?;
-                // After a fork, a pre-vote from a returning node must not stop the nodes that are
-                // serving. The returning node raises the alarm itself.
+                // Skip the rollback check for a pre-vote while this node is serving. After the
+                // history has forked (see `divergence.rs`), a pre-vote from a returning node of the
+                // old history must not stop the nodes that are serving. The returning node raises
+                // the divergence alarm itself.
                 if kind == VOTE || !self.is_ready() {
                     self.check_log_end(known_end)?;
                 }
@@ -140,9 +142,9 @@ impl<E: Replica> Member<E> {
     }
 
     /// Resolves if a heartbeat can be acknowledged without waiting for Raft, which replies only
-    /// after all pending entries have been synced. Without this shortcut, a slow disk in the
-    /// majority would cost the leader its lease. The vote is read in Raft's own task, after the
-    /// heartbeat has arrived.
+    /// after all pending entries have been synced. Without this shortcut, a slow disk on one of the
+    /// nodes that the leader needs for a quorum would make the leader lose its lease. The vote is
+    /// read in Raft's own task, after the heartbeat has arrived.
     async fn wait_for_early_heartbeat_ack(&self, vote: Vote, previous: Option<LogId>) {
         tokio::time::sleep(self.timing.heartbeat() / 16).await;
         let flushed = self.raft.watch_log_progress().get();

@@ -10,6 +10,6 @@ fn a_cluster_conforms_through_any_node() {
     assert_eq!(
         unproven_store_clauses(&report),
         Vec::<&str>::new(),
-        "clauses that no passed case cites"
+        "these contract clauses are not covered by any passing test case"
     );
 }

@@ -6,8 +6,8 @@ use kvstore_storage::{MembershipChange, StoreState};
 
 use crate::cluster_harness::{ClusterHarness, until, url};
 
-/// Otherwise the cluster would be stuck in joint consensus and accept no writes until the stopped
-/// node returned.
+/// If this removal were accepted, the cluster would be stuck in joint consensus and accept no
+/// writes until the stopped node returned.
 #[tokio::test(flavor = "multi_thread")]
 async fn removal_that_needs_an_unavailable_node_is_rejected() {
     let mut harness = ClusterHarness::with_three_nodes().await;
@@ -32,7 +32,8 @@ async fn removal_that_needs_an_unavailable_node_is_rejected() {
         .expect("removing the stopped node should succeed");
 }
 
-/// Otherwise the cluster would permanently need majorities of both the old and the new members.
+/// If the interrupted change were not completed, the cluster would permanently need majorities of
+/// both the old and the new members.
 #[tokio::test(flavor = "multi_thread")]
 async fn change_interrupted_after_first_step_is_completed() {
     let harness = ClusterHarness::with_three_nodes().await;
@@ -113,7 +114,7 @@ async fn empty_node_at_lost_nodes_address_suggests_replace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_with_an_objection_do_not_bootstrap() {
+async fn nodes_with_a_bootstrap_blocker_do_not_bootstrap() {
     let mut harness = ClusterHarness::empty();
     for node in 0..3 {
         harness
@@ -122,7 +123,7 @@ async fn nodes_with_an_objection_do_not_bootstrap() {
             })
             .await;
     }
-    until("each node reports the objection", async || {
+    until("each node reports the bootstrap blocker", async || {
         (0..3).map(|node| harness.node(node).status()).all(|status| {
             status.state == StoreState::Unreachable
                 && status.problem.is_some_and(|problem| problem.contains("a short secret"))

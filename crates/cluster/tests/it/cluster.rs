@@ -13,7 +13,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use kvstore_cluster::{Accept, BoxStream, Connect, Membership, open_cluster_with_timeout};
+use kvstore_cluster::{Accept, BoxStream, Connect, MembershipSettings, open_cluster_with_timeout};
 use kvstore_conformance::{
     CaseError, Fixture, START,
     data_dirs::{config, copy_dir},
@@ -81,10 +81,10 @@ pub(crate) fn open_node(
     connect: Connect,
     url: &str,
 ) -> Result<Arc<dyn Store>, OpenError> {
-    let membership = Membership {
+    let membership = MembershipSettings {
         nodes: NODES.map(str::to_owned).to_vec(),
         secret: "of all three".into(),
-        secret_also: None,
+        secondary_secret: None,
         bootstrap_blocker: None,
         listener_problem: None,
         connect,

@@ -47,7 +47,7 @@ async fn every_node_serves_throughout_secret_rotation() {
             harness.stop(node).await;
             harness
                 .start_with(node, |launch| {
-                    (launch.membership.secret, launch.membership.secret_also) =
+                    (launch.membership.secret, launch.membership.secondary_secret) =
                         (secret.into(), also.map(Into::into))
                 })
                 .await;

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_cluster::{Membership, open_cluster};
+use kvstore_cluster::{MembershipSettings, open_cluster};
 use kvstore_conformance::data_dirs::config;
 use kvstore_embedded::{EmbeddedConfig, identify};
 use kvstore_storage::{Clock, ClusterStatus, MemoryPlan, OpenError, Store, SystemClock};
@@ -22,7 +22,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The options for starting a node.
 pub(crate) struct NodeOptions {
     pub(crate) config: EmbeddedConfig,
-    pub(crate) membership: Membership,
+    pub(crate) membership: MembershipSettings,
     pub(crate) clock: Arc<dyn Clock>,
     /// The URL at which the node accepts connections.
     pub(crate) url: String,
@@ -107,10 +107,10 @@ impl ClusterHarness {
         change: impl FnOnce(&mut NodeOptions),
     ) -> Result<(), OpenError> {
         let (nodes, connect) = (NODES.map(str::to_owned).to_vec(), self.pipes.connect());
-        let membership = Membership {
+        let membership = MembershipSettings {
             nodes,
             secret: "of all three".into(),
-            secret_also: None,
+            secondary_secret: None,
             bootstrap_blocker: None,
             listener_problem: None,
             connect,

@@ -61,8 +61,7 @@ async fn leader_with_expired_certificate_reports_it_and_steps_down() {
     .await;
 }
 
-/// Otherwise every write to the cluster would fail with 507 for as long as that node was the
-/// leader.
+/// If the node with the full disk remained the leader, every write to the cluster would fail with 507.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_full_disk_transfers_leadership() {
     let (harness, full) = cluster_with_initial_leader(without_disk_space).await;
@@ -120,7 +119,8 @@ async fn cluster_with_all_disks_full_has_leader_and_accepts_deletes() {
     assert_eq!(harness.read(2, "first").await, None);
 }
 
-/// Such a leader can still reach the other nodes, but they cannot forward requests to it.
+/// A leader behind a closed port can still reach the other nodes, but they cannot forward requests
+/// to it.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_behind_closed_port_steps_down_and_reports_why() {
     let (harness, closed) =

@@ -112,18 +112,18 @@ async fn log_is_retained_during_snapshot_transfer() {
 async fn interrupted_transfers_leave_no_files() {
     let (mut harness, valve) = (store_with_values().await, Valve::new(SLOW));
     let _adding = add_second(&mut harness, &valve).await;
-    let mut broken = Vec::new();
+    let mut interrupted = Vec::new();
     for _ in 0..2 {
         until("the next snapshot transfer is in progress", async || {
-            received(&harness).iter().any(|name| !broken.contains(name))
+            received(&harness).iter().any(|name| !interrupted.contains(name))
         })
         .await;
         assert!(
-            received(&harness).iter().all(|name| !broken.contains(name)),
-            "found {:?} after {broken:?} were interrupted",
+            received(&harness).iter().all(|name| !interrupted.contains(name)),
+            "found {:?} after {interrupted:?} were interrupted",
             received(&harness)
         );
-        broken.extend(received(&harness));
+        interrupted.extend(received(&harness));
         valve.set(Flow::Cut);
         until("the sender removes its checkpoint", async || {
             file_names(&harness.data(0).join("checkpoints"), "").is_empty()
@@ -136,7 +136,7 @@ async fn interrupted_transfers_leave_no_files() {
     assert_eq!(received(&harness), [""; 0]);
 }
 
-/// Otherwise the corrupt block would spread to every new node.
+/// If the leader sent a snapshot, the corrupt block would spread to every new node.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_corrupt_file_sends_no_snapshot_and_reports_it() {
     let mut harness = ClusterHarness::empty();
@@ -152,8 +152,8 @@ async fn leader_with_corrupt_file_sends_no_snapshot_and_reports_it() {
     assert!(!has_snapshot(), "the new node installed a corrupt snapshot");
 }
 
-/// Otherwise the node would remain the leader and report itself as healthy, while no node could
-/// write the corrupt key.
+/// If the node did not report the corruption, it would remain the leader and appear healthy, while
+/// no node could write the corrupt key.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_that_reads_corrupt_data_reports_it() {
     let mut harness = ClusterHarness::empty();

@@ -189,7 +189,7 @@ async fn startup_error_with_older_database(
     error.to_string()
 }
 
-/// Otherwise the node would report itself as healthy and serve stale values.
+/// If the node started, it would report itself as healthy and serve stale values.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_with_database_older_than_its_log_does_not_start() {
     let error = startup_error_with_older_database(

@@ -130,8 +130,8 @@ fn fails_to_open_without_log(data: &Path, url: &str, clock: &Arc<ManualClock>) -
     )
 }
 
-/// Otherwise the node would start empty under its old ID, having forgotten its vote and the writes
-/// that it acknowledged.
+/// If the node started, it would be empty under its old ID, having forgotten its vote and the
+/// writes that it acknowledged.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_node_that_lost_only_its_log_does_not_start() {
     let (dir, clock) = (TempDir::new().expect("a directory"), Arc::new(ManualClock::at(START)));
@@ -143,7 +143,8 @@ async fn new_node_that_lost_only_its_log_does_not_start() {
     .await;
 }
 
-/// Otherwise a second cluster would form alongside the one that grew from this node.
+/// If the node bootstrapped again, a second cluster would form alongside the one that grew from
+/// this node.
 #[tokio::test(flavor = "multi_thread")]
 async fn first_node_does_not_bootstrap_cluster_twice() {
     let (dir, clock, pipes) = (

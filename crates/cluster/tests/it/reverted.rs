@@ -115,7 +115,8 @@ async fn raise_term(harness: &ClusterHarness, [one, other]: [usize; 2], times: u
 async fn fork(harness: &mut ClusterHarness, image: &Path) {
     roll_back(harness, image).await;
     harness.stop(0).await;
-    // The log ends that the third node has recorded would exclude the second node.
+    // Delete the third node's `LOG_ENDS`, because it would reveal the rollback and get the second
+    // node excluded.
     harness.wait_until_free(2).await;
     fs::remove_file(harness.data(2).join("LOG_ENDS")).expect("the file should exist");
     harness.start_with(1, retain_no_changes).await;
@@ -211,8 +212,8 @@ async fn recover(config: &EmbeddedConfig) -> Result<(), OpenError> {
     retry_while_in_use(|| recover_cluster(config, None)).await
 }
 
-/// Otherwise a client that holds the revision of a lost write could pass a precondition on a value
-/// that it has never seen.
+/// If revisions were reused, a client that holds the revision of a lost write could pass a
+/// precondition on a value that it has never seen.
 #[tokio::test(flavor = "multi_thread")]
 async fn revisions_of_lost_writes_are_not_reused_after_recover() {
     let mut harness = ClusterHarness::with_three_nodes().await;

@@ -26,13 +26,13 @@ impl SimulatedClock {
 
     /// Advances both clocks.
     pub(crate) fn advance(&self, seconds: i64) {
-        self.monotonic.fetch_add(seconds * MICROS, Ordering::SeqCst);
+        self.monotonic.fetch_add(seconds * MICROS_PER_SECOND, Ordering::SeqCst);
         self.shift_wall_clock(seconds);
     }
 
     /// Moves only the wall clock forward or backward.
     pub(crate) fn shift_wall_clock(&self, by_seconds: i64) {
-        self.wall.fetch_add(by_seconds * MICROS, Ordering::SeqCst);
+        self.wall.fetch_add(by_seconds * MICROS_PER_SECOND, Ordering::SeqCst);
     }
 }
 
@@ -61,7 +61,7 @@ fn start(clock: &Arc<SimulatedClock>, stamp: Timestamp) -> (ClockDiscipline, Tim
 }
 
 fn since_start(clock: &SimulatedClock) -> i64 {
-    micros_between(START, clock.now()) / MICROS
+    micros_between(START, clock.now()) / MICROS_PER_SECOND
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn system_clock_starts_at_wall_time_and_applies_corrections() {
         micros_between(clock.now(), clock.wall()).abs() < JUMP_THRESHOLD_MICROS,
         "the clock should start at the system time"
     );
-    clock.correct(HOUR * MICROS);
+    clock.correct(HOUR * MICROS_PER_SECOND);
     assert!(
         micros_between(clock.wall(), clock.now()) > JUMP_THRESHOLD_MICROS,
         "the clock should be an hour ahead"
@@ -111,12 +111,13 @@ fn store_clock_keeps_running_while_ahead_of_system_clock() {
         let clock = SimulatedClock::at(if is_ahead_at_start {
             START
         } else {
-            add_micros(START, HOUR * MICROS)
+            add_micros(START, HOUR * MICROS_PER_SECOND)
         });
-        let (mut discipline, initial_time) = start(&clock, add_micros(START, HOUR * MICROS));
+        let (mut discipline, initial_time) =
+            start(&clock, add_micros(START, HOUR * MICROS_PER_SECOND));
         assert_eq!(
             initial_time,
-            add_micros(START, HOUR * MICROS),
+            add_micros(START, HOUR * MICROS_PER_SECOND),
             "the store clock should start at the last write"
         );
         if !is_ahead_at_start {
@@ -127,7 +128,7 @@ fn store_clock_keeps_running_while_ahead_of_system_clock() {
             clock.advance(1);
             discipline.check();
             assert!(
-                micros_between(before, clock.now()) >= MICROS / 2,
+                micros_between(before, clock.now()) >= MICROS_PER_SECOND / 2,
                 "second {second} should count for at least half a second"
             );
         }
@@ -137,7 +138,7 @@ fn store_clock_keeps_running_while_ahead_of_system_clock() {
 
 #[test]
 fn clock_far_past_last_write_is_on_probation_for_an_hour() {
-    let clock = SimulatedClock::at(add_micros(START, 24 * HOUR * MICROS));
+    let clock = SimulatedClock::at(add_micros(START, 24 * HOUR * MICROS_PER_SECOND));
     let (mut discipline, initial_time) = start(&clock, START);
     assert_eq!(
         initial_time,
@@ -145,7 +146,7 @@ fn clock_far_past_last_write_is_on_probation_for_an_hour() {
         "entries that expired during the downtime should be hidden"
     );
     let expired = |revision, after: i64| ExpiredEntry {
-        expires_at: add_micros(START, after * MICROS),
+        expires_at: add_micros(START, after * MICROS_PER_SECOND),
         revision: Revision(revision),
         key: kvstore_types::Key::new("k").expect("a key"),
     };
@@ -169,25 +170,25 @@ fn clock_far_past_last_write_is_on_probation_for_an_hour() {
 
 #[test]
 fn correction_during_probation_rewinds_store_clock() {
-    let clock = SimulatedClock::at(add_micros(START, 2 * HOUR * MICROS));
+    let clock = SimulatedClock::at(add_micros(START, 2 * HOUR * MICROS_PER_SECOND));
     let (mut discipline, _) = start(&clock, START);
     clock.advance(30);
     clock.shift_wall_clock(-2 * HOUR);
-    let correct = add_micros(START, 30 * MICROS);
+    let correct = add_micros(START, 30 * MICROS_PER_SECOND);
     assert_eq!(discipline.check(), ClockVerdict::Rewind(correct));
-    discipline.rewind(correct, add_micros(START, 2 * HOUR * MICROS));
+    discipline.rewind(correct, add_micros(START, 2 * HOUR * MICROS_PER_SECOND));
     assert_eq!(
         discipline.record(),
-        ClockRecord { confirmed: None, latest: add_micros(START, 2 * HOUR * MICROS) }
+        ClockRecord { confirmed: None, latest: add_micros(START, 2 * HOUR * MICROS_PER_SECOND) }
     );
 }
 
 #[test]
 fn wrong_clock_at_previous_startup_rewinds_store_clock() {
-    let wrong = SimulatedClock::at(add_micros(START, 24 * HOUR * MICROS));
+    let wrong = SimulatedClock::at(add_micros(START, 24 * HOUR * MICROS_PER_SECOND));
     let (discipline, _) = start(&wrong, START);
-    let correct = SimulatedClock::at(add_micros(START, 60 * MICROS));
-    let written = add_micros(START, 24 * HOUR * MICROS);
+    let correct = SimulatedClock::at(add_micros(START, 60 * MICROS_PER_SECOND));
+    let written = add_micros(START, 24 * HOUR * MICROS_PER_SECOND);
     let (discipline, initial_time) =
         ClockDiscipline::start(correct.clone(), last(written), discipline.record());
     assert_eq!((initial_time, correct.now()), (correct.wall(), correct.wall()));

@@ -66,8 +66,8 @@ struct PendingWrite {
     reply: oneshot::Sender<Delivery>,
 }
 
-/// Entries to restore. They are committed separately, because a store receives no other writes
-/// during a restore.
+/// Entries to restore. They are never grouped with other jobs, because a store receives no other
+/// writes during a restore.
 struct PendingRestore {
     batch: Arc<RestoreBatch>,
     reply: oneshot::Sender<Result<RestoreOutcome, StoreError>>,
@@ -107,7 +107,9 @@ impl Committer {
     pub(crate) async fn submit(&self, proposal: Proposal) -> Result<Outcome, StoreError> {
         let (reply, response) = oneshot::channel();
         let weight = proposal.weight();
-        self.wait(Job::Write(PendingWrite { proposal, weight, reply }), response).await?.outcome
+        self.enqueue_and_wait(Job::Write(PendingWrite { proposal, weight, reply }), response)
+            .await?
+            .outcome
     }
 
     /// Queues entries to restore and waits for the outcome.
@@ -116,10 +118,14 @@ impl Committer {
         batch: Arc<RestoreBatch>,
     ) -> Result<RestoreOutcome, StoreError> {
         let (reply, response) = oneshot::channel();
-        self.wait(Job::Restore(PendingRestore { batch, reply }), response).await?
+        self.enqueue_and_wait(Job::Restore(PendingRestore { batch, reply }), response).await?
     }
 
-    async fn wait<A>(&self, job: Job, mut response: oneshot::Receiver<A>) -> Result<A, StoreError> {
+    async fn enqueue_and_wait<A>(
+        &self,
+        job: Job,
+        mut response: oneshot::Receiver<A>,
+    ) -> Result<A, StoreError> {
         self.check_open()?;
         let mut slot = self.queue.push(job).map_err(|error| match error {
             EnqueueError::Full => StoreError::from(Reason::WriteQueueFull),
@@ -204,10 +210,11 @@ impl Committer {
     /// Fails if a job does not finish in time. The thread is then detached.
     pub(crate) async fn stop(&self) -> Result<(), StoreError> {
         self.close();
-        let wait = if self.progress.is_stalled() { 0 } else { CLOSE_MS_MAX };
+        let enqueue_and_wait = if self.progress.is_stalled() { 0 } else { CLOSE_MS_MAX };
         let mut failure = self.failure.clone();
         // The thread holds the sender until it exits.
-        let result = timeout(Duration::from_millis(wait), failure.wait_for(|_| false)).await;
+        let result =
+            timeout(Duration::from_millis(enqueue_and_wait), failure.wait_for(|_| false)).await;
         result.map(drop).map_err(|_| {
             drop(self.thread.lock().take());
             Reason::WriteStalled.outcome_unknown("a write that is in progress did not finish")
@@ -291,8 +298,8 @@ impl<E: Engine> CommitWorker<E> {
             group.into_iter().map(|pending| (pending.proposal, pending.reply)).unzip();
         let waiters = Waiters { proposals, replies };
         let applied = self.engine.apply(&waiters.proposals, self.time.begin_group());
-        // After a failed write, the store clock stays frozen because the group may turn out to be
-        // applied at the next startup.
+        // `begin_group` froze the store clock. After a failed write it stays frozen, because the
+        // next startup may find that the group was applied after all.
         if !matches!(applied, Err(EngineError::Write(_))) {
             self.time.end_group(self.engine.position().stamp);
         }
@@ -313,10 +320,10 @@ impl<E: Engine> CommitWorker<E> {
     fn restore(&self, PendingRestore { batch, reply }: PendingRestore) -> Result<(), String> {
         let outcome = self.engine.restore(&batch, self.time.clock());
         self.time.advance_to(self.engine.position().stamp);
-        let fatal_check = outcome.as_ref().err().map_or(Ok(()), stop_if_fatal);
+        let stop_result = outcome.as_ref().err().map_or(Ok(()), stop_if_fatal);
         // Sending fails only if the caller is no longer waiting.
         let _ = reply.send(outcome.map_err(StoreError::from));
-        fatal_check
+        stop_result
     }
 }
 

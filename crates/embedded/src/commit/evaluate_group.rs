@@ -12,8 +12,8 @@ use super::recent_changes::RecentChanges;
 use crate::{
     engine::{PrefetchedHeaders, Proposal},
     log::commit_record::{
-        CommitRecord, KeyChange, NewState, PreviousEntry, RequestChange, is_out_of_line,
-        request_bytes,
+        CommitRecord, IdempotencyChange, KeyChange, NewState, PreviousEntry, idempotency_bytes,
+        is_out_of_line,
     },
     state::State,
 };
@@ -31,14 +31,14 @@ pub(crate) struct GroupEvaluation {
 pub(crate) fn evaluate_group<S: State>(
     state: &S,
     proposals: &[Proposal],
-    proposed: Timestamp,
+    proposed_stamp: Timestamp,
 ) -> GroupEvaluation {
     let mut group = GroupBuilder::new(state);
     let items = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();
     group.change_indexes.reserve(items);
     group.record.keys.reserve(items);
     let outcomes: Outcomes =
-        proposals.iter().map(|proposal| group.add(proposal, proposed)).collect();
+        proposals.iter().map(|proposal| group.add(proposal, proposed_stamp)).collect();
     GroupEvaluation { outcomes, record: group.record, decided_at: group.decided_at }
 }
 
@@ -48,38 +48,44 @@ struct GroupBuilder<'a, S> {
     record: CommitRecord,
     /// For each key, the index of its latest change in `record.keys`.
     change_indexes: HashMap<&'a Key, usize>,
-    requests: HashMap<&'a IdempotencyKey, IdempotencyRecord>,
+    idempotency_records: HashMap<&'a IdempotencyKey, IdempotencyRecord>,
     decided_at: Timestamp,
 }
 
 impl<'a, S: State> GroupBuilder<'a, S> {
     fn new(state: &'a S) -> Self {
-        let (position, request_bytes) = (state.position(), state.request_bytes());
-        let record = CommitRecord { position, request_bytes, ..CommitRecord::default() };
+        let (position, idempotency_bytes) = (state.position(), state.idempotency_bytes());
+        let record = CommitRecord { position, idempotency_bytes, ..CommitRecord::default() };
         Self {
             state,
             decided_at: position.stamp,
             record,
             change_indexes: HashMap::default(),
-            requests: HashMap::default(),
+            idempotency_records: HashMap::default(),
         }
     }
 
     /// Evaluates a batch and adds its changes to the group. An error affects only this batch, and
     /// none of its changes are added.
-    fn add(&mut self, proposal: &'a Proposal, proposed: Timestamp) -> Result<Outcome, EngineError> {
+    fn add(
+        &mut self,
+        proposal: &'a Proposal,
+        proposed_stamp: Timestamp,
+    ) -> Result<Outcome, EngineError> {
         let current_headers = self.current_headers(proposal)?;
         let key = proposal.batch.idempotency().map(|(key, _)| key);
         let before = match key {
-            Some(key) => match self.requests.get(key) {
+            Some(key) => match self.idempotency_records.get(key) {
                 Some(record) => Some(record.clone()),
-                None => self.state.request(key)?,
+                None => self.state.idempotency_record(key)?,
             },
             None => None,
         };
         let last = self.record.position;
-        let position =
-            Position { revision: last.revision.next(), stamp: next_stamp(last.stamp, proposed) };
+        let position = Position {
+            revision: last.revision.next(),
+            stamp: next_stamp(last.stamp, proposed_stamp),
+        };
         self.decided_at = position.stamp;
         let Evaluation { outcome, changes, record } = evaluate(
             &proposal.batch,
@@ -106,17 +112,17 @@ impl<'a, S: State> GroupBuilder<'a, S> {
         }
         if let (Some(key), Some(record)) = (key, record) {
             let bytes = |record: &IdempotencyRecord| {
-                u64::from(request_bytes(key.as_str(), record.encode().len()))
+                u64::from(idempotency_bytes(key.as_str(), record.encode().len()))
             };
-            self.record.request_bytes = (self.record.request_bytes + bytes(&record))
+            self.record.idempotency_bytes = (self.record.idempotency_bytes + bytes(&record))
                 .saturating_sub(before.as_ref().map_or(0, bytes));
             let replaced_stamp = before.map(|before| before.stamp);
-            self.record.requests.push(RequestChange::Inserted {
+            self.record.idempotency_changes.push(IdempotencyChange::Inserted {
                 key: key.clone(),
                 record: record.clone(),
                 replaced: replaced_stamp,
             });
-            self.requests.insert(key, record);
+            self.idempotency_records.insert(key, record);
         }
         self.record.position = position;
         Ok(outcome)

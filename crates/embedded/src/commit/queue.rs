@@ -11,11 +11,11 @@ use crate::fifo::Fifo;
 
 /// A job queue with a single consumer thread.
 pub(crate) struct Queue<J> {
-    state: Mutex<JobQueue<J>>,
+    state: Mutex<QueueState<J>>,
     not_empty: Condvar,
 }
 
-struct JobQueue<J> {
+struct QueueState<J> {
     jobs: Fifo<J>,
     is_closed: bool,
 }
@@ -23,7 +23,7 @@ struct JobQueue<J> {
 impl<J> Default for Queue<J> {
     fn default() -> Self {
         Self {
-            state: Mutex::new(JobQueue { jobs: Fifo::default(), is_closed: false }),
+            state: Mutex::new(QueueState { jobs: Fifo::default(), is_closed: false }),
             not_empty: Condvar::new(),
         }
     }

@@ -12,12 +12,13 @@ use crate::{
 pub(crate) fn restore<S: State>(
     state: &S,
     batch: &RestoreBatch,
-    proposed: Timestamp,
+    proposed_stamp: Timestamp,
 ) -> Result<(RestoreOutcome, CommitRecord), EngineError> {
     let current: Vec<_> =
         batch.items().iter().map(|item| state.header(&item.key)).collect::<Result<_, _>>()?;
     let before = state.position();
-    let evaluation = evaluate_restore(batch, &current, before.revision, before.stamp, proposed);
+    let evaluation =
+        evaluate_restore(batch, &current, before.revision, before.stamp, proposed_stamp);
     let put = |item: &&RestoreItem| KeyChange {
         key: item.key.clone(),
         before: None,
@@ -25,7 +26,7 @@ pub(crate) fn restore<S: State>(
     };
     let record = CommitRecord {
         position: Position { revision: evaluation.revision, stamp: evaluation.stamp },
-        request_bytes: state.request_bytes(),
+        idempotency_bytes: state.idempotency_bytes(),
         keys: evaluation.entries.iter().map(put).collect(),
         ..CommitRecord::default()
     };

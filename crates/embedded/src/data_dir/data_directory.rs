@@ -154,8 +154,8 @@ impl DataDirectory {
         self.root.join(&self.current.lock().database)
     }
 
-    /// Records that the current database has been opened, so that it must exist from now on, and
-    /// deletes leftover databases and checkpoints.
+    /// Records that the current database has been opened, after which a missing database is an
+    /// error at startup. Also deletes leftover databases and checkpoints.
     pub(crate) fn mark_opened(&self) -> io::Result<()> {
         if self.is_new {
             self.current.lock().write(&self.root)?;
@@ -195,8 +195,9 @@ impl DataDirectory {
         }
     }
 
-    /// Converts the directory into that of a node that bootstraps a cluster. The change takes
-    /// effect when the new identity file is durable.
+    /// Converts the directory into that of a node that bootstraps a cluster under `id`. `origin` is
+    /// the store's archive name up to now, and `end` is its last record. The change takes effect
+    /// when the new identity file is durable.
     pub(crate) fn bootstrap_cluster(
         &self,
         id: &str,

@@ -93,12 +93,12 @@ impl RestoreTarget {
         remove_if_exists(&root.join("IDENTITY")).map_err(unusable)?;
         reserve::release(root).map_err(unusable)?;
         archive_retention::remove_progress_file(root);
-        target.empty_database().map_err(unusable)?;
+        target.reset_database_dir().map_err(unusable)?;
         Ok(target)
     }
 
     /// Creates the database directory, or empties it if it exists.
-    pub(crate) fn empty_database(&self) -> io::Result<()> {
+    pub(crate) fn reset_database_dir(&self) -> io::Result<()> {
         let database = self.database();
         if database.exists() {
             fs::remove_dir_all(&database)?;
@@ -115,8 +115,8 @@ impl RestoreTarget {
     }
 
     /// Turns the target into a valid data directory and returns its identity. All files must
-    /// already be durable and contain every write up to `end`. If root restores into another user's
-    /// directory, that user becomes the owner of the files.
+    /// already be durable and contain every write up to `end`. If the superuser restores into
+    /// another user's directory, that user becomes the owner of the files.
     pub(crate) fn finish(
         mut self,
         from: &str,

@@ -56,9 +56,10 @@ pub enum TokenPolicy {
 pub(crate) struct Lineage {
     /// The archive names of the earlier stores.
     pub(crate) origins: Vec<String>,
-    /// The last record that was restored from an archive, using the archive's record ID.
+    /// The last record that was restored from an archive, identified by the ID that it has in the
+    /// archive.
     pub(crate) continued: Option<RecordId>,
-    /// The end of the history that a point-in-time restore deliberately left behind.
+    /// The last record of the history that a point-in-time restore discarded.
     pub(crate) abandoned: Option<RecordId>,
     /// Other stores may have issued revisions up to this one, so the restored store skips past it.
     pub(crate) revision_floor: Option<Revision>,
@@ -88,7 +89,8 @@ impl Lineage {
 
     pub(crate) fn lines(&self) -> String {
         let record = |label: &str, record: Option<RecordId>| {
-            record.map(|RecordId { number, incarnation: run }| format!("{label}{number} {run}\n"))
+            record
+                .map(|RecordId { number, incarnation }| format!("{label}{number} {incarnation}\n"))
         };
         let optional = [
             record(CONTINUES, self.continued),
@@ -130,7 +132,7 @@ pub(crate) fn check_identity(
              see `kvstore cluster init`",
         )),
         // Format 1 is accepted because startup converts it and updates the format number
-        // (`format_1.rs`).
+        // (`rocksdb/format_1.rs`).
         Some(1 | DATA_FORMAT | CLUSTER_FORMAT) => {
             let id = text.lines().find_map(|line| line.strip_prefix("id "));
             id.map(|id| id.trim().to_owned()).ok_or_else(|| missing_identity_error(root))
@@ -144,11 +146,8 @@ pub(crate) fn check_identity(
 
 /// Returns the identity file of a node that bootstraps a cluster from its existing data, which ends
 /// at the given record of its previous log.
-pub(crate) fn bootstrap_identity(
-    id: &str,
-    RecordId { number, incarnation: run }: RecordId,
-) -> String {
-    format!("kvstore format {CLUSTER_FORMAT}\nid {id}\n{BOOTSTRAPPED_AT}{number} {run}\n")
+pub(crate) fn bootstrap_identity(id: &str, RecordId { number, incarnation }: RecordId) -> String {
+    format!("kvstore format {CLUSTER_FORMAT}\nid {id}\n{BOOTSTRAPPED_AT}{number} {incarnation}\n")
 }
 
 /// Returns the last log record that the data contained when a cluster was bootstrapped from it.
@@ -157,9 +156,9 @@ pub(crate) fn bootstrap_record(text: &str) -> Option<RecordId> {
 }
 
 fn record_after(text: &str, prefix: &str) -> Option<RecordId> {
-    let (number, run) =
+    let (number, incarnation) =
         text.lines().find_map(|line| line.strip_prefix(prefix))?.trim().split_once(' ')?;
-    Some(RecordId { number: number.parse().ok()?, incarnation: run.parse().ok()? })
+    Some(RecordId { number: number.parse().ok()?, incarnation: incarnation.parse().ok()? })
 }
 
 pub fn new_id() -> io::Result<String> {

@@ -34,9 +34,9 @@ const STARTUP_FILES: [&str; 9] = [
     RESTORING,
 ];
 
-/// Returns whether an unused data directory contains a store that was never written to. The storage
-/// engine, the log and the high-water mark must all agree, because any one of them could have been
-/// lost.
+/// Returns whether a data directory that no process is using contains a store that was never
+/// written to. The storage engine, the log and the high-water mark must all agree, because any one
+/// of them could have been lost.
 pub(super) fn is_unwritten<T: StorageEngine>(root: &Path) -> bool {
     // A directory that cannot be read might contain data.
     check_unwritten::<T>(root).unwrap_or(false)

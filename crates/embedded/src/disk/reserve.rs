@@ -22,8 +22,9 @@ pub(crate) const INODES: &str = "RESERVED_INODES";
 const PROBE: &str = "PROBE";
 /// The space that a small store needs at startup.
 pub const STARTUP_BYTES: u64 = 16 << 20;
-/// The space that a store with a full-length log needs at startup. This is also enough for RocksDB
-/// to recover from a full disk, which requires free space equal to its largest write buffer.
+/// The space that a store needs at startup if its log has reached `LOG_BYTES_MAX`. The reserve
+/// grows to this size while the store is running. This is also enough for RocksDB to recover from a
+/// full disk, which requires free space equal to its largest write buffer.
 pub const RUNNING_BYTES: u64 = LOG_BYTES_MAX + STARTUP_BYTES;
 /// Roughly the number of files that startup creates before it deletes any.
 const RESERVED_INODE_COUNT: u64 = 32;

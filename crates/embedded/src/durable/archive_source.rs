@@ -1,9 +1,9 @@
 //! Exposes the engine's log and checkpoints to the archiver. The log is read through the change
 //! feed, as a watcher would read it.
 //!
-//! An archive needs incarnation IDs (the `run` of a record ID) that are unique across histories. A
-//! standalone node's IDs are random. A cluster uses Raft terms, so they are combined with the
-//! cluster number.
+//! An archive needs the `incarnation` of each record ID to be unique across histories. A standalone
+//! node's incarnations are random. A cluster uses Raft terms, so they are combined with the cluster
+//! number.
 
 use std::{io, sync::Arc};
 
@@ -82,8 +82,8 @@ impl<E: Engine, T: StorageEngine> EngineArchiveSource<E, T> {
             (Some(cluster), _) => {
                 RecordId { incarnation: (u64::from(cluster) << 32) ^ id.incarnation, ..id }
             }
-            // The restored database identifies this record by the ID that it had in the original
-            // store.
+            // The restored database knows the last restored record by its ID in the original store,
+            // which may differ from its ID in the archive.
             (None, Some(continued)) if continued.number == id.number => continued,
             (None, _) => id,
         }
@@ -138,7 +138,7 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
 
     fn resume_points(&self) -> Vec<RecordId> {
         let opened_at = self.cluster().is_none().then(|| self.id_mapper()(self.feed.opened_at()));
-        let saved = self.retention.progress().and_then(|note| note.archived);
+        let saved = self.retention.progress().and_then(|progress| progress.archived);
         [saved, opened_at, self.lineage.continued].into_iter().flatten().collect()
     }
 
@@ -174,8 +174,10 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
             };
             let follows = |record: &Record| {
                 record.id.number == last.number + 1
-                    && to_archive_id(RecordId { incarnation: record.predecessor_run, ..last })
-                        == last
+                    && to_archive_id(RecordId {
+                        incarnation: record.predecessor_incarnation,
+                        ..last
+                    }) == last
             };
             let read = reader.record_after(&cursor, &mut |_| true).map_err(EngineError::from);
             let (record, next) = match read.and_then(|read| {
@@ -214,7 +216,7 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
     }
 
     fn saved_location(&self) -> Option<String> {
-        self.retention.progress().map(|note| note.location)
+        self.retention.progress().map(|progress| progress.location)
     }
 
     fn save_progress(&self, location: &str, last_archived: Option<RecordId>) -> io::Result<()> {
@@ -229,12 +231,12 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
 
 fn to_log_record(
     id: RecordId,
-    Record { entry_headers: heads, values, .. }: Record,
+    Record { entry_headers: headers, values, .. }: Record,
 ) -> Result<LogRecord, EngineError> {
-    let position = CommitRecord::position_from_headers(&heads)?;
+    let position = CommitRecord::position_from_headers(&headers)?;
     // In a cluster, a log entry that changed no data appears as an empty record without a position.
-    if position == Position::default() && CommitRecord::decode_headers(&heads)?.is_empty() {
+    if position == Position::default() && CommitRecord::decode_headers(&headers)?.is_empty() {
         return Ok(LogRecord { id, position: None, headers: Bytes::new(), values });
     }
-    Ok(LogRecord { id, position: Some(position), headers: heads, values })
+    Ok(LogRecord { id, position: Some(position), headers, values })
 }

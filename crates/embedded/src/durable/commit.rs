@@ -77,8 +77,11 @@ impl<T: StorageEngine> Database<T> {
     /// Applies a logged record in memory, which makes it visible to readers and queues it for
     /// `write_back`.
     pub(crate) fn apply_logged(&self, id: RecordId, record: &CommitRecord) {
-        let tip =
-            Tip { position: record.position, record: id, request_bytes: record.request_bytes };
+        let tip = Tip {
+            position: record.position,
+            record: id,
+            idempotency_bytes: record.idempotency_bytes,
+        };
         let write = self.cache.begin_write(id.number);
         let mut dirty = self.dirty.lock();
         dirty.next.add_record(record, tip);
@@ -92,8 +95,9 @@ impl<T: StorageEngine> Database<T> {
         }
         drop(dirty);
         self.record_recent_changes(record);
-        // Publish before the keys become visible in the cache, so that a page read after seeing one
-        // key also contains the others.
+        // Publish before the keys become visible in the cache, which happens when `write` is
+        // dropped. A client that has read one of the keys then finds all of them in a later range
+        // read.
         self.publish(tip, record);
     }
 
@@ -129,8 +133,8 @@ impl<T: StorageEngine> State for Database<T> {
         Self::position(self)
     }
 
-    fn request_bytes(&self) -> u64 {
-        Self::request_bytes(self)
+    fn idempotency_bytes(&self) -> u64 {
+        Self::idempotency_bytes(self)
     }
 
     fn recent_changes(&self) -> MutexGuard<'_, RecentChanges> {
@@ -145,8 +149,11 @@ impl<T: StorageEngine> State for Database<T> {
         self.stored_value(key)
     }
 
-    fn request(&self, key: &IdempotencyKey) -> Result<Option<IdempotencyRecord>, EngineError> {
-        Self::request(self, key)
+    fn idempotency_record(
+        &self,
+        key: &IdempotencyKey,
+    ) -> Result<Option<IdempotencyRecord>, EngineError> {
+        Self::idempotency_record(self, key)
     }
 
     fn apply(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError> {

@@ -25,7 +25,7 @@ use crate::{
     log::{
         CommitLog,
         archive_retention::ArchiveRetention,
-        commit_record::{CommitRecord, RequestChange},
+        commit_record::{CommitRecord, IdempotencyChange},
         wal::{RecordId, mark::AppliedPosition},
     },
     storage_engine::{
@@ -81,7 +81,7 @@ pub(crate) struct Database<T> {
     tip: RwLock<Tip>,
     /// The timestamp up to which idempotency records have been deleted since the database was
     /// opened.
-    pub(crate) requests_deleted_until: AtomicI64,
+    pub(crate) idempotency_deleted_until: AtomicI64,
     pub(crate) full_disk: Arc<FullDisk>,
     /// The total bytes written to the log at the last check for obsolete files.
     last_purge_check_bytes: AtomicU64,
@@ -123,7 +123,7 @@ impl<T: StorageEngine> Database<T> {
                 .min(DIRTY_BYTES_MAX),
             recent: Mutex::new(RecentChanges::new()),
             tip: RwLock::new(tip),
-            requests_deleted_until: AtomicI64::new(0),
+            idempotency_deleted_until: AtomicI64::new(0),
             full_disk: Arc::clone(&context.full_disk),
             last_purge_check_bytes: AtomicU64::new(0),
             dir: DatabaseDir { path, is_obsolete: AtomicBool::new(false) },
@@ -134,8 +134,8 @@ impl<T: StorageEngine> Database<T> {
         self.tip.read().position
     }
 
-    pub(crate) fn request_bytes(&self) -> u64 {
-        self.tip.read().request_bytes
+    pub(crate) fn idempotency_bytes(&self) -> u64 {
+        self.tip.read().idempotency_bytes
     }
 
     pub(crate) fn tip(&self) -> Tip {
@@ -150,8 +150,8 @@ impl<T: StorageEngine> Database<T> {
 
     /// Returns a record that changes nothing if it is applied next.
     pub(crate) fn empty_record(&self) -> CommitRecord {
-        let Tip { position, request_bytes, .. } = self.tip();
-        CommitRecord { position, request_bytes, ..CommitRecord::default() }
+        let Tip { position, idempotency_bytes, .. } = self.tip();
+        CommitRecord { position, idempotency_bytes, ..CommitRecord::default() }
     }
 
     /// Advances the tip past `record`, whose changes must already be readable.
@@ -160,14 +160,16 @@ impl<T: StorageEngine> Database<T> {
         if tip.position.stamp < before.position.stamp {
             // The clock moved back, so new idempotency records may sort before the ones that were
             // already deleted.
-            self.requests_deleted_until.store(0, Ordering::Relaxed);
-        } else if let Some(RequestChange::Evicted { stamp, .. }) = record.requests.last() {
-            self.requests_deleted_until.store(stamp.as_micros(), Ordering::Relaxed);
+            self.idempotency_deleted_until.store(0, Ordering::Relaxed);
+        } else if let Some(IdempotencyChange::Evicted { stamp, .. }) =
+            record.idempotency_changes.last()
+        {
+            self.idempotency_deleted_until.store(stamp.as_micros(), Ordering::Relaxed);
         }
     }
 
-    /// Checks whether background work in the storage engine has failed, which only a write reveals.
-    /// The caller must hold the write lock.
+    /// Checks whether background work in the storage engine has failed. Only a write reveals such a
+    /// failure, so this makes an empty one. The caller must hold the write lock.
     pub(crate) fn check_health(&self) -> Result<(), EngineError> {
         match self.storage.corruption() {
             Some(detail) => Err(EngineError::Corrupt(detail.to_owned())),
@@ -177,13 +179,13 @@ impl<T: StorageEngine> Database<T> {
 
     /// Periodically deletes obsolete log files.
     pub(crate) fn maybe_purge_log(&self) {
-        let written_back = self.log.stats().written_bytes();
-        if written_back
+        let logged_bytes = self.log.stats().written_bytes();
+        if logged_bytes
             < self.last_purge_check_bytes.load(Ordering::Relaxed) + PURGE_CHECK_INTERVAL_BYTES
         {
             return;
         }
-        self.last_purge_check_bytes.store(written_back, Ordering::Relaxed);
+        self.last_purge_check_bytes.store(logged_bytes, Ordering::Relaxed);
         self.purge_log(0);
         reserve::ensure(&self.root, reserve::RUNNING_BYTES);
     }
@@ -207,12 +209,12 @@ impl<T: StorageEngine> Database<T> {
     /// Returns whether all database files can be opened. If one cannot, reopening would fail, and
     /// the store would stop serving reads too.
     fn can_be_opened(&self) -> bool {
-        let is_open = |file: std::fs::DirEntry| match std::fs::File::open(file.path()) {
+        let can_open = |file: std::fs::DirEntry| match std::fs::File::open(file.path()) {
             // The file was deleted concurrently.
             Err(error) => error.kind() == std::io::ErrorKind::NotFound,
             Ok(_) => true,
         };
-        std::fs::read_dir(&self.dir.path).is_ok_and(|files| files.flatten().all(is_open))
+        std::fs::read_dir(&self.dir.path).is_ok_and(|files| files.flatten().all(can_open))
     }
 
     /// Records why the storage engine rejects writes.

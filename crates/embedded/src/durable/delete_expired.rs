@@ -63,12 +63,12 @@ impl<T: StorageEngine> Database<T> {
         &self,
         expired_entries: &[ExpiredEntry],
         confirmed: Timestamp,
-        proposed: Timestamp,
+        proposed_stamp: Timestamp,
     ) -> Result<ReclaimCounts, EngineError> {
         if self.storage.corruption().is_some() {
             return Ok(ReclaimCounts::default());
         }
-        if !expired_entries.is_empty() || self.request_bytes() > 0 {
+        if !expired_entries.is_empty() || self.idempotency_bytes() > 0 {
             // The indexes must be up to date. Write-back blocks other writes, so it runs only if
             // there may be something to delete.
             self.write_back(WhenFull::Fail)?;
@@ -76,14 +76,20 @@ impl<T: StorageEngine> Database<T> {
         let before = self.position();
         // Reclaiming is invisible to clients, because it uses no revision and changes the timestamp
         // only if time has advanced.
-        let position = Position { stamp: before.stamp.max(proposed), ..before };
+        let position = Position { stamp: before.stamp.max(proposed_stamp), ..before };
         let keys = self.deletions_for_indexed(
             expired_entries.iter().filter(|expired| expired.expires_at <= position.stamp),
         )?;
-        let (requests, bytes) = self.expired_requests(confirmed)?;
-        let counts = ReclaimCounts { entries: keys.len(), requests: requests.len() };
-        let request_bytes = self.request_bytes().saturating_sub(bytes);
-        let record = CommitRecord { position, request_bytes, keys, requests, meta: Vec::new() };
+        let (requests, bytes) = self.expired_idempotency_records(confirmed)?;
+        let counts = ReclaimCounts { entries: keys.len(), idempotency_records: requests.len() };
+        let idempotency_bytes = self.idempotency_bytes().saturating_sub(bytes);
+        let record = CommitRecord {
+            position,
+            idempotency_bytes,
+            keys,
+            idempotency_changes: requests,
+            meta: Vec::new(),
+        };
         if !record.is_empty() {
             self.commit(record)?;
         }

@@ -12,44 +12,49 @@ use kvstore_types::{
 
 use super::database::Database;
 use crate::{
-    log::commit_record::RequestChange,
+    log::commit_record::IdempotencyChange,
     storage_engine::{
         ReadMode, Span, StorageEngine, Table,
-        layout::{parse_queue_key, queue_key, record_key},
+        layout::{idempotency_record_key, parse_queue_key, queue_key},
     },
 };
 
 impl<T: StorageEngine> Database<T> {
     /// Returns the idempotency record for `key`. Does not trigger a write-back, because the
     /// committer must not block on a full disk.
-    pub(crate) fn request(
+    pub(crate) fn idempotency_record(
         &self,
         key: &IdempotencyKey,
     ) -> Result<Option<IdempotencyRecord>, EngineError> {
-        match self.dirty.lock().request(key) {
-            Some(RequestChange::Inserted { record, .. }) => return Ok(Some(record.clone())),
-            Some(RequestChange::Evicted { .. }) => return Ok(None),
+        match self.dirty.lock().idempotency_change(key) {
+            Some(IdempotencyChange::Inserted { record, .. }) => return Ok(Some(record.clone())),
+            Some(IdempotencyChange::Evicted { .. }) => return Ok(None),
             None => {}
         }
-        let stored =
-            self.storage.get(Table::Requests, &record_key(key.as_str()), None, ReadMode::Cached)?;
+        let stored = self.storage.get(
+            Table::Idempotency,
+            &idempotency_record_key(key.as_str()),
+            None,
+            ReadMode::Cached,
+        )?;
         Ok(stored.as_deref().map(IdempotencyRecord::decode).transpose()?)
     }
 
-    /// Returns deletions for the records that have expired or exceed the size limit, and their
-    /// total size.
-    pub(super) fn expired_requests(
+    /// Returns deletions for the records that have expired, and for the oldest records that must go
+    /// to keep the total within `IDEMPOTENCY_BYTES_MAX`. Also returns the number of bytes that the
+    /// deletions free.
+    pub(super) fn expired_idempotency_records(
         &self,
         now: Timestamp,
-    ) -> Result<(Vec<RequestChange>, u64), EngineError> {
-        let (kept_bytes, mut expired, mut bytes) = (self.request_bytes(), Vec::new(), 0);
+    ) -> Result<(Vec<IdempotencyChange>, u64), EngineError> {
+        let (kept_bytes, mut expired, mut bytes) = (self.idempotency_bytes(), Vec::new(), 0);
         // Skip the tombstones of records that were already deleted.
         let lower = queue_key(
-            Timestamp::from_micros(self.requests_deleted_until.load(Ordering::Relaxed)),
+            Timestamp::from_micros(self.idempotency_deleted_until.load(Ordering::Relaxed)),
             "",
         );
         self.storage.scan(
-            Table::Requests,
+            Table::Idempotency,
             Span { lower, ..Span::default() },
             None,
             ReadMode::Cached,
@@ -62,7 +67,7 @@ impl<T: StorageEngine> Database<T> {
                     return Ok(ControlFlow::Break(()));
                 }
                 bytes += u64::from(u32::from_le_bytes(size.try_into().map_err(|_| corrupt())?));
-                expired.push(RequestChange::Evicted {
+                expired.push(IdempotencyChange::Evicted {
                     key: IdempotencyKey::new(key).map_err(|_| corrupt())?,
                     stamp,
                 });

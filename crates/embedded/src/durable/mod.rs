@@ -192,12 +192,12 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     fn apply(
         &self,
         group: &[Proposal],
-        proposed: Timestamp,
+        proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let _writer = self.lock_writer();
         let database = self.database.load();
         let GroupEvaluation { outcomes, mut record, decided_at } =
-            evaluate_group(&**database, group, proposed);
+            evaluate_group(&**database, group, proposed_stamp);
         let logs_rejections = database.log.logs_rejections();
         if logs_rejections {
             record.position.stamp = record.position.stamp.max(decided_at);
@@ -212,20 +212,20 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         &self,
         due: &[ExpiredEntry],
         confirmed: Timestamp,
-        proposed: Timestamp,
+        proposed_stamp: Timestamp,
     ) -> Result<ReclaimCounts, EngineError> {
         let _writer = self.lock_writer();
-        self.database.load().reclaim(due, confirmed, proposed)
+        self.database.load().reclaim(due, confirmed, proposed_stamp)
     }
 
     fn restore(
         &self,
         batch: &RestoreBatch,
-        proposed: Timestamp,
+        proposed_stamp: Timestamp,
     ) -> Result<RestoreOutcome, EngineError> {
         let _writer = self.lock_writer();
         let database = self.database.load();
-        let (outcome, record) = restore(&**database, batch, proposed)?;
+        let (outcome, record) = restore(&**database, batch, proposed_stamp)?;
         if database.log.logs_rejections() || !record.is_empty() {
             database.commit(record)?;
         }
@@ -260,9 +260,9 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         &self,
         keys: &[&str],
         now: Timestamp,
-        show: &mut kvstore_storage::ValueVisitor<'_>,
+        visit: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Option<usize> {
-        self.database.load().show_cached(keys, now, show)
+        self.database.load().visit_cached(keys, now, visit)
     }
 
     fn prefetch(
@@ -349,7 +349,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         // A write that is in progress detects disk problems on its own.
         let Some(writer) = self.write_lock.try_lock() else { return Ok(()) };
         let database = self.database.load();
-        // The free space does not reflect quotas, so after a failed write, free a fixed amount.
+        // The measured free space does not reflect quotas, so after a failed write, try to free a
+        // fixed amount.
         let is_rejecting = self.context.full_disk.rejection_reason().is_some();
         let missing_bytes =
             if is_rejecting { reserve::RUNNING_BYTES } else { self.space.missing_bytes() };
@@ -400,7 +401,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
             ("engine_wal_syncs_total", log.syncs() as f64),
             ("changes_kept_seconds", log.retained_duration().as_secs_f64()),
             ("entry_cache_bytes", database.cache.weight() as f64),
-            ("idempotency_bytes", database.request_bytes() as f64),
+            ("idempotency_bytes", database.idempotency_bytes() as f64),
             ("disk_free_bytes", self.space.free_bytes() as f64),
             ("applied_revision", database.position().revision.0 as f64),
         ]);

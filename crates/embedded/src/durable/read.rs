@@ -61,13 +61,13 @@ pub(super) fn read_stored_value<T: StorageEngine>(
 }
 
 impl<T: StorageEngine> Database<T> {
-    pub(super) fn show_cached(
+    pub(super) fn visit_cached(
         &self,
         keys: &[&str],
         now: Timestamp,
-        show: &mut kvstore_storage::ValueVisitor<'_>,
+        visit: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Option<usize> {
-        let found = self.cache.find_all(keys, INLINE_VALUE_BYTES_MAX);
+        let found = self.cache.find_while_cached(keys, INLINE_VALUE_BYTES_MAX);
         let values = || {
             found.iter().map(|cached_state| {
                 cached_state
@@ -77,15 +77,15 @@ impl<T: StorageEngine> Database<T> {
                     .map(|cached| &cached.value.bytes)
             })
         };
-        // Touch one byte in each cache line of a short value, so that the CPU's cache misses
-        // overlap.
+        // Touch the first byte, byte 64 and the last byte of each value, which covers every cache
+        // line of a short value. The CPU's cache misses then overlap.
         let touch = |bytes: &Bytes| {
             [0, 64, bytes.len().wrapping_sub(1)]
                 .iter()
                 .fold(0, |all, at| all ^ bytes.get(*at).unwrap_or(&0))
         };
         std::hint::black_box(values().flatten().fold(0, |all, bytes| all ^ touch(bytes)));
-        values().all(show).then_some(found.len())
+        values().all(visit).then_some(found.len())
     }
 
     /// Reads one entry. For a value over 4 KiB, memory is reserved from `budget` before the read
@@ -158,10 +158,10 @@ impl<T: StorageEngine> Database<T> {
         let Some(record) = decode_live_record(key, stored.as_deref(), now)? else {
             return Ok(None);
         };
-        let share = ValueReservation::reserve(budget, key, record.header.value_len)?;
+        let reservation = ValueReservation::reserve(budget, key, record.header.value_len)?;
         let value = Value::from_stored(view.value(key, &record)?, record.media_type());
         self.cache.fill(&ticket, key, record.header, &value);
-        Ok(Some(entry(key, &record, Some(share.attach(value.into_parts().bytes)))))
+        Ok(Some(entry(key, &record, Some(reservation.attach(value.into_parts().bytes)))))
     }
 
     /// Returns the header stored for a key, even if the entry has expired.
@@ -189,11 +189,11 @@ impl<T: StorageEngine> Database<T> {
     /// Returns the value of an existing key, even if it has expired. The caller must account for
     /// its memory.
     pub(super) fn stored_value(&self, key: &Key) -> Result<Value, EngineError> {
-        let value = self.stored_entry(key, ReadTier::Disk, &Budget::default())?;
+        let value = self.stored_value_if_present(key, ReadTier::Disk, &Budget::default())?;
         value.ok_or_else(|| EngineError::Corrupt(format!("the value of key {key} is missing")))
     }
 
-    fn stored_entry(
+    fn stored_value_if_present(
         &self,
         key: &Key,
         tier: ReadTier,
@@ -222,7 +222,7 @@ impl<T: StorageEngine> Database<T> {
             .collect::<Result<_, _>>()?;
         let mut values = HashMap::default();
         for (key, patch) in batch.patches() {
-            if let Some(value) = self.stored_entry(key, tier, budget)? {
+            if let Some(value) = self.stored_value_if_present(key, tier, budget)? {
                 values.insert(key.clone(), reserve_for_patch(budget, patch, value)?);
             }
         }
@@ -257,27 +257,27 @@ impl<T: StorageEngine> Database<T> {
         budget: &Budget,
     ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
         let (view, dirty, now) = self.view(now, ReadTier::Disk)?;
-        let mut allowance = ResponseReservation::new(budget);
+        let mut reservation = ResponseReservation::new(budget);
         let mut entries = Vec::with_capacity(keys.len());
         for key in keys {
             if let Some(dirty_entry) = dirty.get(key) {
                 let found = overlay::live_entry(key, dirty_entry, Projection::Full, now);
                 found
                     .iter()
-                    .try_for_each(|entry| allowance.reserve(key, entry.header.value_len))?;
+                    .try_for_each(|entry| reservation.reserve(key, entry.header.value_len))?;
                 entries.push(found);
                 continue;
             }
             let stored = view.stored(key)?;
             entries.push(match decode_live_record(key, stored.as_deref(), now)? {
                 Some(record) => {
-                    allowance.reserve(key, record.header.value_len)?;
+                    reservation.reserve(key, record.header.value_len)?;
                     Some(entry(key, &record, Some(view.value(key, &record)?)))
                 }
                 None => None,
             });
         }
-        Ok(allowance.attach(entries))
+        Ok(reservation.attach(entries))
     }
 
     /// Reads the keys one by one, which is consistent as long as no write starts concurrently.
@@ -291,7 +291,7 @@ impl<T: StorageEngine> Database<T> {
         budget: &Budget,
     ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
         let read = || {
-            let (now, mut allowance) =
+            let (now, mut reservation) =
                 (now.max(self.position().stamp), ResponseReservation::new(budget));
             let mut entries = Vec::with_capacity(keys.len());
             for key in keys {
@@ -300,12 +300,12 @@ impl<T: StorageEngine> Database<T> {
                     Some(bytes) if bytes > INLINE_VALUE_BYTES_MAX as u64 => {
                         return Err(EngineError::WouldBlock);
                     }
-                    Some(bytes) => allowance.reserve(key, bytes)?,
+                    Some(bytes) => reservation.reserve(key, bytes)?,
                     None => {}
                 }
                 entries.push(entry);
             }
-            Ok(allowance.attach(entries))
+            Ok(reservation.attach(entries))
         };
         self.cache.between_writes(read).unwrap_or(Err(EngineError::WouldBlock))
     }
@@ -386,7 +386,7 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
         now: Timestamp,
         budget: &Budget,
     ) -> Result<Reserved<Page>, EngineError> {
-        let (mut page, mut allowance) = (Page::default(), ResponseReservation::new(budget));
+        let (mut page, mut reservation) = (Page::default(), ResponseReservation::new(budget));
         let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
         let deadline = Instant::now() + Duration::from_millis(SCAN_TIME_MS_MAX);
         let (mut examined, mut last) = (0, Vec::new());
@@ -413,15 +413,18 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
                     {
                         let key = decode_stored_key(stored_key)?;
                         if let Some(record) = decode_live_record(&key, Some(stored), now)? {
-                            let is_full = scan.projection == Projection::Full;
-                            if !allowance.reserve_for_page(
+                            let includes_values = scan.projection == Projection::Full;
+                            if !reservation.reserve_for_page(
                                 &key,
-                                if is_full { record.header.value_len } else { 0 },
+                                if includes_values { record.header.value_len } else { 0 },
                             )? {
                                 return Ok(ControlFlow::Break(ScanStop::PageFull));
                             }
-                            let value =
-                                if is_full { Some(self.value(&key, &record)?) } else { None };
+                            let value = if includes_values {
+                                Some(self.value(&key, &record)?)
+                            } else {
+                                None
+                            };
                             page.entries.push(entry(&key, &record, value));
                         }
                     }
@@ -443,9 +446,9 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
                 }
                 Some(ScanStop::PageFull) => {
                     page.next = resume_key(&last)?;
-                    return Ok(allowance.attach(page));
+                    return Ok(reservation.attach(page));
                 }
-                None => return Ok(allowance.attach(page)),
+                None => return Ok(reservation.attach(page)),
             }
         }
     }

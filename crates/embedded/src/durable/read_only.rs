@@ -31,8 +31,8 @@ impl<T: StorageEngine> ReadOnlyDatabase<T> {
     /// Opens the database at `path`. Its log must belong to the store with this `identity`.
     pub(crate) fn open(path: &Path, identity: &str, memory_mb: u64) -> Result<Self, OpenError> {
         let storage = T::open_read_only(path, memory_mb)?;
-        // An unreadable position is a separate case of corruption and does not imply that the log
-        // is corrupt.
+        // An unreadable tip means that the storage engine is corrupt, not the log, so the log is
+        // still read.
         let applied = stored_tip(&storage).unwrap_or_default().record;
         let log = Recovery::read(&path.join(WAL_DIR), identity, applied)
             .map_err(|error| file_error("the log", &error))?;
@@ -74,8 +74,8 @@ pub(crate) fn last_write<T: StorageEngine>(root: &Path) -> Option<Timestamp> {
         .filter(|stamp| *stamp != Timestamp::ZERO)
 }
 
-/// Returns the last record of a standalone node that is not running, and the revision after that
-/// record.
+/// Returns the last log record of a standalone node that is not running, and the store's revision
+/// once that record is applied.
 pub(crate) fn last_record<T: StorageEngine>(root: &Path) -> Option<(RecordId, Revision)> {
     let database = open_current::<T>(root)?;
     Some((database.log.last().0, database.applied_position().ok()?.position.revision))

@@ -124,9 +124,9 @@ pub(crate) fn position_after_replay(
     tip: Tip,
     log: &Recovery,
 ) -> Result<AppliedPosition, EngineError> {
-    let (last, heads) = log.last();
+    let (last, headers) = log.last();
     let position =
-        heads.map_or(Ok(tip.position), |heads| CommitRecord::position_from_headers(heads))?;
+        headers.map_or(Ok(tip.position), |headers| CommitRecord::position_from_headers(headers))?;
     Ok(AppliedPosition { record: last.number, position })
 }
 

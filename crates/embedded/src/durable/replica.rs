@@ -66,11 +66,11 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
     fn inspect_snapshot(
         &self,
         snapshot: &Path,
-        name: &str,
+        meta_name: &str,
     ) -> Result<(RecordId, Option<Bytes>), EngineError> {
         let storage = T::open_read_only(snapshot, CHECK_MEMORY_MB)
             .map_err(|error| EngineError::Read(error.to_string()))?;
-        Ok((stored_tip(&storage)?.record, stored_meta(&storage, name)?))
+        Ok((stored_tip(&storage)?.record, stored_meta(&storage, meta_name)?))
     }
 
     fn verify(
@@ -91,7 +91,7 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
     }
 
     fn retained_for_archive(&self) -> Option<RetainedLog> {
-        self.context.archive.as_ref().map(|hold| hold.retained())
+        self.context.archive.as_ref().map(|retention| retention.retained())
     }
 
     fn install(&self, snapshot: &Path) -> Result<(), EngineError> {

@@ -32,7 +32,7 @@ pub(super) fn start_standalone<T: StorageEngine>(
         );
     }
     let (high_water_mark, accepts_loss) = (high_water_mark.ok(), mark::accepts_loss(root));
-    let RecoveredDatabase { database, log, was_truncated: was_cut } =
+    let RecoveredDatabase { database, log, was_truncated } =
         recover(storage, context, high_water_mark.as_ref())?;
     if database.storage.corruption().is_some() {
         return Ok(database);
@@ -59,13 +59,14 @@ pub(super) fn start_standalone<T: StorageEngine>(
         .is_some_and(|at| (at.0 > 0 || floor.is_some()) && at == applied.position.revision);
     let skipped = match lost {
         Some(lost) => Some((lost, RESTORED_REVISIONS_SKIPPED)),
-        // The lost writes may extend past the high-water mark.
+        // Even if the data reaches the high-water mark, later writes may have been lost, so their
+        // revisions are skipped too.
         None if accepts_loss || is_restored => Some((
             Position { revision: floor.unwrap_or_default(), ..Position::default() },
             RESTORED_REVISIONS_SKIPPED,
         )),
         // What looks like a torn write may be an acknowledged write that was corrupted later.
-        None => was_cut.then_some((Position::default(), TRUNCATED_REVISIONS_SKIPPED)),
+        None => was_truncated.then_some((Position::default(), TRUNCATED_REVISIONS_SKIPPED)),
     };
     if let Some((lost, revisions)) = skipped {
         database.skip_revisions(lost, revisions).map_err(startup_error)?;
@@ -74,7 +75,8 @@ pub(super) fn start_standalone<T: StorageEngine>(
         database.delete_access_document().map_err(startup_error)?;
     }
     if accepts_loss {
-        // The acceptance is valid for one startup only, so delete it before serving requests.
+        // The operator's acceptance of data loss is valid for one startup only, so delete the
+        // `ACCEPT_LOSS` file before serving requests.
         mark::clear_accepted_loss(root).map_err(unusable)?;
     }
     // A failure to write the high-water mark does not prevent serving the data.

@@ -31,7 +31,7 @@ pub(super) fn verify<T: StorageEngine>(
             Ok(ControlFlow::<()>::Continue(()))
         }
     };
-    [Table::Entries, Table::Values, Table::Expiry, Table::Requests, Table::Meta]
+    [Table::Entries, Table::Values, Table::Expiry, Table::Idempotency, Table::Meta]
         .into_iter()
         .try_for_each(|table| {
             storage.scan(table, Span::default(), None, ReadMode::Uncached, visit).map(drop)

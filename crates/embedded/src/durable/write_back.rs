@@ -40,8 +40,8 @@ const NICENESS: i32 = 5;
 pub(crate) enum WhenFull {
     /// Wait until the storage engine accepts writes again.
     Wait,
-    /// Return an error. Either the write-back thread waits instead, or startup frees space and
-    /// retries.
+    /// Return an error. The write-back thread then waits for space instead of the caller. At
+    /// startup, the reserve is released and the database is opened again.
     Fail,
 }
 
@@ -50,7 +50,7 @@ impl<T: StorageEngine> Database<T> {
     pub(crate) fn write_back(&self, when_full: WhenFull) -> Result<(), EngineError> {
         let until = self.tip().record.number;
         while self.written_back.load(Ordering::Acquire) < until {
-            self.write_next(when_full, DirtyQueue::take)?;
+            self.write_next(when_full, DirtyQueue::next_to_write)?;
         }
         Ok(())
     }
@@ -63,8 +63,8 @@ impl<T: StorageEngine> Database<T> {
             && self.write_back(WhenFull::Fail).is_ok()
     }
 
-    /// Wakes the write-back thread. If that thread has fallen behind, first finishes the pending
-    /// write set, which applies backpressure.
+    /// Wakes the write-back thread. If that thread has fallen behind, the caller first waits until
+    /// the write set in flight has been written, which slows down new writes.
     pub(crate) fn write_back_later(&self) -> Result<(), EngineError> {
         let fill = self.dirty.lock().fill_level(self.dirty_bytes_max);
         if fill == FillLevel::Behind {
@@ -94,7 +94,7 @@ impl<T: StorageEngine> Database<T> {
             self.written_back.store(tip.record.number, Ordering::Release);
         }
         self.dirty.lock().mark_written();
-        dirty.transient().for_each(|(key, state)| self.cache.release(key, state));
+        dirty.transient().for_each(|(key, state)| self.cache.evict_transient(key, state));
         Ok(())
     }
 
@@ -170,16 +170,16 @@ impl WriteBack {
         let work = move || {
             // Requests have priority. If this thread falls behind, writers do some of its work.
             let _ = rustix::process::nice(NICENESS);
-            let mut is_logged = false;
+            let mut error_was_logged = false;
             while thread_signal.wait() {
                 let written = database.load_full().write_back(WhenFull::Wait);
                 if let Err(error) = &written
-                    && !is_logged
+                    && !error_was_logged
                 {
                     tracing::warn!(%error, "logged writes could not be written to the storage \
                         engine, so they are served from memory");
                 }
-                is_logged = written.is_err();
+                error_was_logged = written.is_err();
             }
         };
         let thread = std::thread::Builder::new().name("write-back".into()).spawn(work)?;

@@ -86,7 +86,11 @@ async fn clock_that_is_ahead_at_startup_deletes_nothing() {
     ahead.advance(60);
     harness.sweep();
     assert!(!harness.is_visible("session"), "the entry has expired according to this clock");
-    assert_eq!(harness.stored(), 1, "an entry written under this clock should be deleted by it");
+    assert_eq!(
+        harness.stored(),
+        1,
+        "an entry written under this clock should be deleted when it expires by this clock"
+    );
 
     let correct = SimulatedClock::at(START.plus_seconds(120));
     let mut harness = SweeperHarness::open(&engine, &correct);
@@ -183,7 +187,8 @@ async fn search_does_not_revisit_deleted_entries() {
     assert_eq!(deletes_skipped_by(search), 0);
 }
 
-/// Such a page can take up to 100 ms, which would block all other requests on the worker.
+/// Reading a page that skips many expired entries can take up to 100 ms, which would block all
+/// other requests on the async worker.
 #[tokio::test]
 async fn page_over_many_expired_entries_is_not_read_on_async_worker() {
     let dir = tempfile::TempDir::new().expect("a directory");

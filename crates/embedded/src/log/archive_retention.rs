@@ -76,10 +76,9 @@ impl ArchiveRetention {
     }
 
     pub(crate) fn write(&self, progress: ArchiveProgress) -> io::Result<()> {
-        let record =
-            progress.archived.map_or("none".into(), |RecordId { number, incarnation: run }| {
-                format!("{number} {run:016x}")
-            });
+        let record = progress.archived.map_or("none".into(), |RecordId { number, incarnation }| {
+            format!("{number} {incarnation:016x}")
+        });
         let text = format!("{FORMAT}record {record}\nplace {}\n", progress.location);
         *self.progress.lock() = Some(progress);
         write_atomically(&self.file, &text)
@@ -134,9 +133,9 @@ pub(crate) fn read(root: &Path) -> Option<ArchiveProgress> {
         .strip_suffix('\n')?
         .split_once("\nplace ")?;
     let archived = match record.split_once(' ') {
-        Some((number, run)) => Some(RecordId {
+        Some((number, incarnation)) => Some(RecordId {
             number: number.parse().ok()?,
-            incarnation: u64::from_str_radix(run, 16).ok()?,
+            incarnation: u64::from_str_radix(incarnation, 16).ok()?,
         }),
         None => None,
     };

@@ -193,7 +193,7 @@ impl ChangeFeed {
     /// are unknown, so all earlier cursors become invalid, including those of waiting watchers.
     pub fn restart(&self, id: RecordId) {
         let mut tail = self.tail.write();
-        if !mutant::is("listeners-sleep-through-a-copy") {
+        if !mutant::is_enabled("listeners-sleep-through-a-copy") {
             let before = tail.end;
             tail.waiters.interrupt(before);
             tail.snapshot_record = id.number;
@@ -285,7 +285,7 @@ impl ChangeFeed {
                 next = skipped_to;
                 continue;
             }
-            next = match page.add_record(&next, self.latest(next.record + 1)) {
+            next = match page.add_record(&next, self.cached_record(next.record + 1)) {
                 // Return the events that were already read.
                 Err(EngineError::WouldBlock | EngineError::OutOfMemory)
                     if !page.events.is_empty() =>
@@ -305,17 +305,17 @@ impl ChangeFeed {
     }
 
     /// Returns a record if it is cached in memory.
-    fn latest(&self, number: u64) -> Option<Arc<AppliedRecord>> {
+    fn cached_record(&self, number: u64) -> Option<Arc<AppliedRecord>> {
         let tail = self.tail.read();
-        // Renew only occasionally, because renewing takes the write lock and would serialize all
-        // readers.
+        // Extend the time for which records are cached only when it is about to run out, because
+        // that takes the write lock and would serialize all readers.
         let is_wanted = tail.latest.are_wanted(true);
-        let latest = tail.latest.get(number);
+        let cached_record = tail.latest.get(number);
         drop(tail);
         if !is_wanted {
             self.tail.write().latest.renew();
         }
-        latest
+        cached_record
     }
 }
 

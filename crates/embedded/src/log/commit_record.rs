@@ -25,7 +25,7 @@ pub(crate) const fn is_out_of_line(value_len: u64) -> bool {
 
 /// Returns the stored size of an idempotency record and its entry in the eviction queue. Both keys
 /// have a one-byte prefix, and the queue key also has an eight-byte timestamp.
-pub(crate) fn request_bytes(key: &str, record_len: usize) -> u32 {
+pub(crate) fn idempotency_bytes(key: &str, record_len: usize) -> u32 {
     u32::try_from(2 * key.len() + 10 + record_len).unwrap_or(u32::MAX)
 }
 
@@ -35,10 +35,10 @@ pub struct CommitRecord {
     /// The position of the store after this record.
     pub position: Position,
     /// The total size of all idempotency records after this record.
-    pub request_bytes: u64,
+    pub idempotency_bytes: u64,
     /// The key changes in batch order. A key appears once for each batch that changed it.
     pub keys: Vec<KeyChange>,
-    pub requests: Vec<RequestChange>,
+    pub idempotency_changes: Vec<IdempotencyChange>,
     /// Named metadata values to store.
     pub meta: Vec<(String, Vec<u8>)>,
 }
@@ -74,7 +74,7 @@ pub enum NewState {
 
 /// A change to an idempotency record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RequestChange {
+pub enum IdempotencyChange {
     /// The record is stored. `replaced` is the timestamp of the expired record that it replaces, if
     /// any.
     Inserted { key: IdempotencyKey, record: IdempotencyRecord, replaced: Option<Timestamp> },
@@ -93,6 +93,6 @@ impl CommitRecord {
 
     /// Returns whether the record changes nothing except the position.
     pub(crate) const fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.requests.is_empty() && self.meta.is_empty()
+        self.keys.is_empty() && self.idempotency_changes.is_empty() && self.meta.is_empty()
     }
 }

@@ -51,7 +51,7 @@ impl LocalLog {
 
     fn append(&self, record: &CommitRecord) -> Result<RecordId, EngineError> {
         let mut headers =
-            Vec::with_capacity(128 * (record.keys.len() + record.requests.len()) + 64);
+            Vec::with_capacity(128 * (record.keys.len() + record.idempotency_changes.len()) + 64);
         record.encode_headers(&mut headers);
         let appended = self.wal.lock().append(&headers, record.values());
         let id = appended.map_err(|error| match error {

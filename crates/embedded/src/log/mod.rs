@@ -31,9 +31,9 @@ pub trait CommitLog: Send + Sync {
     /// more may be committed. After any other error, the record will never be applied.
     fn commit(&self, record: CommitRecord, state: &dyn State) -> Result<(), EngineError>;
 
-    /// Returns whether a group that changed nothing must still be logged. A cluster needs this so
-    /// that reads on other nodes never see an older state or time than the one on which a reported
-    /// rejection was based.
+    /// Returns whether a group that changed nothing, for example because its conditions failed,
+    /// must still be logged. A cluster needs this. Once a client has seen its write rejected, a
+    /// read on another node must not see an older state or time than the rejection was based on.
     fn logs_rejections(&self) -> bool {
         false
     }

@@ -28,9 +28,9 @@ impl MemoryContents {
             .collect()
     }
 
-    pub(super) fn apply(&mut self, batch: &WriteBatch, proposed: Timestamp) -> Outcome {
+    pub(super) fn apply(&mut self, batch: &WriteBatch, proposed_stamp: Timestamp) -> Outcome {
         let revision = self.position.revision.next();
-        let stamp = next_stamp(self.position.stamp, proposed);
+        let stamp = next_stamp(self.position.stamp, proposed_stamp);
         let current = self.headers(batch);
         let record = batch.idempotency().and_then(|(key, _)| self.records.get(key));
         let value = |key: &Key| {

@@ -65,7 +65,7 @@ fn reclaim_removes_only_expired_records() {
     let reclaimed = engine
         .reclaim(&[], Timestamp::from_micros(day + 1), Timestamp::from_micros(day + 1))
         .unwrap();
-    assert_eq!(reclaimed, ReclaimCounts { entries: 0, requests: 1 });
+    assert_eq!(reclaimed, ReclaimCounts { entries: 0, idempotency_records: 1 });
     assert_eq!(
         engine.contents.read().records.bytes(),
         before / 2,

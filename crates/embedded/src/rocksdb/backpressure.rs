@@ -41,7 +41,7 @@ pub(crate) fn wait_for_capacity(buffers: &WriteBufferManager, db: &DB) {
 
 /// Writes are not throttled up to this number of level 0 SST files.
 const LEVEL_0_FILES_MAX: u64 = 32;
-/// The allowed write rate halves for every this many additional files.
+/// The allowed write rate halves each time level 0 gains this many more files.
 const FILES_PER_HALVING: u64 = 4;
 /// The allowed write rate when throttling starts.
 const BYTES_PER_SECOND: u64 = 64 << 20;

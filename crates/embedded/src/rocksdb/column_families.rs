@@ -25,7 +25,7 @@ pub(super) const fn select_for_table<T: Copy>(
         Table::Entries => entries,
         Table::Values => values,
         Table::Expiry => expiry,
-        Table::Requests => requests,
+        Table::Idempotency => requests,
         Table::Meta => meta,
     }
 }

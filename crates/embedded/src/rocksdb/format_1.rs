@@ -43,12 +43,12 @@ use crate::{
     durable::database::decode_tip,
     limits::RESTORED_REVISIONS_SKIPPED,
     log::{
-        commit_record::request_bytes,
+        commit_record::idempotency_bytes,
         wal::mark::{self, ACCEPT_LOSS_FILE},
     },
     storage_engine::layout::{
         EntryRecord, POSITION_KEY, Placement, QUEUE_PREFIX, Tip, encode_expiry, expiry_key,
-        parse_queue_key, record_key,
+        idempotency_record_key, parse_queue_key,
     },
 };
 
@@ -292,7 +292,7 @@ impl Migration<'_> {
              will need a backup from before the conversion"
         );
         self.migrate_expiry_index()?;
-        tip.request_bytes = self.requests()?;
+        tip.idempotency_bytes = self.migrate_idempotency_queue()?;
         if has_lost_writes {
             // The revisions of the missing writes must not be reused.
             tip.position.revision.0 =
@@ -333,7 +333,7 @@ impl Migration<'_> {
     }
 
     /// Adds each idempotency record's size to its queue entry, and returns the total size.
-    fn requests(&self) -> Result<u64, EngineError> {
+    fn migrate_idempotency_queue(&self) -> Result<u64, EngineError> {
         let requests = column_family(self.db, REQUESTS)?;
         let (mut write, mut bytes) = (WriteBatch::default(), 0);
         for queued in
@@ -344,11 +344,11 @@ impl Migration<'_> {
             let (stamp, key) = queued.get(1..).and_then(parse_queue_key).ok_or_else(corrupt)?;
             match self
                 .db
-                .get_cf(requests, record_key(key))
+                .get_cf(requests, idempotency_record_key(key))
                 .map_err(|error| self.read_error(error))?
             {
                 Some(stored) if IdempotencyRecord::decode(&stored)?.stamp == stamp => {
-                    let size = request_bytes(key, stored.len());
+                    let size = idempotency_bytes(key, stored.len());
                     bytes += u64::from(size);
                     write.put_cf(requests, &queued, size.to_le_bytes());
                 }

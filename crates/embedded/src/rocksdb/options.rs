@@ -87,8 +87,8 @@ impl SharedResources {
         let column_family_options = Options::default().get_options_from_string(INSERT_HINT)?;
         let mut options = Options::default();
         if files.keep_preallocated {
-            // This must come before the other settings, because the new options would outlive the
-            // objects that the old ones own.
+            // This must come before the other settings, because `get_options_from_string` returns
+            // new options that do not keep alive the objects that were set on the old ones.
             options = options.get_options_from_string("allow_fallocate=false")?;
         }
         options.set_env(&env);
@@ -111,8 +111,8 @@ impl SharedResources {
         // throttled flush blocks all writes.
         options.set_ratelimiter(BACKGROUND_WRITE_BYTES_PER_SECOND, 10_000, 10);
         options.set_bytes_per_sync(1 << 20);
-        // Through the page cache, compaction output would be copied and then written back at full
-        // priority, which delays log syncs.
+        // Without direct I/O, compaction output would be copied into the page cache and then
+        // written to disk at full priority, which delays log syncs.
         options.set_use_direct_io_for_flush_and_compaction(files.use_direct_io);
         // SST files are written in chunks of this size, and a log sync has to wait for the current
         // chunk.
@@ -150,9 +150,9 @@ impl SharedResources {
         table.set_cache_index_and_filter_blocks_with_high_priority(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
         // Partition indexes and filters into block-sized pieces that are cached individually. Level
-        // 0 and the top-level indexes stay pinned. Unpartitioned, they take about a megabyte per
-        // SST file, and if they did not all fit in memory, nearly every read would load and
-        // decompress that megabyte.
+        // 0 and the top-level indexes stay pinned. Without partitioning, the index and filter of
+        // each SST file take about a megabyte. If they did not all fit in memory, nearly every read
+        // would load and decompress that megabyte.
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         table.set_partition_filters(true);
         table.set_bloom_filter(10.0, false);
@@ -206,8 +206,9 @@ pub(crate) fn without_wal() -> WriteOptions {
 }
 
 /// Creates a block cache with large shards, because each shard evicts independently even if others
-/// are empty. By default, RocksDB creates shards as small as half a megabyte, which just two of its
-/// write buffer reservations fill.
+/// are empty. By default, RocksDB creates shards as small as half a megabyte. The write buffer
+/// manager charges its memory to the cache with placeholder entries, and just two of them fill such
+/// a shard.
 fn block_cache(capacity: u64) -> Cache {
     const SHARD_BYTES_MIN: u64 = 8 << 20;
     const SHARD_BITS_MAX: u32 = 6;

@@ -30,7 +30,7 @@ pub enum Table {
     /// Scanned and deleted from the front.
     Expiry,
     /// Scanned, and read by key. Most lookups are for missing keys.
-    Requests,
+    Idempotency,
     /// A few small rows, one of which changes with each write.
     Meta,
 }
@@ -138,7 +138,7 @@ pub(crate) fn key_after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-pub(crate) fn record_key(key: &str) -> Vec<u8> {
+pub(crate) fn idempotency_record_key(key: &str) -> Vec<u8> {
     [&[RECORD_PREFIX], key.as_bytes()].concat()
 }
 
@@ -208,7 +208,7 @@ pub(crate) struct Tip {
     pub(crate) position: Position,
     /// The last applied log record.
     pub(crate) record: RecordId,
-    pub(crate) request_bytes: u64,
+    pub(crate) idempotency_bytes: u64,
 }
 
 impl Tip {
@@ -222,7 +222,7 @@ impl Tip {
         out.put_time(self.position.stamp);
         out.put_varint(self.record.number);
         out.put_varint(self.record.incarnation);
-        out.put_varint(self.request_bytes);
+        out.put_varint(self.idempotency_bytes);
         out
     }
 
@@ -235,7 +235,7 @@ impl Tip {
                     stamp: bytes.take_time()?,
                 },
                 record: RecordId::default(),
-                request_bytes: u64::from_le_bytes(bytes.take_array()?),
+                idempotency_bytes: u64::from_le_bytes(bytes.take_array()?),
             },
             POSITION_FORMAT => Self {
                 position: Position {
@@ -246,7 +246,7 @@ impl Tip {
                     number: bytes.take_varint()?,
                     incarnation: bytes.take_varint()?,
                 },
-                request_bytes: bytes.take_varint()?,
+                idempotency_bytes: bytes.take_varint()?,
             },
             format => return Err(DecodeError::UnknownFormat(format)),
         };
@@ -337,7 +337,7 @@ mod tests {
         let position = Position { revision: Revision(7), stamp: Timestamp::from_micros(8) };
         assert_eq!(
             Tip::decode(&stored),
-            Ok(Tip { position, record: RecordId::default(), request_bytes: 9 })
+            Ok(Tip { position, record: RecordId::default(), idempotency_bytes: 9 })
         );
         assert_eq!(Tip::decode(&stored[..24]), Err(DecodeError::Truncated));
         assert_eq!(Tip::decode(&[&stored[..], &[0]].concat()), Err(DecodeError::TrailingBytes));
@@ -349,7 +349,7 @@ mod tests {
         let tip = Tip {
             position,
             record: RecordId { number: 9, incarnation: u64::MAX },
-            request_bytes: 10,
+            idempotency_bytes: 10,
         };
         assert_eq!(Tip::decode(&tip.encode()), Ok(tip));
         let key = Key::new("k").expect("a key");

@@ -164,7 +164,11 @@ impl EntryCache {
 
     /// Looks up keys in order, and stops at the first one that is not cached or whose value exceeds
     /// `value_bytes_max`.
-    pub(crate) fn find_all(&self, keys: &[&str], value_bytes_max: usize) -> Vec<Arc<KeyState>> {
+    pub(crate) fn find_while_cached(
+        &self,
+        keys: &[&str],
+        value_bytes_max: usize,
+    ) -> Vec<Arc<KeyState>> {
         let is_small = |state: &KeyState| {
             state.entry.as_ref().is_none_or(|cached| cached.value.len() <= value_bytes_max)
         };
@@ -212,7 +216,7 @@ impl EntryCache {
 
     /// Evicts a state that has been written back and is not worth caching, unless the key has
     /// changed again.
-    pub(crate) fn release(&self, key: &Key, transient: &Arc<KeyState>) {
+    pub(crate) fn evict_transient(&self, key: &Key, transient: &Arc<KeyState>) {
         drop(self.entries.remove_if(key, |state| Arc::ptr_eq(state, transient)));
     }
 

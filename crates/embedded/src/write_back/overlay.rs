@@ -26,7 +26,7 @@ pub(crate) fn live_entry(
 /// Updates a page with the dirty changes in its key range.
 pub(crate) fn merge_into_page(
     page: &mut Page,
-    latest: &Overlay,
+    overlay: &Overlay,
     scan: &RangeQuery,
     now: Timestamp,
 ) {
@@ -34,12 +34,12 @@ pub(crate) fn merge_into_page(
     let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
     // Iterate in scan order, so that the loop can stop at the end of the page.
     let changes: Box<dyn Iterator<Item = _>> =
-        if scan.reverse { Box::new(latest.iter().rev()) } else { Box::new(latest.iter()) };
+        if scan.reverse { Box::new(overlay.iter().rev()) } else { Box::new(overlay.iter()) };
     for (key, state) in changes {
-        let is_examined = scan.range.contains(key)
+        let is_within_page = scan.range.contains(key)
             && scan.after.as_ref().is_none_or(|after| is_before(after, key))
             && page.next.as_ref().is_none_or(|next| !is_before(next, key));
-        if !is_examined || !scan.selects(key.as_str()) {
+        if !is_within_page || !scan.selects(key.as_str()) {
             continue;
         }
         let index = page.entries.partition_point(|entry| is_before(&entry.key, key));

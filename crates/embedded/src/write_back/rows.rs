@@ -3,10 +3,10 @@
 
 use super::{entry_cache::CachedEntry, write_set::WriteSet};
 use crate::{
-    log::commit_record::{PreviousEntry, RequestChange, request_bytes},
+    log::commit_record::{IdempotencyChange, PreviousEntry, idempotency_bytes},
     storage_engine::layout::{
-        EntryRecord, POSITION_KEY, Placement, Table, encode_expiry, expiry_key, meta_key,
-        queue_key, record_key, value_key,
+        EntryRecord, POSITION_KEY, Placement, Table, encode_expiry, expiry_key,
+        idempotency_record_key, meta_key, queue_key, value_key,
     },
 };
 
@@ -44,23 +44,23 @@ impl WriteSet {
                 );
             }
         }
-        for change in &self.requests {
+        for change in &self.idempotency_changes {
             match change {
-                RequestChange::Inserted { key, record, replaced } => {
+                IdempotencyChange::Inserted { key, record, replaced } => {
                     let (key, bytes) = (key.as_str(), record.encode());
                     if let Some(replaced) = replaced {
-                        row(Table::Requests, &queue_key(*replaced, key), None);
+                        row(Table::Idempotency, &queue_key(*replaced, key), None);
                     }
                     row(
-                        Table::Requests,
+                        Table::Idempotency,
                         &queue_key(record.stamp, key),
-                        Some(&request_bytes(key, bytes.len()).to_le_bytes()),
+                        Some(&idempotency_bytes(key, bytes.len()).to_le_bytes()),
                     );
-                    row(Table::Requests, &record_key(key), Some(&bytes));
+                    row(Table::Idempotency, &idempotency_record_key(key), Some(&bytes));
                 }
-                RequestChange::Evicted { key, stamp } => {
-                    row(Table::Requests, &queue_key(*stamp, key.as_str()), None);
-                    row(Table::Requests, &record_key(key.as_str()), None);
+                IdempotencyChange::Evicted { key, stamp } => {
+                    row(Table::Idempotency, &queue_key(*stamp, key.as_str()), None);
+                    row(Table::Idempotency, &idempotency_record_key(key.as_str()), None);
                 }
             }
         }

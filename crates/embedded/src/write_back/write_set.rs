@@ -8,7 +8,7 @@ use kvstore_types::{IdempotencyKey, Key};
 
 use super::entry_cache::KeyState;
 use crate::{
-    log::commit_record::{CommitRecord, KeyChange, PreviousEntry, RequestChange},
+    log::commit_record::{CommitRecord, IdempotencyChange, KeyChange, PreviousEntry},
     storage_engine::layout::Tip,
 };
 
@@ -23,9 +23,9 @@ pub(crate) type Overlay = BTreeMap<Key, Arc<KeyState>>;
 pub struct WriteSet {
     /// In log order.
     keys: Vec<DirtyKey>,
-    pub(super) requests: Vec<RequestChange>,
+    pub(super) idempotency_changes: Vec<IdempotencyChange>,
     /// The index in `requests` of the last change of each key.
-    last_requests: HashMap<IdempotencyKey, usize>,
+    latest_idempotency_changes: HashMap<IdempotencyKey, usize>,
     pub(super) meta: Vec<(String, Vec<u8>)>,
     /// The tip after the last record, or `None` if the set is empty.
     pub(crate) tip: Option<Tip>,
@@ -50,16 +50,17 @@ impl WriteSet {
     /// Adds everything in a record except its key changes.
     pub(crate) fn add_record(&mut self, record: &CommitRecord, tip: Tip) {
         self.keys.reserve(record.keys.len());
-        for change in &record.requests {
-            let (RequestChange::Inserted { key, .. } | RequestChange::Evicted { key, .. }) = change;
-            if let RequestChange::Inserted { record, .. } = change {
+        for change in &record.idempotency_changes {
+            let (IdempotencyChange::Inserted { key, .. } | IdempotencyChange::Evicted { key, .. }) =
+                change;
+            if let IdempotencyChange::Inserted { record, .. } = change {
                 self.bytes += size_of_val(record.items.as_slice()) + record.memo.len();
             }
-            self.last_requests.insert(key.clone(), self.requests.len());
-            self.requests.push(change.clone());
+            self.latest_idempotency_changes.insert(key.clone(), self.idempotency_changes.len());
+            self.idempotency_changes.push(change.clone());
         }
         self.meta.extend_from_slice(&record.meta);
-        self.bytes += CHANGE_OVERHEAD_BYTES * (1 + record.requests.len());
+        self.bytes += CHANGE_OVERHEAD_BYTES * (1 + record.idempotency_changes.len());
         self.tip = Some(tip);
     }
 
@@ -146,7 +147,7 @@ impl DirtyQueue {
     }
 
     /// Returns the next set to write. It stays in the queue until `mark_written` is called.
-    pub(crate) fn take(&mut self) -> Option<Arc<WriteSet>> {
+    pub(crate) fn next_to_write(&mut self) -> Option<Arc<WriteSet>> {
         if self.in_flight.is_none() && self.next.tip.is_some() {
             self.in_flight = Some(Arc::new(std::mem::take(&mut self.next)));
         }
@@ -177,8 +178,10 @@ impl DirtyQueue {
             .map(|(_, value)| value.as_slice())
     }
 
-    pub(crate) fn request(&self, key: &IdempotencyKey) -> Option<&RequestChange> {
-        self.sets().rev().find_map(|set| set.requests.get(*set.last_requests.get(key)?))
+    pub(crate) fn idempotency_change(&self, key: &IdempotencyKey) -> Option<&IdempotencyChange> {
+        self.sets()
+            .rev()
+            .find_map(|set| set.idempotency_changes.get(*set.latest_idempotency_changes.get(key)?))
     }
 
     /// Returns the write sets, oldest first.

@@ -320,7 +320,8 @@ async fn invalid_current_file_never_causes_database_deletion() {
     // Without `CURRENT`, the first database is assumed to come from an interrupted first startup.
     fs::remove_file(&current).expect("removable");
     assert_contains_all_data(dir.path(), "a missing file").await;
-    // A later database must be rejected, or a new empty database would be served instead of it.
+    // If `CURRENT` is missing and the database is not the first one, startup must fail. Otherwise a
+    // new empty database would be served instead of it.
     fs::remove_file(&current).expect("removable");
     let before = contents(&dir.path().join("db-000001"));
     fs::rename(dir.path().join("db-000001"), dir.path().join("db-000002")).expect("renamed");

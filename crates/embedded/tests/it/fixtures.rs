@@ -76,7 +76,7 @@ type OpenFn = fn(&EmbeddedConfig, Arc<dyn Clock>) -> Result<Arc<dyn Store>, Open
 pub(crate) struct EmbeddedFixture {
     name: &'static str,
     open: OpenFn,
-    crashes: AtomicUsize,
+    copy_count: AtomicUsize,
     reclaim_interval: Option<Duration>,
     clock: Arc<ManualClock>,
     store: Mutex<Option<Arc<dyn Store>>>,
@@ -104,7 +104,7 @@ impl EmbeddedFixture {
             name,
             open,
             dir: TempDir::new().expect("a temporary directory"),
-            crashes: AtomicUsize::new(0),
+            copy_count: AtomicUsize::new(0),
             reclaim_interval,
             clock: Arc::new(ManualClock::at(START)),
             store: Mutex::new(None),
@@ -166,8 +166,10 @@ impl Fixture for EmbeddedFixture {
         &self,
         checkpoint: Checkpoint,
     ) -> Result<Option<Arc<dyn Store>>, CaseError> {
-        let copy =
-            self.dir.path().join(format!("copy-{}", self.crashes.fetch_add(1, Ordering::SeqCst)));
+        let copy = self
+            .dir
+            .path()
+            .join(format!("copy-{}", self.copy_count.fetch_add(1, Ordering::SeqCst)));
         let database = copy.join("db-000001");
         fs::create_dir_all(&database)?;
         for file in checkpoint.files() {
@@ -182,8 +184,10 @@ impl Fixture for EmbeddedFixture {
 
     async fn crash(&self) -> Result<Option<Arc<dyn Store>>, CaseError> {
         // Copying the files as they are now simulates a killed process.
-        let copy =
-            self.dir.path().join(format!("crash-{}", self.crashes.fetch_add(1, Ordering::SeqCst)));
+        let copy = self
+            .dir
+            .path()
+            .join(format!("crash-{}", self.copy_count.fetch_add(1, Ordering::SeqCst)));
         copy_dir(&self.data_dir(), &copy)?;
         Ok(Some(self.open(copy).await?))
     }

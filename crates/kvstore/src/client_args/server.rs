@@ -108,7 +108,7 @@ impl Server {
 
 /// Sends an empty read, so that an unreachable server or an invalid token is reported before a long
 /// operation starts.
-pub(crate) async fn check(client: &Client) -> anyhow::Result<()> {
+pub(crate) async fn check_connection(client: &Client) -> anyhow::Result<()> {
     client.read_many(&[]).await.map(drop).map_err(explain)
 }
 

@@ -10,7 +10,7 @@ use super::server::parse_idempotency_key;
 #[derive(Debug, Args)]
 pub(crate) struct PutConditions {
     #[command(flatten)]
-    present: Conditions,
+    conditions: Conditions,
 
     /// Write only if the key does not exist
     #[arg(long, conflicts_with = "if_match")]
@@ -20,7 +20,7 @@ pub(crate) struct PutConditions {
 /// Options shared by `put` and `delete` that make a write conditional or safe to retry.
 #[derive(Debug, Args)]
 pub(crate) struct Conditions {
-    /// Require the key to have this revision, or with `*` just to exist
+    /// Require the key to have this revision; `*` only requires that the key exists
     #[arg(long, value_name = "REVISION", value_parser = parse_match)]
     if_match: Option<Condition>,
 
@@ -33,11 +33,11 @@ pub(crate) struct Conditions {
 
 impl PutConditions {
     pub(crate) fn condition(&self) -> Option<Condition> {
-        if self.if_absent { Some(Condition::Absent) } else { self.present.condition() }
+        if self.if_absent { Some(Condition::Absent) } else { self.conditions.condition() }
     }
 
     pub(crate) fn idempotency(&self) -> Option<IdempotencyKey> {
-        self.present.idempotency()
+        self.conditions.idempotency()
     }
 }
 

@@ -58,7 +58,7 @@ pub(super) struct Backup {
     progress: ProgressMode,
 
     #[command(flatten)]
-    answer: OutputArgs,
+    output_args: OutputArgs,
 
     #[command(flatten)]
     server: Server,
@@ -89,9 +89,9 @@ impl Backup {
         partial.publish(&self.dir)?;
         let (files, bytes, revision) = (manifest.files.len(), manifest.bytes(), position.revision);
         let (seconds, dir) = (started.elapsed().as_secs_f64(), self.dir.display());
-        if self.answer.is_json() {
+        if self.output_args.is_json() {
             let directory = dir.to_string();
-            output::print_line(&serde_json::json!({
+            output::print_json_line(&serde_json::json!({
                 "revision": revision.0, "files": files, "bytes": bytes, "seconds": seconds, "directory": directory, "identity": manifest.identity,
             }))?;
         } else {
@@ -191,7 +191,7 @@ async fn receive(
             );
             progress.end(ProgressAmount { entries: 0, bytes: received });
             let manifest = unpacked?;
-            let position = open(&dir.join(FOLDER), &manifest)?;
+            let position = verify_database(&dir.join(FOLDER), &manifest)?;
             Ok::<_, Fatal>((manifest, position))
         }
     });
@@ -227,7 +227,7 @@ async fn forward_chunks(
 
 /// Opens the downloaded database read-only and checks that it contains the revision in the
 /// manifest.
-fn open(database: &Path, manifest: &Manifest) -> Result<Position, Fatal> {
+fn verify_database(database: &Path, manifest: &Manifest) -> Result<Position, Fatal> {
     let position = kvstore_embedded::read_position(database).map_err(|error| {
         Fatal::new(Exit::Corrupt, format!("cannot open the backup: {error}; try again"))
     })?;

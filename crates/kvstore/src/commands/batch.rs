@@ -44,7 +44,7 @@ pub(super) struct Batch {
     idempotency_key: Option<IdempotencyKey>,
 
     #[command(flatten)]
-    answer: OutputArgs,
+    output_args: OutputArgs,
 
     #[command(flatten)]
     server: Server,
@@ -71,10 +71,10 @@ impl Batch {
         raw.iter().for_each(|item| items.push(item.get().as_bytes()));
         let response = client.batch_encoded(&items, self.idempotency_key.as_ref()).await;
         let response = response.map_err(|error| explain_write(with_keys(error, &raw)))?;
-        if self.answer.is_json() {
+        if self.output_args.is_json() {
             let revision = response.revision.map(|revision| revision.0);
             let document = serde_json::json!({"count": response.count, "revision": revision, "replayed": response.replayed});
-            output::print_line(&document)?;
+            output::print_json_line(&document)?;
         } else {
             let replay_note = if response.replayed {
                 ", by an earlier request with this idempotency key"

@@ -69,7 +69,7 @@ pub(super) struct Check {
     progress: ProgressMode,
 
     #[command(flatten)]
-    answer: OutputArgs,
+    output_args: OutputArgs,
 }
 
 impl Check {
@@ -87,7 +87,7 @@ impl Check {
         );
         let mut observer = FindingPrinter {
             progress,
-            is_json: self.answer.is_json(),
+            is_json: self.output_args.is_json(),
             findings: 0,
             processed: ProgressAmount::default(),
             output_error: None,
@@ -126,7 +126,7 @@ impl Check {
         let CheckSummary { items, bytes, position, .. } = checked?;
         if observer.is_json {
             let (directory, is_intact) = (dir.display().to_string(), observer.findings == 0);
-            output::print_line(&serde_json::json!({
+            output::print_json_line(&serde_json::json!({
                 "sound": is_intact, "directory": directory, "findings": observer.findings, "records": items, "bytes": bytes,
                 "seconds": started.elapsed().as_secs_f64(), "revision": position.map(|position| position.revision.0),
             }))?;
@@ -160,9 +160,9 @@ async fn check_archive(
         checked.map_err(Fatal::from)?;
     let (findings, seconds) = (observer.findings, started.elapsed().as_secs_f64());
     if observer.is_json {
-        output::print_line(&serde_json::json!({
+        output::print_json_line(&serde_json::json!({
             "sound": findings == 0, "place": location.to_string(), "findings": findings, "objects": items, "bytes": bytes, "seconds": seconds,
-            "restorable": spans.iter().map(archive::span_json).collect::<Vec<_>>(),
+            "restorable": spans.iter().map(archive::restorable_range_json).collect::<Vec<_>>(),
         }))?;
     } else {
         spans.iter().try_for_each(|span| writeln!(io::stdout(), "restorable: {span}"))?;

@@ -51,18 +51,18 @@ enum Action {
     /// Convert a standalone node into the first node of a cluster
     ///
     /// Stop the node first.
-    #[command(mut_args = hide_unused)]
+    #[command(mut_args = hide_irrelevant_setting)]
     Init(Box<SettingsArgs>),
     /// Create a single-node cluster from this node's data after a permanent loss of quorum
     ///
     /// Stop the node first. Writes that reached only the lost nodes are not recovered.
-    #[command(mut_args = hide_unused)]
+    #[command(mut_args = hide_irrelevant_setting)]
     Recover(Box<SettingsArgs>),
 }
 
 /// Hides irrelevant settings from the help. The offline subcommands accept all server settings, so
 /// that they can share a configuration file or environment with the server.
-fn hide_unused(setting: Arg) -> Arg {
+fn hide_irrelevant_setting(setting: Arg) -> Arg {
     let is_used = ["config", "data_dir", "listen", "node_url", "cluster_secret"]
         .contains(&setting.get_id().as_str());
     if is_used { setting } else { setting.hide(true) }

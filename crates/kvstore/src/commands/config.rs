@@ -25,7 +25,7 @@ pub(super) struct Config {
     output: Option<ConfigFormat>,
 
     #[command(flatten)]
-    given: SettingsArgs,
+    settings_args: SettingsArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -40,16 +40,16 @@ enum ConfigFormat {
 
 impl Config {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
-        for name in settings::check_environment()? {
+        for name in settings::find_unknown_variables()? {
             writeln!(
                 io::stderr(),
                 "warning: ignoring the unknown variable {name}; `kvstore serve --help` lists the \
                  valid settings"
             )?;
         }
-        let settings = self.given.resolve()?;
-        let explained = settings::explain(&self.given, &settings)?;
-        match self.output.unwrap_or(if output::to_terminal() {
+        let settings = self.settings_args.resolve()?;
+        let explained = settings::explain(&self.settings_args, &settings)?;
+        match self.output.unwrap_or(if output::stdout_is_terminal() {
             ConfigFormat::Table
         } else {
             ConfigFormat::Plain

@@ -44,7 +44,7 @@ pub(super) struct Delete {
     conditions: Conditions,
 
     #[command(flatten)]
-    answer: OutputArgs,
+    output_args: OutputArgs,
 
     #[command(flatten)]
     server: Server,
@@ -64,8 +64,8 @@ impl Delete {
         if !client.delete(key, &options).await.map_err(explain_write)? {
             return Err(key_not_found(key).into());
         }
-        if self.answer.is_json() {
-            output::print_line(&serde_json::json!({"key": key.as_str(), "deleted": true}))?;
+        if self.output_args.is_json() {
+            output::print_json_line(&serde_json::json!({"key": key.as_str(), "deleted": true}))?;
             return Ok(Exit::Ok);
         }
         writeln!(io::stdout(), "deleted {key:?}")?;
@@ -103,8 +103,10 @@ impl Delete {
             started = Instant::now();
         }
         progress.end(done);
-        if self.answer.is_json() {
-            output::print_line(&serde_json::json!({"prefix": prefix, "deleted": done.entries}))?;
+        if self.output_args.is_json() {
+            output::print_json_line(
+                &serde_json::json!({"prefix": prefix, "deleted": done.entries}),
+            )?;
         } else {
             writeln!(io::stdout(), "deleted {}", counted(done.entries, "key", "keys"))?;
         }

@@ -45,7 +45,7 @@ pub(super) struct Doctor {
     output: Option<DoctorFormat>,
 
     #[command(flatten)]
-    given: SettingsArgs,
+    settings_args: SettingsArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -58,8 +58,8 @@ enum DoctorFormat {
 
 impl Doctor {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let diagnoses = match resolve(&self.given) {
-            Ok((settings, unknown)) => run_checks(&settings, unknown).await,
+        let diagnoses = match resolve(&self.settings_args) {
+            Ok((settings, unknown_variables)) => run_checks(&settings, unknown_variables).await,
             Err(error) => {
                 vec![Diagnosis::problem(
                     "settings",
@@ -75,7 +75,7 @@ impl Doctor {
                 &json!({ "problems": problems, "warnings": warnings, "checks": diagnoses }),
             )?;
         } else {
-            output::print(diagnoses.iter().map(lines).collect::<String>().as_bytes())?;
+            output::print(diagnoses.iter().map(format_diagnosis).collect::<String>().as_bytes())?;
             writeln!(io::stdout(), "{problems} problems, {warnings} warnings")?;
         }
         Ok(if problems == 0 { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
@@ -83,16 +83,18 @@ impl Doctor {
 }
 
 fn resolve(given: &SettingsArgs) -> anyhow::Result<(Settings, Vec<String>)> {
-    let unknown = settings::check_environment()?;
-    Ok((given.resolve()?, unknown))
+    let unknown_variables = settings::find_unknown_variables()?;
+    Ok((given.resolve()?, unknown_variables))
 }
 
-async fn run_checks(settings: &Settings, unknown: Vec<String>) -> Vec<Diagnosis> {
-    let mut diagnoses = vec![if unknown.is_empty() {
+async fn run_checks(settings: &Settings, unknown_variables: Vec<String>) -> Vec<Diagnosis> {
+    let mut diagnoses = vec![if unknown_variables.is_empty() {
         Diagnosis::ok("settings", "they can be used")
     } else {
-        let detail =
-            format!("these variables are no settings, and are ignored: {}", unknown.join(", "));
+        let detail = format!(
+            "these variables are no settings, and are ignored: {}",
+            unknown_variables.join(", ")
+        );
         Diagnosis::warning(
             "settings",
             detail,
@@ -124,7 +126,7 @@ async fn run_checks(settings: &Settings, unknown: Vec<String>) -> Vec<Diagnosis>
     diagnoses
 }
 
-fn lines(diagnosis: &Diagnosis) -> String {
+fn format_diagnosis(diagnosis: &Diagnosis) -> String {
     let level = match diagnosis.level {
         Level::Ok => "ok",
         Level::Warning => "WARNING",

@@ -7,13 +7,13 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
-use kvstore_transfer::{ExportFormat, Exported, PassEnd};
+use kvstore_transfer::{ExportFormat, Exported, PassOutcome};
 use kvstore_types::Key;
 
 use super::transfer_frontend::{TerminalFrontend, explain_transfer};
 use crate::{
     client_args::{
-        server::{Server, check, parse_key},
+        server::{Server, check_connection, parse_key},
         transfer::{DialectArgs, RetryArgs},
     },
     error::{CliError, is_closed_pipe},
@@ -92,7 +92,7 @@ pub(super) struct Export {
     progress: ProgressMode,
 
     #[command(flatten)]
-    patience: RetryArgs,
+    retry_args: RetryArgs,
 
     #[command(flatten)]
     server: Server,
@@ -112,9 +112,9 @@ impl Export {
         let export = self.options();
         export.validate()?;
         let client = self.server.client()?;
-        check(&client).await?;
+        check_connection(&client).await?;
         let open_destination = export.open_destination(client.url())?;
-        let after = open_destination.after()?;
+        let after = open_destination.resume_key()?;
         if let Some(after) = &after {
             writeln!(io::stderr(), "resuming after the key {after:?}")?;
         } else if self.resume {
@@ -147,17 +147,17 @@ impl Export {
             resume: self.resume,
             force: self.force,
             dry_run: self.dry_run,
-            retry_for: self.patience.duration(),
+            retry_for: self.retry_args.duration(),
         }
     }
 
     fn finish(
         &self,
-        result: anyhow::Result<PassEnd>,
+        result: anyhow::Result<PassOutcome>,
         exported: &Exported,
         export: &kvstore_transfer::Export,
     ) -> anyhow::Result<Exit> {
-        let interruption_message = || exported.break_off();
+        let interruption_message = || exported.suspend();
         let end = result.map_err(explain_transfer).map_err(|error| {
             if is_closed_pipe(&error) {
                 error
@@ -165,11 +165,11 @@ impl Export {
                 CliError::with_message(&error, format!("{error:#}; {}", interruption_message()))
             }
         })?;
-        if end == PassEnd::Interrupted {
+        if end == PassOutcome::Interrupted {
             writeln!(io::stderr(), "interrupted; {}", interruption_message())?;
             return Ok(Exit::Interrupted);
         }
-        exported.become_whole()?;
+        exported.publish()?;
         let done = if self.dry_run { "would be exported" } else { "exported" };
         self.print_summary(export, &format!("{} {done}", output::entries(exported.entries())))?;
         Ok(Exit::Ok)
@@ -187,7 +187,7 @@ impl Export {
     /// Returns the progress mode. The progress bar is disabled by default if the entries are
     /// printed to the terminal, because it would be mixed with them.
     fn progress_mode(&self, export: &kvstore_transfer::Export) -> ProgressMode {
-        let shows_entries = export.to_stdout() && !self.dry_run && output::to_terminal();
+        let shows_entries = export.to_stdout() && !self.dry_run && output::stdout_is_terminal();
         if self.progress == ProgressMode::Auto && shows_entries {
             ProgressMode::None
         } else {

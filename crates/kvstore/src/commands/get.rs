@@ -65,7 +65,7 @@ impl Get {
             .ok_or_else(|| key_not_found(&self.key))?;
         if let Some(file) = &self.file {
             std::fs::write(file, &entry.value).with_context(|| write_error_message(file))?;
-        } else if output::to_terminal() && self.output.is_none() {
+        } else if output::stdout_is_terminal() && self.output.is_none() {
             let mut text = escape_lines(&entry.value);
             if !text.ends_with('\n') {
                 text.push('\n');

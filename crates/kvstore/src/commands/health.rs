@@ -39,7 +39,7 @@ enum HealthFormat {
 impl Health {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let health = self.fetch().await?;
-        match self.output.unwrap_or(if self.verbose || output::to_terminal() {
+        match self.output.unwrap_or(if self.verbose || output::stdout_is_terminal() {
             HealthFormat::Text
         } else {
             HealthFormat::Json

@@ -15,7 +15,7 @@ use self::row_args::RowArgs;
 use super::transfer_frontend::{TerminalFrontend, explain_transfer};
 use crate::{
     client_args::{
-        server::{Server, check},
+        server::{Server, check_connection},
         transfer::RetryArgs,
     },
     error::{CliError, Fatal},
@@ -81,10 +81,10 @@ pub(super) struct Import {
     progress: ProgressMode,
 
     #[command(flatten)]
-    answer: OutputArgs,
+    output_args: OutputArgs,
 
     #[command(flatten)]
-    patience: RetryArgs,
+    retry_args: RetryArgs,
 
     #[command(flatten)]
     server: Server,
@@ -110,10 +110,10 @@ impl Import {
         let (import, frontend) = (self.options(), TerminalFrontend(self.progress));
         let source = import.open()?;
         if self.dry_run {
-            return report_dry_run(import.dry_run(source, &frontend).await?, &self.answer);
+            return report_dry_run(import.dry_run(source, &frontend).await?, &self.output_args);
         }
         let client = self.server.client()?;
-        check(&client).await?;
+        check_connection(&client).await?;
         self.finish(import.run(source, client, &frontend).await?)
     }
 
@@ -128,20 +128,20 @@ impl Import {
                 Format::Csv => ImportFormat::Csv,
             }),
             rows: (&self.rows).into(),
-            finds_documents: self.finds_documents,
+            detects_documents: self.finds_documents,
             from_redis: self.from_redis.clone(),
             ca_file: self.server.ca_file().map(Path::to_owned),
             with_metadata: self.with_metadata,
             resume: self.resume,
             state: self.state.clone(),
             skip_invalid: self.skip_invalid,
-            retry_for: self.patience.duration(),
+            retry_for: self.retry_args.duration(),
         }
     }
 
     fn finish(
         &self,
-        Imported { outcome, reached: progress, can_resume }: Imported,
+        Imported { outcome, stored_totals: progress, can_resume }: Imported,
     ) -> anyhow::Result<Exit> {
         let stored = progress.entries;
         let retry_hint = if can_resume {
@@ -160,10 +160,10 @@ impl Import {
         };
         match outcome.map_err(explain_transfer).map_err(stopped)? {
             ImportOutcome::Done(totals) => {
-                if self.answer.is_json() {
+                if self.output_args.is_json() {
                     let ImportTotals { lines, entries, skipped, expired } = totals;
                     let document = serde_json::json!({"lines": lines, "entries": entries, "skipped": skipped, "expired": expired});
-                    output::print_line(&document)?;
+                    output::print_json_line(&document)?;
                 } else {
                     writeln!(io::stdout(), "{}", summary(&totals))?;
                 }
@@ -182,7 +182,7 @@ impl Import {
                     "interrupted after {} stored; {retry_hint}",
                     entries_were(totals.entries)
                 );
-                if self.answer.is_json() {
+                if self.output_args.is_json() {
                     return Err(Fatal::new(Exit::Interrupted, message).into());
                 }
                 writeln!(io::stderr(), "{message}")?;
@@ -216,7 +216,7 @@ fn report_dry_run(
 ) -> anyhow::Result<Exit> {
     if output_args.is_json() {
         let document = serde_json::json!({"lines": lines, "entries": entries, "skipped": skipped, "expired": expired, "dry_run": true});
-        output::print_line(&document)?;
+        output::print_json_line(&document)?;
     } else {
         writeln!(
             io::stdout(),

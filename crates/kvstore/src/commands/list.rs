@@ -91,7 +91,7 @@ impl List {
             "--start is greater than --end; swap them, and use --reverse to read the range \
              backward"
         );
-        let format = self.output.unwrap_or(if output::to_terminal() {
+        let format = self.output.unwrap_or(if output::stdout_is_terminal() {
             OutputFormat::Table
         } else {
             OutputFormat::Plain
@@ -153,7 +153,7 @@ fn plain_line(out: &mut BufWriter<io::StdoutLock<'static>>, entry: &Entry) -> io
 
 fn json_line(out: &mut BufWriter<io::StdoutLock<'static>>, entry: &Entry) -> io::Result<()> {
     let line = serde_json::to_string(entry)?;
-    let line = if output::to_terminal() { escape_json(&line) } else { line };
+    let line = if output::stdout_is_terminal() { escape_json(&line) } else { line };
     out.write_all(line.as_bytes())?;
     out.write_all(b"\n")
 }

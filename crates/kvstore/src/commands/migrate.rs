@@ -18,7 +18,7 @@ use crate::{
 #[derive(Debug, Args)]
 pub(super) struct Migrate {
     #[command(flatten)]
-    given: SettingsArgs,
+    settings_args: SettingsArgs,
 
     /// Shard the entries table by key across Citus workers
     ///
@@ -29,8 +29,8 @@ pub(super) struct Migrate {
 
 impl Migrate {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
-        settings::check_environment()?;
-        let settings = self.given.resolve()?;
+        settings::find_unknown_variables()?;
+        let settings = self.settings_args.resolve()?;
         match settings.storage {
             Storage::Embedded => anyhow::bail!(
                 "the embedded store needs no migration; use --storage postgres to migrate a \

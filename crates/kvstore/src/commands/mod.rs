@@ -41,23 +41,23 @@ use crate::{
 #[command(name = "kvstore", version, max_term_width = 120, after_help = exit::HELP)]
 pub(crate) struct Cli {
     #[command(subcommand)]
-    verb: CliCommand,
+    command: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
 enum CliCommand {
     Serve(Box<serve::Serve>),
-    #[command(after_help = exit::READ_HELP)]
+    #[command(after_help = exit::GET_HELP)]
     Get(get::Get),
-    #[command(after_help = exit::CLIENT_HELP, visible_alias = "set")]
+    #[command(after_help = exit::WRITE_HELP, visible_alias = "set")]
     Put(put::Put),
-    #[command(after_help = exit::KEY_HELP, visible_aliases = ["del", "rm"])]
+    #[command(after_help = exit::DELETE_HELP, visible_aliases = ["del", "rm"])]
     Delete(delete::Delete),
     #[command(after_help = exit::REQUEST_HELP, visible_alias = "ls")]
     List(list::List),
     #[command(after_help = exit::WATCH_HELP)]
     Watch(watch::Watch),
-    #[command(after_help = exit::CLIENT_HELP)]
+    #[command(after_help = exit::WRITE_HELP)]
     Batch(batch::Batch),
     Bench(bench::Bench),
     #[command(after_help = exit::TRANSFER_HELP)]
@@ -108,9 +108,9 @@ pub(crate) fn command() -> Command {
     let adapt = |subcommand: Command| {
         subcommand.mut_args(|argument| match local_url {
             Some(url) if argument.get_id() == "url" => {
-                settings::without_unset_variable(argument).default_value(url)
+                settings::without_ignored_variable(argument).default_value(url)
             }
-            _ => settings::without_unset_variable(argument),
+            _ => settings::without_ignored_variable(argument),
         })
     };
     Cli::command().mut_subcommands(|subcommand| {
@@ -127,7 +127,7 @@ pub(crate) fn command() -> Command {
 /// # Errors
 /// Returns an error with a message that is suitable for the user.
 pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
-    match cli.verb {
+    match cli.command {
         CliCommand::Serve(subcommand) => subcommand.run(),
         CliCommand::Get(subcommand) => block_on(subcommand.run()),
         CliCommand::Put(subcommand) => block_on(subcommand.run()),

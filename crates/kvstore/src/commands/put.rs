@@ -54,7 +54,7 @@ pub(super) struct Put {
     content_type: Option<MediaType>,
 
     #[command(flatten)]
-    answer: OutputArgs,
+    output_args: OutputArgs,
 
     #[command(flatten)]
     server: Server,
@@ -71,9 +71,9 @@ impl Put {
             self.content_type.or_else(|| guess_media_type(self.file.as_deref()?, &value));
         let options = PutOptions { ttl, keeps_expiry, media_type, condition, idempotency };
         let response = client.put(&self.key, value, &options).await.map_err(explain_write)?;
-        if self.answer.is_json() {
+        if self.output_args.is_json() {
             let entry = Entry { value: None, ..response.entry };
-            output::print_line(&entry)?;
+            output::print_json_line(&entry)?;
             return Ok(Exit::Ok);
         }
         let action = if response.created { "created" } else { "updated" };

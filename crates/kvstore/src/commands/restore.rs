@@ -93,7 +93,7 @@ pub(super) struct Restore {
     progress: ProgressMode,
 
     #[command(flatten)]
-    answer: OutputArgs,
+    output_args: OutputArgs,
 }
 
 /// Parses an argument as an archive location. A path that is not valid UTF-8 is treated as a
@@ -227,10 +227,10 @@ impl Restore {
             files,
             records,
             bytes,
-            avoided_errors: faults,
+            avoided_errors,
         } = downloaded;
         let restored = sink.finish(&point, self.tokens()).map_err(Fatal::from)?;
-        for error in faults {
+        for error in avoided_errors {
             warn(&format!("{error}; the restore did not need it, and no data is missing"))?;
         }
         for missing in missing {
@@ -266,8 +266,8 @@ impl Restore {
     }
 
     fn report_skipped(&self, reason: &str) -> anyhow::Result<Exit> {
-        if self.answer.is_json() {
-            output::print_line(
+        if self.output_args.is_json() {
+            output::print_json_line(
                 &json!({"restored": false, "reason": reason, "directory": self.data_dir.display().to_string()}),
             )?;
         } else {
@@ -300,7 +300,7 @@ impl Restore {
                  --keep-tokens"
             ))?;
         }
-        if let Some(object) = fields.as_object_mut().filter(|_| self.answer.is_json()) {
+        if let Some(object) = fields.as_object_mut().filter(|_| self.output_args.is_json()) {
             let more = [
                 ("directory", json!(dir.to_string())),
                 ("identity", json!(identity)),
@@ -309,7 +309,7 @@ impl Restore {
                 ("tokens_dropped", json!(tokens)),
             ];
             object.extend(more.map(|(name, value)| (name.to_owned(), value)));
-            output::print_line(&fields)?;
+            output::print_json_line(&fields)?;
             return Ok(Exit::Ok);
         }
         writeln!(io::stdout(), "restored {description} into {dir}")?;
@@ -344,8 +344,9 @@ impl Restore {
     }
 }
 
-/// Downloads a state of an archive into a data directory, which the caller must finish. The inner
-/// error comes from the archive.
+/// Downloads the requested point in time from an archive into a data directory. The caller must
+/// complete the restore by calling `finish` on the returned sink. Archive errors are returned in
+/// the inner `Result`, and all other errors in the outer one.
 pub(super) async fn download(
     location: &ArchiveLocation,
     wanted: RestoreRequest,
@@ -382,10 +383,13 @@ fn warn(message: &str) -> io::Result<()> {
 /// by a first server startup.
 fn is_effectively_empty(dir: &Path) -> bool {
     fs::read_dir(dir).into_iter().flatten().flatten().all(|file| {
-        // The marker and the probes are files. A directory with that prefix is a scheduled backup.
-        let is_own = |name: &str| name.starts_with("kvstore-") && file.path().is_file();
+        // The archive's marker file and its probe objects are regular files whose names start with
+        // `kvstore-`. A directory with that prefix is a scheduled backup.
+        let is_kvstore_file = |name: &str| name.starts_with("kvstore-") && file.path().is_file();
         file.file_name().to_str().is_some_and(|name| {
-            name.starts_with('.') || is_own(name) || ["lost+found", "files"].contains(&name)
+            name.starts_with('.')
+                || is_kvstore_file(name)
+                || ["lost+found", "files"].contains(&name)
         })
     })
 }

@@ -13,13 +13,13 @@ use crate::{
 #[command(after_help = SERVE_HELP)]
 pub(super) struct Serve {
     #[command(flatten)]
-    given: SettingsArgs,
+    settings_args: SettingsArgs,
 }
 
 impl Serve {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
-        let unknown = settings::check_environment()?;
-        let settings = self.given.resolve()?;
+        let unknown = settings::find_unknown_variables()?;
+        let settings = self.settings_args.resolve()?;
         app::serve(settings, &unknown)
     }
 }

@@ -130,7 +130,12 @@ impl Token {
                     writeln!(
                         out,
                         "{}",
-                        line(token.name, &grants, token.expires_at, token.requests_per_second)
+                        format_token(
+                            token.name,
+                            &grants,
+                            token.expires_at,
+                            token.requests_per_second
+                        )
                     )?;
                 }
             }
@@ -139,7 +144,7 @@ impl Token {
                 writeln!(
                     out,
                     "{}",
-                    line(
+                    format_token(
                         access.name,
                         &access.grants,
                         access.expires_at,
@@ -181,7 +186,12 @@ fn parse_grant(text: &str) -> Result<Grant, String> {
 
 /// Formats a token as tab-separated fields. Additional grants come last, so that the first five
 /// fields have the same meaning for every token.
-fn line(name: String, grants: &[Grant], expires_at: Option<String>, rate: Option<u32>) -> String {
+fn format_token(
+    name: String,
+    grants: &[Grant],
+    expires_at: Option<String>,
+    rate: Option<u32>,
+) -> String {
     let mut grants = grants.iter().map(|grant| [grant.rights.join(","), grant.prefixes.join(",")]);
     let [rights, prefixes] = grants.next().unwrap_or_default();
     let [expires_at, rate] = [expires_at, rate.map(|rate| rate.to_string())]

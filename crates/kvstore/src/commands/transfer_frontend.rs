@@ -5,8 +5,8 @@ use std::{io, pin::Pin, sync::Arc};
 
 use kvstore_client::ClientError;
 use kvstore_transfer::{
-    BatchError, Frontend, Messages, ProgressAmount, ProgressReporter, ProgressTotal, ProgressUnit,
-    StopSignals,
+    BatchError, Frontend, MessageSink, ProgressAmount, ProgressReporter, ProgressTotal,
+    ProgressUnit, StopSignals,
 };
 
 use crate::{
@@ -38,7 +38,7 @@ impl Frontend for TerminalFrontend {
 }
 
 impl ProgressReporter for Progress {
-    fn at(&mut self, amount: ProgressAmount) {
+    fn update(&mut self, amount: ProgressAmount) {
         Progress::update(self, amount);
     }
 
@@ -46,13 +46,13 @@ impl ProgressReporter for Progress {
         Progress::end(self, amount);
     }
 
-    fn teller(&self) -> Arc<dyn Messages> {
+    fn message_sink(&self) -> Arc<dyn MessageSink> {
         Arc::new(Progress::printer(self))
     }
 }
 
-impl Messages for StatusPrinter {
-    fn say(&self, text: &str) {
+impl MessageSink for StatusPrinter {
+    fn show(&self, text: &str) {
         StatusPrinter::print(self, text);
     }
 }

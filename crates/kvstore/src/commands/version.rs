@@ -15,14 +15,14 @@ const COMMIT: Option<&str> = option_env!("KVSTORE_COMMIT");
 #[derive(Debug, Args)]
 pub(super) struct Version {
     #[command(flatten)]
-    answer: OutputArgs,
+    output_args: OutputArgs,
 }
 
 impl Version {
     pub(super) fn run(&self) -> anyhow::Result<Exit> {
         let version = env!("CARGO_PKG_VERSION");
         let commit = COMMIT.filter(|commit| !commit.is_empty());
-        if self.answer.is_json() {
+        if self.output_args.is_json() {
             let formats = serde_json::json!({"data_directory": DATA_FORMAT, "api": "v1"});
             let document =
                 serde_json::json!({"version": version, "commit": commit, "formats": formats});

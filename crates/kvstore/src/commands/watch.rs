@@ -147,6 +147,6 @@ impl WatchFormat {
             Change::Deleted(key, revision) => removal_json("delete", key, revision)?,
             Change::Expired(key, revision) => removal_json("expire", key, revision)?,
         };
-        Ok(if output::to_terminal() { escape_json(&line) } else { line })
+        Ok(if output::stdout_is_terminal() { escape_json(&line) } else { line })
     }
 }

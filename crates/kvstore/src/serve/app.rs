@@ -49,10 +49,10 @@ pub(crate) fn serve(settings: Settings, unknown: &[String]) -> anyhow::Result<Ex
     if settings.has_cache_mode() {
         tracing::warn!(
             "ignoring the cache mode setting because only one mode exists, which earlier versions \
-             called fenced"
+             called `fenced`"
         );
     }
-    resources::raise_open_files();
+    resources::raise_open_file_limit();
     resources::keep_files_private();
     let metrics = telemetry::start_metrics()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -85,7 +85,7 @@ async fn run(mut settings: Settings, metrics: PrometheusHandle) -> anyhow::Resul
         }
         // The token file may have changed since startup.
         if let Some(token) =
-            settings.token_file.as_deref().and_then(|path| settings::from_file(path).ok())
+            settings.token_file.as_deref().and_then(|path| settings::read_token(path).ok())
         {
             settings.token = Some(token);
         }
@@ -180,12 +180,12 @@ async fn serve_store(
         ..api_options(settings, address, telemetry::renderer(metrics.clone()))
     };
     let app = App::new(service.clone(), options);
-    let encryption = configured_tls.map_or_else(
+    let tls = configured_tls.map_or_else(
         || ServerTls::self_signed(settings, address),
         |configured_tls| Ok(Some(configured_tls)),
     )?;
-    serve_options.tls = encryption.as_ref().map(ServerTls::config);
-    announce(settings, address, redis, encryption.as_ref());
+    serve_options.tls = tls.as_ref().map(ServerTls::config);
+    announce(settings, address, redis, tls.as_ref());
 
     let background = shutdown.child_token();
     // Keep refreshing tokens while the last requests drain during shutdown.
@@ -245,7 +245,7 @@ async fn serve_store(
                 release(store, &settings.data_dir).await;
                 return Ok(ServeOutcome::Reopen(address, redis));
             }
-            let corruption = cluster::corruption(&*store, &reason);
+            let corruption = cluster::corruption_error(&*store, &reason);
             if corruption.is_none() {
                 tracing::error!(reason, "exiting because the store failed and the state left by \
                     the failed write is unknown. Check the disk, then restart the server");
@@ -342,7 +342,7 @@ fn announce(
     settings: &Settings,
     address: SocketAddr,
     redis: Option<SocketAddr>,
-    encryption: Option<&ServerTls>,
+    tls: Option<&ServerTls>,
 ) {
     let data = match settings.storage {
         Storage::Embedded => std::path::absolute(&settings.data_dir)
@@ -364,7 +364,7 @@ fn announce(
         memory_mb: settings.memory_mb,
         archive: archive.as_ref(),
         needs_token: settings.token.is_some(),
-        self_signed_cert: encryption.and_then(ServerTls::self_signed_path),
+        self_signed_cert: tls.and_then(ServerTls::self_signed_path),
     };
     if !systemd::logs_to_journal() {
         // Keep serving even if stderr is closed.

@@ -11,7 +11,7 @@ use kvstore_storage::{BackupDir, Budget, Store, SystemClock, find_enclosing_dir}
 use crate::{
     error::Fatal,
     exit::Exit,
-    settings::{Settings, object_access},
+    settings::{Settings, aws_settings},
 };
 
 /// Opens the archive at a location for a restore or a check, without sending any request.
@@ -21,7 +21,7 @@ pub(crate) fn open_for_reading(location: &ArchiveLocation) -> Result<Archive, Fa
 }
 
 /// A restorable range as it appears in JSON output.
-pub(crate) fn span_json(span: &RestorableRange) -> serde_json::Value {
+pub(crate) fn restorable_range_json(span: &RestorableRange) -> serde_json::Value {
     serde_json::json!({
         "history": span.history.to_string(), "from": format_time(span.from.stamp), "to": format_time(span.to.stamp),
         "from_revision": span.from.revision.0, "to_revision": span.to.revision.0,
@@ -36,7 +36,7 @@ fn open(location: &ArchiveLocation) -> Result<Archive, Fatal> {
         .and_then(|dir| std::path::absolute(dir).ok())
         .map(|dir| ArchiveLocation::from(&*dir));
     let location = absolute.as_ref().unwrap_or(location);
-    let objects = kvstore_objects::open(location, &object_access())
+    let objects = kvstore_objects::open(location, &aws_settings())
         .map_err(|error| Fatal::new(Exit::Error, error.to_string()))?;
     let archive = Archive::new(objects, &location.to_string());
     Ok(if absolute.is_some() { archive.in_directory() } else { archive })
@@ -52,7 +52,9 @@ pub(crate) fn from_settings(settings: &Settings) -> anyhow::Result<Option<Archiv
 pub(crate) fn check_location(settings: &Settings) -> Result<(), Fatal> {
     let location = settings.archive_location().ok().flatten();
     let Some(location) = location.filter(|location| {
-        location.directory().is_some_and(|dir| is_reserved(dir, &settings.data_dir))
+        location
+            .directory()
+            .is_some_and(|dir| belongs_to_data_dir_or_backup(dir, &settings.data_dir))
     }) else {
         return Ok(());
     };
@@ -63,7 +65,7 @@ pub(crate) fn check_location(settings: &Settings) -> Result<(), Fatal> {
     Err(Fatal::new(Exit::Error, reason))
 }
 
-fn is_reserved(dir: &Path, data_dir: &Path) -> bool {
+fn belongs_to_data_dir_or_backup(dir: &Path, data_dir: &Path) -> bool {
     let is_in_data_dir = fs::canonicalize(dir)
         .ok()
         .zip(fs::canonicalize(data_dir).ok())

@@ -4,7 +4,7 @@ use std::{collections::HashMap, io, sync::Arc};
 
 use kvstore_api::PeerConnectionHandler;
 use kvstore_client::{Client, ClientOptions, Upgraded};
-use kvstore_cluster::{Accept, BoxStream, Connect, Membership};
+use kvstore_cluster::{Accept, BoxStream, Connect, MembershipSettings};
 use kvstore_storage::{Store, StoreState};
 use parking_lot::Mutex;
 
@@ -16,7 +16,7 @@ pub(crate) fn membership(
     settings: &Settings,
     certificate: Option<&ServerTls>,
     bootstrap_blocker: Option<String>,
-) -> anyhow::Result<Option<Membership>> {
+) -> anyhow::Result<Option<MembershipSettings>> {
     let Some(nodes) = settings.cluster()? else { return Ok(None) };
     let clients =
         Arc::new(PeerClients { options: settings.client_options(), by_url: Mutex::default() });
@@ -35,10 +35,10 @@ pub(crate) fn membership(
         );
     }
     let bootstrap_blocker = weak_secret.or(bootstrap_blocker);
-    Ok(Some(Membership {
+    Ok(Some(MembershipSettings {
         nodes,
         secret,
-        secret_also,
+        secondary_secret: secret_also,
         bootstrap_blocker,
         listener_problem: certificate.map(ServerTls::expiry_check),
         connect,
@@ -47,13 +47,13 @@ pub(crate) fn membership(
 
 /// The error to exit with if a cluster node failed because its data is corrupt. A restart would
 /// fail in the same way.
-pub(crate) fn corruption(store: &dyn Store, reason: &str) -> Option<Fatal> {
+pub(crate) fn corruption_error(store: &dyn Store, reason: &str) -> Option<Fatal> {
     let status = store.status();
     let id = status.cluster.filter(|_| status.state == StoreState::Corrupt)?.nodes.first()?.id;
     let message = format!(
-        "this node's data is corrupt: {reason}. Check the disk. If the other nodes serve, move \
-         this node's data directory away, start the node with an empty one, and run `kvstore \
-         cluster replace {id:016x} URL`"
+        "this node's data is corrupt: {reason}. Check the disk. If the other nodes are still \
+         serving requests, move this node's data directory away, start the node with an empty \
+         one, and run `kvstore cluster replace {id:016x} URL`"
     );
     tracing::error!(
         reason,

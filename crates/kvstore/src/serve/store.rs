@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use kvstore_api::PeerConnectionHandler;
-use kvstore_cluster::{Membership, open_cluster_with_timeout};
+use kvstore_cluster::{MembershipSettings, open_cluster_with_timeout};
 use kvstore_embedded::{ChangeRetention, EmbeddedConfig, open_embedded};
 use kvstore_storage::{Budget, MemoryPlan, Store, StoreError, SystemClock};
 use kvstore_types::limits::ARCHIVE_HOLD_BYTES_MAX;
@@ -27,7 +27,7 @@ pub(super) async fn open_store(
     settings: &Settings,
     memory: MemoryPlan,
     budget: &Budget,
-    membership: Option<Membership>,
+    membership: Option<MembershipSettings>,
 ) -> anyhow::Result<OpenStore> {
     match settings.storage {
         Storage::Embedded => open_data_dir(settings, memory, budget, membership).await,
@@ -39,7 +39,7 @@ async fn open_data_dir(
     settings: &Settings,
     memory: MemoryPlan,
     budget: &Budget,
-    membership: Option<Membership>,
+    membership: Option<MembershipSettings>,
 ) -> anyhow::Result<OpenStore> {
     if settings.cache().is_some() {
         tracing::warn!(

@@ -45,11 +45,12 @@ pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
 }
 
 /// Returns filter directives that apply the levels of the cluster's former log targets to
-/// `kvstore_cluster`, each followed by a comma.
+/// `kvstore_cluster`. Each directive is followed by a comma.
 ///
 /// The cluster used to be a module of `kvstore_embedded`, and existing filters must keep matching
-/// its log events. If several directives have the same target, the last one wins. The result
-/// therefore lists the more specific target last, and belongs in front of `filter`.
+/// its log events. If several directives have the same target, the last one wins. The directive
+/// derived from `kvstore_embedded::cluster` therefore comes after the one from `kvstore_embedded`,
+/// and the caller must put the result before `filter`.
 fn cluster_aliases(filter: &str) -> String {
     let suffixes =
         ["kvstore_embedded", "kvstore_embedded::cluster"].into_iter().flat_map(|target| {

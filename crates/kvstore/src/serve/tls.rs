@@ -61,7 +61,7 @@ impl ServerTls {
         }
         let files = SelfSigned::load_or_generate(
             &settings.data_dir.join(TLS_DIR),
-            &addresses(address),
+            &required_names(address),
             host_name(),
         )
         .map_err(|error| anyhow!(error))?;
@@ -113,7 +113,7 @@ pub(crate) fn certificate_file(settings: &Settings) -> Option<PathBuf> {
 
 /// Returns the names that a self-signed certificate must cover, regardless of the host that the
 /// server runs on.
-fn addresses(address: SocketAddr) -> Vec<String> {
+fn required_names(address: SocketAddr) -> Vec<String> {
     let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
     if !address.ip().is_unspecified() && !address.ip().is_loopback() {
         names.push(address.ip().to_string());

@@ -12,7 +12,7 @@ pub(crate) async fn watch(path: PathBuf, service: Service) {
     let Ok(mut reloads) = ReloadWatcher::new(vec![path.clone()]) else { return };
     loop {
         reloads.next().await;
-        match settings::from_file(&path) {
+        match settings::read_token(&path) {
             Ok(token) => {
                 service.token_cache().set_root(&token);
                 tracing::info!(path = %path.display(), "reloaded the token");

@@ -67,6 +67,6 @@ impl Settings {
 }
 
 /// Reads the object storage configuration from the standard AWS environment variables.
-pub(crate) fn object_access() -> AwsSettings {
+pub(crate) fn aws_settings() -> AwsSettings {
     AwsSettings::from_variables(|name| std::env::var(name).ok())
 }

@@ -18,7 +18,7 @@ use figment::{
 
 use super::{
     Settings,
-    environment::{NEVER_EMPTY, is_set_to_empty, without_unset_variable},
+    environment::{NEVER_EMPTY, is_set_to_empty, without_ignored_variable},
     file, log_filter,
 };
 use crate::serve::banner::reachable;
@@ -87,7 +87,7 @@ impl SettingsArgs {
             return None;
         }
         let command =
-            Settings::augment_args(Command::new("settings")).mut_args(without_unset_variable);
+            Settings::augment_args(Command::new("settings")).mut_args(without_ignored_variable);
         let args =
             Self::from_arg_matches(&command.try_get_matches_from(["settings"]).ok()?).ok()?;
         let is_given =
@@ -104,8 +104,8 @@ impl SettingsArgs {
         self.parsed.config.as_deref()
     }
 
-    /// Returns whether a setting came from the command line or the environment, or `None` if it
-    /// came from neither.
+    /// Returns the source of a setting if it came from the command line or the environment, and
+    /// `None` otherwise.
     pub(super) fn source(&self, name: &str) -> Option<ValueSource> {
         self.sources.get(name).copied().filter(|source| *source != ValueSource::DefaultValue)
     }

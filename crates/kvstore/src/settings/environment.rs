@@ -27,7 +27,7 @@ pub(super) const NEVER_EMPTY: &[(&str, &str)] = &[
 
 /// Removes an argument's environment variable if the variable is empty or was set by Kubernetes.
 /// Docker Compose passes unset variables as empty ones.
-pub(crate) fn without_unset_variable(argument: Arg) -> Arg {
+pub(crate) fn without_ignored_variable(argument: Arg) -> Arg {
     let is_ignored = argument
         .get_env()
         .and_then(|name| name.to_str())
@@ -68,7 +68,7 @@ pub(crate) fn https_proxy() -> Option<(String, String)> {
 }
 
 /// Returns the names of the `KVSTORE_*` variables that are not recognized.
-pub(crate) fn check_environment() -> anyhow::Result<Vec<String>> {
+pub(crate) fn find_unknown_variables() -> anyhow::Result<Vec<String>> {
     let settings = Settings::augment_args(Command::new("settings"));
     let is_known = |name: &str| {
         CLIENT_VARIABLES.contains(&name)

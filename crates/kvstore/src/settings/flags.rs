@@ -174,8 +174,8 @@ pub(crate) struct Settings {
 
     /// How long a node waits for its leader before starting an election, from 100 to 60000 ms
     ///
-    /// Use the same value on all nodes: at least five times their round-trip time and twice the
-    /// time of a disk sync.
+    /// Use the same value on all nodes. It should be at least five times the round-trip time
+    /// between them, and at least twice the time of a disk sync.
     #[arg(long, env = "KVSTORE_ELECTION_TIMEOUT_MS", value_name = "MS", default_value_t = kvstore_cluster::ELECTION_TIMEOUT_MS_DEFAULT)]
     #[arg(help_heading = CLUSTER)]
     pub(crate) election_timeout_ms: u64,

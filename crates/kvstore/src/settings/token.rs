@@ -17,7 +17,7 @@ fn check(token: &str) -> anyhow::Result<()> {
 }
 
 /// Reads a token from a file, ignoring surrounding whitespace.
-pub(crate) fn from_file(path: &Path) -> anyhow::Result<String> {
+pub(crate) fn read_token(path: &Path) -> anyhow::Result<String> {
     let text = std::fs::read_to_string(path)
         .with_context(|| format!("cannot read the token from {}", path.display()))?;
     let token = text.trim().to_owned();
@@ -33,7 +33,7 @@ impl Settings {
                 self.token.is_none(),
                 "set either KVSTORE_TOKEN or KVSTORE_TOKEN_FILE, not both"
             );
-            self.token = Some(from_file(path)?);
+            self.token = Some(read_token(path)?);
         }
         Ok(())
     }

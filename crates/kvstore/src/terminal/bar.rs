@@ -17,6 +17,6 @@ pub(crate) fn counted(total: u64, label: &'static str) -> ProgressBar {
         .with_message(label)
 }
 
-pub(crate) fn message() -> ProgressBar {
+pub(crate) fn with_status_message() -> ProgressBar {
     ProgressBar::new(0).with_style(style("{wide_bar} {percent:>3} %  {msg} "))
 }

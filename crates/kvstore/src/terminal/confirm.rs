@@ -4,8 +4,8 @@ use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use anyhow::ensure;
 
-/// Asks a yes-or-no question on the terminal. Fails with `unattended` if standard input is not a
-/// terminal.
+/// Asks a yes-or-no question on the terminal. If standard input is not a terminal, fails with the
+/// error message in `unattended`.
 pub(crate) fn confirm(question: &str, unattended: &str) -> anyhow::Result<bool> {
     ensure!(io::stdin().is_terminal(), "{unattended}");
     write!(io::stderr(), "{question} [y/N] ")?;

@@ -21,7 +21,7 @@ const CLOSED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The output format of `list`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OutputFormat {
-    /// A table in which long keys and values are truncated
+    /// A table in which long values are truncated
     Table,
     /// One line per entry, with the key and value separated by a tab and control characters escaped
     Plain,
@@ -51,7 +51,7 @@ impl OutputArgs {
     }
 }
 
-pub(crate) fn to_terminal() -> bool {
+pub(crate) fn stdout_is_terminal() -> bool {
     io::stdout().is_terminal()
 }
 
@@ -97,12 +97,12 @@ pub(crate) fn print_document(document: &impl Serialize) -> anyhow::Result<()> {
 }
 
 /// Prints a JSON document to stdout on a single line.
-pub(crate) fn print_line(document: &impl Serialize) -> anyhow::Result<()> {
+pub(crate) fn print_json_line(document: &impl Serialize) -> anyhow::Result<()> {
     print_json(serde_json::to_string(document)?)
 }
 
 fn print_json(text: String) -> anyhow::Result<()> {
-    let mut text = if to_terminal() { escape_json(&text) } else { text };
+    let mut text = if stdout_is_terminal() { escape_json(&text) } else { text };
     text.push('\n');
     Ok(print(text.as_bytes())?)
 }

@@ -33,7 +33,7 @@ pub(crate) enum ProgressMode {
 
 pub(crate) struct Progress {
     printer: StatusPrinter,
-    items: ProgressUnit,
+    unit: ProgressUnit,
     total: ProgressTotal,
     started: Instant,
     /// The amount that was already complete at the start. A resumed transfer excludes it from the
@@ -73,7 +73,7 @@ struct ProgressLine<'a> {
 impl Progress {
     pub(crate) fn start(
         mode: ProgressMode,
-        items: ProgressUnit,
+        unit: ProgressUnit,
         total: ProgressTotal,
         initial: ProgressAmount,
     ) -> Self {
@@ -85,7 +85,7 @@ impl Progress {
         let now = Instant::now();
         Self {
             printer: StatusPrinter { mode, bar },
-            items,
+            unit,
             total,
             started: now,
             initial,
@@ -100,8 +100,8 @@ impl Progress {
     }
 
     /// Starts a new phase and resets the rate.
-    pub(crate) fn begin_phase(&mut self, items: ProgressUnit, total: ProgressTotal) {
-        (self.items, self.total) = (items, total);
+    pub(crate) fn begin_phase(&mut self, unit: ProgressUnit, total: ProgressTotal) {
+        (self.unit, self.total) = (unit, total);
         (self.started, self.initial) = (Instant::now(), ProgressAmount::default());
     }
 
@@ -140,8 +140,8 @@ impl Progress {
             }
             _ => bytes.to_string(),
         });
-        parts.extend(self.items.name().map(|items| {
-            format!("{} {items}  {}/s", HumanCount(amount.entries), HumanCount(items_per_second))
+        parts.extend(self.unit.name().map(|unit| {
+            format!("{} {unit}  {}/s", HumanCount(amount.entries), HumanCount(items_per_second))
         }));
         parts.push(format!("{}/s", HumanBytes(bytes_per_second)));
         let bar = &self.printer.bar;
@@ -183,7 +183,7 @@ impl Progress {
         let (items_per_second, bytes_per_second) = self.rates(amount, elapsed);
         let (keys, keys_total) =
             if let ProgressTotal::Keys { .. } = self.total { done.unzip() } else { (None, None) };
-        let counted = |items: ProgressUnit, number: u64| (self.items == items).then_some(number);
+        let counted = |unit: ProgressUnit, number: u64| (self.unit == unit).then_some(number);
         self.printer.json(&ProgressLine {
             event,
             entries: counted(ProgressUnit::Entries, amount.entries),
@@ -197,7 +197,7 @@ impl Progress {
             keys,
             keys_total,
             records_total: if let (ProgressUnit::Records, ProgressTotal::Items(_)) =
-                (self.items, &self.total)
+                (self.unit, &self.total)
             {
                 done.map(|(_, total_count)| total_count)
             } else {

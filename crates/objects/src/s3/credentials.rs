@@ -32,7 +32,7 @@ const SET_KEYS_HINT: &str =
 #[derive(Debug)]
 pub(super) struct Credentials {
     location: ArchiveLocation,
-    /// The error is a hint for the operator. It is reported on each request instead of at startup,
+    /// `Err` holds a hint for the operator. It is reported on each request instead of at startup,
     /// because missing keys must not prevent a server from restarting.
     provider: Result<(CredentialSource, AwsCredentialProvider), &'static str>,
     /// Whether the provider has ever returned credentials, which proves that this machine has a
@@ -58,17 +58,17 @@ struct SelectedSource {
 impl Credentials {
     pub(super) fn new(
         location: &ArchiveLocation,
-        access: &AwsSettings,
+        aws: &AwsSettings,
         endpoint: &Endpoint,
         retries: RetryConfig,
     ) -> Result<Self, LocationError> {
-        let provider = match select_source(access, endpoint)? {
+        let provider = match select_source(aws, endpoint)? {
             Ok(SelectedSource { source, url, settings }) => {
                 let uses_token_file =
                     settings.iter().any(|(key, _)| *key == Key::ContainerCredentialsFullUri);
-                let token_file = access.get(TOKEN_FILE).filter(|_| uses_token_file).map(Into::into);
+                let token_file = aws.get(TOKEN_FILE).filter(|_| uses_token_file).map(Into::into);
                 let connector = Connector(HttpClient::new(RoleService {
-                    transport: Transport::new(&url, access)?,
+                    transport: Transport::new(&url, aws)?,
                     token_file,
                 }));
                 let builder = AmazonS3Builder::new()
@@ -157,16 +157,16 @@ impl Credentials {
 /// Selects the credential source from the variables, or returns a hint if they specify none.
 /// Performs no I/O.
 fn select_source(
-    access: &AwsSettings,
+    aws: &AwsSettings,
     endpoint: &Endpoint,
 ) -> Result<Result<SelectedSource, &'static str>, LocationError> {
     let settings = |pairs: &[(Key, &str)]| -> Vec<_> {
-        pairs.iter().filter_map(|(key, name)| Some((*key, access.get(name)?.into()))).collect()
+        pairs.iter().filter_map(|(key, name)| Some((*key, aws.get(name)?.into()))).collect()
     };
     let chosen = |source, url: &str, settings| {
         Ok(Ok(SelectedSource { source, url: url.to_owned(), settings }))
     };
-    let url = |names: &[&'static str]| Ok::<_, LocationError>(access.url(names)?.map(String::from));
+    let url = |names: &[&'static str]| Ok::<_, LocationError>(aws.url(names)?.map(String::from));
 
     let keys = settings(&[
         (Key::AccessKeyId, "AWS_ACCESS_KEY_ID"),
@@ -201,7 +201,7 @@ fn select_source(
             [role, session, vec![(Key::StsEndpoint, sts.clone())]].concat(),
         );
     }
-    if let Some(path) = access.get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
+    if let Some(path) = aws.get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
         if !path.starts_with('/') || path.parse::<http::Uri>().is_err() {
             return Err(LocationError::new(
                 "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI is not a valid path",
@@ -214,7 +214,7 @@ fn select_source(
         );
     }
     if let Some(full) = url(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"])? {
-        if access.get(TOKEN_FILE).is_none() {
+        if aws.get(TOKEN_FILE).is_none() {
             return Ok(Err("AWS_CONTAINER_CREDENTIALS_FULL_URI is set; set \
                 AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE too"));
         }
@@ -229,7 +229,7 @@ fn select_source(
     // that is explicitly configured.
     let metadata = url(&["AWS_METADATA_ENDPOINT", "AWS_EC2_METADATA_SERVICE_ENDPOINT"])?;
     match metadata.as_deref().or(endpoint.is_aws().then_some(METADATA_ENDPOINT)) {
-        Some(url) if !access.flag("AWS_EC2_METADATA_DISABLED")? => chosen(
+        Some(url) if !aws.flag("AWS_EC2_METADATA_DISABLED")? => chosen(
             CredentialSource::Instance,
             url,
             vec![(Key::MetadataEndpoint, url.trim_end_matches('/').to_owned())],
@@ -243,10 +243,10 @@ mod tests {
     use super::*;
 
     fn chosen(variables: &[(&str, &str)]) -> Result<(CredentialSource, String), &'static str> {
-        let access = AwsSettings::from_variables(|name| {
+        let aws = AwsSettings::from_variables(|name| {
             Some(variables.iter().find(|(set, _)| *set == name)?.1.to_owned())
         });
-        select_source(&access, &Endpoint::new("b", &access).unwrap())
+        select_source(&aws, &Endpoint::new("b", &aws).unwrap())
             .unwrap()
             .map(|choice| (choice.source, choice.url))
     }

@@ -8,14 +8,14 @@ const S3_MANAGED: &str = "AES256";
 const KMS: &str = "aws:kms";
 const ALGORITHMS: [&str; 3] = [S3_MANAGED, KMS, "aws:kms:dsse"];
 
-/// Makes every upload request the configured encryption. A KMS key without an algorithm implies
+/// Adds the configured encryption to every upload. A KMS key without an algorithm implies
 /// `aws:kms`.
 pub(super) fn configure(
     mut builder: AmazonS3Builder,
-    access: &AwsSettings,
+    aws: &AwsSettings,
 ) -> Result<AmazonS3Builder, LocationError> {
-    let key = access.get("AWS_SSE_KMS_KEY_ID");
-    let Some(given) = access.get("AWS_SERVER_SIDE_ENCRYPTION").or(key.map(|_| KMS)) else {
+    let key = aws.get("AWS_SSE_KMS_KEY_ID");
+    let Some(given) = aws.get("AWS_SERVER_SIDE_ENCRYPTION").or(key.map(|_| KMS)) else {
         return Ok(builder);
     };
     let Some(algorithm) =

@@ -19,8 +19,8 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(super) fn new(bucket: &str, access: &AwsSettings) -> Result<Self, LocationError> {
-        let region = access.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
+    pub(super) fn new(bucket: &str, aws: &AwsSettings) -> Result<Self, LocationError> {
+        let region = aws.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
         if let Some((name, value)) = region.filter(|(_, value)| !is_region(value)) {
             return Err(LocationError::new(format!(
                 "{name} is {value:?}; use a region such as eu-central-1, or unset the variable"
@@ -28,8 +28,8 @@ impl Endpoint {
         }
         let endpoint = Self {
             bucket: bucket.to_owned(),
-            custom: access.url(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])?,
-            is_virtual_hosted: access.flag("AWS_VIRTUAL_HOSTED_STYLE_REQUEST")?,
+            custom: aws.url(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])?,
+            is_virtual_hosted: aws.flag("AWS_VIRTUAL_HOSTED_STYLE_REQUEST")?,
             region: region.map(|(name, value)| (name, value.to_owned())),
         };
         let url = endpoint.bucket_url(endpoint.initial_region());
@@ -103,10 +103,10 @@ mod tests {
     use super::*;
 
     fn url(variables: &[(&str, &str)]) -> Result<String, String> {
-        let access = AwsSettings::from_variables(|name| {
+        let aws = AwsSettings::from_variables(|name| {
             Some(variables.iter().find(|(set, _)| *set == name)?.1.to_owned())
         });
-        Endpoint::new("b", &access)
+        Endpoint::new("b", &aws)
             .map(|endpoint| endpoint.bucket_url(endpoint.initial_region()))
             .map_err(|error| error.to_string())
     }

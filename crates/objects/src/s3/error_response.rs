@@ -294,8 +294,8 @@ pub(super) fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
     Some(document.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
 }
 
-/// Returns the first and last characters of an access key ID. That is enough to identify the key,
-/// but too little to leak a secret key that was set by mistake.
+/// Returns the first and last few characters of an access key ID. That is enough to identify the
+/// key, but too little to leak a secret key that was set as the ID by mistake.
 fn abbreviated(key: &str) -> String {
     let end = key.get(key.len().saturating_sub(2)..).filter(|_| key.len() > 8);
     format!("{}…{}", key.get(..4).unwrap_or(key), end.unwrap_or_default())

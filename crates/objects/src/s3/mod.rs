@@ -40,7 +40,8 @@ const RETRIES: RetryConfig = RetryConfig {
         base: 2.0,
     },
     max_retries: 4,
-    // This is long so that even a lengthy download can be resumed.
+    // The library also resumes an interrupted download only within this time, so it must be longer
+    // than any download.
     retry_timeout: Duration::from_secs(24 * 3600),
 };
 
@@ -48,14 +49,13 @@ pub(crate) fn open(
     location: &ArchiveLocation,
     bucket: &str,
     prefix: &Path,
-    access: &AwsSettings,
+    aws: &AwsSettings,
 ) -> Result<BucketStore, LocationError> {
-    let endpoint = Endpoint::new(bucket, access)?;
+    let endpoint = Endpoint::new(bucket, aws)?;
     let url = endpoint.bucket_url(endpoint.initial_region());
-    let credentials = Credentials::new(location, access, &endpoint, RETRIES)?;
-    let signer =
-        Signer::new(location.clone(), endpoint, credentials, Transport::new(&url, access)?);
-    let store = encryption::configure(AmazonS3Builder::new(), access)?
+    let credentials = Credentials::new(location, aws, &endpoint, RETRIES)?;
+    let signer = Signer::new(location.clone(), endpoint, credentials, Transport::new(&url, aws)?);
+    let store = encryption::configure(AmazonS3Builder::new(), aws)?
         .with_bucket_name(bucket)
         // This makes the library use the endpoint URL unchanged.
         .with_virtual_hosted_style_request(true)

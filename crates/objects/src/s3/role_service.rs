@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use http::{HeaderValue, StatusCode, header::AUTHORIZATION};
 use object_store::client::{HttpError, HttpRequest, HttpResponse, HttpService};
 
-use super::transport::{Transport, not_retried, retried};
+use super::transport::{Transport, non_retryable, retryable};
 use crate::failure::StorageFailure;
 
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl HttpService for RoleService {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if let Some(path) = &self.token_file {
             let unusable = |reason: &str| {
-                not_retried(StorageFailure::misconfigured(format!(
+                non_retryable(StorageFailure::misconfigured(format!(
                     "the token file {} {reason}",
                     path.display()
                 )))
@@ -47,7 +47,7 @@ impl HttpService for RoleService {
         let response = self.transport.call(request).await?;
         let status = response.status();
         if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-            return Err(retried(Overloaded(status)));
+            return Err(retryable(Overloaded(status)));
         }
         Ok(response)
     }

@@ -25,15 +25,16 @@ use super::{
     credentials::Credentials,
     endpoint::Endpoint,
     error_response::{S3Action, S3ErrorResponse, element},
-    transport::{Transport, chunks, not_retried, retried},
+    transport::{Transport, chunks, non_retryable, retryable},
 };
 use crate::{
     failure::{StorageFailure, root_cause},
     location::ArchiveLocation,
 };
 
-/// A larger body is hashed on a blocking thread. It is also sent only after the region is known,
-/// because a connection reset could hide the error that names the right region.
+/// A body larger than this is hashed on a blocking thread. It is also sent only after the region is
+/// known. A server that rejects a large upload may reset the connection, which would hide the error
+/// that names the right region.
 const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
 const ERROR_BODY_BYTES_MAX: usize = 64 << 10;
 /// A listing page contains up to 1,000 names of at most 1 KiB each.
@@ -45,7 +46,8 @@ pub(super) struct Signer {
     endpoint: Endpoint,
     credentials: Credentials,
     transport: Transport,
-    /// Set from a variable, or once the storage has accepted a request for the region.
+    /// The bucket's region. It is set from an environment variable, or once the object store has
+    /// accepted a request that was signed for it.
     region: OnceLock<String>,
 }
 
@@ -64,13 +66,14 @@ impl Signer {
 
     /// Sends a request, and resends it once if the response names a different region.
     async fn exchange(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
-        let credential = self.credentials.get().await.map_err(not_retried)?;
+        let credential = self.credentials.get().await.map_err(non_retryable)?;
         let (action, digests) = (S3Action::of(request), digests(request.body()).await?);
         let mut region =
             self.region.get().map_or(self.endpoint.initial_region(), String::as_str).to_owned();
         let mut may_change_region = self.endpoint.configured_region().is_none();
         loop {
-            let signed = self.sign(request, &region, &credential, &digests).map_err(not_retried)?;
+            let signed =
+                self.sign(request, &region, &credential, &digests).map_err(non_retryable)?;
             let (mut parts, body) = self.transport.call(signed).await?.into_parts();
             if parts.status.is_success() && action != S3Action::List {
                 self.region.get_or_init(|| region);
@@ -86,7 +89,7 @@ impl Signer {
             // listing.
             if parts.status.is_success() && text.contains("</ListBucketResult>") {
                 if is_pagination_broken(request, &text) {
-                    return Err(not_retried(StorageFailure::misconfigured(format!(
+                    return Err(non_retryable(StorageFailure::misconfigured(format!(
                         "the listing of {} is truncated and has no continuation token for the \
                          next page, so objects may be missing from it; upgrade the object store \
                          to a version that supports ListObjectsV2",
@@ -116,17 +119,17 @@ impl Signer {
             let Some(other) =
                 error_response.other_region().filter(|_| may_change_region).map(str::to_owned)
             else {
-                // Permissions that are limited to a path make `find_region` fail with 403, even in
-                // the correct region.
+                // If the credentials are limited to a path, `find_region` fails with 403 even in
+                // the correct region, so remember the region anyway.
                 if parts.status == StatusCode::FORBIDDEN && region != self.endpoint.initial_region()
                 {
                     self.region.get_or_init(|| region.clone());
                 }
                 let failure = error_response.failure(jiff::Timestamp::now());
                 return Err(if error_response.is_transient() {
-                    retried(failure)
+                    retryable(failure)
                 } else {
-                    not_retried(failure)
+                    non_retryable(failure)
                 });
             };
             (region, may_change_region) = (other, false);
@@ -225,7 +228,7 @@ async fn digests(body: &HttpRequestBody) -> Result<Digests, HttpError> {
     }
     tokio::task::spawn_blocking(hash)
         .await
-        .map_err(|error| not_retried(StorageFailure::unreachable(error.to_string())))
+        .map_err(|error| non_retryable(StorageFailure::unreachable(error.to_string())))
 }
 
 /// Reads a response body, and stops once at least `bytes_max` bytes have been read.

@@ -45,8 +45,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long idle connections are kept. S3 closes them after 20 seconds.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The slowest supported upload rate, which is one of three concurrent uploads on a 10 kB/s
-/// connection.
+/// The slowest supported upload rate. It is about the share of one of three concurrent uploads on a
+/// 10 kB/s connection.
 const BYTES_PER_SECOND_MIN: u64 = 3_000;
 /// The initial estimate of how many sent bytes may still be waiting in network buffers. The
 /// estimate doubles after each timeout against a server that still responds to other requests.
@@ -72,7 +72,7 @@ pub(super) struct Transport {
 
 impl Transport {
     /// Creates a client for URLs that have the same scheme as `url`.
-    pub(super) fn new(url: &str, access: &AwsSettings) -> Result<Self, LocationError> {
+    pub(super) fn new(url: &str, settings: &AwsSettings) -> Result<Self, LocationError> {
         let builder = reqwest::Client::builder()
             .user_agent(concat!("kvstore/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(CONNECT_TIMEOUT)
@@ -83,13 +83,13 @@ impl Transport {
             .retry(reqwest::retry::never())
             .no_proxy();
         let builder = if url.starts_with("https:") {
-            let trust = access
+            let trust = settings
                 .get("AWS_CA_BUNDLE")
                 .map_or(TrustSource::System, |file| TrustSource::SystemAndFile(Path::new(file)));
             let builder = builder.tls_backend_preconfigured(
                 kvstore_tls::client_config(trust).map_err(LocationError::new)?,
             );
-            proxy(access)?.into_iter().fold(builder, reqwest::ClientBuilder::proxy)
+            proxy(settings)?.into_iter().fold(builder, reqwest::ClientBuilder::proxy)
         } else {
             builder.tls_backend_preconfigured(
                 kvstore_tls::config_without_roots().map_err(LocationError::new)?,
@@ -129,8 +129,9 @@ impl Transport {
     /// Completes when a request with a body of `length` bytes has made no progress for too long,
     /// and returns how long it waited.
     ///
-    /// Extra time for buffers to drain is allowed only while the server responds to other requests,
-    /// which indicates a slow connection.
+    /// Sent bytes may still be waiting in network buffers. Extra time for them to drain is allowed
+    /// only while the server responds to separate `HEAD` probes, because that indicates a slow
+    /// connection and not a dead server.
     async fn stall(&self, progress: &Notify, length: u64, origin: String) -> Duration {
         let buffered = length.min(self.buffered_bytes.load(Ordering::Relaxed));
         let (drain_time, mut stall) =
@@ -182,12 +183,12 @@ impl HttpService for Transport {
 
 /// Wraps a failure so that `object_store` retries the request. This is safe because all archive
 /// requests are idempotent.
-pub(super) fn retried(failure: impl std::error::Error + Send + Sync + 'static) -> HttpError {
+pub(super) fn retryable(failure: impl std::error::Error + Send + Sync + 'static) -> HttpError {
     HttpError::new(HttpErrorKind::Request, failure)
 }
 
 /// Wraps a failure so that `object_store` does not retry the request.
-pub(super) fn not_retried(failure: StorageFailure) -> HttpError {
+pub(super) fn non_retryable(failure: StorageFailure) -> HttpError {
     HttpError::new(HttpErrorKind::Unknown, failure)
 }
 
@@ -209,7 +210,7 @@ fn body_with_progress(body: &HttpRequestBody, progress: Arc<Notify>) -> reqwest:
 }
 
 fn timeout_error(host: &str, time: Duration) -> HttpError {
-    not_retried(StorageFailure::unreachable(format!(
+    non_retryable(StorageFailure::unreachable(format!(
         "{host} is not responding: nothing was received for {} s",
         time.as_secs()
     )))
@@ -219,29 +220,31 @@ fn connection_error(host: &str, error: reqwest::Error) -> HttpError {
     // Remove the URL, because a web identity request has the token in its URL.
     let error = error.without_url();
     if let Some(tls_error) = kvstore_tls::tls_error(&error).filter(|_| error.is_connect()) {
-        return not_retried(StorageFailure::misconfigured(kvstore_tls::explain_error(
+        return non_retryable(StorageFailure::misconfigured(kvstore_tls::explain_error(
             tls_error,
             host,
             "AWS_CA_BUNDLE",
         )));
     }
     if error.is_timeout() {
-        return not_retried(StorageFailure::unreachable(format!(
+        return non_retryable(StorageFailure::unreachable(format!(
             "{host} is not responding: the connection timed out"
         )));
     }
-    retried(StorageFailure::unreachable(format!(
+    retryable(StorageFailure::unreachable(format!(
         "{host} is not responding: {}",
         root_cause(&error)
     )))
 }
 
-fn proxy(access: &AwsSettings) -> Result<Option<Proxy>, LocationError> {
-    let Some((name, url)) = access.first(&["https_proxy", "HTTPS_PROXY"]) else { return Ok(None) };
+fn proxy(settings: &AwsSettings) -> Result<Option<Proxy>, LocationError> {
+    let Some((name, url)) = settings.first(&["https_proxy", "HTTPS_PROXY"]) else {
+        return Ok(None);
+    };
     let proxy = Proxy::https(url).map_err(|_| {
         LocationError::new(format!("{name} is not a valid URL; use http://HOST:PORT"))
     })?;
-    let exclusions = access.first(&["no_proxy", "NO_PROXY"]).map_or("", |(_, hosts)| hosts);
+    let exclusions = settings.first(&["no_proxy", "NO_PROXY"]).map_or("", |(_, hosts)| hosts);
     Ok(Some(
         proxy.no_proxy(NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{exclusions}"))),
     ))

@@ -82,8 +82,8 @@ async fn misconfiguration_is_explained_without_retries() {
         (malformed(), region),
         (
             MockResponse::new(301, ""),
-            "HOST reports that the bucket is at another endpoint (301 Moved Permanently); \
-             correct AWS_ENDPOINT_URL or AWS_REGION",
+            "HOST reports that the bucket is at another endpoint (301 Moved Permanently); correct \
+             AWS_ENDPOINT_URL or AWS_REGION",
         ),
         (
             MockResponse::new(200, "<html></html>"),
@@ -142,14 +142,17 @@ async fn busy_storage_is_retried_but_full_storage_is_not() {
 #[tokio::test]
 async fn region_is_discovered_once_before_a_large_upload() {
     for region_error in [moved(), malformed().with_header("x-amz-bucket-region", "eu-central-1")] {
-        let is_right =
+        let has_right_region =
             |request: &Request| request.header("authorization").contains("/eu-central-1/s3/");
         let stored = MockResponse::new(200, EMPTY_LISTING).with_header("etag", "\"1\"");
-        let mock = StorageProxy::mock(move |request| match (is_right(request), &*request.method) {
-            (false, _) => region_error.clone(),
-            // The key has permissions only for the path.
-            (true, "HEAD") => MockResponse::new(403, ""),
-            (true, _) => stored.clone(),
+        let mock = StorageProxy::mock(move |request| {
+            match (has_right_region(request), &*request.method) {
+                (false, _) => region_error.clone(),
+                // The access key only has permissions for the archive's path, so a `HEAD` of the
+                // bucket is denied.
+                (true, "HEAD") => MockResponse::new(403, ""),
+                (true, _) => stored.clone(),
+            }
         });
         let mock = mock.unwrap();
         let store = in_region(&mock, "");
@@ -158,7 +161,7 @@ async fn region_is_discovered_once_before_a_large_upload() {
         let requests: Vec<_> = mock
             .requests()
             .iter()
-            .map(|request| format!("{} {}", request.method, is_right(request)))
+            .map(|request| format!("{} {}", request.method, has_right_region(request)))
             .collect();
         assert_eq!(requests, ["HEAD false", "HEAD true", "PUT true", "GET true"]);
     }

@@ -17,8 +17,8 @@ const IGNORED: &[&str] = &[
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ConnectionString {
     pub(super) rest: String,
-    pub(super) mode: Option<String>,
-    pub(super) roots: Option<String>,
+    pub(super) sslmode: Option<String>,
+    pub(super) sslrootcert: Option<String>,
     /// Comma-separated ports, which override the ports given with the hosts.
     pub(super) ports: Option<String>,
 }
@@ -35,10 +35,10 @@ impl ConnectionString {
     /// `tokio_postgres`.
     fn extract_parameter<'a>(&mut self, name: &'a str, value: &str) -> Option<&'a str> {
         match name {
-            SSLMODE => self.mode = Some(value.to_owned()),
+            SSLMODE => self.sslmode = Some(value.to_owned()),
             // This is the JDBC syntax, which libpq also accepts in URLs.
-            "ssl" if value == "true" => drop(self.mode.get_or_insert("require".into())),
-            SSLROOTCERT => self.roots = Some(value.to_owned()),
+            "ssl" if value == "true" => drop(self.sslmode.get_or_insert("require".into())),
+            SSLROOTCERT => self.sslrootcert = Some(value.to_owned()),
             "port" => self.ports = Some(value.to_owned()),
             "keepalives_count" => return Some("keepalives_retries"),
             ignored if IGNORED.contains(&ignored) => {}
@@ -77,7 +77,7 @@ impl ConnectionString {
         let mut remaining = text;
         while let Some((name, after)) = remaining.split_once('=') {
             let after = after.trim_start();
-            let (raw, value) = value(after);
+            let (raw, value) = parse_value(after);
             remaining = after.strip_prefix(raw).unwrap_or_default();
             if let Some(name) = address.extract_parameter(name.trim(), &value) {
                 address.rest.push_str(&format!("{name}={raw} "));
@@ -90,7 +90,7 @@ impl ConnectionString {
 
 /// Parses the value at the start of `text`, and returns both its source text and its unescaped
 /// form.
-fn value(text: &str) -> (&str, String) {
+fn parse_value(text: &str) -> (&str, String) {
     let is_quoted = text.starts_with('\'');
     let mut value = String::new();
     let mut characters = text.char_indices().skip(usize::from(is_quoted));
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn tls_parameters_are_extracted_from_both_syntaxes() {
-        for (text, rest, mode, roots) in [
+        for (text, rest, sslmode, sslrootcert) in [
             ("postgres://u:p@h/d", "postgres://u:p@h/d", None, None),
             ("postgres://u:a?b@h/d?sslmode=require", "postgres://u:a?b@h/d", Some("require"), None),
             (
@@ -143,8 +143,8 @@ mod tests {
             let address = ConnectionString::parse(text);
             assert_eq!(address.rest.trim(), rest, "for {text}");
             assert_eq!(
-                (address.mode.as_deref(), address.roots.as_deref()),
-                (mode, roots),
+                (address.sslmode.as_deref(), address.sslrootcert.as_deref()),
+                (sslmode, sslrootcert),
                 "for {text}"
             );
         }

@@ -35,7 +35,7 @@ impl Availability {
         }
     }
 
-    pub(super) fn accepts_writes(&self, accepts_writes: bool) {
+    pub(super) fn record_writable(&self, accepts_writes: bool) {
         if self.is_read_only.swap(!accepts_writes, Ordering::AcqRel) != accepts_writes {
             return;
         }

@@ -58,7 +58,8 @@ pub(super) fn cancel_and_close(token: CancelToken, task: AbortHandle, target: Co
     runtime.spawn(async move {
         let limit = Duration::from_millis(DATABASE_CONNECT_MS_MAX);
         // If the cancel request fails, the statement timeout ends the statement. Keep the
-        // connection open until then, because a pooler forgets the cancel key when it closes.
+        // connection open until the cancel request has finished, because a pooler forgets the
+        // cancel key when the connection closes.
         let _ = timeout(limit, cancel(&token, target)).await;
         task.abort();
     });

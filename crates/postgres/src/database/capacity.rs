@@ -13,7 +13,7 @@ use tokio::{
     time::timeout_at,
 };
 
-use super::limits::DATABASE_FULL_PAUSE_MS;
+use super::limits::DATABASE_CONNECTION_LIMIT_PAUSE_MS;
 
 /// A permit to use one connection.
 pub(super) type DatabasePermit = OwnedSemaphorePermit;
@@ -59,10 +59,9 @@ impl ConnectionLimiter {
     /// by then.
     fn refill(&self) {
         let mut withheld = self.0.withheld.lock();
-        if withheld
-            .since
-            .is_some_and(|since| since.elapsed() > Duration::from_millis(DATABASE_FULL_PAUSE_MS))
-        {
+        if withheld.since.is_some_and(|since| {
+            since.elapsed() > Duration::from_millis(DATABASE_CONNECTION_LIMIT_PAUSE_MS)
+        }) {
             self.0.permits.add_permits(std::mem::take(&mut *withheld).count);
         }
     }
@@ -83,8 +82,8 @@ mod tests {
         drop(open);
         let _open = limiter.acquire(soon()).await.unwrap();
         assert!(limiter.acquire(soon()).await.is_none());
-        limiter.0.withheld.lock().since =
-            Instant::now().checked_sub(Duration::from_millis(DATABASE_FULL_PAUSE_MS + 1));
+        limiter.0.withheld.lock().since = Instant::now()
+            .checked_sub(Duration::from_millis(DATABASE_CONNECTION_LIMIT_PAUSE_MS + 1));
         assert!(
             limiter.acquire(soon()).await.is_some(),
             "the withheld permit should be available again"

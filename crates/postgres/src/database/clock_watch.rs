@@ -22,8 +22,8 @@ impl ClockMonitor {
     /// Compares a reading of the database's clock, in microseconds, with the previous reading and
     /// with the saved time. A failover to a server with a different clock is indistinguishable from
     /// a jump.
-    pub(super) fn observe(&mut self, database: i64, saved: Timestamp) {
-        let behind = saved.as_micros().saturating_sub(database);
+    pub(super) fn observe(&mut self, database_micros: i64, saved: Timestamp) {
+        let behind = saved.as_micros().saturating_sub(database_micros);
         if self.just_fell_behind(behind) {
             tracing::warn!(
                 seconds = behind / 1_000_000 + 1,
@@ -31,7 +31,7 @@ impl ClockMonitor {
                  catches up with the time that it had reached"
             );
         }
-        if let Some(jump) = self.jump(Instant::now(), database) {
+        if let Some(jump) = self.jump(Instant::now(), database_micros) {
             tracing::error!(
                 jump_seconds = jump / 1_000_000,
                 "the database's clock jumped, and expiry follows that clock; check the clock of \
@@ -49,11 +49,11 @@ impl ClockMonitor {
 
     /// Returns how many microseconds the database's clock has moved relative to this machine's
     /// monotonic clock, if that exceeds the limit.
-    fn jump(&mut self, at: Instant, database: i64) -> Option<i64> {
-        let (before_at, previous) = self.previous.replace((at, database))?;
+    fn jump(&mut self, at: Instant, database_micros: i64) -> Option<i64> {
+        let (before_at, previous) = self.previous.replace((at, database_micros))?;
         let elapsed =
             i64::try_from(at.saturating_duration_since(before_at).as_micros()).unwrap_or(i64::MAX);
-        let jump = database.saturating_sub(previous).saturating_sub(elapsed);
+        let jump = database_micros.saturating_sub(previous).saturating_sub(elapsed);
         (jump.unsigned_abs() > CLOCK_JUMP_SECONDS_MAX * 1_000_000).then_some(jump)
     }
 }

@@ -1,9 +1,10 @@
 //! Reads the snapshot for a commit group, and runs the transaction that writes the group.
 //!
-//! Statements are pipelined in three round trips. The first has the three reads. The second has
-//! BEGIN, the upserts and a clock reading. The third is COMMIT, after which the outcome is unknown
-//! unless the database gives a clear response. A group that needs only one upsert is instead
-//! written by a single autocommit statement.
+//! Statements are pipelined in three round trips. The first reads the rows, the idempotency records
+//! and the clock, and allocates revisions. The second has BEGIN, the upserts and a clock reading.
+//! The third is COMMIT, after which the outcome is unknown unless the database gives a clear
+//! response. A group that needs only one upsert is instead written by a single autocommit
+//! statement.
 
 use std::{borrow::Cow, collections::HashMap, time::Duration};
 
@@ -47,7 +48,7 @@ impl PostgresState {
             batches.iter().flat_map(|batch| batch.items()).map(|item| item.key.as_str()).collect();
         keys.sort_unstable();
         keys.dedup();
-        let requests: Vec<_> = batches
+        let idempotency_keys: Vec<_> = batches
             .iter()
             .filter_map(|batch| batch.idempotency())
             .map(|(key, _)| key.as_str())
@@ -57,7 +58,7 @@ impl PostgresState {
             ([&keys], [&batch_count]);
         let mut lease = self.pool.get().await.map_err(AttemptFailure::Final)?;
         if lock_mode == LockMode::Rows {
-            lease.begin();
+            lease.mark_in_transaction();
         }
         let result = with_response_timeout(async {
             let (connection, statements) = (&*lease, &*lease.statements);
@@ -66,18 +67,18 @@ impl PostgresState {
                     return Ok(());
                 }
                 // Lock in key order, like every other writer, to avoid deadlocks.
-                let rows = try_join_all(
-                    keys.iter()
-                        .map(|key| async { connection.execute(&statements.hold, &[key]).await }),
-                );
+                let rows =
+                    try_join_all(keys.iter().map(|key| async {
+                        connection.execute(&statements.lock_row, &[key]).await
+                    }));
                 tokio::try_join!(biased; connection.begin_transaction(TransactionKind::Write), rows)
                     .map(drop)
             };
             let records = async {
-                if requests.is_empty() {
+                if idempotency_keys.is_empty() {
                     Ok(Vec::new())
                 } else {
-                    connection.query(&statements.requests, &[&requests]).await
+                    connection.query(&statements.read_idempotency, &[&idempotency_keys]).await
                 }
             };
             tokio::try_join!(
@@ -85,7 +86,7 @@ impl PostgresState {
                 locked,
                 connection.query(&statements.headers, &key_params),
                 records,
-                connection.query_one(&statements.draw, &count_params)
+                connection.query_one(&statements.allocate_revisions, &count_params)
             )
         });
         let result = result.await;
@@ -108,7 +109,8 @@ impl PostgresState {
                 drop(lease);
             }
             // If connections cache ranges of the sequence, the sequence itself may already be
-            // ahead. In that case, this moves on to the next range.
+            // ahead. In that case, the retries use up the connection's cached range and then move
+            // on to the next one.
             self.advance_revisions(greatest.unwrap_or_default()).await?;
             return Err(conflict());
         }
@@ -191,7 +193,7 @@ impl PostgresState {
         let in_transaction = lease.in_transaction();
         // A pooler may have switched to a different server since the snapshot was read.
         let needs_clock = plan.deadline.is_some() || lease.pooling == Pooling::Transaction;
-        lease.begin();
+        lease.mark_in_transaction();
         let result = with_response_timeout(async {
             let (connection, statements) = (&*lease, &*lease.statements);
             let begin = async {
@@ -204,11 +206,11 @@ impl PostgresState {
             let upserts = join_all(chunks.iter().map(|chunk| async {
                 connection.query_one(&statements.upsert, &chunk.parameters()).await
             }));
-            let requests = async {
+            let records_written = async {
                 if records.keys.is_empty() {
                     Ok(0)
                 } else {
-                    connection.execute(&statements.upsert_requests, &records.parameters()).await
+                    connection.execute(&statements.upsert_idempotency, &records.parameters()).await
                 }
             };
             let clock = async {
@@ -218,11 +220,11 @@ impl PostgresState {
                     Ok(None)
                 }
             };
-            let (begin_result, upserts, requests, clock) =
-                tokio::join!(biased; begin, upserts, requests, clock);
+            let (begin_result, upserts, records_written, clock) =
+                tokio::join!(biased; begin, upserts, records_written, clock);
             // If only BEGIN failed, the statements after it were committed individually.
-            let has_written =
-                upserts.iter().any(Result::is_ok) || (!records.keys.is_empty() && requests.is_ok());
+            let has_written = upserts.iter().any(Result::is_ok)
+                || (!records.keys.is_empty() && records_written.is_ok());
             if begin_result.is_err() && has_written {
                 return Ok(None);
             }
@@ -231,7 +233,7 @@ impl PostgresState {
             for upsert in upserts {
                 written += upsert?.try_get::<_, i64>(0)?.unsigned_abs();
             }
-            Ok(Some((written + requests?, clock?)))
+            Ok(Some((written + records_written?, clock?)))
         });
         let result = result.await;
         let result = match lease.check_result(result) {
@@ -247,7 +249,7 @@ impl PostgresState {
         let expected = (rows.len() + records.keys.len()) as u64;
         if written != expected
             || self
-                .is_too_late(plan, snapshot.server, clock.as_ref())
+                .is_plan_stale(plan, snapshot.server, clock.as_ref())
                 .map_err(AttemptFailure::Final)?
         {
             roll_back(lease).await;
@@ -267,13 +269,13 @@ impl PostgresState {
         let count = bigint(rows.keys.len() as u64);
         let mut parameters: Vec<&(dyn ToSql + Sync)> = rows.parameters().to_vec();
         parameters.push(&count);
-        lease.begin();
-        lease.commit();
+        lease.mark_in_transaction();
+        lease.mark_committing();
         let warnings = lease.warnings();
-        let query = lease.query_one(&lease.statements.upsert_at_once, &parameters);
+        let query = lease.query_one(&lease.statements.upsert_autocommit, &parameters);
         match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), query).await {
             // The statement failed and had no effect. That is not certain after a warning, which
-            // may mean that a worker node committed anyway.
+            // may mean that a Citus worker committed anyway.
             Ok(Err(error))
                 if error.code().is_some()
                     && !is_broken(&error)
@@ -281,7 +283,7 @@ impl PostgresState {
                     && lease.warnings() == warnings =>
             {
                 lease.inspect_error(&error);
-                lease.end();
+                lease.mark_finished();
                 if error.code() == Some(&SqlState::DIVISION_BY_ZERO) {
                     self.record_contention();
                     return Err(conflict());
@@ -295,7 +297,7 @@ impl PostgresState {
     /// Returns whether an entry that the plan treats as live has expired, or the server differs
     /// from the one that served the snapshot. The rows are locked, so no reader can confirm an
     /// expiry between this check and the commit.
-    fn is_too_late(
+    fn is_plan_stale(
         &self,
         plan: &CommitPlan<'_>,
         server: u64,
@@ -321,7 +323,7 @@ async fn roll_back_after(lease: Lease, error: QueryError) -> AttemptFailure {
 /// rollback.
 pub(super) async fn commit_transaction(mut lease: Lease) -> Result<(), AttemptFailure> {
     let warnings = lease.warnings();
-    lease.commit();
+    lease.mark_committing();
     let result =
         timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), lease.client.batch_execute("COMMIT"))
             .await;
@@ -338,7 +340,7 @@ fn commit_outcome(
         |reason: String| AttemptFailure::Final(Reason::DatabaseUnavailable.outcome_unknown(reason));
     match result {
         Ok(Ok(())) if lease.warnings() == warnings => {
-            lease.end();
+            lease.mark_finished();
             Ok(())
         }
         Ok(Ok(())) => Err(unknown(
@@ -356,7 +358,8 @@ fn commit_outcome(
     }
 }
 
-/// Returns whether this is the one error in the conflict class that leaves the outcome unknown.
+/// Returns whether the error is `statement_completion_unknown`, the only error in SQLSTATE class 40
+/// (transaction rollback) that leaves the outcome unknown.
 fn is_outcome_unknown(error: &Error) -> bool {
     error.code() == Some(&SqlState::T_R_STATEMENT_COMPLETION_UNKNOWN)
 }
@@ -432,7 +435,7 @@ struct RecordArrays<'a> {
     keys: Vec<&'a str>,
     records: Vec<Vec<u8>>,
     stamps: Vec<i64>,
-    priors: Vec<i64>,
+    prior_stamps: Vec<i64>,
 }
 
 impl<'a> RecordArrays<'a> {
@@ -441,11 +444,11 @@ impl<'a> RecordArrays<'a> {
             keys: records.iter().map(|record| record.key.as_str()).collect(),
             records: records.iter().map(|record| record.record.encode()).collect(),
             stamps: records.iter().map(|record| record.record.stamp.as_micros()).collect(),
-            priors: records.iter().map(|record| record.prior.as_micros()).collect(),
+            prior_stamps: records.iter().map(|record| record.prior.as_micros()).collect(),
         }
     }
 
     fn parameters(&self) -> [&(dyn ToSql + Sync); 4] {
-        [&self.keys, &self.records, &self.stamps, &self.priors]
+        [&self.keys, &self.records, &self.stamps, &self.prior_stamps]
     }
 }

@@ -82,7 +82,7 @@ impl PostgresConfig {
             return Err(OpenError::Database("the database URL does not specify a host".into()));
         }
         let ports = address.ports.as_deref().map(ports).transpose().map_err(OpenError::Database)?;
-        Self::new(parsed, ports, address.mode.as_deref(), address.roots.as_deref())
+        Self::new(parsed, ports, address.sslmode.as_deref(), address.sslrootcert.as_deref())
     }
 
     /// Creates a configuration from individual connection parameters.
@@ -122,14 +122,14 @@ impl PostgresConfig {
         mut database: Config,
         ports: Option<Vec<u16>>,
         mode: Option<&str>,
-        roots: Option<&str>,
+        sslrootcert: Option<&str>,
     ) -> Result<Self, OpenError> {
         if database.get_application_name().is_none() {
             database.application_name("kvstore");
         }
         let ports = ports.unwrap_or_else(|| database.get_ports().to_vec());
         Ok(Self {
-            target: ConnectTarget::new(database, ports, mode, roots)
+            target: ConnectTarget::new(database, ports, mode, sslrootcert)
                 .map_err(OpenError::Database)?,
             connections: DATABASE_CONNECTIONS_MAX_DEFAULT,
             pooling: Pooling::Session,

@@ -17,7 +17,7 @@ use super::{
     error::{SchemaError, describe_error},
     limits::DATABASE_MIGRATION_WAIT_MS_MAX,
     schema,
-    table_lock::{OUTWAIT_VACUUM, begin_with_schema_lock},
+    table_lock::{SET_VACUUM_LOCK_TIMEOUT, begin_with_schema_lock},
     target::EstablishedConnection,
 };
 
@@ -90,7 +90,10 @@ async fn try_distribute(client: &Client) -> Result<(usize, DistributeOutcome), O
     let outcome = if is_distributed(client).await.map_err(failed)? {
         DistributeOutcome::AlreadySharded
     } else {
-        client.batch_execute(&format!("{OUTWAIT_VACUUM}; {DISTRIBUTE}")).await.map_err(failed)?;
+        client
+            .batch_execute(&format!("{SET_VACUUM_LOCK_TIMEOUT}; {DISTRIBUTE}"))
+            .await
+            .map_err(failed)?;
         DistributeOutcome::Sharded
     };
     client.batch_execute("COMMIT").await.map_err(failed)?;

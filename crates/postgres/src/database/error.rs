@@ -33,9 +33,10 @@ pub(super) enum SchemaError {
         "cannot change the tables while a long-running session such as pg_dump is using them: {0}"
     )]
     Locked(String),
-    /// The connection was lost. A retry may succeed.
+    /// The connection was lost, or waiting for another node's migration timed out. A retry may
+    /// succeed.
     #[error("{0}")]
-    ConnectionLost(String),
+    Transient(String),
 }
 
 /// Classifies an error from checking or migrating the schema.
@@ -46,7 +47,7 @@ pub(super) fn schema_error(error: &Error) -> SchemaError {
         }
         _ if is_conflict(error) => SchemaError::Locked(describe_error(error)),
         Some(code) if !code.code().starts_with("57") => SchemaError::Failed(describe_error(error)),
-        _ => SchemaError::ConnectionLost(describe_error(error)),
+        _ => SchemaError::Transient(describe_error(error)),
     }
 }
 

@@ -18,7 +18,7 @@ pub struct DatabaseFacts {
     /// The server version, for display.
     pub server_version: String,
     /// The server version as a number. For example, 150018 is version 15.18.
-    pub server_number: i64,
+    pub server_version_number: i64,
     pub role: String,
     /// The round-trip time of a query.
     pub round_trip: Duration,
@@ -60,7 +60,7 @@ pub struct DatabaseFacts {
 /// # Errors
 /// Fails if the server is unreachable, rejects the connection, or is not PostgreSQL.
 pub(crate) async fn examine(config: &PostgresConfig) -> Result<DatabaseFacts, OpenError> {
-    let limit = config.target.connect_max();
+    let limit = config.target.connect_timeout_total();
     let query = timeout(limit, async {
         let EstablishedConnection { client, driver, .. } = config.target.connect().await?;
         let driver_task = tokio::spawn(driver);
@@ -69,7 +69,7 @@ pub(crate) async fn examine(config: &PostgresConfig) -> Result<DatabaseFacts, Op
         Ok::<_, ConnectError>(facts?)
     });
     let result = query.await.map_err(|_| {
-        OpenError::Database(format!("it did not respond within {} s", limit.as_secs()))
+        OpenError::Database(format!("the database did not respond within {} s", limit.as_secs()))
     })?;
     result.map_err(|error| OpenError::Database(error.to_string()))
 }
@@ -90,7 +90,7 @@ async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
         .unwrap_or_default();
     Ok(DatabaseFacts {
         server_version: row.try_get("server_version")?,
-        server_number: row.try_get("server_number")?,
+        server_version_number: row.try_get("server_number")?,
         role: row.try_get("role")?,
         round_trip: received - start,
         now_micros: row.try_get("now")?,

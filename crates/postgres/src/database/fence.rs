@@ -1,7 +1,8 @@
-//! Stores the fence of the cache in front of this store. Each fence operation that writes is a
-//! transaction that locks the fence row. An operation that opens the fence reads the node rows
-//! after it has acquired that lock, so either it sees a joining node or the joining node sees the
-//! open fence.
+//! Stores the cache fence, which is the shared state that tells all nodes whether they may use the
+//! Redis cache in front of this store (see `kvstore_storage::Fence`). Each fence operation that
+//! writes is a transaction that locks the fence row. An operation that opens the fence reads the
+//! node rows after it has acquired that lock, so either it sees a joining node or the joining node
+//! sees the open fence.
 
 use kvstore_storage::{
     Fence, FenceAgreement, FenceNode, FenceOperation, NodeId, Reason, StoreError,
@@ -23,20 +24,20 @@ impl PostgresState {
         operation: &FenceOperation,
     ) -> Result<Fence, StoreError> {
         if *operation == FenceOperation::Read {
-            let row = retried!(self, lease => lease.query_one(&lease.statements.fence_look, &[]))?;
+            let row = retried!(self, lease => lease.query_one(&lease.statements.fence_read, &[]))?;
             return self.parse_fence(&row, &[]);
         }
         let mut lease = self.pool.get().await?;
         let warnings = lease.warnings();
-        lease.begin();
+        lease.mark_in_transaction();
         // A COMMIT that is waiting for a standby must not be canceled, because it would become
         // visible but could still be lost in a failover.
-        lease.commit();
+        lease.mark_committing();
         let result = with_response_timeout(async {
             lease.begin_transaction(TransactionKind::Write).await?;
             lease.query_one(&lease.statements.fence_lock, &[]).await?;
             apply_operation(&lease, node, operation).await?;
-            let fence = lease.query_one(&lease.statements.fence_look, &[]).await?;
+            let fence = lease.query_one(&lease.statements.fence_read, &[]).await?;
             let nodes = lease.query(&lease.statements.fence_nodes, &[]).await?;
             // The outcome of a lost COMMIT does not matter, because fence operations are safe to
             // retry.
@@ -51,21 +52,21 @@ impl PostgresState {
             return Err(Reason::DatabaseUnavailable
                 .caused_by("the database did not confirm a cache fence operation"));
         }
-        lease.end();
+        lease.mark_finished();
         self.parse_fence(&fence, &nodes)
     }
 
     fn parse_fence(&self, fence: &Row, nodes: &[Row]) -> Result<Fence, StoreError> {
-        let server = number(rows::column(fence, 6)?);
+        let server = unsigned(rows::column(fence, 6)?);
         self.record_server(server);
         Ok(Fence {
             store: identity([
-                number(rows::column(fence, 0)?),
-                number(rows::column(fence, 7)?),
+                unsigned(rows::column(fence, 0)?),
+                unsigned(rows::column(fence, 7)?),
                 server,
             ]),
             server,
-            epoch: number(rows::column(fence, 1)?),
+            epoch: unsigned(rows::column(fence, 1)?),
             open: rows::column(fence, 2)?,
             instance: rows::column(fence, 3)?,
             now: self.time.read(fence, 4)?.at,
@@ -74,9 +75,10 @@ impl PostgresState {
     }
 }
 
-/// Combines three values into an identifier for one database on one server incarnation. No single
-/// value is enough. A dump has the same random number as its source, a copy within the same server
-/// has the same start time, and a copy of the files differs only in the start time.
+/// Combines the random store ID, the database's OID and the server's start time into an identifier
+/// for one database on one server incarnation. No single value is enough. A restored dump has the
+/// same store ID as its source, a copy within the same server has the same start time, and a copy
+/// of the files differs only in the start time.
 fn identity(parts: [u64; 3]) -> u64 {
     // Multiplying by an odd number loses no information, and the golden ratio constant spreads
     // small differences across all bits.
@@ -99,12 +101,12 @@ async fn apply_operation(
             let (epoch, instance) = agreed.as_ref().map_or(no_agreement, |agreed| {
                 (Some(bigint(agreed.epoch)), Some(&*agreed.instance))
             });
-            connection.execute(&statements.fence_beat, &[&node, &epoch, &instance]).await?;
+            connection.execute(&statements.fence_heartbeat, &[&node, &epoch, &instance]).await?;
         }
         FenceOperation::Close => {
             connection.execute(&statements.fence_close, &[]).await?;
             connection
-                .execute(&statements.fence_beat, &[&node, &no_agreement.0, &no_agreement.1])
+                .execute(&statements.fence_heartbeat, &[&node, &no_agreement.0, &no_agreement.1])
                 .await?;
         }
         FenceOperation::Open(FenceAgreement { epoch, instance }) => {
@@ -127,10 +129,10 @@ fn parse_node(row: &Row) -> Result<FenceNode, StoreError> {
         (rows::column(row, 2)?, rows::column(row, 3)?);
     let agreed = epoch
         .zip(instance)
-        .map(|(epoch, instance)| FenceAgreement { epoch: number(epoch), instance });
+        .map(|(epoch, instance)| FenceAgreement { epoch: unsigned(epoch), instance });
     Ok(FenceNode {
         node: NodeId(rows::column::<i64>(row, 0)?.cast_unsigned()),
-        heartbeats: number(rows::column(row, 1)?),
+        heartbeats: unsigned(rows::column(row, 1)?),
         agreed,
     })
 }
@@ -141,6 +143,6 @@ const fn signed(node: NodeId) -> i64 {
 }
 
 /// Converts a stored number that is never negative.
-fn number(stored: i64) -> u64 {
+fn unsigned(stored: i64) -> u64 {
     u64::try_from(stored).unwrap_or_default()
 }

@@ -10,7 +10,7 @@ pub(crate) const DATABASE_CONNECT_MS_MAX: u64 = 10_000;
 pub(crate) const DATABASE_HOST_MS_MAX: u64 = 5_000;
 /// How long to stop opening connections after the database has rejected one because of its
 /// connection limit.
-pub(crate) const DATABASE_FULL_PAUSE_MS: u64 = 1_000;
+pub(crate) const DATABASE_CONNECTION_LIMIT_PAUSE_MS: u64 = 1_000;
 /// How long a connection to a read-only database is kept after a rejected write. It is then
 /// reopened, because another host may accept writes by then.
 pub(crate) const DATABASE_READ_ONLY_RECHECK_MS: u64 = 5_000;
@@ -23,11 +23,11 @@ pub(crate) const DATABASE_STATEMENT_MS_MAX: u64 = 30_000;
 /// How long a statement waits for a row lock.
 pub(crate) const DATABASE_LOCK_MS_MAX: u64 = 1_000;
 /// How long the database allows a session to be idle in a transaction.
-pub(crate) const DATABASE_IDLE_MS_MAX: u64 = 5_000;
+pub(crate) const DATABASE_IDLE_IN_TRANSACTION_MS_MAX: u64 = 5_000;
 /// How long `kvstore migrate` waits for other sessions that are migrating or locking the tables.
 pub(crate) const DATABASE_MIGRATION_WAIT_MS_MAX: u64 = 60_000;
-/// How long a new connection waits for those sessions. This is shorter than the connection timeout,
-/// so that the real cause can be reported.
+/// How long a new connection waits for other sessions that are migrating or locking the tables.
+/// This is shorter than the connection timeout, so that the real cause can be reported.
 pub(crate) const DATABASE_START_WAIT_MS_MAX: u64 = 5_000;
 /// How often a node checks whether another node has finished its migration.
 pub(crate) const DATABASE_MIGRATION_POLL_MS: u64 = 100;
@@ -41,18 +41,18 @@ pub(crate) const DATABASE_MIGRATION_PAUSE_MS: u64 = 1_500;
 pub(crate) const DATABASE_RESPONSE_MS_MAX: u64 = 15_000;
 /// The maximum number of commit groups in flight. Concurrent groups never share a key.
 pub(crate) const DATABASE_GROUPS_MAX: usize = 4;
-/// The maximum number of in-flight groups that contain only small batches. A lower limit makes more
-/// writes share a commit.
-pub(crate) const DATABASE_LIGHT_GROUPS_MAX: usize = 2;
+/// The maximum number of in-flight groups that contain only small batches. This is lower than
+/// `DATABASE_GROUPS_MAX`, so that more writes share a commit.
+pub(crate) const DATABASE_SMALL_BATCH_GROUPS_MAX: usize = 2;
 /// The maximum number of items in a batch that counts as small.
-pub(crate) const DATABASE_LIGHT_ITEMS_MAX: usize = 100;
+pub(crate) const DATABASE_SMALL_BATCH_ITEMS_MAX: usize = 100;
 /// The maximum number of queued batches examined when forming a group, including those that are
 /// skipped because a key is in use.
 pub(crate) const DATABASE_QUEUE_SCAN_MAX: usize = 4_096;
 /// The maximum number of rows written by one statement.
 pub(crate) const DATABASE_STATEMENT_ROWS_MAX: usize = 1_000;
 /// The maximum number of single-key reads combined into one statement.
-pub(crate) const DATABASE_READ_GROUP_MAX: usize = 64;
+pub(crate) const DATABASE_READ_GROUP_KEYS_MAX: usize = 64;
 /// The maximum number of combined read statements in flight.
 pub(crate) const DATABASE_READ_GROUPS_MAX: usize = 8;
 /// Values up to this size are read in combined statements. Larger values are read individually.

@@ -1,8 +1,9 @@
 //! The store for PostgreSQL and compatible databases. Nodes keep no state, so any number of them
-//! can share one database.
+//! can share one database. Labels such as C13 refer to the clauses of the storage contract
+//! (`crates/storage/src/contract.rs`).
 //!
-//! The store uses only portable SQL. No statement locks rows in several shards, and upserts use
-//! only plain columns and the time at which the statement arrived.
+//! The store uses only portable SQL. No statement locks rows in several shards, and the expressions
+//! in an upsert depend only on column values, parameters and `statement_timestamp()`.
 //!
 //! # Tombstones
 //!
@@ -22,21 +23,22 @@
 //!    (`commit.rs`).
 //!
 //! If fewer rows are written than were sent, another writer committed first and the group is
-//! evaluated again. A batch that conflicts several times on its own locks its rows before it reads
-//! them, with one statement per row.
+//! evaluated again. If a batch is the only one in its group and still conflicts several times, it
+//! locks its rows before it reads them, with one statement per row.
 //!
 //! # Late writes
 //!
 //! A write must not take effect long after it was abandoned. A client that receives an unknown
-//! outcome reads the key and then moves on, and with a cache, the other nodes continue without a
-//! stalled node (`CACHE_REMOVAL_MS`). Three limits enforce this:
+//! outcome reads the key and then trusts the result. With a Redis cache, the other nodes eventually
+//! assume that a stalled node can no longer write (`CACHE_NODE_REMOVAL_MS`). Three limits prevent
+//! late writes:
 //!
 //! - A batch is retried for at most `DATABASE_WRITE_MS_MAX`, including time during which the
 //!   machine was suspended, and only while its caller is waiting.
 //! - The database ignores a write statement that arrives more than `DATABASE_ARRIVAL_MS_MAX` after
 //!   its snapshot.
 //! - A transaction that stalls after BEGIN is rolled back by the session's idle timeout
-//!   (`DATABASE_IDLE_MS_MAX`).
+//!   (`DATABASE_IDLE_IN_TRANSACTION_MS_MAX`).
 //!
 //! One case is unbounded. A COMMIT that waits for a synchronous standby has already been written,
 //! and becomes visible when the standby returns. Its caller receives an unknown outcome before
@@ -44,15 +46,16 @@
 //!
 //! # Server incarnations
 //!
-//! An incarnation of the database server is identified by its start time, which any role may query.
-//! Unlike the system identifier, the start time differs on a promoted standby and on a copy of the
-//! database files.
+//! An incarnation is one run of the database server, from startup to shutdown. It is identified by
+//! its start time, which any role may query. Unlike the system identifier, the start time differs
+//! on a promoted standby and on a copy of the database files.
 //!
 //! # Time
 //!
-//! All nodes use the database's clock. The store clock is never earlier than the time saved in the
-//! database, so setting the clock back cannot revive an entry that a client has seen as expired
-//! (`time.rs`). The timestamps of a row increase regardless of the clock. They do not affect other
+//! All nodes use the database's clock. The store clock, which decides expiry, is the later of that
+//! clock and a time that is saved in the database, so setting the database's clock back cannot
+//! revive an entry that a client has seen as expired (`time.rs`). The timestamps of a row increase
+//! regardless of the clock. A row whose timestamps are ahead of the clock does not affect other
 //! rows, because the store clock follows the database's clock and not the highest timestamp.
 //!
 //! A writer reads the time before it locks a row. A reader could therefore see the row as expired
@@ -60,13 +63,13 @@
 //!
 //! - After a writer has locked its rows and before it commits, it reads the time again. It starts
 //!   over if a row that it treated as live has expired.
-//! - A reader that finds a recently expired row saves the expiry time and takes a share lock on the
-//!   row, which waits for any such writer. It treats the key as missing only if the revision is
-//!   still the same.
+//! - A reader that finds a recently expired row advances the saved time to the row's expiry time
+//!   and takes a share lock on the row, which waits for any such writer. It treats the key as
+//!   missing only if the revision is still the same.
 //!
-//! Neither rule is needed for a row that expired longer ago than a transaction can last, once its
-//! expiry time has been saved. While the database is read-only, the rules cannot be followed, and
-//! expiry depends only on the clock.
+//! Neither rule is needed for a row that expired longer ago than a transaction can last, once the
+//! saved time has reached its expiry time. While the database is read-only, the rules cannot be
+//! followed, and expiry depends only on the clock.
 //!
 //! # Unknown outcomes
 //!
@@ -79,10 +82,10 @@
 //!
 //! If the table is sharded across machines (`distribute.rs`), a write is still one transaction, but
 //! multi-key reads do not share a snapshot. The read of one key may see a batch that the read of
-//! another key does not see yet, although each entry is complete. An applied write is as exact as
-//! without sharding, because the revisions that it depends on are checked when it is written. A
-//! write that changes nothing depends only on what was read. `Capabilities` reports this weaker
-//! guarantee.
+//! another key does not see yet, although each entry is complete. A write that is applied has the
+//! same guarantees as without sharding, because the revisions that it depends on are checked when
+//! it is written. A write that changes nothing is not checked in this way, so its result is only as
+//! consistent as a multi-key read. `Capabilities` reports this weaker guarantee.
 //!
 //! # Connection pool
 //!

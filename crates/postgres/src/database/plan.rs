@@ -73,7 +73,7 @@ struct KeyState {
     revision: Revision,
     stamp: Timestamp,
     is_changed: bool,
-    is_written: bool,
+    must_write: bool,
 }
 
 impl KeyState {
@@ -86,7 +86,7 @@ impl KeyState {
             revision: header.map_or(Revision(0), |header| header.revision),
             stamp: header.map_or(Timestamp::ZERO, |header| header.updated_at),
             is_changed: false,
-            is_written: false,
+            must_write: false,
         }
     }
 }
@@ -104,7 +104,7 @@ pub(super) struct CommitPlan<'a> {
     /// before this time.
     pub(super) deadline: Option<Timestamp>,
     /// The highest revision that was used.
-    pub(super) applied: Option<Revision>,
+    pub(super) highest_revision: Option<Revision>,
 }
 
 impl<'a> CommitPlan<'a> {
@@ -115,7 +115,7 @@ impl<'a> CommitPlan<'a> {
             now: snapshot.now,
             outcomes: Vec::with_capacity(snapshot.revisions.len()),
             deadline: None,
-            applied: None,
+            highest_revision: None,
         };
         for (batch, revision) in batches.zip(&snapshot.revisions) {
             let outcome = plan.add(batch, *revision, snapshot);
@@ -179,13 +179,13 @@ impl<'a> CommitPlan<'a> {
             (state.revision, state.stamp, state.is_changed) = (revision, stamp, true);
         }
         for item in batch.items() {
-            self.write_key(&item.key, revision, stamp);
+            self.mark_for_write(&item.key, revision, stamp);
         }
         if let (Some(key), Some(record)) = (idempotency_key, record) {
             let prior = stored_record.map_or(Timestamp::ZERO, |stored_record| stored_record.stamp);
             self.records.insert(key, FinalRecord { key, record, prior });
         }
-        self.applied = self.applied.max(Some(revision));
+        self.highest_revision = self.highest_revision.max(Some(revision));
         Some(outcome)
     }
 
@@ -199,7 +199,7 @@ impl<'a> CommitPlan<'a> {
     ) -> bool {
         if !matches!(outcome, Outcome::ConditionFailed(_) | Outcome::Unfit(_) | Outcome::Unchanged)
         {
-            // A retry depends only on its idempotency record.
+            // A replayed request depends only on its idempotency record.
             return true;
         }
         let states = || batch.items().iter().filter_map(|item| self.states.get(&item.key));
@@ -215,14 +215,14 @@ impl<'a> CommitPlan<'a> {
             if stored.is_some_and(|stored| {
                 matches!(visibility_of(&stored, self.now), Visibility::JustExpired)
             }) {
-                self.write_key(&item.key, Revision(0), stamp);
+                self.mark_for_write(&item.key, Revision(0), stamp);
             }
         }
         true
     }
 
     /// Marks a key to be written in its current state.
-    fn write_key(&mut self, key: &Key, revision: Revision, stamp: Timestamp) {
+    fn mark_for_write(&mut self, key: &Key, revision: Revision, stamp: Timestamp) {
         let Some(state) = self.states.get_mut(key) else { return };
         if let Some(StoredRow { header, is_tombstone: false }) = &state.stored
             && let Some(at) = header.expires_at
@@ -230,7 +230,7 @@ impl<'a> CommitPlan<'a> {
         {
             self.deadline = Some(self.deadline.map_or(at, |deadline| deadline.min(at)));
         }
-        state.is_written = true;
+        state.must_write = true;
         if state.current.is_some_and(|header| !header.is_live(self.now.at)) {
             // An expired entry becomes a tombstone with the same revision, as it does when it is
             // reclaimed.
@@ -242,13 +242,13 @@ impl<'a> CommitPlan<'a> {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.records.is_empty() && !self.states.values().any(|state| state.is_written)
+        self.records.is_empty() && !self.states.values().any(|state| state.must_write)
     }
 
     /// Returns the rows to write in key order, because writers that lock rows in the same order
     /// cannot deadlock.
     pub(super) fn rows(&self) -> Vec<FinalRow<'_>> {
-        let written = self.states.iter().filter(|(_, state)| state.is_written);
+        let written = self.states.iter().filter(|(_, state)| state.must_write);
         written.map(|(key, state)| self.final_row(key, state)).collect()
     }
 

@@ -32,7 +32,7 @@ use super::{
         pool_error,
     },
     limits::{
-        DATABASE_CONNECTION_SECONDS_MAX, DATABASE_IDLE_MS_MAX, DATABASE_LOCK_MS_MAX,
+        DATABASE_CONNECTION_SECONDS_MAX, DATABASE_IDLE_IN_TRANSACTION_MS_MAX, DATABASE_LOCK_MS_MAX,
         DATABASE_POOL_WAIT_MS_MAX, DATABASE_READ_ONLY_RECHECK_MS, DATABASE_START_WAIT_MS_MAX,
         DATABASE_STATEMENT_MS_MAX, DATABASE_UNUSED_SECONDS_MAX,
     },
@@ -74,7 +74,7 @@ impl ConnectionManager {
         cancel_guard.session = None;
         let PreparedSession { server, is_distributed, statements } = prepared?;
         let generation = self.invalidate_if_new_server(server).unwrap_or(generation);
-        self.availability.accepts_writes(!is_read_only);
+        self.availability.record_writable(!is_read_only);
         let (pooling, opened_at) = (self.pooling, Instant::now());
         Ok(Connection {
             client,
@@ -139,8 +139,9 @@ impl ConnectionManager {
     /// and returns the server incarnation. With transaction pooling, each transaction applies these
     /// settings instead.
     async fn set_up(&self, client: &Client) -> Result<i64, Error> {
-        let limits = [DATABASE_STATEMENT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_IDLE_MS_MAX]
-            .map(|ms| format!("{ms}ms"));
+        let limits =
+            [DATABASE_STATEMENT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_IDLE_IN_TRANSACTION_MS_MAX]
+                .map(|ms| format!("{ms}ms"));
         let [statement, lock, idle] = limits.each_ref().map(|limit| (limit as _, Type::TEXT));
         let row = match self.pooling {
             Pooling::Session => {
@@ -243,7 +244,7 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn new(config: PostgresConfig, time: Arc<DatabaseClock>) -> Result<Self, String> {
-        let connect = config.target.connect_max();
+        let connect = config.target.connect_timeout_total();
         let manager = ConnectionManager {
             target: config.target,
             pooling: config.pooling,
@@ -338,7 +339,7 @@ impl Pool {
     /// standbys.
     pub(super) fn record_writable(&self, is_writable: bool) {
         if is_writable {
-            self.availability().accepts_writes(true);
+            self.availability().record_writable(true);
         } else if !self.availability().is_read_only() {
             self.connections.manager().invalidate_all();
         }
@@ -360,7 +361,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    pub(super) fn begin(&mut self) {
+    pub(super) fn mark_in_transaction(&mut self) {
         self.must_close = true;
     }
 
@@ -368,12 +369,12 @@ impl Lease {
         self.must_close
     }
 
-    pub(super) fn commit(&mut self) {
+    pub(super) fn mark_committing(&mut self) {
         self.is_committing = true;
     }
 
     /// Marks the transaction as finished, so that the connection can be reused.
-    pub(super) fn end(&mut self) {
+    pub(super) fn mark_finished(&mut self) {
         self.must_close = false;
     }
 
@@ -410,8 +411,8 @@ impl Lease {
         if !is_broken && error.code().is_some() {
             self.pool.availability().record_response();
         }
-        // A read-only error is expected on a recent connection that already found a read-only
-        // primary and no better host.
+        // A read-only error is expected if this connection was opened recently and found only a
+        // read-only primary at that time.
         let is_expected = self.is_read_only
             && self.opened_at.elapsed() < Duration::from_millis(DATABASE_READ_ONLY_RECHECK_MS);
         if invalidates_pool(error) && !(is_read_only(error) && is_expected) {
@@ -455,7 +456,7 @@ impl Drop for Lease {
 pub(super) async fn roll_back(mut lease: Lease) {
     let result = with_response_timeout(lease.client.batch_execute("ROLLBACK")).await;
     if lease.check_result(result).is_ok() {
-        lease.end();
+        lease.mark_finished();
     }
 }
 
@@ -468,11 +469,11 @@ macro_rules! retried {
             let mut $lease = $shared.pool.get().await?;
             // This makes the lease cancel the statement if it is dropped before the response
             // arrives.
-            $lease.begin();
-            let answer = $crate::database::connection::with_response_timeout($query).await;
-            $lease.end();
-            match $lease.check_result(answer) {
-                Ok(answer) => break Ok(answer),
+            $lease.mark_in_transaction();
+            let response = $crate::database::connection::with_response_timeout($query).await;
+            $lease.mark_finished();
+            match $lease.check_result(response) {
+                Ok(response) => break Ok(response),
                 Err(fault) if !is_second && fault.is_retryable_read() => is_second = true,
                 Err(fault) => break Err(fault.into_store_error()),
             }

@@ -8,7 +8,9 @@
 
 use std::{fmt, str::FromStr, sync::LazyLock};
 
-use super::limits::{DATABASE_IDLE_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_STATEMENT_MS_MAX};
+use super::limits::{
+    DATABASE_IDLE_IN_TRANSACTION_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_STATEMENT_MS_MAX,
+};
 
 /// How long a client connection keeps the same server session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -68,16 +70,18 @@ impl Pooling {
             let limits = format!(
                 "SET LOCAL statement_timeout = {DATABASE_STATEMENT_MS_MAX}; SET LOCAL \
                  lock_timeout = {DATABASE_LOCK_MS_MAX}; SET LOCAL \
-                 idle_in_transaction_session_timeout = {DATABASE_IDLE_MS_MAX}"
+                 idle_in_transaction_session_timeout = {DATABASE_IDLE_IN_TRANSACTION_MS_MAX}"
             );
-            // SET does not take a snapshot, but SELECT does.
-            let durable = "SELECT set_config('synchronous_commit', 'on', true) WHERE \
-                current_setting('synchronous_commit') = 'off'";
+            // Only write transactions run this SELECT. Unlike SET, it would make a REPEATABLE READ
+            // transaction take its snapshot.
+            let enable_synchronous_commit = "SELECT set_config('synchronous_commit', 'on', true) \
+                WHERE current_setting('synchronous_commit') = 'off'";
             let enable_warnings = "SET LOCAL client_min_messages = warning";
             [
                 format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {limits}"),
                 format!(
-                    "BEGIN ISOLATION LEVEL READ COMMITTED; {limits}; {enable_warnings}; {durable}"
+                    "BEGIN ISOLATION LEVEL READ COMMITTED; {limits}; {enable_warnings}; \
+                     {enable_synchronous_commit}"
                 ),
             ]
         });

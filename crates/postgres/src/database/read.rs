@@ -83,8 +83,9 @@ impl PostgresState {
             Visibility::Missing => Ok(None),
             Visibility::JustExpired => {
                 match self.read_with_share_lock(key, &stored, projection).await {
-                    // No new write can change the row. However, a write that was in flight when the
-                    // database became read-only may still become visible later.
+                    // The database is read-only, so no new write can change the row. However, a
+                    // write that was in flight when the database became read-only may still become
+                    // visible later.
                     Err(error) if error.rejection_reason() == Some(Reason::DatabaseReadOnly) => {
                         Ok(None)
                     }
@@ -187,7 +188,8 @@ impl PostgresState {
                 return Ok(Some(confirmed));
             }
             let changed = match self.find_changed(keys).await {
-                // A page can end before the locked rows.
+                // The rows in this chunk are locked. Report the first of them as possibly changed
+                // instead of failing, so that a listing can end its page before them.
                 Err(StoreError::Rejected(rejection))
                     if rejection.class == RejectionClass::Overloaded && confirmed > 0 =>
                 {
@@ -221,16 +223,16 @@ impl PostgresState {
         // A reclaimed entry keeps its revision, and its row may be deleted later. Neither counts as
         // a change.
         let is_changed = |(key, revision): &(Key, Revision)| {
-            revisions.get(key.as_str()).is_some_and(|now| *now != bigint(revision.0))
+            revisions.get(key.as_str()).is_some_and(|current| *current != bigint(revision.0))
         };
         Ok(keys.iter().position(is_changed))
     }
 
     /// Locks and reads the rows with one statement per shard. The statements share a transaction
-    /// that is rolled back, so that no lock is written to disk.
+    /// that is rolled back, so that there is no commit that would have to be flushed to disk.
     async fn confirm_by_shard(&self, names: &[&str]) -> Result<Vec<Row>, QueryError> {
         let mut lease = self.pool.get().await?;
-        lease.begin();
+        lease.mark_in_transaction();
         let result = with_response_timeout(async {
             let shards = by_shard(&lease.client, names).await?;
             let (lease, statement) = (&lease, &lease.statements.confirm);

@@ -6,7 +6,7 @@ use kvstore_types::{Entry, Key};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::limits::{DATABASE_READ_GROUP_MAX, DATABASE_READ_GROUPS_MAX};
+use super::limits::{DATABASE_READ_GROUP_KEYS_MAX, DATABASE_READ_GROUPS_MAX};
 
 /// The result of a combined read for one key.
 pub(super) enum BatchedRead {
@@ -40,7 +40,7 @@ impl ReadQueue {
             return Err(Reason::ReadQueueFull.into());
         }
         state.waiting.push(waiter);
-        let is_crowded = state.waiting.len() >= state.running * (DATABASE_READ_GROUP_MAX / 4);
+        let is_crowded = state.waiting.len() >= state.running * (DATABASE_READ_GROUP_KEYS_MAX / 4);
         let needs_task =
             state.running == 0 || (is_crowded && state.running < DATABASE_READ_GROUPS_MAX);
         state.running += usize::from(needs_task);
@@ -49,7 +49,7 @@ impl ReadQueue {
 
     pub(super) fn take(&self) -> Vec<Waiter> {
         let waiting = &mut self.0.lock().waiting;
-        let rest = waiting.split_off(waiting.len().min(DATABASE_READ_GROUP_MAX));
+        let rest = waiting.split_off(waiting.len().min(DATABASE_READ_GROUP_KEYS_MAX));
         std::mem::replace(waiting, rest)
     }
 

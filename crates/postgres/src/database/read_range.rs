@@ -63,12 +63,15 @@ impl PostgresState {
     async fn try_read_page(&self, scan: &RangeQuery) -> Result<Option<Reserved<Page>>, QueryError> {
         let applied = self.applied();
         let bounds = Bounds::new(scan);
-        // With sharding, each shard would return enough values for a whole page.
-        let is_one_table = scan.projection == Projection::Header || !self.pool.is_distributed();
-        // The filter is applied in this process, so most values would be transferred only to be
-        // discarded.
-        let is_dense = scan.projection == Projection::Header || scan.filter.is_none();
-        let builder = if is_one_table && is_dense {
+        // With sharding, a single query would transfer too much, because each shard would return
+        // enough values for a whole page.
+        let is_header_only_or_unsharded =
+            scan.projection == Projection::Header || !self.pool.is_distributed();
+        // The filter is applied in this process, so a single query with a filter would transfer
+        // many values only to discard them.
+        let is_header_only_or_unfiltered =
+            scan.projection == Projection::Header || scan.filter.is_none();
+        let builder = if is_header_only_or_unsharded && is_header_only_or_unfiltered {
             self.build_in_one_query(scan, &bounds).await?
         } else {
             None
@@ -99,11 +102,11 @@ impl PostgresState {
             Projection::Header => InlineValues::None,
         };
         let mut lease = self.pool.get().await?;
-        lease.begin();
+        lease.mark_in_transaction();
         let result =
             with_response_timeout(query_rows(&lease, bounds, scan.reverse, requested, values))
                 .await;
-        lease.end();
+        lease.mark_finished();
         let rows = lease.check_result(result)?;
         drop(lease);
         let is_end = rows.len() < requested;
@@ -120,7 +123,7 @@ impl PostgresState {
         let mut requested = builder.limit + 1;
         let mut lease = self.pool.get().await?;
         let is_distributed = lease.is_distributed;
-        lease.begin();
+        lease.mark_in_transaction();
         let result = with_response_timeout(async {
             // Shards do not share a snapshot even within a transaction, so do not start one.
             let begin = async {
@@ -164,7 +167,7 @@ impl PostgresState {
         }
         builder.finish(lease).await?;
         if is_distributed {
-            builder.read_changed(self).await?;
+            builder.reread_changed(self).await?;
         }
         Ok(builder)
     }
@@ -185,7 +188,8 @@ async fn query_rows(
     limit: usize,
     values: InlineValues,
 ) -> Result<Vec<Row>, tokio_postgres::Error> {
-    let statement = if reverse { &lease.statements.page_down } else { &lease.statements.page_up };
+    let statement =
+        if reverse { &lease.statements.page_descending } else { &lease.statements.page_ascending };
     let value_max = match values {
         InlineValues::None => -1,
         InlineValues::UpTo(bytes) => rows::bigint(bytes),
@@ -250,7 +254,8 @@ enum NeedsMoreRows {
 struct PageBuilder {
     filter: Option<KeyFilter>,
     records_max: usize,
-    /// The time read with the first rows that can expire.
+    /// The time against which the page is checked for expiry. It is taken from the first query that
+    /// returns a row that can expire.
     now: Option<ClockReading>,
     limit: usize,
     projection: Projection,
@@ -322,12 +327,13 @@ impl PageBuilder {
             let (key, stored) = (rows::key(&row)?, rows::stored(&row)?);
             let is_selected =
                 self.filter.as_ref().is_none_or(|filter| filter.matches(key.as_str()));
-            let seen = if is_selected { visibility_of(&stored, now) } else { Visibility::Missing };
+            let visibility =
+                if is_selected { visibility_of(&stored, now) } else { Visibility::Missing };
             let weight =
                 if self.projection == Projection::Full { stored.header.value_len } else { 0 };
             let is_full = self.entries.len() >= self.limit || self.examined >= self.records_max;
             let fits = !is_full
-                && match seen {
+                && match visibility {
                     Visibility::Live => self.reservation.reserve_for_page(&key, weight)?,
                     // Always examine at least one row, so that pagination makes progress.
                     Visibility::JustExpired => {
@@ -340,7 +346,7 @@ impl PageBuilder {
                 return Ok(NeedsMoreRows::No);
             }
             self.examined += 1;
-            match seen {
+            match visibility {
                 Visibility::Live => {
                     let value = rows::value_if_read(&row, AFTER_HEADER + 1, &stored.header)?;
                     self.entries.push(rows::entry(&row, key.clone(), stored.header, value)?);
@@ -385,7 +391,7 @@ impl PageBuilder {
         });
         let result = result.await;
         let rows = lease.check_result(result)?;
-        lease.end();
+        lease.mark_finished();
         let is_distributed = lease.is_distributed;
         if !needs_values {
             return Ok(());
@@ -408,32 +414,33 @@ impl PageBuilder {
         Ok(())
     }
 
-    /// Reads the entries again that changed before their values were read, which can happen without
-    /// a shared snapshot. If the page runs out of memory or time, it ends after the last complete
-    /// entry.
-    async fn read_changed(&mut self, shared: &PostgresState) -> Result<(), StoreError> {
+    /// Rereads the entries that changed between reading their headers and their values, which can
+    /// happen without a shared snapshot. If the page runs out of memory or time, it ends after the
+    /// last complete entry.
+    async fn reread_changed(&mut self, shared: &PostgresState) -> Result<(), StoreError> {
         if self.projection == Projection::Header {
             return Ok(());
         }
         let bytes_max = self.reservation.values_max();
-        let (mut kept, mut bytes, mut examined) = (Vec::with_capacity(self.entries.len()), 0, None);
+        let (mut kept, mut bytes, mut last_examined) =
+            (Vec::with_capacity(self.entries.len()), 0, None);
         for entry in std::mem::take(&mut self.entries) {
             let key = entry.key.clone();
             let entry = match entry.value {
                 Some(_) => Some(entry),
-                None if examined.is_some() && self.is_over_time() => {
-                    self.next = examined;
+                None if last_examined.is_some() && self.is_over_time() => {
+                    self.next = last_examined;
                     break;
                 }
                 None => shared.read(&key, Projection::Full).await?,
             };
             bytes += entry.as_ref().map_or(0, |entry| entry.header.value_len);
-            if examined.is_some() && bytes > bytes_max {
-                self.next = examined;
+            if last_examined.is_some() && bytes > bytes_max {
+                self.next = last_examined;
                 break;
             }
             kept.extend(entry);
-            examined = Some(key);
+            last_examined = Some(key);
         }
         self.entries = kept;
         Ok(())

@@ -22,7 +22,7 @@ use super::{
     pooling::TransactionKind,
     rows::{self, StoredRow, bigint, micros},
     shared::PostgresState,
-    table_lock::{LOCK_OUT_VACUUM, OUTWAIT_VACUUM},
+    table_lock::{LOCK_OUT_VACUUM, SET_VACUUM_LOCK_TIMEOUT},
 };
 use crate::boot_instant::BootInstant;
 
@@ -30,14 +30,14 @@ use crate::boot_instant::BootInstant;
 /// keep the wait short.
 static LOCK_TABLE: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "{OUTWAIT_VACUUM}; {LOCK_OUT_VACUUM}; SET LOCAL lock_timeout = {DATABASE_LOCK_MS_MAX}; \
-         LOCK TABLE kv IN SHARE ROW EXCLUSIVE MODE"
+        "{SET_VACUUM_LOCK_TIMEOUT}; {LOCK_OUT_VACUUM}; SET LOCAL lock_timeout = \
+         {DATABASE_LOCK_MS_MAX}; LOCK TABLE kv IN SHARE ROW EXCLUSIVE MODE"
     )
 });
 
 impl PostgresState {
-    /// Restores a batch. Nothing is written after `until`, because the other nodes may have
-    /// continued without this one by then.
+    /// Restores a batch. Nothing is written after `until`, because by then the other nodes may
+    /// assume that this node can no longer write.
     pub(super) async fn restore(
         &self,
         batch: &RestoreBatch,
@@ -63,7 +63,7 @@ impl PostgresState {
         let mut lease = self.pool.get().await.map_err(AttemptFailure::Final)?;
         let names: Vec<_> = batch.items().iter().map(|item| item.key.as_str()).collect();
         let key_params: [&(dyn ToSql + Sync); 1] = [&names];
-        lease.begin();
+        lease.mark_in_transaction();
         let result = with_response_timeout(async {
             let (connection, statements) = (&*lease, &*lease.statements);
             connection.begin_transaction(TransactionKind::Write).await?;
@@ -135,7 +135,7 @@ async fn write_rows(
                 .await?;
             written += count_row.try_get::<_, i64>(0)?.unsigned_abs();
         }
-        lease.query_opt(&lease.statements.reach_revision, &[&bigint(highest_revision.0)]).await?;
+        lease.query_opt(&lease.statements.advance_revision, &[&bigint(highest_revision.0)]).await?;
         Ok(written)
     });
     let result = result.await;

@@ -34,20 +34,24 @@ impl PostgresState {
     /// it is already there.
     pub(super) async fn advance_revisions(&self, past: Revision) -> Result<(), QueryError> {
         let mut lease = self.pool.get().await?;
-        lease.begin();
+        lease.mark_in_transaction();
         let result = with_response_timeout(async {
             lease.begin_transaction(TransactionKind::Write).await?;
-            let is_new = lease.execute(&lease.statements.meet_run, &[]).await? > 0;
+            let is_new_incarnation =
+                lease.execute(&lease.statements.record_incarnation, &[]).await? > 0;
             // This needs a separate statement, because the entries may be stored on different
             // machines than the sequence.
-            let has_entries = is_new
+            let has_entries = is_new_incarnation
                 && lease
                     .client
                     .query_typed_one("SELECT EXISTS (SELECT 1 FROM kv)", &[])
                     .await?
                     .try_get(0)?;
             let moved = lease
-                .query_opt(&lease.statements.leave_out, &[&bigint(past.0), &is_new, &has_entries])
+                .query_opt(
+                    &lease.statements.skip_revisions,
+                    &[&bigint(past.0), &is_new_incarnation, &has_entries],
+                )
                 .await?;
             let clock = lease.query_one(&lease.statements.clock, &[]).await?;
             lease.client.batch_execute("COMMIT").await?;
@@ -55,7 +59,7 @@ impl PostgresState {
         });
         let result = result.await;
         let (moved, clock) = lease.check_result(result)?;
-        lease.end();
+        lease.mark_finished();
         if let Some(moved) = moved {
             let reached: i64 = rows::column(&moved, 0)?;
             tracing::info!(

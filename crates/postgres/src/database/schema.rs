@@ -18,7 +18,7 @@ use super::{
     limits::{
         DATABASE_MIGRATION_LOCK_MS_MAX, DATABASE_MIGRATION_PAUSE_MS, DATABASE_MIGRATION_WAIT_MS_MAX,
     },
-    table_lock::{LOCK_OUT_VACUUM, OUTWAIT_VACUUM, begin_with_schema_lock},
+    table_lock::{LOCK_OUT_VACUUM, SET_VACUUM_LOCK_TIMEOUT, begin_with_schema_lock},
     target::EstablishedConnection,
 };
 
@@ -59,14 +59,14 @@ pub(super) async fn current_version(client: &Client) -> Result<i32, SchemaError>
 
 /// Connects and migrates the schema to this version. Returns the number of migrations that ran.
 pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> {
-    let database = |error: &dyn std::fmt::Display| OpenError::Database(error.to_string());
+    let to_open_error = |error: &dyn std::fmt::Display| OpenError::Database(error.to_string());
     let EstablishedConnection { client, driver, .. } =
-        config.target.connect().await.map_err(|error| database(&error))?;
+        config.target.connect().await.map_err(|error| to_open_error(&error))?;
     let driver_task = tokio::spawn(driver);
     let ran =
         ensure(&client, Migrate::Run, Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX)).await;
     driver_task.abort();
-    ran.map_err(|error| database(&error))
+    ran.map_err(|error| to_open_error(&error))
 }
 
 /// Ensures that the schema matches this version, and returns the number of migrations that ran.
@@ -115,9 +115,12 @@ async fn run(client: &Client, runner: &Runner, deadline: Instant) -> Result<usiz
 async fn try_run(client: &Client, runner: &Runner) -> Result<usize, SchemaError> {
     let has_tables = has_tables(client).await.map_err(|error| schema_error(&error))?;
     let limit = format!("SET LOCAL lock_timeout = {DATABASE_MIGRATION_LOCK_MS_MAX}");
-    let first =
-        if has_tables { format!("{OUTWAIT_VACUUM}; {LOCK_OUT_VACUUM}; {limit}") } else { limit };
-    client.batch_execute(&first).await.map_err(|error| schema_error(&error))?;
+    let setup_sql = if has_tables {
+        format!("{SET_VACUUM_LOCK_TIMEOUT}; {LOCK_OUT_VACUUM}; {limit}")
+    } else {
+        limit
+    };
+    client.batch_execute(&setup_sql).await.map_err(|error| schema_error(&error))?;
     let run = runner.run_async(&mut InTransaction(client)).await;
     let report = run.map_err(|error| match error.kind() {
         Kind::Connection(_, cause) => match cause.downcast_ref::<Error>() {
@@ -168,8 +171,8 @@ impl AsyncQuery<Vec<Migration>> for InTransaction<'_> {
                 own_migrations.version() == version
                     && own_migrations.checksum().to_string() == checksum
             });
-            // Report an unknown migration with the same version but no statements, so that refinery
-            // rejects it as divergent.
+            // If the database has a migration that this build does not know, pass it to refinery
+            // with its version but without statements, so that refinery rejects it as divergent.
             let other = || Migration::unapplied(&format!("V{version}__{name}"), "").ok();
             applied.extend(same.cloned().or_else(other));
         }

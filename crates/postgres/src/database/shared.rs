@@ -23,8 +23,8 @@ use super::{
 /// How long after a conflict further conflicts are considered likely.
 const CONTENTION_WINDOW: Duration = Duration::from_secs(1);
 
-/// Identifies where revisions are allocated. It consists of the server incarnation and the
-/// sequence, which changes when a dump is restored.
+/// Identifies where revisions are allocated. It consists of the server incarnation and the OID of
+/// the sequence. The OID changes when a dump is restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RevisionSource {
     server: u64,
@@ -32,7 +32,7 @@ pub(super) struct RevisionSource {
 }
 
 impl RevisionSource {
-    /// Reads the source from a row returned by `draw.sql` or `clock.sql`.
+    /// Reads the source from a row returned by `allocate_revisions.sql` or `clock.sql`.
     pub(super) fn from_row(row: &Row) -> Result<Self, StoreError> {
         Ok(Self { server: rows::number(row, 2)?, sequence: rows::number(row, 3)? })
     }
@@ -51,7 +51,7 @@ pub(crate) struct PostgresState {
     /// The sources that have been verified never to reissue a revision.
     pub(super) sources: Mutex<Vec<RevisionSource>>,
     /// When a group on this node last conflicted with another node.
-    pub(super) contended: Mutex<Option<Instant>>,
+    pub(super) last_conflict_at: Mutex<Option<Instant>>,
 }
 
 impl PostgresState {
@@ -70,11 +70,11 @@ impl PostgresState {
 
     /// Returns whether other nodes have recently written the same keys.
     pub(super) fn is_contended(&self) -> bool {
-        self.contended.lock().is_some_and(|at| at.elapsed() < CONTENTION_WINDOW)
+        self.last_conflict_at.lock().is_some_and(|at| at.elapsed() < CONTENTION_WINDOW)
     }
 
     pub(super) fn record_contention(&self) {
-        *self.contended.lock() = Some(Instant::now());
+        *self.last_conflict_at.lock() = Some(Instant::now());
     }
 
     pub(super) fn record_applied(&self, revision: Revision) {

@@ -39,10 +39,14 @@ macro_rules! statements {
 }
 
 statements! {
-    read, read_small, read_header, read_shared, page_up, page_down, page_values, page_values_at, confirm,
-    headers, hold, requests, draw, clock, upsert, upsert_at_once, upsert_requests,
-    fence_lock, fence_look, fence_nodes, fence_beat, fence_close, fence_open, fence_remove, fence_leave,
-    due, bury, remove, remove_requests, requests_over, save_time, last_revision, reach_revision, meet_run, leave_out,
+    read, read_small, read_header, read_shared, page_ascending, page_descending, page_values,
+    page_values_at, confirm,
+    headers, lock_row, read_idempotency, allocate_revisions, clock, upsert, upsert_autocommit,
+    upsert_idempotency,
+    fence_lock, fence_read, fence_nodes, fence_heartbeat, fence_close, fence_open, fence_remove,
+    fence_leave,
+    expired_rows, write_tombstones, remove, remove_idempotency, idempotency_cutoff, save_time,
+    last_revision, advance_revision, record_incarnation, skip_revisions,
 }
 
 impl Statements {

@@ -77,10 +77,10 @@ impl PostgresStore {
             applied: AtomicU64::new(0),
             server: AtomicU64::new(0),
             sources: Mutex::default(),
-            contended: Mutex::new(None),
+            last_conflict_at: Mutex::new(None),
         });
-        // Only at this point can a new database be recognized as empty, so that its revisions start
-        // at 1. If this fails, the first write tries again.
+        // Check the sequence at startup, so that a new database is recognized as empty and its
+        // revisions start at 1. If this fails, the first write tries again.
         if is_connected && shared.advance_revisions(Revision(0)).await.is_err() {
             tracing::debug!("the database does not accept writes yet");
         }
@@ -144,7 +144,7 @@ async fn check_privileges_and_encoding(lease: &Lease) -> Result<(), OpenError> {
 fn fatal(error: &ConnectError) -> Option<OpenError> {
     match error {
         ConnectError::Host(_)
-        | ConnectError::Schema(SchemaError::ConnectionLost(_) | SchemaError::Locked(_)) => None,
+        | ConnectError::Schema(SchemaError::Transient(_) | SchemaError::Locked(_)) => None,
         ConnectError::Schema(error) => Some(OpenError::Database(error.to_string())),
         ConnectError::Database(error) => {
             use tokio_postgres::error::SqlState;

@@ -25,7 +25,8 @@ pub(super) struct SweepState {
     clock: ClockMonitor,
     idempotency_bytes: u64,
     rounds_until_size_check: u32,
-    /// Records with this timestamp or an earlier one exceed the size limit.
+    /// Idempotency records with this timestamp or an earlier one must be removed to stay within the
+    /// size limit.
     size_cutoff: i64,
 }
 
@@ -94,7 +95,7 @@ impl PostgresState {
             return Ok(0);
         }
         let limit = rows::bigint(RECLAIM_ITEMS_MAX as u64);
-        let due = retried!(self, lease => lease.query(&lease.statements.due, &[&now.as_micros(), &limit]))?;
+        let due = retried!(self, lease => lease.query(&lease.statements.expired_rows, &[&now.as_micros(), &limit]))?;
         let (mut expired, mut tombstones) = (Vec::new(), Vec::new());
         for row in &due {
             let key_and_revision = (rows::column::<&str>(row, 0)?, rows::column::<i64>(row, 1)?);
@@ -110,7 +111,7 @@ impl PostgresState {
         if !expired.is_empty() {
             let (keys, revisions): (Vec<_>, Vec<_>) = expired.iter().copied().unzip();
             let until = now.plus_seconds(TOMBSTONE_SECONDS).as_micros();
-            retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.bury, &[&keys, &revisions, &until])))?;
+            retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.write_tombstones, &[&keys, &revisions, &until])))?;
         }
         if !tombstones.is_empty() {
             let (keys, revisions): (Vec<_>, Vec<_>) = tombstones.into_iter().unzip();
@@ -130,7 +131,7 @@ impl PostgresState {
             // Reset the counter first, so that a failing query is not repeated in every round.
             state.rounds_until_size_check = ROUNDS_PER_SIZE_CHECK;
             let size_limit = rows::bigint(state.idempotency_bytes);
-            let row = retried!(self, lease => lease.query_one(&lease.statements.requests_over, &[&size_limit]))?;
+            let row = retried!(self, lease => lease.query_one(&lease.statements.idempotency_cutoff, &[&size_limit]))?;
             state.size_cutoff = rows::column::<Option<i64>>(&row, 0)?.unwrap_or(i64::MIN);
         }
         state.rounds_until_size_check -= 1;
@@ -139,6 +140,6 @@ impl PostgresState {
             .saturating_sub(rows::bigint(IDEMPOTENCY_KEPT_SECONDS * 1_000_000))
             .max(state.size_cutoff);
         let limit = rows::bigint(RECLAIM_ITEMS_MAX as u64);
-        retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.remove_requests, &[&cutoff, &limit]))).map(drop)
+        retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.remove_idempotency, &[&cutoff, &limit]))).map(drop)
     }
 }

@@ -7,7 +7,7 @@ use tokio_postgres::{Client, Error, types::Type};
 
 use super::{
     error::{SchemaError, schema_error},
-    limits::{DATABASE_IDLE_MS_MAX, DATABASE_MIGRATION_POLL_MS},
+    limits::{DATABASE_IDLE_IN_TRANSACTION_MS_MAX, DATABASE_MIGRATION_POLL_MS},
 };
 
 /// The advisory lock key. It is "kvstore" in ASCII, which no other program is likely to use.
@@ -16,7 +16,7 @@ const ADVISORY_LOCK_KEY: i64 = 0x006b_7673_746f_7265;
 /// Sets a lock timeout that is long enough for PostgreSQL to interrupt a conflicting autovacuum,
 /// which it does after `deadlock_timeout`. A timeout that is no longer than that would always
 /// expire first.
-pub(super) const OUTWAIT_VACUUM: &str = "SELECT set_config('lock_timeout', (2 * \
+pub(super) const SET_VACUUM_LOCK_TIMEOUT: &str = "SELECT set_config('lock_timeout', (2 * \
     setting::bigint)::text, true) FROM pg_settings WHERE name = 'deadlock_timeout'";
 
 /// Locks out autovacuum until the transaction ends. Reads and writes continue while this lock
@@ -32,7 +32,7 @@ pub(super) async fn begin_with_schema_lock(
 ) -> Result<(), SchemaError> {
     while !try_begin(client).await.map_err(|error| schema_error(&error))? {
         if Instant::now() > deadline {
-            return Err(SchemaError::ConnectionLost(
+            return Err(SchemaError::Transient(
                 "timed out waiting for another node to migrate the tables".into(),
             ));
         }
@@ -45,7 +45,8 @@ pub(super) async fn begin_with_schema_lock(
 async fn try_begin(client: &Client) -> Result<bool, Error> {
     client
         .batch_execute(&format!(
-            "BEGIN; SET LOCAL idle_in_transaction_session_timeout = {DATABASE_IDLE_MS_MAX}"
+            "BEGIN; SET LOCAL idle_in_transaction_session_timeout = \
+             {DATABASE_IDLE_IN_TRANSACTION_MS_MAX}"
         ))
         .await?;
     let is_acquired: bool = client

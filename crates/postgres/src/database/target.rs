@@ -1,9 +1,9 @@
 //! Defines `ConnectTarget`, which stores the database address and opens all connections to it.
 //!
-//! With several hosts, it looks for one that accepts writes. It tries the host that responded last
-//! first, and then the others in order. As in libpq, each host has a timeout that covers name
-//! resolution, TCP, TLS and login, so a host that hangs does not prevent trying the next. Standbys
-//! are skipped. A read-only primary is used if no host accepts writes.
+//! With several hosts, it looks for one that accepts writes. It starts with the host that most
+//! recently accepted a connection, and then tries the others in order. As in libpq, each host has a
+//! timeout that covers name resolution, TCP, TLS and login, so a host that hangs does not prevent
+//! trying the next. Standbys are skipped. A read-only primary is used if no host accepts writes.
 
 use std::{
     io,
@@ -115,21 +115,21 @@ impl ConnectTarget {
     }
 
     /// Returns the total timeout for connecting and setting up the session.
-    pub(super) fn connect_max(&self) -> Duration {
-        let others = self.hosts().saturating_sub(1);
+    pub(super) fn connect_timeout_total(&self) -> Duration {
+        let others = self.host_count().saturating_sub(1);
         Duration::from_millis(DATABASE_CONNECT_MS_MAX)
-            + self.host_max() * u32::try_from(others).unwrap_or(u32::MAX)
+            + self.host_timeout() * u32::try_from(others).unwrap_or(u32::MAX)
     }
 
     pub(super) fn port(&self, host: usize) -> u16 {
         self.ports.get(host).or(self.ports.first()).copied().unwrap_or(5432)
     }
 
-    fn hosts(&self) -> usize {
+    fn host_count(&self) -> usize {
         self.config.get_hosts().len().max(self.config.get_hostaddrs().len())
     }
 
-    fn host_max(&self) -> Duration {
+    fn host_timeout(&self) -> Duration {
         // As in libpq, a timeout of 0 counts as unset. The result never exceeds the overall
         // connection timeout.
         let given = self.config.get_connect_timeout().filter(|given| !given.is_zero());
@@ -156,7 +156,7 @@ impl ConnectTarget {
 
     /// Returns the host indexes in the order in which to try them.
     fn order(&self) -> Vec<usize> {
-        let (hosts, preference) = (self.hosts().max(1), *self.preference.lock());
+        let (hosts, preference) = (self.host_count().max(1), *self.preference.lock());
         let is_random = self.config.get_load_balance_hosts() == LoadBalanceHosts::Random;
         let last_successful =
             preference.last_successful.map(|(host, _)| host).filter(|_| !is_random);
@@ -178,7 +178,7 @@ impl ConnectTarget {
         for address in
             self.addresses(host, last_successful.and_then(|(_, address)| address)).await?
         {
-            let attempt = timeout(self.host_max(), self.connect_to(host, address)).await;
+            let attempt = timeout(self.host_timeout(), self.connect_to(host, address)).await;
             match attempt.unwrap_or_else(|_| {
                 Err(ConnectError::Host(format!("{} did not respond in time", self.name(host))))
             }) {
@@ -214,14 +214,14 @@ impl ConnectTarget {
         let Some(Host::Tcp(name)) = self.config.get_hosts().get(host) else {
             return Ok(vec![None]);
         };
-        let unknown = |reason: &dyn std::fmt::Display| {
+        let resolve_error = |reason: &dyn std::fmt::Display| {
             ConnectError::Host(format!("cannot resolve {name}: {reason}"))
         };
-        let found = timeout(self.host_max(), lookup_host((name.as_str(), 0)))
+        let found = timeout(self.host_timeout(), lookup_host((name.as_str(), 0)))
             .await
-            .map_err(|_| unknown(&"the lookup timed out"))?;
+            .map_err(|_| resolve_error(&"the lookup timed out"))?;
         let mut addresses: Vec<_> = found
-            .map_err(|error: io::Error| unknown(&error))?
+            .map_err(|error: io::Error| resolve_error(&error))?
             .map(|found: SocketAddr| Some(found.ip()))
             .collect();
         addresses.dedup();
@@ -237,10 +237,11 @@ impl ConnectTarget {
         address: Option<IpAddr>,
     ) -> Result<EstablishedConnection, ConnectError> {
         let (initial, fallback) = self.mode.attempts();
-        let connected = self.one(host, address, initial).connect(self.tls.clone()).await;
+        let connected = self.address_config(host, address, initial).connect(self.tls.clone()).await;
         let (client, mut driver) = match (connected, fallback) {
             (Err(error), Some(fallback)) if should_try_tls_fallback(&error) => {
-                let connected = self.one(host, address, fallback).connect(self.tls.clone()).await?;
+                let connected =
+                    self.address_config(host, address, fallback).connect(self.tls.clone()).await?;
                 if fallback == Asked::Disable {
                     warn_unencrypted(&error);
                 }
@@ -260,44 +261,49 @@ impl ConnectTarget {
         let row = messages.iter().find_map(|message| {
             if let SimpleQueryMessage::Row(row) = message { Some(row) } else { None }
         });
-        let is = |column, value| row.is_some_and(|row| row.get(column) == Some(value));
-        if is(0, "t") {
+        let column_equals = |column, value| row.is_some_and(|row| row.get(column) == Some(value));
+        if column_equals(0, "t") {
             return Err(ConnectError::Host(format!(
                 "{} is a standby, which does not accept writes",
                 self.name(host)
             )));
         }
-        Ok(EstablishedConnection { client, driver, is_read_only: is(1, "on") })
+        Ok(EstablishedConnection { client, driver, is_read_only: column_equals(1, "on") })
     }
 
     /// Builds the configuration for connecting to a single address.
-    fn one(&self, host: usize, address: Option<IpAddr>, mode: Asked) -> Config {
-        let (all, mut one) = (&self.config, Config::new());
-        match all.get_hosts().get(host) {
-            Some(Host::Tcp(name)) => one.host(name),
-            Some(Host::Unix(socket_dir)) => one.host_path(socket_dir),
-            None => &mut one,
+    fn address_config(&self, host: usize, address: Option<IpAddr>, mode: Asked) -> Config {
+        let (shared_config, mut address_config) = (&self.config, Config::new());
+        match shared_config.get_hosts().get(host) {
+            Some(Host::Tcp(name)) => address_config.host(name),
+            Some(Host::Unix(socket_dir)) => address_config.host_path(socket_dir),
+            None => &mut address_config,
         };
         if let Some(address) = address {
-            one.hostaddr(address);
+            address_config.hostaddr(address);
         }
         macro_rules! copy {
-            ($($get:ident: $set:ident),+ $(,)?) => { $(if let Some(value) = all.$get() { one.$set(value); })+ };
+            ($($get:ident: $set:ident),+ $(,)?) => { $(if let Some(value) = shared_config.$get() { address_config.$set(value); })+ };
         }
         copy!(
             get_user: user, get_password: password, get_dbname: dbname, get_options: options, get_application_name: application_name,
             get_keepalives_interval: keepalives_interval, get_keepalives_retries: keepalives_retries,
         );
-        if let Some(limit) = all.get_tcp_user_timeout() {
-            one.tcp_user_timeout(*limit);
+        if let Some(limit) = shared_config.get_tcp_user_timeout() {
+            address_config.tcp_user_timeout(*limit);
         }
-        one.port(self.port(host));
-        one.keepalives(all.get_keepalives()).keepalives_idle(all.get_keepalives_idle());
-        one.connect_timeout(self.host_max()).channel_binding(all.get_channel_binding());
-        one.ssl_mode(mode)
-            .ssl_negotiation(all.get_ssl_negotiation())
+        address_config.port(self.port(host));
+        address_config
+            .keepalives(shared_config.get_keepalives())
+            .keepalives_idle(shared_config.get_keepalives_idle());
+        address_config
+            .connect_timeout(self.host_timeout())
+            .channel_binding(shared_config.get_channel_binding());
+        address_config
+            .ssl_mode(mode)
+            .ssl_negotiation(shared_config.get_ssl_negotiation())
             .target_session_attrs(TargetSessionAttrs::Any);
-        one
+        address_config
     }
 
     /// Returns the name of a host for use in messages.

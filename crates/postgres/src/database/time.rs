@@ -46,11 +46,11 @@ impl DatabaseClock {
         Self { source, saved: AtomicI64::new(0), saving: tokio::sync::Mutex::default() }
     }
 
-    /// Returns the store clock for a statement that read `database`, in microseconds, from the
-    /// database's clock.
-    pub(super) fn at(&self, database: i64) -> ClockReading {
+    /// Returns the store clock for a statement, given the reading of the database's clock that it
+    /// returned, in microseconds.
+    pub(super) fn at(&self, database_micros: i64) -> ClockReading {
         let clock = match &self.source {
-            TimeSource::Database => Timestamp::from_micros(database),
+            TimeSource::Database => Timestamp::from_micros(database_micros),
             TimeSource::Injected(clock) => clock.now(),
         };
         let saved = self.saved();

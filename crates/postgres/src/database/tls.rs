@@ -80,8 +80,8 @@ pub(super) fn connector(mode: SslMode, roots: Option<&str>) -> Result<Tls, Strin
         SslMode::Disable | SslMode::Allow | SslMode::Prefer | SslMode::Require => {
             tls::any_certificate_verifier()
         }
-        SslMode::VerifyCa => tls::any_name_verifier(trusted(roots, &provider)?),
-        SslMode::VerifyFull => trusted(roots, &provider)?,
+        SslMode::VerifyCa => tls::any_name_verifier(ca_verifier(roots, &provider)?),
+        SslMode::VerifyFull => ca_verifier(roots, &provider)?,
     };
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -91,7 +91,7 @@ pub(super) fn connector(mode: SslMode, roots: Option<&str>) -> Result<Tls, Strin
     ))
 }
 
-fn trusted(
+fn ca_verifier(
     roots: Option<&str>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<WebPkiServerVerifier>, String> {

@@ -12,7 +12,9 @@ use tokio::sync::oneshot;
 use super::{
     commit::LockMode,
     error::AttemptFailure,
-    limits::{DATABASE_ATTEMPTS_MAX, DATABASE_LIGHT_ITEMS_MAX, DATABASE_SINGLE_BATCH_ATTEMPTS_MAX},
+    limits::{
+        DATABASE_ATTEMPTS_MAX, DATABASE_SINGLE_BATCH_ATTEMPTS_MAX, DATABASE_SMALL_BATCH_ITEMS_MAX,
+    },
     plan::CommitPlan,
     pool::roll_back,
     shared::PostgresState,
@@ -25,7 +27,8 @@ pub(super) type BatchResult = Result<Outcome, StoreError>;
 pub(super) struct GroupedBatch {
     pub(super) batch: Arc<WriteBatch>,
     pub(super) reply: oneshot::Sender<BatchResult>,
-    /// The batch must not be written after this time, because others may have continued without it.
+    /// The batch must not be written after this time, because by then its caller and the other
+    /// nodes may assume that it can no longer take effect.
     pub(super) deadline: BootInstant,
     /// The guard that keeps the cache consistent during the write, if there is a cache.
     pub(super) guard: Option<Box<dyn CacheWriteGuard>>,
@@ -55,19 +58,19 @@ impl GroupedBatch {
 pub(super) async fn write(shared: &PostgresState, group: Vec<GroupedBatch>) {
     let mut remaining = group;
     while !remaining.is_empty() {
-        remaining = round(shared, remaining).await;
+        remaining = write_round(shared, remaining).await;
     }
 }
 
 /// Writes a group and returns the batches that were deferred to the next round. Each round
 /// completes at least the first batch.
-async fn round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
+async fn write_round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
     // A group of several batches needs fewer attempts, because its batches are then retried
     // individually.
     let is_single = group.len() == 1;
     let attempts =
         if is_single { DATABASE_SINGLE_BATCH_ATTEMPTS_MAX } else { DATABASE_ATTEMPTS_MAX };
-    let mut last = None;
+    let mut last_error = None;
     for attempt_number in 0..attempts {
         group = still_writable(shared, group);
         if group.is_empty() {
@@ -75,9 +78,9 @@ async fn round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Vec<Grou
         }
         match attempt(shared, &group, lock_mode(&group, attempt_number)).await {
             Ok(outcomes) => return deliver_outcomes(group, outcomes),
-            Err(AttemptFailure::Retryable(error)) => last = Some(error),
+            Err(AttemptFailure::Retryable(error)) => last_error = Some(error),
             Err(AttemptFailure::Rejected(error)) => {
-                last = Some(error);
+                last_error = Some(error);
                 break;
             }
             Err(AttemptFailure::Final(error)) => {
@@ -90,7 +93,7 @@ async fn round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Vec<Grou
         for pending in group {
             Box::pin(write(shared, vec![pending])).await;
         }
-    } else if let Some(error) = last {
+    } else if let Some(error) = last_error {
         fail_all(group, &error);
     }
     Vec::new()
@@ -142,7 +145,7 @@ fn lock_mode(group: &[GroupedBatch], attempt_number: u32) -> LockMode {
     match group {
         [single]
             if attempt_number >= DATABASE_ATTEMPTS_MAX
-                && single.batch.items().len() <= DATABASE_LIGHT_ITEMS_MAX =>
+                && single.batch.items().len() <= DATABASE_SMALL_BATCH_ITEMS_MAX =>
         {
             LockMode::Rows
         }
@@ -173,7 +176,7 @@ async fn attempt(
     } else if lease.in_transaction() {
         roll_back(lease).await;
     }
-    if let Some(applied) = plan.applied {
+    if let Some(applied) = plan.highest_revision {
         shared.record_applied(applied);
     }
     Ok(plan.outcomes)

@@ -34,8 +34,8 @@ use tokio::{
 
 use super::{
     limits::{
-        DATABASE_CLOSE_MS_MAX, DATABASE_GROUPS_MAX, DATABASE_LIGHT_GROUPS_MAX,
-        DATABASE_LIGHT_ITEMS_MAX, DATABASE_QUEUE_SCAN_MAX,
+        DATABASE_CLOSE_MS_MAX, DATABASE_GROUPS_MAX, DATABASE_QUEUE_SCAN_MAX,
+        DATABASE_SMALL_BATCH_GROUPS_MAX, DATABASE_SMALL_BATCH_ITEMS_MAX,
     },
     shared::PostgresState,
     write_group::{self, BatchResult, GroupedBatch},
@@ -75,7 +75,7 @@ impl WriteQueue {
             shared,
             jobs: received,
             waiting: VecDeque::new(),
-            busy: KeySet::default(),
+            busy_keys: KeySet::default(),
             running: JoinSet::new(),
             in_flight: HashMap::new(),
             metrics: metrics.clone(),
@@ -139,8 +139,8 @@ impl WriteQueue {
         match timeout(Duration::from_millis(DATABASE_CLOSE_MS_MAX), worker).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => tracing::error!("the write queue task panicked"),
-            // The callers have already received an unknown outcome from the shutdown drain, or are
-            // about to.
+            // The server's graceful shutdown has already reported an unknown outcome to the
+            // callers, or is about to.
             Err(_) => abort.abort(),
         }
     }
@@ -202,7 +202,7 @@ struct WriteQueueWorker {
     shared: Arc<PostgresState>,
     jobs: mpsc::UnboundedReceiver<QueuedBatch>,
     waiting: VecDeque<QueuedBatch>,
-    busy: KeySet,
+    busy_keys: KeySet,
     running: JoinSet<()>,
     /// The batches of each in-flight group.
     in_flight: HashMap<Id, Vec<Arc<WriteBatch>>>,
@@ -232,7 +232,7 @@ impl WriteQueueWorker {
                         Err(error) => { tracing::error!("a commit group task panicked"); error.id() }
                     };
                     for batch in self.in_flight.remove(&id).unwrap_or_default() {
-                        self.busy.remove(&batch);
+                        self.busy_keys.remove(&batch);
                     }
                 }
                 received = self.jobs.recv(), if !self.jobs.is_closed() || !self.jobs.is_empty() => {
@@ -261,7 +261,7 @@ impl WriteQueueWorker {
             self.metrics.record_group(group.len());
             let batches: Vec<_> = group.iter().map(|write| Arc::clone(&write.batch)).collect();
             for batch in &batches {
-                self.busy.add(batch);
+                self.busy_keys.add(batch);
             }
             let shared = Arc::clone(&self.shared);
             let id =
@@ -280,7 +280,7 @@ impl WriteQueueWorker {
                 continue;
             }
             let batch = &next.write.batch;
-            if self.busy.has_any_of(batch) || skipped_keys.has_any_of(batch) {
+            if self.busy_keys.has_any_of(batch) || skipped_keys.has_any_of(batch) {
                 skipped_keys.add(batch);
                 skipped.push_back(next);
             } else if !group.is_empty() && bytes + next.weight > GROUP_BYTES_MAX {
@@ -302,10 +302,11 @@ impl WriteQueueWorker {
 /// they do not count toward that lower limit.
 fn can_start_group<'a>(in_flight: impl ExactSizeIterator<Item = &'a Vec<Arc<WriteBatch>>>) -> bool {
     let all = in_flight.len();
-    let is_light = |batches: &&Vec<Arc<WriteBatch>>| {
-        batches.iter().all(|batch| batch.items().len() <= DATABASE_LIGHT_ITEMS_MAX)
+    let has_only_small_batches = |batches: &&Vec<Arc<WriteBatch>>| {
+        batches.iter().all(|batch| batch.items().len() <= DATABASE_SMALL_BATCH_ITEMS_MAX)
     };
-    all < DATABASE_GROUPS_MAX && in_flight.filter(is_light).count() < DATABASE_LIGHT_GROUPS_MAX
+    all < DATABASE_GROUPS_MAX
+        && in_flight.filter(has_only_small_batches).count() < DATABASE_SMALL_BATCH_GROUPS_MAX
 }
 
 #[cfg(test)]
@@ -326,7 +327,7 @@ mod tests {
 
     #[test]
     fn small_groups_are_limited_and_not_blocked_by_large_groups() {
-        let (small, large) = (group(1), group(DATABASE_LIGHT_ITEMS_MAX + 1));
+        let (small, large) = (group(1), group(DATABASE_SMALL_BATCH_ITEMS_MAX + 1));
         let can_start = |groups: &[&Vec<Arc<WriteBatch>>]| can_start_group(groups.iter().copied());
         assert!(can_start(&[]) && can_start(&[&small]), "two groups of small batches are allowed");
         assert!(!can_start(&[&small, &small]), "a third group of small batches must wait");

@@ -62,7 +62,7 @@ type FinishedMarkers = Arc<Mutex<Vec<(Arc<[Key]>, Arc<str>)>>>;
 pub(super) struct BackgroundOps {
     sender: mpsc::Sender<CacheTask>,
     finished: FinishedMarkers,
-    waiting_bytes: Arc<AtomicUsize>,
+    queued_bytes: Arc<AtomicUsize>,
     metrics: CacheMetrics,
 }
 
@@ -70,16 +70,16 @@ impl BackgroundOps {
     /// Returns the handle and the worker that runs its tasks.
     pub(super) fn new(reconnector: Arc<Reconnector>, metrics: CacheMetrics) -> (Self, CacheWorker) {
         let (sender, receiver) = mpsc::channel(CACHE_TASKS_MAX);
-        let (waiting_bytes, finished) = (Arc::new(AtomicUsize::new(0)), FinishedMarkers::default());
+        let (queued_bytes, finished) = (Arc::new(AtomicUsize::new(0)), FinishedMarkers::default());
         let worker = CacheWorker {
             receiver,
             finished: Arc::clone(&finished),
-            waiting_bytes: Arc::clone(&waiting_bytes),
+            queued_bytes: Arc::clone(&queued_bytes),
             reconnector,
             metrics: metrics.clone(),
             unmarks: Vec::new(),
         };
-        (Self { sender, finished, waiting_bytes, metrics }, worker)
+        (Self { sender, finished, queued_bytes, metrics }, worker)
     }
 
     /// Waits until all queued tasks are done, for at most `limit`.
@@ -103,10 +103,10 @@ impl BackgroundOps {
     /// Queues a task, or drops it if the queue is full.
     pub(super) fn enqueue(&self, task: CacheTask) {
         let bytes = task.bytes();
-        if self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > CACHE_TASK_BYTES_MAX
+        if self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > CACHE_TASK_BYTES_MAX
             || self.sender.try_send(task).is_err()
         {
-            self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.metrics.fills_rejected.increment(1);
         }
     }
@@ -116,7 +116,7 @@ impl BackgroundOps {
 pub(super) struct CacheWorker {
     receiver: mpsc::Receiver<CacheTask>,
     finished: FinishedMarkers,
-    waiting_bytes: Arc<AtomicUsize>,
+    queued_bytes: Arc<AtomicUsize>,
     reconnector: Arc<Reconnector>,
     metrics: CacheMetrics,
     /// The markers to remove. They are kept while Redis is unavailable.
@@ -137,7 +137,7 @@ impl CacheWorker {
                 () = reconnector.reconnected.notified() => {}
                 () = tokio::time::sleep(UNMARK_RETRY_INTERVAL), if !self.unmarks.is_empty() => {}
             }
-            self.waiting_bytes
+            self.queued_bytes
                 .fetch_sub(batch.iter().map(CacheTask::bytes).sum(), Ordering::Relaxed);
             self.run_batch(&mut batch).await;
             batch.clear();
@@ -261,9 +261,9 @@ mod tests {
     /// A dropped marker removal would keep its keys out of the cache for ten minutes.
     #[tokio::test]
     async fn markers_are_removed_even_when_fill_queue_is_full() {
-        let names = Arc::new(IdGenerator::new().unwrap());
+        let ids = Arc::new(IdGenerator::new().unwrap());
         let reconnector =
-            Reconnector::new(&CacheConfig::none(), names, CacheMetrics::none()).unwrap();
+            Reconnector::new(&CacheConfig::none(), ids, CacheMetrics::none()).unwrap();
         let (ops, mut worker) = BackgroundOps::new(Arc::new(reconnector), CacheMetrics::none());
         let key = Key::new("k").unwrap();
         for _ in 0..=CACHE_TASKS_MAX {

@@ -5,10 +5,10 @@ use std::{fmt, path::PathBuf, time::Duration};
 use kvstore_storage::Budget;
 
 use crate::{
-    limits::CACHE_REMOVAL_MS,
+    limits::CACHE_NODE_REMOVAL_MS,
     redis_cache::limits::{
-        CACHE_CLOCK_MARGIN_MS, CACHE_COMPARE_ONE_IN, CACHE_LAPSE_MS, CACHE_LEASE_MARGIN_MS,
-        CACHE_LEASE_MS, CACHE_MARK_SECONDS, CACHE_REPLY_MS_MAX,
+        CACHE_AUDIT_ONE_IN, CACHE_CLOCK_MARGIN_MS, CACHE_HEARTBEAT_AGE_MS_MAX,
+        CACHE_LEASE_MARGIN_MS, CACHE_LEASE_MS, CACHE_MARK_SECONDS, CACHE_REPLY_MS_MAX,
     },
 };
 
@@ -62,12 +62,12 @@ pub struct CacheTimes {
     pub marker_ttl: Duration,
     /// If a node's last heartbeat is older than this, it must check with the backing store before
     /// it writes.
-    pub lapse: Duration,
+    pub heartbeat_age_max: Duration,
     /// How long a node's heartbeats must have stopped before another node removes it. This must
     /// exceed `lapse` plus the duration of any write.
-    pub removal: Duration,
+    pub node_removal: Duration,
     /// One in this many cache hits is verified against the backing store.
-    pub compare_one_in: u64,
+    pub audit_one_in: u64,
 }
 
 impl Default for CacheTimes {
@@ -78,9 +78,9 @@ impl Default for CacheTimes {
             clock_margin: Duration::from_millis(CACHE_CLOCK_MARGIN_MS),
             reply_timeout: Duration::from_millis(CACHE_REPLY_MS_MAX),
             marker_ttl: Duration::from_secs(CACHE_MARK_SECONDS),
-            lapse: Duration::from_millis(CACHE_LAPSE_MS),
-            removal: Duration::from_millis(CACHE_REMOVAL_MS),
-            compare_one_in: CACHE_COMPARE_ONE_IN,
+            heartbeat_age_max: Duration::from_millis(CACHE_HEARTBEAT_AGE_MS_MAX),
+            node_removal: Duration::from_millis(CACHE_NODE_REMOVAL_MS),
+            audit_one_in: CACHE_AUDIT_ONE_IN,
         }
     }
 }

@@ -58,7 +58,7 @@ pub(super) enum ConnectionError {
     #[error(
         "its maxmemory-policy is {0}, which may evict invalidation markers; set it to noeviction"
     )]
-    Evicts(String),
+    EvictionPolicy(String),
 }
 
 /// Describes a Redis error. For a rejected certificate, the message names the setting that fixes
@@ -111,7 +111,7 @@ impl Connection {
         Ok(attached)
     }
 
-    /// Runs every command that requests use once, on the empty key, which is never cached. This
+    /// Runs each command that requests depend on, using the empty key, which is never cached. This
     /// detects missing ACL permissions when connecting instead of on every write.
     async fn self_test(&self, name: &str) -> RedisResult<()> {
         let empty_key: &[u8] = b"";
@@ -160,7 +160,7 @@ impl Connection {
         }
         let (limit, policy) = (number("maxmemory")?, field("maxmemory_policy")?);
         if limit > 0 && policy != "noeviction" {
-            return Err(ConnectionError::Evicts(policy.to_owned()));
+            return Err(ConnectionError::EvictionPolicy(policy.to_owned()));
         }
         let full = number("used_memory")?.saturating_mul(100)
             > limit.saturating_mul(CACHE_MEMORY_PERCENT_MAX);

@@ -19,32 +19,33 @@ use crate::{
 };
 
 /// Maintains the fence for this node until the task is aborted.
-pub(super) async fn maintain_fence(guard: Arc<CacheCoordinator>) {
+pub(super) async fn maintain_fence(coordinator: Arc<CacheCoordinator>) {
     let mut keeper = FenceKeeper {
-        guard,
+        coordinator,
         last_heartbeats: HashMap::new(),
-        opened: None,
+        open_since: None,
         closed_since: None,
         reopen_backoff: Duration::ZERO,
         has_warned: false,
     };
     loop {
-        let renewed = Arc::clone(&keeper.guard.reconnector);
-        let renewed = renewed.reconnected.notified();
+        let reconnected = Arc::clone(&keeper.coordinator.reconnector);
+        let reconnected = reconnected.reconnected.notified();
         keeper.step().await;
-        keeper.guard.metrics.state(keeper.guard.state());
+        keeper.coordinator.metrics.state(keeper.coordinator.state());
         // Wake up early after a reconnect, because the new connection may lead to a different
         // instance.
-        let _ = tokio::time::timeout(Duration::from_millis(CACHE_FENCE_POLL_MS), renewed).await;
+        let _ = tokio::time::timeout(Duration::from_millis(CACHE_FENCE_POLL_MS), reconnected).await;
     }
 }
 
 struct FenceKeeper {
-    guard: Arc<CacheCoordinator>,
-    /// The heartbeat counter of each node that is being waited for, and when it last changed.
+    coordinator: Arc<CacheCoordinator>,
+    /// The heartbeat counter of each node that has not yet agreed to reopen the fence, and when the
+    /// counter last changed.
     last_heartbeats: HashMap<NodeId, (u64, BootInstant)>,
     /// When the fence was first seen open. `closed_since` is when it was first seen closed.
-    opened: Option<BootInstant>,
+    open_since: Option<BootInstant>,
     closed_since: Option<BootInstant>,
     /// The minimum time for which the fence stays closed. It grows each time the fence closes again
     /// soon after opening.
@@ -56,28 +57,30 @@ impl FenceKeeper {
     /// Runs one maintenance round. Errors from the backing store are ignored, because the lease
     /// then expires on its own and the next round tries again.
     async fn step(&mut self) {
-        let guard = Arc::clone(&self.guard);
-        let closed = guard.lease.get().is_none_or(|lease| !lease.fence.open);
-        let due = guard.since_heartbeat().is_none_or(|age| age > guard.times.lapse / 4);
-        if !guard.reconnector.has_redis() {
-            if due {
+        let coordinator = Arc::clone(&self.coordinator);
+        let closed = coordinator.lease.get().is_none_or(|lease| !lease.fence.open);
+        let is_heartbeat_due = coordinator
+            .since_heartbeat()
+            .is_none_or(|age| age > coordinator.times.heartbeat_age_max / 4);
+        if !coordinator.reconnector.has_redis() {
+            if is_heartbeat_due {
                 self.keep_closed().await;
             }
             return;
         }
-        let connection = guard.reconnector.current();
-        let heartbeats = due || (closed && connection.is_some());
-        let step = if heartbeats {
-            FenceOperation::Heartbeat { agreed: guard.fencing.agreement() }
+        let connection = coordinator.reconnector.current();
+        let needs_heartbeat = is_heartbeat_due || (closed && connection.is_some());
+        let step = if needs_heartbeat {
+            FenceOperation::Heartbeat { agreed: coordinator.fencing.agreement() }
         } else {
             FenceOperation::Read
         };
-        let Ok(fence) = guard.run_fence_operation(step).await else { return };
+        let Ok(fence) = coordinator.run_fence_operation(step).await else { return };
         let Some(connection) = connection else { return };
         if fence.open {
             self.observe_open();
             if *fence.instance == *connection.instance {
-                guard.reconnector.log_on()
+                coordinator.reconnector.log_on()
             } else {
                 self.close().await
             }
@@ -92,7 +95,7 @@ impl FenceKeeper {
     /// long as it runs.
     async fn keep_closed(&mut self) {
         let Ok(fence) =
-            self.guard.run_fence_operation(FenceOperation::Heartbeat { agreed: None }).await
+            self.coordinator.run_fence_operation(FenceOperation::Heartbeat { agreed: None }).await
         else {
             return;
         };
@@ -108,26 +111,26 @@ impl FenceKeeper {
     }
 
     async fn close(&self) {
-        if let Ok((write, _)) = self.guard.ensure_closed(None).await {
-            self.guard.fencing.record_finished(write);
+        if let Ok((write, _)) = self.coordinator.ensure_closed(None).await {
+            self.coordinator.fencing.record_finished(write);
         }
     }
 
     /// Agrees to reopen the fence, and opens it if all nodes have agreed.
     async fn reopen(&mut self, connection: &Arc<Connection>, fence: &Fence) {
-        let guard = Arc::clone(&self.guard);
+        let coordinator = Arc::clone(&self.coordinator);
         let agreement =
             FenceAgreement { epoch: fence.epoch, instance: connection.instance.to_string() };
-        match guard.fencing.agree(&agreement, BootInstant::now()) {
+        match coordinator.fencing.agree(&agreement, BootInstant::now()) {
             AgreementResult::Yes => {}
             AgreementResult::NotYet => return,
-            AgreementResult::AlreadyAgreedElsewhere => return self.close().await,
+            AgreementResult::AgreedToOtherInstance => return self.close().await,
             AgreementResult::MarkFirst(unresolved) => {
                 self.mark_again(connection, &unresolved).await;
                 return;
             }
         }
-        let Ok(fence) = guard
+        let Ok(fence) = coordinator
             .run_fence_operation(FenceOperation::Heartbeat { agreed: Some(agreement.clone()) })
             .await
         else {
@@ -139,11 +142,12 @@ impl FenceKeeper {
         let waits_for: Vec<_> =
             fence.nodes.iter().filter(|node| node.agreed.as_ref() != Some(&agreement)).collect();
         if waits_for.is_empty() {
-            if let Ok(fence) = guard.run_fence_operation(FenceOperation::Open(agreement)).await
+            if let Ok(fence) =
+                coordinator.run_fence_operation(FenceOperation::Open(agreement)).await
                 && fence.open
             {
                 self.observe_open();
-                guard.reconnector.log_on();
+                coordinator.reconnector.log_on();
             }
             return;
         }
@@ -156,11 +160,11 @@ impl FenceKeeper {
     /// are not cached there either.
     async fn mark_again(&self, connection: &Arc<Connection>, unresolved: &[UnresolvedWrite]) {
         for write in unresolved {
-            if !self.guard.mark(connection, &write.keys, &self.guard.ids.next()).await {
+            if !self.coordinator.mark(connection, &write.keys, &self.coordinator.ids.next()).await {
                 return;
             }
         }
-        self.guard.fencing.record_marked_again(unresolved, &connection.instance);
+        self.coordinator.fencing.record_marked_again(unresolved, &connection.instance);
     }
 
     /// Removes nodes whose heartbeats have stopped for so long that none of their writes can still
@@ -173,10 +177,10 @@ impl FenceKeeper {
             if seen.0 != *heartbeats {
                 *seen = (*heartbeats, now);
             }
-            if seen.1.until(now) > self.guard.times.removal {
+            if seen.1.until(now) > self.coordinator.times.node_removal {
                 // The next round shows whether this succeeded.
                 let _ = self
-                    .guard
+                    .coordinator
                     .run_fence_operation(FenceOperation::Remove {
                         node: *node,
                         heartbeats: *heartbeats,
@@ -189,18 +193,18 @@ impl FenceKeeper {
     fn observe_open(&mut self) {
         self.closed_since = None;
         self.has_warned = false;
-        self.opened.get_or_insert_with(BootInstant::now);
+        self.open_since.get_or_insert_with(BootInstant::now);
     }
 
     /// Records that the fence is closed, and returns whether it is time to reopen it. The backoff
     /// prevents a flapping Redis from making writes wait for leases after every failure.
     fn observe_closed(&mut self) -> bool {
-        if let Some(opened) = self.opened.take() {
+        if let Some(open_since) = self.open_since.take() {
             let (min, max) = (
                 Duration::from_millis(CACHE_REOPEN_BACKOFF_MS_MIN),
                 Duration::from_millis(CACHE_REOPEN_BACKOFF_MS_MAX),
             );
-            let closed_quickly = opened.elapsed() < max;
+            let closed_quickly = open_since.elapsed() < max;
             self.reopen_backoff = if closed_quickly {
                 (self.reopen_backoff * 2).clamp(min, max)
             } else {

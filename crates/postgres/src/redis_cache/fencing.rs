@@ -54,7 +54,7 @@ pub(super) struct Fencing {
 
 #[derive(Debug, Default)]
 struct FencingState {
-    last: u64,
+    last_write_number: u64,
     /// The most recently seen incarnation of the database server.
     server: Option<u64>,
     in_flight: HashMap<u64, ProtectionKind>,
@@ -63,11 +63,11 @@ struct FencingState {
     unresolved_keys: usize,
     /// The time until which unresolved writes whose keys were not recorded may take effect.
     untracked_until: Option<BootInstant>,
-    /// The closed epoch and the time since which this node has kept the fence closed by not
-    /// agreeing to open it.
+    /// The epoch in which this node is keeping the fence closed by not agreeing to open it, and the
+    /// time since which it has done so.
     closed: Option<(u64, BootInstant)>,
     agreed: Option<FenceAgreement>,
-    /// The most recently seen closed epoch, and when it was first seen.
+    /// The most recent epoch in which the fence was seen closed, and when that was first seen.
     seen_closed: Option<(u64, BootInstant)>,
 }
 
@@ -79,7 +79,7 @@ pub(super) enum AgreementResult {
     NotYet,
     /// The node has already agreed to a different instance, so the fence must be closed again
     /// first.
-    AlreadyAgreedElsewhere,
+    AgreedToOtherInstance,
     /// The markers of these writes must first be set in the new instance.
     MarkFirst(Vec<UnresolvedWrite>),
 }
@@ -89,8 +89,9 @@ impl Fencing {
     /// would have no effect, because the fence is open with another instance or this node has
     /// agreed to open it with another instance.
     ///
-    /// The result may include a time. The write must then wait for the leases granted until that
-    /// time to expire, because other nodes may still be reading the previous instance, where the
+    /// If the instance has changed, the result also includes the time at which this node first saw
+    /// the fence closed. The write must then wait until all leases that were granted before that
+    /// time have expired, because other nodes may still be reading the previous instance, where the
     /// marker invalidates nothing.
     pub(super) fn register_marked(
         &self,
@@ -150,7 +151,7 @@ impl Fencing {
     }
 
     /// Records that this node has closed the fence, and registers the write as unprotected.
-    pub(super) fn closed(
+    pub(super) fn record_closed(
         &self,
         write: Option<WriteId>,
         epoch: u64,
@@ -232,7 +233,7 @@ impl Fencing {
             .as_ref()
             .is_some_and(|agreed| agreed.epoch >= agreement.epoch && agreed != agreement)
         {
-            return AgreementResult::AlreadyAgreedElsewhere;
+            return AgreementResult::AgreedToOtherInstance;
         }
         state.prune_expired(now);
         if !state.in_flight.values().all(is_in_instance) || state.untracked_until.is_some() {
@@ -289,9 +290,9 @@ impl FencingState {
     }
 
     fn register(&mut self, protection: ProtectionKind) -> WriteId {
-        self.last += 1;
-        self.in_flight.insert(self.last, protection);
-        WriteId { number: self.last, server: self.server.unwrap_or_default() }
+        self.last_write_number += 1;
+        self.in_flight.insert(self.last_write_number, protection);
+        WriteId { number: self.last_write_number, server: self.server.unwrap_or_default() }
     }
 
     fn set_unprotected(&mut self, write: Option<WriteId>) -> WriteId {

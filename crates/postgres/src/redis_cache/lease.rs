@@ -57,8 +57,9 @@ impl Lease {
         })
     }
 
-    /// Returns whether an entry has certainly not expired. The estimate is an upper bound, because
-    /// the backing store's clock was read after the request was sent.
+    /// Returns whether an entry has certainly not expired. It compares the expiry with an estimate
+    /// of the backing store's current time. That estimate is an upper bound, because the backing
+    /// store's clock was read after the request was sent.
     fn is_alive(&self, entry: &Entry, times: &CacheTimes, now: BootInstant) -> bool {
         let passed = (self.requested_at.until(now) + times.clock_margin).as_micros();
         let latest =

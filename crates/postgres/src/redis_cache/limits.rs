@@ -37,14 +37,14 @@ pub(crate) const CACHE_TOKEN_MS: u64 = 3_000;
 pub(crate) const CACHE_FENCE_POLL_MS: u64 = 300;
 /// If a node's last heartbeat is older than this, it must check with the backing store before it
 /// writes.
-pub(crate) const CACHE_LAPSE_MS: u64 = 10_000;
+pub(crate) const CACHE_HEARTBEAT_AGE_MS_MAX: u64 = 10_000;
 /// The maximum number of keys tracked for writes with an unknown outcome. Beyond this, the node
 /// only tracks how long it must not agree to open the fence.
 pub(crate) const CACHE_UNRESOLVED_KEYS_MAX: usize = 200_000;
 /// The maximum number of tracked writes with an unknown outcome.
 pub(crate) const CACHE_UNRESOLVED_WRITES_MAX: usize = 10_000;
 /// One in this many cache hits is verified against the backing store.
-pub(crate) const CACHE_COMPARE_ONE_IN: u64 = 1_000;
+pub(crate) const CACHE_AUDIT_ONE_IN: u64 = 1_000;
 /// Fills stop above this percentage of the Redis memory limit, which leaves memory for markers.
 pub(crate) const CACHE_MEMORY_PERCENT_MAX: u64 = 90;
 /// The timeout of a fence operation.

@@ -76,8 +76,8 @@
 //!
 //! `tools/models` contains a model of this protocol, which is checked for all interleavings within
 //! its bounds. It does not model the removal of a failed node or the expiry of markers. Both depend
-//! on the limit on how late a write can take effect, which the backing store and `CACHE_REMOVAL_MS`
-//! enforce.
+//! on the limit on how late a write can take effect, which the backing store and
+//! `CACHE_NODE_REMOVAL_MS` enforce.
 //!
 //! The cache does not handle these cases:
 //!

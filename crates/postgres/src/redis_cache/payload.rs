@@ -201,8 +201,9 @@ mod tests {
         );
     }
 
-    /// A version without JSON tags may have cached a row whose JSON value a version without media
-    /// types had overwritten with plain text.
+    /// This can happen when versions are mixed. A version without media types overwrites a JSON
+    /// value with plain text, and a version without JSON tags then caches the row with its old
+    /// media type.
     #[test]
     fn text_mislabeled_as_json_loses_its_media_type() {
         let named = |name: &str| MediaType::new(name).ok();

@@ -32,11 +32,11 @@ fn build_client(url: &str, config: &CacheConfig) -> Result<Client, String> {
     let info = url.into_connection_info().map_err(|error| error.to_string())?;
     let tcp = info.tcp_settings().clone().set_nodelay(true);
     let info = info.set_tcp_settings(tcp);
-    let secure = match info.addr() {
+    let tls_is_insecure = match info.addr() {
         ConnectionAddr::TcpTls { insecure, .. } => Some(*insecure),
         _ => None,
     };
-    match (secure, &config.ca_file) {
+    match (tls_is_insecure, &config.ca_file) {
         (Some(true), _) => {
             Err("#insecure is not supported because it disables server verification; specify the \
                 server's CA certificate with --redis-ca-file"

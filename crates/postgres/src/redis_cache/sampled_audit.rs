@@ -22,22 +22,22 @@ impl SampledAudit {
     }
 
     /// Verifies this hit if it is part of the sample.
-    pub(super) fn sample(&self, guard: &Arc<CacheCoordinator>, key: &Key, payload: &Payload) {
+    pub(super) fn sample(&self, coordinator: &Arc<CacheCoordinator>, key: &Key, payload: &Payload) {
         if self.one_in > 0 && self.hits.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.one_in)
         {
-            tokio::spawn(compare(Arc::clone(guard), key.clone(), payload.clone()));
+            tokio::spawn(compare(Arc::clone(coordinator), key.clone(), payload.clone()));
         }
     }
 }
 
-async fn compare(guard: Arc<CacheCoordinator>, key: Key, payload: Payload) {
+async fn compare(coordinator: Arc<CacheCoordinator>, key: Key, payload: Payload) {
     // An error from the backing store reveals nothing about the cache.
     let Ok(stored) =
-        guard.backing_store.read(&key, Projection::Full, Consistency::Linearizable).await
+        coordinator.backing_store.read(&key, Projection::Full, Consistency::Linearizable).await
     else {
         return;
     };
-    guard.metrics.compared.increment(1);
+    coordinator.metrics.compared.increment(1);
     if stored == payload.entry {
         return;
     }
@@ -45,11 +45,11 @@ async fn compare(guard: Arc<CacheCoordinator>, key: Key, payload: Payload) {
     // The key may have been written after the hit, so this is only a bug if the cache still serves
     // the old revision.
     if revision(&stored) != revision(&payload.entry)
-        && !is_still_served(&guard, &key, &payload).await
+        && !is_still_served(&coordinator, &key, &payload).await
     {
         return;
     }
-    guard.metrics.mismatches.increment(1);
+    coordinator.metrics.mismatches.increment(1);
     tracing::error!(
         key = ?key,
         cached = ?revision(&payload.entry),
@@ -57,18 +57,19 @@ async fn compare(guard: Arc<CacheCoordinator>, key: Key, payload: Payload) {
         "a cached entry did not match the database and has been evicted; report this bug, and run \
          without REDIS_URL"
     );
-    guard.background_ops.enqueue(CacheTask::Evict(key));
+    coordinator.background_ops.enqueue(CacheTask::Evict(key));
 }
 
 /// Returns whether a read that starts now would be served this payload.
-async fn is_still_served(guard: &CacheCoordinator, key: &Key, payload: &Payload) -> bool {
-    let (Some(connection), Some(_)) = (guard.reconnector.current(), guard.lease.get()) else {
+async fn is_still_served(coordinator: &CacheCoordinator, key: &Key, payload: &Payload) -> bool {
+    let (Some(connection), Some(_)) = (coordinator.reconnector.current(), coordinator.lease.get())
+    else {
         return false;
     };
     let Ok(Some(bytes)) = connection.get(key).await else { return false };
     let Ok(found) = Payload::decode(key, &bytes) else { return false };
     found == *payload
-        && guard.lease.get().is_some_and(|lease| {
-            lease.is_current(&found, &connection, &guard.times, BootInstant::now())
+        && coordinator.lease.get().is_some_and(|lease| {
+            lease.is_current(&found, &connection, &coordinator.times, BootInstant::now())
         })
 }

@@ -35,7 +35,7 @@ use crate::{boot_instant::BootInstant, redis_cache::limits::CACHE_VALUE_BYTES_MA
 
 /// A store with a cache in front of it.
 pub(crate) struct CachedStore {
-    guard: Arc<CacheCoordinator>,
+    coordinator: Arc<CacheCoordinator>,
     audit: SampledAudit,
     budget: Budget,
     tasks: [AbortHandle; 2],
@@ -54,31 +54,36 @@ impl CachedStore {
         let reconnector = Arc::new(Reconnector::new(config, Arc::clone(&ids), metrics.clone())?);
         let (background_ops, worker) =
             BackgroundOps::new(Arc::clone(&reconnector), metrics.clone());
-        let connected = (Arc::clone(&reconnector), background_ops);
-        let guard =
-            Arc::new(CacheCoordinator::new(backing_store, config.times, connected, ids, metrics));
+        let redis_handles = (Arc::clone(&reconnector), background_ops);
+        let coordinator = Arc::new(CacheCoordinator::new(
+            backing_store,
+            config.times,
+            redis_handles,
+            ids,
+            metrics,
+        ));
         // The worker exits on its own after it has finished all queued tasks.
         tokio::spawn(worker.run());
         let tasks = [
             tokio::spawn(reconnector.run()).abort_handle(),
-            tokio::spawn(fence_keeper::maintain_fence(Arc::clone(&guard))).abort_handle(),
+            tokio::spawn(fence_keeper::maintain_fence(Arc::clone(&coordinator))).abort_handle(),
         ];
         Ok(Self {
-            audit: SampledAudit::new(config.times.compare_one_in),
-            guard,
+            audit: SampledAudit::new(config.times.audit_one_in),
+            coordinator,
             budget: config.budget.clone(),
             tasks,
         })
     }
 
     fn backing_store(&self) -> &dyn BackingStore {
-        &*self.guard.backing_store
+        &*self.coordinator.backing_store
     }
 
     /// Looks up the payload for `key`. A corrupt payload is evicted and treated as a miss.
     async fn look_up(&self, connection: &Arc<Connection>, key: &Key) -> Option<CacheLookup> {
         let reply = connection.get(key).await;
-        let Some(bytes) = self.guard.reconnector.check_reply(connection, reply)? else {
+        let Some(bytes) = self.coordinator.reconnector.check_reply(connection, reply)? else {
             return Some(CacheLookup::Miss);
         };
         match Payload::decode(key, &bytes) {
@@ -91,9 +96,9 @@ impl CachedStore {
                 }
             }
             Err(error) => {
-                self.guard.metrics.errors.increment(1);
+                self.coordinator.metrics.errors.increment(1);
                 tracing::debug!(%error, key = ?key, "a cached entry is unusable");
-                self.guard.background_ops.enqueue(CacheTask::Evict(key.clone()));
+                self.coordinator.background_ops.enqueue(CacheTask::Evict(key.clone()));
                 Some(CacheLookup::Miss)
             }
         }
@@ -105,7 +110,7 @@ impl CachedStore {
         key: &Key,
         projection: Projection,
     ) -> Result<Option<Entry>, StoreError> {
-        let CacheCoordinator { lease, times, metrics, .. } = &*self.guard;
+        let CacheCoordinator { lease, times, metrics, .. } = &*self.coordinator;
         if !lease.get().is_some_and(|lease| lease.is_valid(connection, times, BootInstant::now())) {
             metrics.bypassed.increment(1);
             return self.backing_store().read(key, projection, Consistency::Linearizable).await;
@@ -116,7 +121,7 @@ impl CachedStore {
             && lease.get().is_some_and(|lease| lease.is_current(&payload, connection, times, BootInstant::now()))
         {
             metrics.hits.increment(1);
-            self.audit.sample(&self.guard, key, &payload);
+            self.audit.sample(&self.coordinator, key, &payload);
             return Ok(project(payload.entry, projection));
         }
         metrics.misses.increment(1);
@@ -137,19 +142,19 @@ impl CachedStore {
     /// Requests a token that permits filling `key`.
     async fn token(&self, connection: &Arc<Connection>, key: &Key) -> Option<String> {
         if !connection.has_free_memory() {
-            self.guard.metrics.fills_rejected.increment(1);
+            self.coordinator.metrics.fills_rejected.increment(1);
             return None;
         }
-        let token = self.guard.ids.next();
+        let token = self.coordinator.ids.next();
         let reply = connection.token(key, &token).await;
-        match self.guard.reconnector.check_reply(connection, reply)? {
+        match self.coordinator.reconnector.check_reply(connection, reply)? {
             ScriptReply::Done => Some(token),
             ScriptReply::Rejected => {
-                self.guard.metrics.fills_rejected.increment(1);
+                self.coordinator.metrics.fills_rejected.increment(1);
                 None
             }
             ScriptReply::OtherInstance => {
-                self.guard.reconnector.disconnect(connection, super::REPLACED);
+                self.coordinator.reconnector.disconnect(connection, super::REPLACED);
                 None
             }
         }
@@ -171,7 +176,7 @@ impl CachedStore {
             return;
         }
         let payload = payload::encode(key, lease.fence.store, lease.fence.epoch, found);
-        self.guard.background_ops.enqueue(CacheTask::Fill {
+        self.coordinator.background_ops.enqueue(CacheTask::Fill {
             key: key.clone(),
             payload,
             token,
@@ -185,12 +190,12 @@ impl CachedStore {
         keys: impl Iterator<Item = &Key> + Send,
     ) -> Result<Box<dyn CacheWriteGuard>, StoreError> {
         // Without Redis, no markers can be set, so the keys are not needed.
-        let keys = if self.guard.reconnector.has_redis() {
+        let keys = if self.coordinator.reconnector.has_redis() {
             keys.cloned().collect()
         } else {
             Arc::default()
         };
-        Ok(Box::new(self.guard.prepare_write(keys).await?))
+        Ok(Box::new(self.coordinator.prepare_write(keys).await?))
     }
 }
 
@@ -214,10 +219,10 @@ impl Store for CachedStore {
         projection: Projection,
         consistency: Consistency,
     ) -> Result<Option<Entry>, StoreError> {
-        if let Some(connection) = self.guard.reconnector.current() {
+        if let Some(connection) = self.coordinator.reconnector.current() {
             return self.read_through(&connection, key, projection).await;
         }
-        self.guard.metrics.bypassed.increment(1);
+        self.coordinator.metrics.bypassed.increment(1);
         self.backing_store().read(key, projection, consistency).await
     }
 
@@ -262,11 +267,11 @@ impl Store for CachedStore {
     fn status(&self) -> Status {
         let cache = || CacheStatus {
             backend: "redis",
-            state: self.guard.state().as_str(),
-            latency: self.guard.reconnector.latency(),
+            state: self.coordinator.state().as_str(),
+            latency: self.coordinator.reconnector.latency(),
         };
         Status {
-            cache: self.guard.reconnector.has_redis().then(cache),
+            cache: self.coordinator.reconnector.has_redis().then(cache),
             ..self.backing_store().status()
         }
     }
@@ -280,8 +285,8 @@ impl Store for CachedStore {
         // Shut down the backing store first, because markers can only be removed and this node can
         // only leave the fence after the last writes have finished.
         let result = self.backing_store().shutdown().await;
-        self.guard.background_ops.flush(self.guard.times.reply_timeout).await;
-        self.guard.leave().await;
+        self.coordinator.background_ops.flush(self.coordinator.times.reply_timeout).await;
+        self.coordinator.leave().await;
         result
     }
 

@@ -102,9 +102,9 @@ impl CacheCoordinator {
             _ => false,
         };
         if has_joined {
-            // After a long gap, the other nodes may have removed this node and continued without
-            // it.
-            if self.since_heartbeat().is_none_or(|age| age > self.times.lapse) {
+            // After a long gap, the other nodes may have removed this node and opened the fence
+            // without it.
+            if self.since_heartbeat().is_none_or(|age| age > self.times.heartbeat_age_max) {
                 self.fencing.record_lapse();
             }
             *self.last_heartbeat.lock() = Some(requested_at);
@@ -143,9 +143,9 @@ impl CacheCoordinator {
         // Read the lease before checking the heartbeat, so that the lease cannot come from a server
         // that this node has not joined.
         let fresh = || {
-            self.lease
-                .get()
-                .filter(|_| self.since_heartbeat().is_some_and(|age| age <= self.times.lapse))
+            self.lease.get().filter(|_| {
+                self.since_heartbeat().is_some_and(|age| age <= self.times.heartbeat_age_max)
+            })
         };
         // The first heartbeat to a new server may only withdraw an earlier agreement, so allow
         // several attempts.
@@ -188,7 +188,7 @@ impl CacheCoordinator {
         let Some(connection) = self.reconnector.current() else {
             return self.prepare_without_markers(keys).await;
         };
-        let Some((write, before)) =
+        let Some((write, closed_since)) =
             self.fencing.register_marked(&connection.instance, &lease.fence)
         else {
             return self.prepare_without_markers(keys).await;
@@ -196,8 +196,8 @@ impl CacheCoordinator {
         let mark: Arc<str> = self.ids.next().into();
         let mut pending_write = self.pending_write(write, keys, Some(Arc::clone(&mark)));
         if self.mark(&connection, &pending_write.keys, &mark).await {
-            if let Some(before) = before {
-                self.wait_for_leases(before).await;
+            if let Some(closed_since) = closed_since {
+                self.wait_for_leases(closed_since).await;
             }
             return Ok(pending_write);
         }
@@ -228,7 +228,7 @@ impl CacheCoordinator {
             write,
             keys,
             mark,
-            since: BootInstant::now(),
+            created_at: BootInstant::now(),
             has_started: AtomicBool::new(false),
         }
     }
@@ -254,7 +254,7 @@ impl CacheCoordinator {
         }
         let closed = self.run_fence_operation(FenceOperation::Close).await?;
         self.metrics.closings.increment(1);
-        Ok(self.fencing.closed(write, closed.epoch, BootInstant::now()))
+        Ok(self.fencing.record_closed(write, closed.epoch, BootInstant::now()))
     }
 
     /// Waits until every lease that was granted before the fence was closed has expired.
@@ -301,21 +301,21 @@ pub(super) struct PendingCacheWrite {
     keys: Arc<[Key]>,
     /// The marker that was set or may have been set.
     mark: Option<Arc<str>>,
-    since: BootInstant,
+    created_at: BootInstant,
     /// Whether the write may take effect.
     has_started: AtomicBool,
 }
 
 impl CacheWriteGuard for PendingCacheWrite {
-    /// The guard also expires after a while, because the other nodes may have continued without
-    /// this one.
+    /// The guard also expires after a while, because the other nodes may remove this node from the
+    /// fence if it stalls.
     fn is_valid_for(&self, server: u64) -> bool {
         if self.write.server != server {
             // Make the next write join the new server first.
             *self.coordinator.last_heartbeat.lock() = None;
             return false;
         }
-        self.since.elapsed() <= self.coordinator.times.lapse * 2
+        self.created_at.elapsed() <= self.coordinator.times.heartbeat_age_max * 2
     }
 
     fn begin(&self) {

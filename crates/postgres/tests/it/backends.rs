@@ -3,7 +3,7 @@
 use kvstore_conformance::{PERSISTENCE_CLAUSES, run_suite, unproven_store_clauses};
 
 use crate::{
-    cache::conforms::CachedMemory,
+    cache::conformance::CachedMemory,
     postgres::{Postgres, is_external},
 };
 

@@ -119,7 +119,7 @@ impl TestDatabase {
         }
         let creator = Arc::clone(&server);
         let database = Self::Dedicated {
-            url: blocking(move || creator.database()).await?,
+            url: blocking(move || creator.create_database()).await?,
             server,
             looks_distributed,
         };
@@ -261,8 +261,9 @@ impl Postgres {
             return Ok(PostgresConfig::from_url(url)?);
         }
         let name = url.rsplit('/').next().unwrap_or_default();
-        let through = pooler().map_err(|error| CaseError::Failed(format!("{error:#}")))?.url(name);
-        let mut config = PostgresConfig::from_url(&through)?;
+        let pooler_url =
+            pooler().map_err(|error| CaseError::Failed(format!("{error:#}")))?.url(name);
+        let mut config = PostgresConfig::from_url(&pooler_url)?;
         config.pooling = Pooling::Transaction;
         Ok(config)
     }
@@ -296,8 +297,9 @@ impl Fixture for Postgres {
     async fn store(&self) -> Result<Arc<dyn Store>, CaseError> {
         let mut opened = self.opened.lock().await;
         if opened.is_none() {
-            // These variants never use the external database, because the pooler is in front of the
-            // test server and the external database must not be modified to look distributed.
+            // The pooled and distributed fixtures never use the external database, because the
+            // pooler is in front of the test server and the external database must not be modified
+            // to look distributed.
             let database =
                 TestDatabase::acquire(self.is_pooled || self.is_distributed, self.is_distributed)
                     .await?;

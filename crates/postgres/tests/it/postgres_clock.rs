@@ -23,7 +23,7 @@ struct ClockHarness {
 impl ClockHarness {
     async fn new() -> Self {
         let postgres = cluster().await;
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         Self { postgres, url, clock: Arc::new(ManualClock::at(START)) }
     }
 

@@ -78,8 +78,8 @@ fn store_survives_database_crash_without_data_loss_or_restart() {
                 .expect("a task")
                 .expect("a cluster"),
         );
-        let store = open(&postgres.database().expect("a database")).await;
-        let mut acknowledged = Vec::new();
+        let store = open(&postgres.create_database().expect("a database")).await;
+        let mut write_results = Vec::new();
         for round in 0..3 {
             let writers: Vec<_> = (0..8)
                 .map(|task| {
@@ -107,7 +107,7 @@ fn store_survives_database_crash_without_data_loss_or_restart() {
             let done = move || if round == 1 { server.stop() } else { server.kill() };
             tokio::task::spawn_blocking(done).await.expect("a task").expect("the database stops");
             for writer in writers {
-                acknowledged.extend(writer.await.expect("a writer"));
+                write_results.extend(writer.await.expect("a writer"));
             }
             assert!(
                 store.probe().await.is_err_and(|error| error.is_retryable()),
@@ -129,7 +129,7 @@ fn store_survives_database_crash_without_data_loss_or_restart() {
             wait_until_writable(&*store, &format!("back-{round}")).await;
             assert_eq!(store.status().state, StoreState::Ready);
         }
-        for (name, result) in acknowledged {
+        for (name, result) in write_results {
             let found = value(&*store, &name).await.expect("a read").is_some();
             match result {
                 Ok(()) => assert!(found, "{name} was acknowledged but was lost"),
@@ -144,8 +144,8 @@ fn store_survives_database_crash_without_data_loss_or_restart() {
 }
 
 /// The proxy's modes. `FORWARD` passes everything through. The next four close the connection at
-/// the next commit or marked statement, either before it reaches the database (`_LOST`) or after
-/// (`_SENT`).
+/// the next COMMIT (`COMMIT_*`) or at the next statement that contains `MARKER` (`STATEMENT_*`),
+/// either before it reaches the database (`*_LOST`) or after (`*_SENT`).
 pub(crate) const FORWARD: u8 = 0;
 const COMMIT_LOST: u8 = 1;
 const COMMIT_SENT: u8 = 2;
@@ -234,7 +234,7 @@ async fn relay(
 fn commit_with_lost_response_has_unknown_outcome() {
     run(async {
         let postgres = cluster().await;
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         let mode = Arc::new(AtomicU8::new(FORWARD));
         let port = proxy(postgres.port(), Arc::clone(&mode)).await;
         let proxied = open(&url.replace(&postgres.port().to_string(), &port.to_string())).await;
@@ -294,7 +294,7 @@ fn commit_with_lost_response_has_unknown_outcome() {
 fn write_has_unknown_outcome_if_only_begin_fails() {
     run(async {
         let postgres = cluster().await;
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         let mode = Arc::new(AtomicU8::new(FORWARD));
         let port = proxy(postgres.port(), Arc::clone(&mode)).await;
         let store = open(&url.replace(&postgres.port().to_string(), &port.to_string())).await;
@@ -327,17 +327,17 @@ fn write_has_unknown_outcome_if_only_begin_fails() {
 fn restore_does_not_move_the_sequence_back() {
     run(async {
         let postgres = cluster().await;
-        let url = postgres.database().expect("a database");
-        open(&url).await.shutdown().await.expect("tables");
+        let url = postgres.create_database().expect("a database");
+        open(&url).await.shutdown().await.expect("the first open creates the tables");
         let name = url.rsplit('/').next().expect("a name");
         let allocated = postgres
             .sql(name, "SELECT max(nextval('kv_revision')) FROM generate_series(1, 10)")
             .expect("the query succeeds");
-        let reach = |revision: &str| {
-            include_str!("../../src/database/sql/reach_revision.sql").replace("$1", revision)
+        let reach_revision_sql = |revision: &str| {
+            include_str!("../../src/database/sql/advance_revision.sql").replace("$1", revision)
         };
         assert_eq!(
-            postgres.sql(name, &reach("5")).expect("the query succeeds"),
+            postgres.sql(name, &reach_revision_sql("5")).expect("the query succeeds"),
             "",
             "the sequence does not move back"
         );
@@ -345,7 +345,10 @@ fn restore_does_not_move_the_sequence_back() {
             postgres.sql(name, "SELECT last_value FROM kv_revision").expect("the query succeeds"),
             allocated
         );
-        assert_eq!(postgres.sql(name, &reach("70")).expect("the query succeeds"), "70");
+        assert_eq!(
+            postgres.sql(name, &reach_revision_sql("70")).expect("the query succeeds"),
+            "70"
+        );
         assert_eq!(
             postgres.sql(name, "SELECT nextval('kv_revision')").expect("the query succeeds"),
             "71"
@@ -357,7 +360,7 @@ fn restore_does_not_move_the_sequence_back() {
 fn concurrent_startups_run_each_migration_once() {
     run(async {
         let postgres = cluster().await;
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         let nodes: Vec<_> = (0..10)
             .map(|_| {
                 tokio::spawn({
@@ -390,10 +393,10 @@ fn unfenced_old_primary_is_abandoned_once_new_primary_responds() {
             tokio::task::spawn_blocking(|| Postgres::start(PostgresOptions::default()))
                 .await
                 .expect("a task")
-                .expect("one"),
+                .expect("a database cluster"),
         );
-        let url = first.database().expect("a database");
-        open(&url).await.shutdown().await.expect("tables");
+        let url = first.create_database().expect("a database");
+        open(&url).await.shutdown().await.expect("the first open creates the tables");
         let original = Arc::clone(&first);
         let second = tokio::task::spawn_blocking(move || original.copy())
             .await

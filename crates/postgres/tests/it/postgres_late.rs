@@ -23,7 +23,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 async fn database() -> (Arc<Postgres>, String) {
     let postgres = cluster().await;
-    let url = postgres.database().expect("a database");
+    let url = postgres.create_database().expect("a database");
     (postgres, url)
 }
 

@@ -39,9 +39,9 @@ async fn wait_for_state(store: &dyn kvstore_storage::Store, state: StoreState, l
 fn burst_beyond_connection_limit_waits_for_open_connections() {
     run(async {
         let postgres = cluster().await;
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         let name = url.rsplit('/').next().expect("a name");
-        open(&url).await.shutdown().await.expect("tables");
+        open(&url).await.shutdown().await.expect("the first open creates the tables");
         let role = format!("few_{name}");
         let grants = format!(
             "CREATE ROLE {role} LOGIN CONNECTION LIMIT 4; GRANT ALL ON ALL TABLES IN SCHEMA \
@@ -84,7 +84,7 @@ fn read_only_primary_serves_reads_and_rejects_writes() {
     run(async {
         let started = tokio::task::spawn_blocking(|| Postgres::start(PostgresOptions::default()));
         let postgres = started.await.expect("a task").expect("a cluster");
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         let store = open(&url).await;
         store.write(put("k", "v")).await.expect("the write succeeds");
         let mutation = Mutation::Put {
@@ -106,8 +106,8 @@ fn read_only_primary_serves_reads_and_rejects_writes() {
                 )
                 .expect("a setting");
             postgres.sql("postgres", "SELECT pg_reload_conf()").expect("the query succeeds");
-            // The reload is asynchronous. The postmaster sends SIGHUP to its backends before a new
-            // connection sees the value.
+            // The reload is asynchronous. Once a new connection sees the value, the postmaster has
+            // already sent SIGHUP to the existing backends.
             let is_set = || {
                 Ok(postgres.sql("postgres", "SHOW default_transaction_read_only")?.trim() == value)
             };
@@ -162,7 +162,7 @@ async fn start_unresponsive_server() -> (u16, Arc<AtomicUsize>) {
 fn unresponsive_host_falls_back_to_the_next_host() {
     run(async {
         let postgres = cluster().await;
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         let name = url.rsplit('/').next().expect("a name");
         let (hung, accepted_count) = start_unresponsive_server().await;
         let hosts = format!(
@@ -201,7 +201,7 @@ fn wrong_encoding_is_rejected_and_session_defaults_are_overridden() {
             "{error:?}"
         );
 
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         let name = url.rsplit('/').next().expect("a name");
         for setting in
             ["default_transaction_isolation = serializable", "client_min_messages = error"]

@@ -42,8 +42,8 @@ const KVSTORE_SESSIONS: &str = "FROM pg_stat_activity WHERE datname = current_da
 fn reads_continue_while_a_migration_waits_for_a_dump() {
     run(async {
         let postgres = cluster().await;
-        let url = postgres.database().expect("a database");
-        open(&url).await.shutdown().await.expect("tables");
+        let url = postgres.create_database().expect("a database");
+        open(&url).await.shutdown().await.expect("the first open creates the tables");
         let (dump, reader) = (session(&url).await, session(&url).await);
         reader.batch_execute(REVERT_LAST_MIGRATION).await.expect("the previous schema");
         dump.batch_execute("BEGIN; SELECT count(*) FROM kv").await.expect("a dump");
@@ -80,8 +80,8 @@ fn reads_continue_while_a_migration_waits_for_a_dump() {
 fn canceled_connection_attempt_does_not_leak_a_session() {
     run(async {
         let postgres = cluster().await;
-        let url = postgres.database().expect("a database");
-        open(&url).await.shutdown().await.expect("tables");
+        let url = postgres.create_database().expect("a database");
+        open(&url).await.shutdown().await.expect("the first open creates the tables");
         let (holder, watcher) = (session(&url).await, session(&url).await);
         wait_until_nonzero(
             "the first node has disconnected",
@@ -118,10 +118,10 @@ fn migration_through_a_pooler_does_not_leak_a_lock() {
             .await
             .expect("a task")
             .expect("a pooler");
-        // The pooler uses its sessions in rotation. With one of these session counts, the first and
-        // last transactions of a migration run in different sessions.
+        // The pooler uses its sessions in rotation. For at least one of these session counts, the
+        // first and last transactions of a migration run in different sessions.
         for sessions in [4, 5] {
-            let direct = postgres.database().expect("a database");
+            let direct = postgres.create_database().expect("a database");
             let url = pooler.url(direct.rsplit('/').next().expect("a name"));
             let clients = join_all((0..sessions).map(|_| session(&url))).await;
             for statement in ["BEGIN", "COMMIT"] {
@@ -129,7 +129,8 @@ fn migration_through_a_pooler_does_not_leak_a_lock() {
                     client.batch_execute(statement).await.expect("a transaction");
                 }
             }
-            // Deliberately omit the setting for a pooler in transaction mode.
+            // Deliberately leave `pooling` at its default, although the pooler is in transaction
+            // mode.
             let migrated = migrate_postgres(PostgresConfig::from_url(&url).expect("a URL")).await;
             assert!(migrated.expect("the migration succeeds") > 0);
             let locks = "SELECT count(*) FROM pg_locks JOIN pg_database ON pg_database.oid = \
@@ -155,7 +156,7 @@ fn restore_interrupts_an_autovacuum() {
             )
         };
         let postgres = spawn_blocking(start).await.expect("a task");
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         let store = open(&url).await;
         let watcher = session(&url).await;
         // Slow the vacuum to a tenth of a second per page, to imitate a large table under load.

@@ -16,7 +16,7 @@ const PAGE_SIZE: usize = 1_000;
 fn page_of_unanalyzed_table_reads_only_its_own_rows() {
     run(async {
         let postgres = cluster().await;
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         let name = url.rsplit('/').next().expect("a name").to_owned();
         let sql = |text: &str| postgres.sql(&name, text).expect("the query succeeds");
         // A session's reads appear in the statistics only after the session has closed.

@@ -28,7 +28,7 @@ use crate::{
 /// its name.
 async fn database() -> (Arc<Postgres>, String, String) {
     let postgres = cluster().await;
-    let url = postgres.database().expect("a database");
+    let url = postgres.create_database().expect("a database");
     let name = url.rsplit('/').next().expect("a name").to_owned();
     (postgres, url, name)
 }
@@ -103,8 +103,8 @@ fn read_of_locked_row_through_pooler_respects_lock_timeout() {
             .batch_execute("BEGIN; SELECT 1 FROM kv WHERE key = 'due' FOR UPDATE")
             .await
             .expect("the row is locked");
-        // Simply canceling the query after the timeout would report an unresponsive database
-        // instead of a lock conflict.
+        // The database's lock timeout must end the wait. If the client's response timeout ended it,
+        // the error would report an unresponsive database instead of a lock conflict.
         let error = value(&*store, "due").await.expect_err("the row is locked");
         assert!(
             matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),

@@ -37,7 +37,7 @@ async fn is_replayed(store: &dyn Store, number: usize) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn oldest_idempotency_records_are_evicted_over_budget() {
     let postgres = cluster().await;
-    let url = postgres.database().expect("a database");
+    let url = postgres.create_database().expect("a database");
     let database =
         url.rsplit('/').next().and_then(|rest| rest.split('?').next()).expect("a name").to_owned();
     let count = || {

@@ -29,7 +29,7 @@ async fn write(store: &dyn Store, name: &str) -> u64 {
 fn lagging_sequence_neither_rejects_writes_nor_reuses_revisions() {
     run(async {
         let postgres = cluster().await;
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         let pooler = spawn_blocking(pooler).await.expect("a task").expect("a pooler");
         let mut pooled = PostgresConfig::from_url(&pooler.url(database_name(&url))).expect("a URL");
         pooled.pooling = Pooling::Transaction;
@@ -60,7 +60,7 @@ fn lagging_sequence_neither_rejects_writes_nor_reuses_revisions() {
 fn revisions_increase_after_copying_only_the_entries_table() {
     run(async {
         let postgres = cluster().await;
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         let before = write(&*open(&url).await, "k").await;
         // Imitate the result of `pg_dump -t kv`, or of a COPY into new tables.
         postgres
@@ -74,7 +74,7 @@ fn revisions_increase_after_copying_only_the_entries_table() {
 #[test]
 fn new_database_starts_at_revision_1_and_more_nodes_skip_none() {
     run(async {
-        let url = cluster().await.database().expect("a database");
+        let url = cluster().await.create_database().expect("a database");
         for expected in 1..4 {
             let node = open(&url).await;
             assert_eq!(write(&*node, "k").await, expected);
@@ -103,8 +103,10 @@ fn restore(postgres: &Postgres, dump: &std::path::Path, database: &str) {
 fn revisions_are_not_reused_after_a_restore() {
     run(async {
         let postgres = cluster().await;
-        let (url, other) =
-            (postgres.database().expect("a database"), postgres.database().expect("another"));
+        let (url, other) = (
+            postgres.create_database().expect("a database"),
+            postgres.create_database().expect("another"),
+        );
         let node = open(&url).await;
         write(&*node, "k").await;
         let dump = tempfile::NamedTempFile::new().expect("a file");
@@ -146,7 +148,7 @@ fn revisions_are_not_reused_after_failover_to_a_lagging_server() {
         })
         .await
         .expect("a task");
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         write(&*open(&url).await, "k").await;
         let original = Arc::clone(&postgres);
         let copy = spawn_blocking(move || original.copy().expect("a copy")).await.expect("a task");

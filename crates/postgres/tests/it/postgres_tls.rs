@@ -89,8 +89,9 @@ fn url_requiring_channel_binding_connects() {
 fn non_verifying_modes_accept_a_version_1_certificate() {
     run(async {
         let issued = version_1_certificate();
-        for newest in ["TLSv1.2", "TLSv1.3"] {
-            let postgres = cluster(issued.clone(), &[("ssl_max_protocol_version", newest)]).await;
+        for max_tls_version in ["TLSv1.2", "TLSv1.3"] {
+            let postgres =
+                cluster(issued.clone(), &[("ssl_max_protocol_version", max_tls_version)]).await;
             // No rule allows plain text, so every successful connection uses TLS.
             let rules = "local all all trust\nhostssl all guarded 127.0.0.1/32 scram-sha-256\n\
              hostssl all all 127.0.0.1/32 trust\n";
@@ -108,11 +109,13 @@ fn non_verifying_modes_accept_a_version_1_certificate() {
             for query in ["sslmode=require", "sslmode=prefer", "sslmode=allow", "ssl=true", ""] {
                 migrate(&url(query))
                     .await
-                    .unwrap_or_else(|error| panic!("{newest} {query:?}: {error}"));
+                    .unwrap_or_else(|error| panic!("{max_tls_version} {query:?}: {error}"));
             }
-            let bound = url("sslmode=require&channel_binding=require")
+            let channel_binding_url = url("sslmode=require&channel_binding=require")
                 .replace("postgres@", "guarded:secret@");
-            migrate(&bound).await.expect("channel binding works with this certificate");
+            migrate(&channel_binding_url)
+                .await
+                .expect("channel binding works with this certificate");
             let file = tempfile::NamedTempFile::new().expect("a file");
             fs::write(file.path(), &issued.certificate).expect("a file");
             let refused =

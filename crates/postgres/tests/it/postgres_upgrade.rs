@@ -60,7 +60,7 @@ async fn read_with_every_method(
 fn text_written_over_json_by_an_older_node_is_not_json() {
     run(async {
         let postgres = cluster().await;
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         let name = url.rsplit('/').next().expect("a name");
         let store = open(&url).await;
         // Larger values are read separately from their headers.

@@ -33,9 +33,9 @@ fn authenticate(
         return Err(WRONG_PASSWORD);
     }
     // A server without tokens accepts any password and does not store it.
-    context.settings().token =
+    context.settings_mut().token =
         context.node.service.token_cache().has_root().then(|| password.into());
-    context.settings().user = caller.name().into();
+    context.settings_mut().user = caller.name().into();
     Ok(())
 }
 
@@ -97,9 +97,9 @@ pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRe
         caller => caller?,
     };
     if let Some(name) = name {
-        context.settings().name = name;
+        context.settings_mut().name = name;
     }
-    context.settings().version = version;
+    context.settings_mut().version = version;
     Ok(Reply::map([
         ("server", Reply::bulk("redis")),
         ("version", Reply::bulk(REDIS_VERSION)),
@@ -113,17 +113,17 @@ pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRe
 
 pub(super) fn select(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([number], _) = split(arguments)?;
-    context.settings().database = Database::parse(number)?;
+    context.settings_mut().database = Database::parse(number)?;
     Ok(Reply::OK)
 }
 
 pub(super) fn readonly(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
-    context.settings().consistency = Consistency::Stale;
+    context.settings_mut().consistency = Consistency::Stale;
     Ok(Reply::OK)
 }
 
 pub(super) fn readwrite(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
-    context.settings().consistency = Consistency::Linearizable;
+    context.settings_mut().consistency = Consistency::Linearizable;
     Ok(Reply::OK)
 }
 
@@ -153,7 +153,7 @@ fn parse_on_off(argument: &[u8]) -> Result<bool, CommandError> {
 
 pub(super) fn client(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
-    let client = context.settings();
+    let client = context.settings_mut();
     match (keyword(subcommand).as_str(), arguments) {
         ("id", []) => return Ok(Reply::Integer(client.id.cast_signed())),
         ("info", []) => return Ok(Reply::text(client.info_line())),

@@ -46,7 +46,7 @@ impl Expiration {
     }
 
     /// Parses a time argument of `SET` or `GETEX`, which must be positive.
-    pub(super) fn positive(
+    pub(super) fn parse_positive(
         command: &str,
         unit: TimeUnit,
         argument: &[u8],
@@ -72,8 +72,8 @@ impl Expiration {
 /// command or if the time is not in the future.
 pub(crate) fn plain_ttl(command: &str, arguments: &[Bytes], now_ms: i64) -> Option<Ttl> {
     match (command, arguments) {
-        ("expire", [_, time]) => Expiration::positive(command, EX, time, now_ms).ok()?.ttl,
-        ("pexpire", [_, time]) => Expiration::positive(command, PX, time, now_ms).ok()?.ttl,
+        ("expire", [_, time]) => Expiration::parse_positive(command, EX, time, now_ms).ok()?.ttl,
+        ("pexpire", [_, time]) => Expiration::parse_positive(command, PX, time, now_ms).ok()?.ttl,
         _ => None,
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     reply::Reply,
 };
 
-/// The length of the longest sum that an increment can produce.
+/// The maximum length in bytes of the number that `HINCRBY` or `HINCRBYFLOAT` can store.
 const NUMBER_BYTES_MAX: usize = 330;
 
 /// Builds the replies of a command that reads a hash, and charges their memory to the reply budget.
@@ -203,7 +203,7 @@ pub(super) fn hscan(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRe
         }
         let mut found = Vec::new();
         for [field, value] in hash.pairs() {
-            if options.pattern.matches_before(&field.bytes(), builder.context.deadline)? {
+            if options.pattern.matches_with_deadline(&field.bytes(), builder.context.deadline)? {
                 found.extend([builder.reply(Some(field))?, builder.reply(Some(value))?]);
             }
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{scan, subcommands::other_subcommand};
 use crate::{
-    channels::Topic,
+    channels::SubscriptionKind,
     command::{CommandResult, Context, keyword, parse_integer, split},
     databases::Database,
     error::{CommandError, SYNTAX},
@@ -14,8 +14,8 @@ use crate::{
     reply::Reply,
 };
 
-/// The Redis version reported to clients. Frameworks reject older versions, and they send
-/// unsupported commands to newer versions.
+/// The Redis version reported to clients. Frameworks reject a server that reports an older version,
+/// and a newer version would make them send commands that this server does not support.
 pub(super) const REDIS_VERSION: &str = "7.2.4";
 /// The approximate size of an entry's header: its version, revision and timestamps.
 const ENTRY_HEADER_BYTES: u64 = 48;
@@ -66,8 +66,8 @@ pub(super) fn info(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRes
         node.stats.connections.load(Ordering::Relaxed),
         node.stats.commands.load(Ordering::Relaxed),
         node.stats.rejected_connections.load(Ordering::Relaxed),
-        node.channels.name_count(Topic::Channel),
-        node.channels.name_count(Topic::Pattern),
+        node.channels.name_count(SubscriptionKind::Channel),
+        node.channels.name_count(SubscriptionKind::Pattern),
         node.stats.errors.load(Ordering::Relaxed),
     );
     let mut sections = vec![

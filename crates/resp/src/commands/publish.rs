@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::subcommands::other_subcommand;
 use crate::{
-    channels::{Topic, channel},
+    channels::{SubscriptionKind, channel},
     command::{CommandResult, Context, keyword, split},
     error::CommandError,
     glob::Glob,
@@ -38,8 +38,8 @@ pub(super) fn pubsub(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandR
         ("channels", [] | [_]) => {
             let pattern = arguments.first().map_or(Ok(Glob::ALL), |pattern| Glob::new(pattern))?;
             let mut found = Vec::new();
-            for name in channels.names(Topic::Channel) {
-                if may_see(&name) && pattern.matches_before(&name, context.deadline)? {
+            for name in channels.names(SubscriptionKind::Channel) {
+                if may_see(&name) && pattern.matches_with_deadline(&name, context.deadline)? {
                     found.push(Reply::Bulk(name));
                 }
             }
@@ -53,7 +53,7 @@ pub(super) fn pubsub(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandR
                 names.iter().flat_map(|name| [Reply::Bulk(name.clone()), count(name)]).collect(),
             )
         }
-        ("numpat", []) => Reply::count(channels.name_count(Topic::Pattern)),
+        ("numpat", []) => Reply::count(channels.name_count(SubscriptionKind::Pattern)),
         _ => return other_subcommand("pubsub", subcommand, arguments.len()),
     })
 }

@@ -1,5 +1,6 @@
-//! Commands that list keys: `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, and `FLUSHDB` and `FLUSHALL`
-//! inside a transaction. They only see keys under the prefixes that the caller may access.
+//! Commands that list keys: `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`. This module also implements
+//! `FLUSHDB` and `FLUSHALL` for use inside a transaction. All of these commands only see keys under
+//! the prefixes that the caller may access.
 
 use bytes::Bytes;
 use kvstore_service::{Permission, TransactionValue};
@@ -101,18 +102,18 @@ pub(super) fn scan(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRes
     // Several pages may be needed, because a page ends at the end of each permitted prefix and when
     // it runs into another database's keys.
     for _ in 0..SCAN_PAGES_MAX {
-        let has_read =
+        let has_read_page =
             visit_page(context, &mut listing, (remaining, projection), |key, content| {
                 remaining = remaining.saturating_sub(1);
                 let name = database.name(key);
-                if options.pattern.matches_before(&name, deadline)?
+                if options.pattern.matches_with_deadline(&name, deadline)?
                     && options.type_name.as_ref().is_none_or(|wanted| wanted == type_name(content))
                 {
                     names.push(Reply::bulk(name));
                 }
                 Ok(())
             })?;
-        if !has_read || remaining < SCAN_KEYS_MIN / 2 {
+        if !has_read_page || remaining < SCAN_KEYS_MIN / 2 {
             break;
         }
     }
@@ -133,7 +134,7 @@ pub(super) fn keys(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRes
     let (mut names, mut name_bytes, mut charged) = (Vec::new(), 0, 0);
     while visit_page(context, &mut listing, KEYS_ONLY, |key, _| {
         let name = database.name(key);
-        if pattern.matches_before(&name, deadline)? {
+        if pattern.matches_with_deadline(&name, deadline)? {
             name_bytes += name.len();
             names.push(Reply::bulk(name));
         }

@@ -12,7 +12,7 @@ use crate::{
     reply::Reply,
 };
 
-/// Rejects a token without access to any key, so that it cannot occupy the script threads.
+/// Rejects a token that cannot access any keys, so that it cannot occupy the script threads.
 fn check_permission(context: &Context<'_>) -> Result<(), CommandError> {
     let caller = context.view.caller();
     Ok(caller

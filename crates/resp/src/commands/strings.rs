@@ -31,7 +31,7 @@ enum ExpiryOption<'a> {
 struct SetOptions<'a> {
     /// `Some(true)` for `XX` (the key must exist) and `Some(false)` for `NX` (it must not).
     must_exist: Option<bool>,
-    returns_value: bool,
+    returns_previous: bool,
     expiry: ExpiryOption<'a>,
 }
 
@@ -51,7 +51,7 @@ impl<'a> SetOptions<'a> {
                     continue;
                 }
                 ("set", "get") => {
-                    options.returns_value = true;
+                    options.returns_previous = true;
                     continue;
                 }
                 ("set", "keepttl") => ExpiryOption::Keep,
@@ -76,8 +76,8 @@ impl<'a> SetOptions<'a> {
     }
 }
 
-/// Appends the puts of a command that is valid, does not depend on stored data and always replies
-/// `OK`. Returns `None` for any other command.
+/// If the command is an unconditional write, appends its puts to `puts`. Such a command is valid,
+/// does not depend on stored data and always replies `OK`. Returns `None` for any other command.
 pub(crate) fn plain_puts(
     command: &str,
     arguments: &[Bytes],
@@ -85,8 +85,9 @@ pub(crate) fn plain_puts(
     now_ms: i64,
     puts: &mut Vec<Item>,
 ) -> Option<()> {
-    let ttl =
-        |unit, time: &[u8]| Expiration::positive(command, unit, time, now_ms).ok()?.ttl.map(Some);
+    let ttl = |unit, time: &[u8]| {
+        Expiration::parse_positive(command, unit, time, now_ms).ok()?.ttl.map(Some)
+    };
     let mut put = |name: &Bytes, value: &Bytes, ttl| {
         let mutation = Mutation::Put { value: value.clone().into(), ttl };
         puts.push(Item { key: database.key(name).ok()?, mutation, condition: None });
@@ -97,7 +98,7 @@ pub(crate) fn plain_puts(
         ("set", [name, value, options @ ..]) => match SetOptions::parse(command, options).ok()? {
             SetOptions {
                 must_exist: None,
-                returns_value: false,
+                returns_previous: false,
                 expiry: ExpiryOption::At(unit, time),
             } => put(name, value, ttl(unit, time)?),
             _ => None,
@@ -137,13 +138,13 @@ fn store(
 ) -> CommandResult {
     let expiration = match options.expiry {
         ExpiryOption::At(unit, time) => {
-            Some(Expiration::positive(command, unit, time, context.now_ms())?)
+            Some(Expiration::parse_positive(command, unit, time, context.now_ms())?)
         }
         _ => None,
     };
     let key = context.key(name)?;
     let previous =
-        options.returns_value.then(|| value(context, &key).map(Reply::from)).transpose()?;
+        options.returns_previous.then(|| value(context, &key).map(Reply::from)).transpose()?;
     if let Some(must_exist) = options.must_exist
         && context.view.contains(&key, Permission::Write)? != must_exist
     {
@@ -215,7 +216,7 @@ pub(super) fn getset(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandR
         "getset",
         name,
         bytes,
-        &SetOptions { returns_value: true, ..SetOptions::default() },
+        &SetOptions { returns_previous: true, ..SetOptions::default() },
     )
 }
 
@@ -233,7 +234,8 @@ pub(super) fn getex(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRe
     let Some(content) = context.view.get(&key, Projection::Full)? else { return Ok(Reply::Null) };
     match options.expiry {
         ExpiryOption::At(unit, time) => {
-            Expiration::positive("getex", unit, time, context.now_ms())?.apply(context, &key)?
+            Expiration::parse_positive("getex", unit, time, context.now_ms())?
+                .apply(context, &key)?
         }
         ExpiryOption::Persist if content.ttl.is_some() => context.view.set_ttl(&key, None)?,
         _ => {}

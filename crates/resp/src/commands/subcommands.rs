@@ -61,9 +61,9 @@ pub(crate) fn has_wrong_arity(command: &str, subcommand: &[u8], argument_count: 
 pub(super) fn other_subcommand(
     command: &str,
     subcommand: &[u8],
-    arguments: usize,
+    argument_count: usize,
 ) -> CommandResult {
-    check_subcommand(command, subcommand, arguments + 2)?;
+    check_subcommand(command, subcommand, argument_count + 2)?;
     if keyword(subcommand) != "help" {
         return Err(crate::error::SYNTAX);
     }

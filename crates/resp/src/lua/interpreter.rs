@@ -107,14 +107,15 @@ impl Interpreter {
             (Some(error), _) => Err(Interruption::Failed(error)),
             (None, Ok(answer)) => answer.map_err(Interruption::Failed),
             (None, Err(_)) if quota.check_time().is_err() => Err(Interruption::Failed(TIMED_OUT)),
-            // The runner reports the errors of the script itself, so every other error comes from a
-            // failed allocation.
+            // The runner function in `library.luau` returns the script's own errors as values, so
+            // any other error comes from a failed allocation.
             (None, Err(_)) => Err(Interruption::OutOfMemory),
         }
     }
 
     /// Calls the script. If a command is rejected or hits a limit, the error is stored in `fatal`
-    /// and aborts the script, which must not continue as if the key were missing.
+    /// and the script is aborted. Otherwise the script could catch the error with `pcall` and
+    /// continue as if the command's key did not exist.
     fn call(
         &self,
         invocation: &Invocation<'_>,

@@ -145,7 +145,7 @@ pub(crate) fn run(
         }
         // A `SELECT` inside a script only lasts until the script ends.
         if context.client.database != database {
-            context.settings().database = database;
+            context.settings_mut().database = database;
         }
         match result {
             Err(Interruption::OutOfMemory) => {}

@@ -1,8 +1,8 @@
 //! The time and memory limits of a script, and the checks with which Rust code enforces them.
 //!
-//! Luau reports a failed allocation with a C++ exception, which aborts the process if it reaches
-//! the wrong Rust frame. The allocator's hard limit therefore applies only while Lua code runs.
-//! Rust code runs without that limit and checks the quota before it allocates.
+//! Luau reports a failed allocation with a C++ exception, which aborts the process if it reaches a
+//! Rust frame that it cannot unwind through. The allocator's hard limit therefore applies only
+//! while Lua code runs. Rust code runs without that limit and checks the quota before it allocates.
 
 use std::time::Instant;
 

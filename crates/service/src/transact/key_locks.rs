@@ -71,7 +71,7 @@ impl<J: LockRequest> KeyLocks<J> {
     pub(super) fn lock(&self, job: J) -> Option<J> {
         let mut table = self.table();
         self.is_in_use.store(true, Ordering::Relaxed);
-        if !job.keys().any(|key| table.has(key)) {
+        if !job.keys().any(|key| table.is_held_or_awaited(key)) {
             table.held.extend(job.keys().cloned());
             return Some(job);
         }
@@ -82,7 +82,7 @@ impl<J: LockRequest> KeyLocks<J> {
     /// Locks more keys for a running group, unless another job holds or awaits one of them.
     pub(super) fn try_lock(&self, keys: &[Key]) -> bool {
         let mut table = self.table();
-        let is_free = !keys.iter().any(|key| table.has(key));
+        let is_free = !keys.iter().any(|key| table.is_held_or_awaited(key));
         if is_free {
             table.held.extend(keys.iter().cloned());
             self.is_in_use.store(true, Ordering::Relaxed);
@@ -119,7 +119,7 @@ impl<J: LockRequest> KeyLocks<J> {
 
     /// Returns whether a transaction holds any of these keys. This is only a hint, because
     /// correctness depends on the commit's conditions.
-    pub(super) fn has_any<'a>(&self, mut keys: impl Iterator<Item = &'a Key>) -> bool {
+    pub(super) fn is_any_held<'a>(&self, mut keys: impl Iterator<Item = &'a Key>) -> bool {
         self.is_in_use.load(Ordering::Relaxed) && {
             let table = self.table();
             keys.any(|key| table.held.contains(key))
@@ -140,7 +140,7 @@ impl<J: LockRequest> KeyLocks<J> {
 }
 
 impl<J: LockRequest> LockTable<J> {
-    fn has(&self, key: &Key) -> bool {
+    fn is_held_or_awaited(&self, key: &Key) -> bool {
         self.held.contains(key) || self.awaited.contains_key(key)
     }
 
@@ -234,9 +234,9 @@ mod tests {
         );
         assert!(locks.unlock(&keys("b")).is_empty());
         assert_eq!(ids(&locks.unlock(&keys("a"))), [[2, 3, 4]]);
-        assert!(locks.has_any(keys("c").iter()));
+        assert!(locks.is_any_held(keys("c").iter()));
         assert!(locks.unlock(&keys("a b c")).is_empty());
-        assert!(!locks.has_any(keys("a b c").iter()));
+        assert!(!locks.is_any_held(keys("a b c").iter()));
     }
 
     #[test]

@@ -153,7 +153,7 @@ impl Session<'_> {
                 && self.caller.check_key(Permission::Write, &item.key).is_ok()
         };
         if !items.iter().all(is_permitted)
-            || transactions.locks.has_any(items.iter().map(|item| &item.key))
+            || transactions.locks.is_any_held(items.iter().map(|item| &item.key))
         {
             return Ok(false);
         }

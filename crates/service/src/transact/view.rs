@@ -162,11 +162,8 @@ impl TransactionView {
         ))
     }
 
-    /// Returns whether a key exists. The caller needs only `permission`, because a conditional
-    /// write reveals the same information without read permission.
-    ///
-    /// # Errors
-    /// See [`ViewError`].
+    /// Returns whether a key exists, if the caller has `permission` for it. Write permission can be
+    /// enough, because a conditional write reveals the same information without read permission.
     pub fn contains(&mut self, key: &Key, permission: Permission) -> Result<bool, ViewError> {
         self.caller.check_key(permission, key)?;
         Ok(self.content(key, Projection::Header, ReadDependency::Presence)?.is_some())
@@ -304,7 +301,7 @@ impl TransactionView {
         self.caller.check_range(Permission::Read, &query.range)?;
         let store = Arc::clone(&self.store);
         let Reserved { value: Page { entries, next, .. }, reservation: _reservation } =
-            self.wait(read_page(&*store, query, Consistency::Linearizable))?;
+            self.block_on_read(read_page(&*store, query, Consistency::Linearizable))?;
         let is_changed = |key| {
             self.slot_indexes
                 .get(key)
@@ -436,7 +433,8 @@ impl TransactionView {
                 |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.header.revision);
             let before = slot.stored.as_ref().map(revision);
             let store = Arc::clone(&self.store);
-            let entry = self.wait(store.read(key, projection, Consistency::Linearizable))?;
+            let entry =
+                self.block_on_read(store.read(key, projection, Consistency::Linearizable))?;
             self.torn
                 .extend(before.filter(|before| *before != revision(&entry)).map(|_| key.clone()));
             self.slot(key)?.1.stored = Some(entry);
@@ -446,7 +444,7 @@ impl TransactionView {
         Ok(slot.entry().map(TransactionValue::from_entry))
     }
 
-    fn wait<T>(
+    fn block_on_read<T>(
         &mut self,
         read: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, ServiceError> {

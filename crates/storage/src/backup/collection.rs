@@ -98,7 +98,7 @@ impl BackupCollection {
         DirBuilder::new()
             .mode(0o700)
             .create(&partial)
-            .map_err(|error| self.unusable(&format!("it can't be written: {error}")))?;
+            .map_err(|error| self.unusable(&format!("it is not writable: {error}")))?;
         Ok(NewBackup { partial, target })
     }
 
@@ -117,7 +117,8 @@ impl BackupCollection {
         else {
             return Ok(0);
         };
-        // Incomplete backups are removed together with the complete backups of the same age.
+        // Incomplete backups are also removed if they are no newer than the newest complete backup
+        // that is removed.
         let old = self
             .list("")?
             .into_iter()

@@ -2,7 +2,7 @@
 //! field.
 //!
 //! The last column, `guard`, contains the hints that an import needs to undo CSV escapes and a
-//! spreadsheet's reformatting of numbers (see `transfer/table/`).
+//! spreadsheet's reformatting of numbers (see the `table` module).
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use csv::{QuoteStyle, Terminator, WriterBuilder};
@@ -17,8 +17,9 @@ use crate::{
     table::{
         RESERVED_PREFIX,
         csv_escape::EscapedCell,
-        field, length,
-        number::{DecimalSeparator, is_number, is_plain, is_quantity},
+        field,
+        number::{DecimalSeparator, is_number, is_quantity, survives_spreadsheet},
+        utf16_length,
     },
 };
 
@@ -60,10 +61,10 @@ impl CsvLayout {
         let ExportLine { key, content, content_type, expires_at } = ExportLine::parse(line)?;
         let mut guard = GuardColumn { hints: Vec::new(), lists_escapes: self.columns.is_none() };
         let mut cells = vec![guard.key(&key)];
-        if let Some((fields, notes)) = self.field_cells(&content) {
+        if let Some((fields, field_hints)) = self.field_cells(&content) {
             cells.extend(fields);
             cells.extend([String::new(), String::new(), String::new()]);
-            guard.hints.extend(notes);
+            guard.hints.extend(field_hints);
         } else {
             cells.resize(1 + self.fields().len(), String::new());
             let content = spreadsheet_safe(content);
@@ -98,20 +99,20 @@ impl CsvLayout {
         };
         let RawFields(fields) = RawFields::parse(document).filter(|fields| !fields.0.is_empty())?;
         let mut cells = vec![None; columns.names().len()];
-        let mut notes = Vec::new();
+        let mut field_hints = Vec::new();
         for (name, member) in &fields {
             let cell =
                 field::write(member.get(), self.decimal).filter(|cell| !is_too_long(&cell.text))?;
             if cell.needs_hint {
-                notes.push((name.as_str(), member.get()));
+                field_hints.push((name.as_str(), member.get()));
             }
             if cells.get_mut(columns.position(name)?)?.replace(cell.text).is_some() {
                 return None;
             }
         }
-        let notes = (!notes.is_empty()).then(|| json::object(notes));
-        (!notes.as_deref().is_some_and(is_too_long))
-            .then(|| (cells.into_iter().map(Option::unwrap_or_default).collect(), notes))
+        let field_hints = (!field_hints.is_empty()).then(|| json::object(field_hints));
+        (!field_hints.as_deref().is_some_and(is_too_long))
+            .then(|| (cells.into_iter().map(Option::unwrap_or_default).collect(), field_hints))
     }
 
     fn write(&self, cells: &[String], out: &mut Vec<u8>) {
@@ -131,14 +132,15 @@ impl CsvLayout {
 /// Builds the `guard` cell of a row from space-separated hints.
 struct GuardColumn {
     hints: Vec<String>,
-    /// Whether escaped cells are listed by name. This is unnecessary with `--columns`, where every
-    /// apostrophe in an escape position is an escape.
+    /// Whether the hints name the cells that were escaped with an apostrophe. This is unnecessary
+    /// with `--columns`, because an import of that layout treats every apostrophe that could be an
+    /// escape as one.
     lists_escapes: bool,
 }
 
 impl GuardColumn {
     fn key(&mut self, key: &str) -> String {
-        if is_number(key) && is_plain(key) && !key.contains(['-', '.']) {
+        if is_number(key) && survives_spreadsheet(key) && !key.contains(['-', '.']) {
             return key.to_owned();
         }
         let cell = self.cell(
@@ -149,7 +151,7 @@ impl GuardColumn {
                 EscapedCell::from_literal(key)
             },
         );
-        self.hints.extend(key.contains('\r').then(|| format!("key-length:{}", length(key))));
+        self.hints.extend(key.contains('\r').then(|| format!("key-length:{}", utf16_length(key))));
         cell
     }
 
@@ -157,13 +159,15 @@ impl GuardColumn {
         let (text, cell) = match content {
             LineContent::Document(document) if is_number(document.trim_ascii()) => {
                 let number = document.trim_ascii();
-                self.hints.extend((!is_plain(number)).then(|| format!("value:{number}")));
+                self.hints
+                    .extend((!survives_spreadsheet(number)).then(|| format!("value:{number}")));
                 return decimal.write(number);
             }
             LineContent::Text(text) if is_quantity(text) => {
                 let cell = decimal.write(text);
-                self.hints
-                    .extend((!is_plain(text) || cell != *text).then(|| format!("value:{text}")));
+                self.hints.extend(
+                    (!survives_spreadsheet(text) || cell != *text).then(|| format!("value:{text}")),
+                );
                 return cell;
             }
             LineContent::Document(document) => (document, EscapedCell::from_json(document)),
@@ -172,7 +176,8 @@ impl GuardColumn {
             }
         };
         let cell = self.cell("value", cell);
-        self.hints.extend(is_too_long(&cell).then(|| format!("value-length:{}", length(text))));
+        self.hints
+            .extend(is_too_long(&cell).then(|| format!("value-length:{}", utf16_length(text))));
         cell
     }
 
@@ -196,5 +201,5 @@ fn spreadsheet_safe(content: LineContent) -> LineContent {
 }
 
 fn is_too_long(cell: &str) -> bool {
-    cell.len() > SPREADSHEET_CELL_UNITS_MAX && length(cell) > SPREADSHEET_CELL_UNITS_MAX
+    cell.len() > SPREADSHEET_CELL_UNITS_MAX && utf16_length(cell) > SPREADSHEET_CELL_UNITS_MAX
 }

@@ -26,13 +26,13 @@ use kvstore_types::Key;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 
-pub use self::paging::PassEnd;
+pub use self::paging::PassOutcome;
 use self::{
     columns::Columns,
     csv_layout::CsvLayout,
     paging::PageFetcher,
     partial_file::{PartialFile, StartMode},
-    sink::{ExportFormat, ExportSink, ExportTarget},
+    sink::{EntryFormat, ExportSink, ExportTarget},
     state::{ExportCheckpoint, ExportPlan},
 };
 use crate::{
@@ -40,8 +40,8 @@ use crate::{
     table::Dialect, wording,
 };
 
-/// The options of an export. Call [`Export::validate`], [`Export::place`] and [`Export::run`] in
-/// that order.
+/// The options of an export. Call [`Export::validate`], [`Export::open_destination`] and
+/// [`Export::run`] in that order.
 #[derive(Debug)]
 pub struct Export {
     /// The output file. `None` or `-` selects standard output.
@@ -96,19 +96,19 @@ impl Export {
         Ok(())
     }
 
-    /// Writes the range to `place`. The caller must then complete or abandon the output through the
-    /// returned [`Exported`].
+    /// Writes the range to the destination. The caller must then complete or abandon the output
+    /// through the returned [`Exported`].
     ///
     /// # Errors
     /// Fails if the saved state is invalid. Later failures are returned in the inner result, and a
     /// failed request is a plain [`kvstore_client::ClientError`].
     pub async fn run(
         &self,
-        open_destination: ExportDestination,
+        destination: ExportDestination,
         client: Client,
         frontend: &dyn Frontend,
-    ) -> anyhow::Result<(anyhow::Result<PassEnd>, Exported)> {
-        let ExportDestination { target, partial_file, checkpoint } = open_destination;
+    ) -> anyhow::Result<(anyhow::Result<PassOutcome>, Exported)> {
+        let ExportDestination { target, partial_file, checkpoint } = destination;
         let after = checkpoint.after()?;
         let progress = frontend.start_progress(ProgressTotal::Unknown, checkpoint.amount());
         let checkpoint = Arc::new(Mutex::new(checkpoint));
@@ -119,9 +119,9 @@ impl Export {
             prefix: self.prefix.clone(),
             ..PageQuery::default()
         };
-        let (outage, client) = OutageTracker::new(client, self.retry_for, progress.teller());
+        let (outage, client) = OutageTracker::new(client, self.retry_for, progress.message_sink());
         let partial_file = partial_file.map(Arc::new);
-        let mut transfer = PageFetcher::new(
+        let mut fetcher = PageFetcher::new(
             client,
             query,
             frontend,
@@ -130,27 +130,27 @@ impl Export {
             Arc::clone(&checkpoint),
             partial_file.clone(),
         );
-        let result = self.write(&mut transfer, target, checkpoint).await;
-        Ok((result, Exported { checkpoint: transfer.end().await, partial_file }))
+        let result = self.write(&mut fetcher, target, checkpoint).await;
+        Ok((result, Exported { checkpoint: fetcher.end().await, partial_file }))
     }
 
     async fn write(
         &self,
-        transfer: &mut PageFetcher<'_>,
+        fetcher: &mut PageFetcher<'_>,
         target: ExportTarget,
         checkpoint: Arc<Mutex<ExportCheckpoint>>,
-    ) -> anyhow::Result<PassEnd> {
+    ) -> anyhow::Result<PassOutcome> {
         if self.columns && checkpoint.lock().columns.is_none() {
-            let (columns, PassEnd::Complete) =
-                transfer.pass(Columns::default(), Columns::add_page).await?
+            let (columns, PassOutcome::Complete) =
+                fetcher.for_each_page(Columns::default(), Columns::add_page).await?
             else {
-                return Ok(PassEnd::Interrupted);
+                return Ok(PassOutcome::Interrupted);
             };
             checkpoint.lock().columns = Some(columns.names().to_vec());
         }
         let output_format = self.output_format(checkpoint.lock().columns.clone());
-        let (sink, end) = transfer
-            .pass(
+        let (sink, end) = fetcher
+            .for_each_page(
                 ExportSink::new(target, self.compression(), output_format, checkpoint),
                 ExportSink::write,
             )
@@ -159,18 +159,18 @@ impl Export {
         Ok(end)
     }
 
-    fn output_format(&self, columns: Option<Vec<String>>) -> ExportFormat {
+    fn output_format(&self, columns: Option<Vec<String>>) -> EntryFormat {
         let delimiter = self.dialect.delimiter.unwrap_or(b',');
         match self.format {
-            Format::Csv => ExportFormat::Rows(CsvLayout {
+            Format::Csv => EntryFormat::Rows(CsvLayout {
                 delimiter,
                 decimal: self.dialect.decimal(delimiter),
                 has_bom: self.bom || delimiter == b';',
                 columns: columns.map(Columns::from_names),
             }),
-            Format::Ndjson if self.with_metadata => ExportFormat::Entries,
-            Format::Ndjson if self.compact => ExportFormat::CompactValues,
-            Format::Ndjson => ExportFormat::Values,
+            Format::Ndjson if self.with_metadata => EntryFormat::Entries,
+            Format::Ndjson if self.compact => EntryFormat::CompactValues,
+            Format::Ndjson => EntryFormat::Values,
         }
     }
 
@@ -199,11 +199,11 @@ impl Export {
         self.file.as_deref().map_or(Compression::None, Compression::from_path)
     }
 
-    /// Where to write, and how far that is already.
+    /// Opens the output and, when resuming, loads the checkpoint of the interrupted export.
     ///
     /// # Errors
-    /// Fails if the file cannot be created, or if there is an earlier export that the options do
-    /// not allow to replace or resume.
+    /// Fails if the file cannot be created, or if an earlier export exists and the options allow
+    /// neither replacing nor resuming it.
     pub fn open_destination(&self, server: &str) -> anyhow::Result<ExportDestination> {
         let direct = |target| {
             Ok(ExportDestination {
@@ -269,7 +269,7 @@ impl ExportDestination {
     ///
     /// # Errors
     /// Fails if the saved key is invalid.
-    pub fn after(&self) -> anyhow::Result<Option<Key>> {
+    pub fn resume_key(&self) -> anyhow::Result<Option<Key>> {
         self.checkpoint.after()
     }
 }
@@ -290,13 +290,13 @@ impl Exported {
     ///
     /// # Errors
     /// Fails if the file cannot be renamed.
-    pub fn become_whole(&self) -> anyhow::Result<()> {
+    pub fn publish(&self) -> anyhow::Result<()> {
         self.partial_file.as_deref().map_or(Ok(()), PartialFile::publish)
     }
 
     /// Saves the state of an incomplete export, and returns a message that explains how to
     /// continue.
-    pub fn break_off(&self) -> String {
+    pub fn suspend(&self) -> String {
         handle_interruption(&self.checkpoint, self.partial_file.as_deref())
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct PageFetcher<'a> {
 
 /// The outcome of one pass over the range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PassEnd {
+pub enum PassOutcome {
     Complete,
     /// A signal stopped the pass. Every page that was started has been written completely.
     Interrupted,
@@ -75,18 +75,18 @@ impl<'a> PageFetcher<'a> {
 
     /// Calls `write` for every page, on a blocking thread. No write is in progress when this
     /// function returns.
-    pub(super) async fn pass<S: Send + 'static>(
+    pub(super) async fn for_each_page<S: Send + 'static>(
         &mut self,
         sink: S,
         write: fn(S, &RawPage) -> anyhow::Result<S>,
-    ) -> anyhow::Result<(S, PassEnd)> {
+    ) -> anyhow::Result<(S, PassOutcome)> {
         let mut pages = self.client.pages(&self.query);
         let mut signals =
             self.frontend.register_signals().context("failed to register signal handlers")?;
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         let mut writing = spawn_blocking(move || Ok(sink));
         let mut limit = FIRST_PAGE_ENTRIES;
-        let mut end = PassEnd::Complete;
+        let mut end = PassOutcome::Complete;
         loop {
             let page = {
                 let next = next_page(&mut pages, &self.outage);
@@ -95,7 +95,7 @@ impl<'a> PageFetcher<'a> {
                     tokio::select! {
                         page = &mut next => break page,
                         _ = signals.next() => {
-                            end = PassEnd::Interrupted;
+                            end = PassOutcome::Interrupted;
                             break Ok(None);
                         }
                         _ = ticks.tick() => if let Err(error) = self.tracker.tick().await { break Err(error) },
@@ -125,7 +125,7 @@ struct ProgressTracker {
 impl ProgressTracker {
     async fn tick(&mut self) -> anyhow::Result<()> {
         let checkpoint = self.checkpoint.lock().clone();
-        self.progress.at(checkpoint.amount());
+        self.progress.update(checkpoint.amount());
         let Some(partial_file) =
             self.partial_file.clone().filter(|_| self.saved_at.elapsed() >= CHECKPOINT_INTERVAL)
         else {

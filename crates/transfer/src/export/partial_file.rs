@@ -85,8 +85,8 @@ impl PartialFile {
         if state.replaces
             && let Ok(old) = fs::metadata(&file)
         {
-            // Copy the old file's permissions so that the new file is no more readable. Add write
-            // permission for the owner, which resuming requires.
+            // Copy the old file's permissions so that the new file is not readable by more users
+            // than the old one. Add write permission for the owner, which resuming requires.
             handle
                 .set_permissions(Permissions::from_mode(old.permissions().mode() | 0o200))
                 .with_context(write_error)?;

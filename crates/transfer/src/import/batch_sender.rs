@@ -45,10 +45,10 @@ pub(super) struct BatchSender {
     /// Batches that completed before an earlier batch, by sequence number. Each has the number of
     /// its items that the server rejected.
     completed_early: BTreeMap<u64, (Box<ImportBatch>, u64)>,
-    next: u64,
+    next_sequence: u64,
     stored_up_to: u64,
     invalid_count: u64,
-    read: u64,
+    bytes_read: u64,
     failure: Option<anyhow::Error>,
 }
 
@@ -61,7 +61,7 @@ impl BatchSender {
         file: Option<ResumeFile>,
         progress: Box<dyn ProgressReporter>,
     ) -> Self {
-        let restores = state.restores();
+        let restores = state.restores_metadata();
         // A restore sends one batch at a time, because each request must include the revision from
         // the previous response.
         let in_flight_max = if restores { 1 } else { IMPORT_BATCHES_IN_FLIGHT_MAX };
@@ -81,10 +81,10 @@ impl BatchSender {
             in_flight_max,
             keys: HashSet::default(),
             completed_early: BTreeMap::new(),
-            next: 0,
+            next_sequence: 0,
             stored_up_to: 0,
             invalid_count: 0,
-            read: 0,
+            bytes_read: 0,
             failure: None,
         }
     }
@@ -124,7 +124,7 @@ impl BatchSender {
                 message = source.recv(), if can_receive => match message {
                     Some(ReaderMessage::ImportBatch(batch)) => waiting = Some(batch),
                     Some(ReaderMessage::Invalid { location, reason }) => self.report_invalid(&location, &reason),
-                    Some(ReaderMessage::Note(text)) => self.progress.teller().say(&text),
+                    Some(ReaderMessage::Note(text)) => self.progress.message_sink().show(&text),
                     Some(ReaderMessage::End(result)) => end = Some(result),
                     None => end = Some(Err(anyhow!("the thread that reads the input exited \
                         unexpectedly"))),
@@ -148,7 +148,7 @@ impl BatchSender {
         self.save()?;
         if self.invalid_count > IMPORT_ERRORS_SHOWN_MAX {
             let more = self.invalid_count - IMPORT_ERRORS_SHOWN_MAX;
-            self.progress.teller().say(&format!("{more} more entries could not be stored"));
+            self.progress.message_sink().show(&format!("{more} more entries could not be stored"));
         }
         if let Some(failure) = self.failure.take() {
             return Err(failure);
@@ -162,7 +162,7 @@ impl BatchSender {
 
     /// Returns whether no batch has been sent, in which case there is nothing to resume.
     pub(super) const fn has_sent_nothing(&self) -> bool {
-        self.next == 0 && self.state.offset() == 0
+        self.next_sequence == 0 && self.state.offset() == 0
     }
 
     /// Returns the totals for the prefix of the input that is known to be stored.
@@ -171,12 +171,12 @@ impl BatchSender {
     }
 
     fn amount(&self) -> ProgressAmount {
-        ProgressAmount { entries: self.totals().entries, bytes: self.read }
+        ProgressAmount { entries: self.totals().entries, bytes: self.bytes_read }
     }
 
     fn show_progress(&mut self) {
         let amount = self.amount();
-        self.progress.at(amount);
+        self.progress.update(amount);
     }
 
     /// Saves the state, if there is a state file.
@@ -192,8 +192,8 @@ impl BatchSender {
     fn start(&mut self, batch: Option<Box<ImportBatch>>) {
         let Some(batch) = batch else { return };
         self.keys.extend(&batch.keys);
-        let number = self.next;
-        self.next += 1;
+        let number = self.next_sequence;
+        self.next_sequence += 1;
         self.send(number, batch);
     }
 
@@ -229,13 +229,13 @@ impl BatchSender {
             Ok(sent) => {
                 let skipped_lines = self.state.skipped_lines(&batch.range).len();
                 self.state.applied_revision =
-                    self.sender.applied().unwrap_or(self.state.applied_revision);
+                    self.sender.applied_revision().unwrap_or(self.state.applied_revision);
                 self.completed_early
                     .insert(number, (batch, (sent.rejected.len() + skipped_lines) as u64));
                 while let Some((batch, rejected)) = self.completed_early.remove(&self.stored_up_to)
                 {
                     self.stored_up_to += 1;
-                    self.read = batch.read;
+                    self.bytes_read = batch.bytes_read;
                     self.state.mark_stored(batch.range, batch.totals, rejected);
                 }
             }
@@ -254,7 +254,7 @@ impl BatchSender {
     fn report_invalid(&mut self, location: &str, reason: &str) {
         self.invalid_count += 1;
         if self.invalid_count <= IMPORT_ERRORS_SHOWN_MAX {
-            self.progress.teller().say(&format!("{location}: {reason}"));
+            self.progress.message_sink().show(&format!("{location}: {reason}"));
         }
     }
 }

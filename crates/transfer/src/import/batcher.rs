@@ -31,7 +31,7 @@ pub(super) struct ImportBatch {
     /// The running totals at the end of that range.
     pub(super) totals: ImportTotals,
     /// The number of bytes that had been read from the input file when the batch was completed.
-    pub(super) read: u64,
+    pub(super) bytes_read: u64,
 }
 
 /// A message from the reader thread.
@@ -72,7 +72,7 @@ pub(super) struct Batcher {
     on_invalid: OnInvalid,
     /// Whether the later item wins if a key occurs twice in a batch. Otherwise, the later item is
     /// invalid.
-    duplicates_win: bool,
+    last_duplicate_wins: bool,
     /// Whether string values that contain valid JSON are stored as JSON documents.
     detects_documents: bool,
     pending: PendingBatch,
@@ -82,7 +82,7 @@ pub(super) struct Batcher {
     totals: ImportTotals,
     losses: DataLosses,
     /// Returns the number of bytes read from the input file.
-    read: Box<dyn Fn() -> u64 + Send>,
+    bytes_read: Box<dyn Fn() -> u64 + Send>,
 }
 
 struct PendingBatch {
@@ -136,8 +136,8 @@ pub(super) struct SourceRecord<'a> {
 }
 
 impl<'a> SourceRecord<'a> {
-    /// Creates a record for a source that is not line-based, where the original bytes do not
-    /// matter.
+    /// Creates a record for a source that is not line-based. Such a source cannot be resumed, so
+    /// `raw` is only the encoded item or a placeholder instead of the original bytes.
     pub(super) fn entry(parsed: ParsedLine<'a>, data_loss: Option<&'static str>) -> Self {
         let raw: &[u8] = match &parsed {
             ParsedLine::Item { json, .. } => json,
@@ -167,8 +167,8 @@ impl Batcher {
     pub(super) fn new(
         sender: Sender<ReaderMessage>,
         on_invalid: OnInvalid,
-        duplicates_win: bool,
-        read: Box<dyn Fn() -> u64 + Send>,
+        last_duplicate_wins: bool,
+        bytes_read: Box<dyn Fn() -> u64 + Send>,
     ) -> Self {
         Self {
             sender,
@@ -176,14 +176,14 @@ impl Batcher {
             rows_before: 0,
             earlier_keys: None,
             on_invalid,
-            duplicates_win,
+            last_duplicate_wins,
             detects_documents: false,
             pending: PendingBatch::new(),
             batch_start: 0,
             offset: 0,
             totals: ImportTotals::default(),
             losses: DataLosses::default(),
-            read,
+            bytes_read,
         }
     }
 
@@ -231,7 +231,7 @@ impl Batcher {
     }
 
     /// Records an additional warning for the next entry.
-    pub(super) fn report(&mut self, kind: &'static str, key: &Key) {
+    pub(super) fn report_data_loss(&mut self, kind: &'static str, key: &Key) {
         self.losses.add(kind, key);
     }
 
@@ -260,7 +260,7 @@ impl Batcher {
     pub(super) fn push(&mut self, record: SourceRecord<'_>) -> anyhow::Result<()> {
         let mut parsed = record.parsed;
         if let ParsedLine::Item { key, .. } = &parsed
-            && !self.duplicates_win
+            && !self.last_duplicate_wins
             && self.pending.keys.contains_key(key)
         {
             parsed = ParsedLine::Invalid(format!(
@@ -353,7 +353,7 @@ impl Batcher {
             keys: hashes,
             range,
             totals: self.totals,
-            read: (self.read)(),
+            bytes_read: (self.bytes_read)(),
         })))
     }
 

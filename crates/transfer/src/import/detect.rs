@@ -12,7 +12,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use super::{
     input::Input,
     json_reader::{JsonError, JsonReader},
-    objects::{RowSource, path},
+    objects::{RowSource, key_path},
     outline::ObjectOutline,
     row_options::RowOptions,
     table::CsvHeader,
@@ -135,7 +135,7 @@ fn detect_from_object(
     args: &RowOptions,
 ) -> anyhow::Result<DetectedFormat> {
     let (mut json, mut outline) = (JsonReader::new(reader)?, ObjectOutline::default());
-    let key_field = args.key.as_deref().and_then(|key| path(key).into_iter().next());
+    let key_field = args.key.as_deref().and_then(|key| key_path(key).into_iter().next());
     match outline.read(&mut json, key_field.as_deref()) {
         Ok(()) => {}
         // Let the line reader handle the error, because it reports the line and can skip it.

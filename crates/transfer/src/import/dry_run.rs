@@ -11,7 +11,7 @@ use crate::{
     limits::IMPORT_ERRORS_SHOWN_MAX,
 };
 
-/// Takes the batches and forgets them.
+/// Receives and discards the batches, reports invalid and oversized items, and returns the totals.
 pub(super) async fn run(
     mut source: Receiver<ReaderMessage>,
     frontend: &dyn Frontend,
@@ -24,13 +24,14 @@ pub(super) async fn run(
     while let Some(message) = source.recv().await {
         match message {
             ReaderMessage::ImportBatch(batch) => {
-                processed = ProgressAmount { entries: batch.totals.entries, bytes: batch.read };
-                progress.at(processed);
+                processed =
+                    ProgressAmount { entries: batch.totals.entries, bytes: batch.bytes_read };
+                progress.update(processed);
                 // A batch only gets this large if it consists of a single large item.
                 if batch.items.bytes() > VALUE_BYTES_MAX_DEFAULT {
                     let (line, bytes) =
                         (batch.lines.last().copied().unwrap_or_default(), batch.items.bytes());
-                    progress.teller().say(&format!(
+                    progress.message_sink().show(&format!(
                         "{} {line}: the item has {bytes} bytes, and the server rejects values \
                          larger than {VALUE_BYTES_MAX_DEFAULT} bytes unless --max-value-bytes is \
                          raised",
@@ -42,10 +43,10 @@ pub(super) async fn run(
                 if errors_shown < IMPORT_ERRORS_SHOWN_MAX =>
             {
                 errors_shown += 1;
-                progress.teller().say(&format!("{place}: {reason}"));
+                progress.message_sink().show(&format!("{place}: {reason}"));
             }
             ReaderMessage::Invalid { .. } => {}
-            ReaderMessage::Note(text) => progress.teller().say(&text),
+            ReaderMessage::Note(text) => progress.message_sink().show(&text),
             ReaderMessage::End(ended) => result = ended,
         }
     }
@@ -53,8 +54,8 @@ pub(super) async fn run(
     let totals @ ImportTotals { skipped, .. } = result?;
     if skipped > IMPORT_ERRORS_SHOWN_MAX {
         progress
-            .teller()
-            .say(&format!("{} more lines are invalid", skipped - IMPORT_ERRORS_SHOWN_MAX));
+            .message_sink()
+            .show(&format!("{} more lines are invalid", skipped - IMPORT_ERRORS_SHOWN_MAX));
     }
     Ok(totals)
 }

@@ -15,7 +15,7 @@ use crate::{limits::IMPORT_BATCH_ITEMS_MAX, wording};
 
 const NOT_ETCD: &str = "the input is not the JSON output of `etcdctl get --prefix \"\" -w json`";
 const NOT_CONSUL: &str = "the input is not the JSON output of `consul kv export`";
-const LEASE: &str =
+const LEASE_DROPPED_WARNING: &str =
     "had a lease, which was dropped because etcdctl does not export its expiry time";
 
 #[derive(Deserialize)]
@@ -49,7 +49,7 @@ pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
             push_entry(
                 decode_base64("key", &key),
                 value.as_deref(),
-                (lease != 0).then_some(LEASE),
+                (lease != 0).then_some(LEASE_DROPPED_WARNING),
                 batcher,
             )?;
             // Check now, because the first batch is full and is about to be sent.
@@ -63,11 +63,11 @@ pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
     // An empty store returns a response with a header but no entries.
     ensure!(is_etcd_response, "{NOT_ETCD}: it has neither \"header\" nor \"kvs\"");
     if count > entries {
-        let has = wording::entries(entries);
+        let found = wording::entries(entries);
         batcher.report_missing(
             count - entries,
             format!(
-                "it contains {has} but reports a count of {count}; export again without --limit \
+                "it contains {found} but reports a count of {count}; export again without --limit \
                  and --count-only"
             ),
         )?;

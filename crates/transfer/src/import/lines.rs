@@ -14,11 +14,11 @@ use crate::{json::RawFields, limits::IMPORT_LINE_BYTES_MAX};
 
 /// Passes every line or item to the batcher.
 ///
-/// `lines` returns the parsing mode. It is called for each line, because a TTL is computed relative
-/// to the time at which its line is read.
+/// `parse_mode` is called for each line, because a TTL is computed relative to the time at which
+/// its line is read.
 pub(super) fn read(
     input: &mut Input,
-    lines: impl Fn() -> Lines,
+    parse_mode: impl Fn() -> Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let mut json = Vec::new();
@@ -31,8 +31,9 @@ pub(super) fn read(
         });
         let (parsed, data_loss) = match split {
             Ok(SplitResult::End) => return Ok(()),
-            Ok(SplitResult::Record) => parse_line(splitter.text(), lines(), &mut json),
-            Ok(SplitResult::LastLine) => match parse_line(splitter.text(), lines(), &mut json) {
+            Ok(SplitResult::Record) => parse_line(splitter.text(), parse_mode(), &mut json),
+            Ok(SplitResult::LastLine) => match parse_line(splitter.text(), parse_mode(), &mut json)
+            {
                 (ParsedLine::Invalid(reason), _) => (
                     ParsedLine::Invalid(format!(
                         "{reason}; this is the last line and it has no line break, so the input \
@@ -64,7 +65,7 @@ const JSON_BUFFER_RETAINED_BYTES: usize = 1 << 20;
 /// description of any data that is lost.
 pub(super) fn parse_line<'a>(
     line: &[u8],
-    lines: Lines,
+    parse_mode: Lines,
     json: &'a mut Vec<u8>,
 ) -> (ParsedLine<'a>, Option<&'static str>) {
     json.clear();
@@ -72,7 +73,7 @@ pub(super) fn parse_line<'a>(
     if text.is_empty() {
         return (ParsedLine::Blank, None);
     }
-    match ImportLine::parse(text, lines) {
+    match ImportLine::parse(text, parse_mode) {
         Ok(item) if item.has_expired => (ParsedLine::Expired { key: item.key }, None),
         Ok(item) => {
             item.write_to(json);
@@ -86,17 +87,19 @@ pub(super) fn parse_line<'a>(
             .map_err(|_| TranslateError::UnknownFormat)
             .and_then(translate)
         {
-            Ok(Translated { item, data_loss }) => match ImportLine::parse(item.as_bytes(), lines) {
-                Ok(item) if item.has_expired => (ParsedLine::Expired { key: item.key }, None),
-                Ok(item) => {
-                    item.write_to(json);
-                    (
-                        ParsedLine::Item { key: item.key, json },
-                        data_loss.or_else(|| item.expires_earlier.then_some(TTL_CLAMPED)),
-                    )
+            Ok(Translated { item, data_loss }) => {
+                match ImportLine::parse(item.as_bytes(), parse_mode) {
+                    Ok(item) if item.has_expired => (ParsedLine::Expired { key: item.key }, None),
+                    Ok(item) => {
+                        item.write_to(json);
+                        (
+                            ParsedLine::Item { key: item.key, json },
+                            data_loss.or_else(|| item.expires_earlier.then_some(TTL_CLAMPED)),
+                        )
+                    }
+                    Err(error) => (ParsedLine::Invalid(error.to_string()), None),
                 }
-                Err(error) => (ParsedLine::Invalid(error.to_string()), None),
-            },
+            }
             Err(TranslateError::UnknownFormat) if is_row(text) => (
                 ParsedLine::Invalid(format!(
                     "{error}; to store each row as a document, specify the key field, for example \

@@ -72,7 +72,7 @@ pub struct Import {
     pub format: Option<Format>,
     pub rows: RowOptions,
     /// Stores text values that contain a JSON document as JSON.
-    pub finds_documents: bool,
+    pub detects_documents: bool,
     /// The URL of a Redis server to read from instead of a file.
     pub from_redis: Option<String>,
     /// Additional certificates to trust when connecting to Redis.
@@ -96,7 +96,7 @@ pub struct OpenedSource(ImportSource);
 pub struct Imported {
     pub outcome: anyhow::Result<ImportOutcome>,
     /// The totals up to the last batch that is known to be stored.
-    pub reached: ImportTotals,
+    pub stored_totals: ImportTotals,
     /// Whether a state file exists from which the import can be resumed.
     pub can_resume: bool,
 }
@@ -135,7 +135,7 @@ impl Import {
     /// Sends the input to the server.
     ///
     /// # Errors
-    /// Fails if the import cannot start. Later failures are returned in [`Imported::ending`].
+    /// Fails if the import cannot start. Later failures are returned in [`Imported::outcome`].
     pub async fn run(
         &self,
         OpenedSource(mut source): OpenedSource,
@@ -155,13 +155,15 @@ impl Import {
             ProgressAmount { entries: state.totals().entries, bytes: read.load(Ordering::Relaxed) };
         let progress = frontend.start_progress(total, before);
         if resumed {
-            progress.teller().say(&format!("resuming after line {}", state.input_totals().lines));
+            progress
+                .message_sink()
+                .show(&format!("resuming after line {}", state.input_totals().lines));
         } else if self.resume {
             progress
-                .teller()
-                .say("found no interrupted import of this input; starting from the beginning");
+                .message_sink()
+                .show("found no interrupted import of this input; starting from the beginning");
         } else if file.as_ref().is_some_and(|file| matches!(ImportState::load(file), Ok(Some(_)))) {
-            progress.teller().say(
+            progress.message_sink().show(
                 "an earlier import of this input was interrupted; starting from the beginning \
                  because --resume was not given",
             );
@@ -169,14 +171,14 @@ impl Import {
         if let Some(default_state_file) = file.as_ref().filter(|_| self.state.is_none())
             && let Err(error) = state.save(default_state_file)
         {
-            progress.teller().say(&format!(
+            progress.message_sink().show(&format!(
                 "{error:#}; without a state file, an interrupted import must start over"
             ));
             file = None;
         }
         let mut batcher = self.batcher(sender, on_invalid, &read);
         batcher.resume(state.offset(), state.input_totals());
-        let (outage, client) = OutageTracker::new(client, self.retry_for, progress.teller());
+        let (outage, client) = OutageTracker::new(client, self.retry_for, progress.message_sink());
         let mut batch_sender =
             BatchSender::new(client, outage, on_invalid, state, file.clone(), progress);
         source.start(self.with_metadata, self.rows.clone(), batcher)?;
@@ -187,7 +189,7 @@ impl Import {
         if let Some(file) = file.take_if(|_| matches!(outcome, Ok(ImportOutcome::Done(_)))) {
             file.remove();
         }
-        Ok(Imported { outcome, reached: batch_sender.totals(), can_resume: file.is_some() })
+        Ok(Imported { outcome, stored_totals: batch_sender.totals(), can_resume: file.is_some() })
     }
 
     fn batcher(
@@ -198,7 +200,7 @@ impl Import {
     ) -> Batcher {
         let mut batcher =
             Batcher::new(sender, on_invalid, !self.with_metadata, bytes_read_getter(read));
-        if self.finds_documents {
+        if self.detects_documents {
             batcher.detect_documents();
         }
         batcher
@@ -286,8 +288,8 @@ impl ImportSource {
             Self::Input(input, _) => {
                 input.bytes.map_or(ProgressTotal::Unknown, ProgressTotal::Bytes)
             }
-            Self::Redis(redis) => redis.keys.map_or(ProgressTotal::Unknown, |about| {
-                ProgressTotal::Keys { estimate: about, seen: Arc::clone(&redis.seen) }
+            Self::Redis(redis) => redis.keys.map_or(ProgressTotal::Unknown, |key_count| {
+                ProgressTotal::Keys { estimate: key_count, seen: Arc::clone(&redis.keys_seen) }
             }),
         }
     }

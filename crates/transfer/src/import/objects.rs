@@ -16,12 +16,12 @@ use crate::{
 /// Passes every field of an object such as `{"hero": "batman"}` to the batcher as an entry.
 pub(super) fn read_map(
     json: &mut JsonReader<'_>,
-    lines: impl Fn() -> Lines,
+    parse_mode: impl Fn() -> Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     json.open(b'{')?;
     while let Some(key) = json.next_field()? {
-        push_item(Ok(item(&key, json.value()?)), lines(), batcher)?;
+        push_item(Ok(item(&key, json.value()?)), parse_mode(), batcher)?;
     }
     Ok(json.end()?)
 }
@@ -29,11 +29,11 @@ pub(super) fn read_map(
 /// Passes a sequence of pretty-printed items, such as the output of `jq`, to the batcher.
 pub(super) fn read_indented(
     json: &mut JsonReader<'_>,
-    lines: impl Fn() -> Lines,
+    parse_mode: impl Fn() -> Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     while json.peek()?.is_some() {
-        push_item(Ok(json::on_one_line(json.value()?)), lines(), batcher)?;
+        push_item(Ok(json::on_one_line(json.value()?)), parse_mode(), batcher)?;
     }
     Ok(())
 }
@@ -52,17 +52,17 @@ pub(super) struct RowSource {
 pub(super) fn read_rows(
     json: &mut JsonReader<'_>,
     source: &RowSource,
-    lines: impl Fn() -> Lines,
+    parse_mode: impl Fn() -> Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     batcher.report_repeated_keys();
     let mut read_next = |json: &mut JsonReader<'_>| {
         if json.peek()? != Some(b'[') {
-            return push_item(source.item(json.value()?), lines(), batcher);
+            return push_item(source.item(json.value()?), parse_mode(), batcher);
         }
         json.open(b'[')?;
         while let Some(row) = json.next_element()? {
-            push_item(source.item(row), lines(), batcher)?;
+            push_item(source.item(row), parse_mode(), batcher)?;
         }
         Ok(())
     };
@@ -84,7 +84,7 @@ pub(super) fn read_rows(
 }
 
 /// Splits a field name or JSON pointer into the path of a row's key.
-pub(super) fn path(key: &str) -> Vec<String> {
+pub(super) fn key_path(key: &str) -> Vec<String> {
     match key.strip_prefix('/') {
         Some(pointer) => {
             pointer.split('/').map(|name| name.replace("~1", "/").replace("~0", "~")).collect()
@@ -96,7 +96,8 @@ pub(super) fn path(key: &str) -> Vec<String> {
 impl RowSource {
     fn item(&self, row: &str) -> Result<String, String> {
         let name = &self.key;
-        let key = path(name).iter().try_fold(row, |json, name| RawFields::parse(json)?.get(name));
+        let key =
+            key_path(name).iter().try_fold(row, |json, name| RawFields::parse(json)?.get(name));
         let key = key.ok_or_else(|| format!("the row has no field {name:?}"))?;
         let key = if is_number(key) {
             Some(key.to_owned())
@@ -120,12 +121,12 @@ fn item(key: &str, value: &str) -> String {
 
 fn push_item(
     item: Result<String, String>,
-    lines: Lines,
+    parse_mode: Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let mut json = Vec::new();
     let (parsed, data_loss) = match item {
-        Ok(item) => parse_line(item.as_bytes(), lines, &mut json),
+        Ok(item) => parse_line(item.as_bytes(), parse_mode, &mut json),
         Err(reason) => (ParsedLine::Invalid(reason), None),
     };
     batcher.push(SourceRecord::entry(parsed, data_loss))

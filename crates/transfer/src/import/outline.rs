@@ -55,7 +55,7 @@ pub(super) struct ObjectOutline {
     has_value: bool,
     begins_as_item: bool,
     has_items: bool,
-    has_etcd_part: bool,
+    has_etcd_header_or_kvs: bool,
     has_paging: bool,
     /// The number of fields that are arrays of objects. `row_array` is the name of the last one.
     row_arrays: u64,
@@ -85,7 +85,8 @@ impl ObjectOutline {
             let is_etcd = |header: RawFields<'_>| {
                 header.get("revision").or(header.get("cluster_id")).is_some()
             };
-            self.has_etcd_part |= name == "header" && RawFields::parse(value).is_some_and(is_etcd);
+            self.has_etcd_header_or_kvs |=
+                name == "header" && RawFields::parse(value).is_some_and(is_etcd);
         }
         self.spans_lines = json.line() > first_line;
         Ok(())
@@ -113,7 +114,7 @@ impl ObjectOutline {
     }
 
     pub(super) const fn is_etcd(&self) -> bool {
-        self.has_etcd_part && self.non_etcd_fields == 0
+        self.has_etcd_header_or_kvs && self.non_etcd_fields == 0
     }
 
     /// Returns the field that contains the rows, if the object looks like a page of an API
@@ -142,7 +143,7 @@ impl ObjectOutline {
 
     fn read_array(&mut self, json: &mut JsonReader<'_>, name: String) -> Result<(), JsonError> {
         self.has_items |= name == "items";
-        self.has_etcd_part |= name == "kvs";
+        self.has_etcd_header_or_kvs |= name == "kvs";
         json.open(b'[')?;
         let mut has_objects = false;
         while let Some(element) = json.next_element()? {

@@ -25,7 +25,7 @@ use super::{
 use crate::wording;
 
 /// The COUNT argument of each SCAN.
-const SCAN_KEYS: usize = 1_000;
+const SCAN_COUNT: usize = 1_000;
 /// The maximum total size of the values fetched in one pipeline. A larger value is fetched
 /// separately.
 const FETCH_BYTES: u64 = 4 << 20;
@@ -39,7 +39,7 @@ pub(super) struct RedisSource {
     /// The number of keys of all types, or `None` if the user is not allowed to run DBSIZE.
     pub(super) keys: Option<u64>,
     /// The number of keys processed so far.
-    pub(super) seen: Arc<AtomicU64>,
+    pub(super) keys_seen: Arc<AtomicU64>,
     /// The total size of the keys and values fetched so far.
     pub(super) read: Arc<AtomicU64>,
 }
@@ -67,7 +67,14 @@ impl RedisSource {
             runtime.block_on(redis_connection::connect(url, ca_file))?;
         // The key count is only used to display progress, so ignore a permission error.
         let keys = runtime.block_on(cmd("DBSIZE").query_async(&mut connection)).ok();
-        Ok(Self { runtime, connection, database, keys, seen: Arc::default(), read: Arc::default() })
+        Ok(Self {
+            runtime,
+            connection,
+            database,
+            keys,
+            keys_seen: Arc::default(),
+            read: Arc::default(),
+        })
     }
 
     /// Passes every string key to the batcher.
@@ -99,11 +106,11 @@ impl RedisSource {
                 batcher.push(SourceRecord::entry(ParsedLine::Unsupported(reason), None))?;
                 *others.entry(kind).or_default() += 1;
             }
-            self.seen.fetch_add((scanned - string_keys.len()) as u64, Ordering::Relaxed);
+            self.keys_seen.fetch_add((scanned - string_keys.len()) as u64, Ordering::Relaxed);
             while !string_keys.is_empty() {
                 let rest = string_keys.split_off(fetch_batch_len(&string_keys));
                 for (string_key, value) in self.fetch(string_keys)? {
-                    self.seen.fetch_add(1, Ordering::Relaxed);
+                    self.keys_seen.fetch_add(1, Ordering::Relaxed);
                     self.read.fetch_add(
                         (string_key.key.len() + value.as_ref().map_or(0, Vec::len)) as u64,
                         Ordering::Relaxed,
@@ -137,7 +144,7 @@ impl RedisSource {
 
     fn scan(&mut self, cursor: u64) -> anyhow::Result<(u64, Vec<Vec<u8>>)> {
         let mut scan = cmd("SCAN");
-        scan.arg(cursor).arg("COUNT").arg(SCAN_KEYS);
+        scan.arg(cursor).arg("COUNT").arg(SCAN_COUNT);
         self.runtime.block_on(scan.query_async(&mut self.connection)).context(REQUEST_FAILED)
     }
 

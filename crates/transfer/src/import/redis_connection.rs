@@ -20,7 +20,7 @@ pub(super) async fn connect(
     url: &str,
     ca_file: Option<&Path>,
 ) -> anyhow::Result<(MultiplexedConnection, i64)> {
-    check_login(url)?;
+    check_credentials(url)?;
     let client =
         Client::open(url).context("invalid Redis URL; use the format redis://host:6379/0")?;
     let config = AsyncConnectionConfig::new()
@@ -65,7 +65,7 @@ async fn connect_tls(
 
 /// Rejects a user name or password with an unescaped character that ends the URL's authority,
 /// because the URL would then refer to a different host.
-fn check_login(url: &str) -> anyhow::Result<()> {
+fn check_credentials(url: &str) -> anyhow::Result<()> {
     let Some((scheme, rest)) = url.split_once("://") else { return Ok(()) };
     let login = rest.rsplit_once('@').map_or("", |(login, _)| login);
     let Some(character) = login
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn special_characters_in_a_password_must_be_percent_encoded() {
         for url in ["redis://:a#b/c@127.0.0.1:1", "rediss://ann:a?b@host", "redis://ann/x@host/0"] {
-            let message = check_login(url).expect_err(url).to_string();
+            let message = check_credentials(url).expect_err(url).to_string();
             assert!(
                 message.contains("as %23 (#), %2F (/)") && !message.contains("ann"),
                 "unexpected message for {url}: {message}"
@@ -101,7 +101,7 @@ mod tests {
             "redis+unix:///run/redis.sock?pass=a@b",
             "host",
         ] {
-            check_login(url).expect(url);
+            check_credentials(url).expect(url);
         }
     }
 }

@@ -20,15 +20,16 @@ pub(super) struct RetryingSender {
     outage: OutageTracker,
     on_invalid: OnInvalid,
     /// The prefix of the idempotency keys.
-    name: String,
+    idempotency_prefix: String,
     /// For a restore with metadata, the revision from the last response, which the next request
     /// must include.
-    applied: Option<AtomicU64>,
+    applied_revision: Option<AtomicU64>,
     /// Cancels any wait between retries.
     pub(super) stop: CancellationToken,
 }
 
-/// The result of a batch that was stored, apart from the rejected items.
+/// The result of sending a batch. `rejected` contains the line number and reason of each item that
+/// the server rejected. The other items were stored, unless `needs_resend` is set.
 #[derive(Debug, Default)]
 pub(super) struct SendResult {
     pub(super) rejected: Vec<(u64, String)>,
@@ -60,22 +61,24 @@ impl RetryingSender {
         client: Client,
         outage: OutageTracker,
         on_invalid: OnInvalid,
-        name: String,
-        applied: Option<u64>,
+        idempotency_prefix: String,
+        applied_revision: Option<u64>,
     ) -> Self {
         Self {
             client,
             outage,
             on_invalid,
-            name,
-            applied: applied.map(AtomicU64::new),
+            idempotency_prefix,
+            applied_revision: applied_revision.map(AtomicU64::new),
             stop: CancellationToken::new(),
         }
     }
 
     /// For a restore with metadata, returns the revision that the next request must include.
-    pub(super) fn applied(&self) -> Option<u64> {
-        self.applied.as_ref().map(|applied| applied.load(Ordering::Acquire))
+    pub(super) fn applied_revision(&self) -> Option<u64> {
+        self.applied_revision
+            .as_ref()
+            .map(|applied_revision| applied_revision.load(Ordering::Acquire))
     }
 
     /// Sends a batch without the items on `skipped_lines`.
@@ -85,8 +88,9 @@ impl RetryingSender {
         skipped_lines: &[u64],
     ) -> Result<SendResult, SendError> {
         let mut sent = SendResult::default();
-        let mut rest = (!skipped_lines.is_empty())
-            .then(|| without(&batch.items, &batch.lines, |line| skipped_lines.contains(&line)));
+        let mut rest = (!skipped_lines.is_empty()).then(|| {
+            without_lines(&batch.items, &batch.lines, |line| skipped_lines.contains(&line))
+        });
         loop {
             let (items, lines) =
                 rest.as_ref().map_or((&batch.items, &batch.lines), |(items, lines)| (items, lines));
@@ -115,10 +119,10 @@ impl RetryingSender {
                     if rejected.is_empty() {
                         return Err(SendError::Server(error, lines.clone()));
                     }
-                    if self.applied.is_some() {
+                    if self.applied_revision.is_some() {
                         return Ok(SendResult { rejected, needs_resend: true });
                     }
-                    rest = Some(without(items, lines, |line| {
+                    rest = Some(without_lines(items, lines, |line| {
                         rejected.iter().any(|(rejected, _)| *rejected == line)
                     }));
                     sent.rejected.extend(rejected);
@@ -133,7 +137,7 @@ impl RetryingSender {
     /// content, and the number of rejected items.
     fn key(&self, batch: &ImportBatch, rejected: usize) -> String {
         let hash = batch.range.blake3.get(..HASH_DIGITS).unwrap_or_default();
-        format!("{}-{}-{hash}-{rejected}", self.name, batch.range.from)
+        format!("{}-{}-{hash}-{rejected}", self.idempotency_prefix, batch.range.from)
     }
 
     /// Sends the items with retries and returns the final result, or `None` if the import was
@@ -168,10 +172,10 @@ impl RetryingSender {
     }
 
     async fn send_once(&self, items: &EncodedItems, key: &str) -> Result<(), ClientError> {
-        if let Some(applied) = &self.applied {
-            let expected = Revision(applied.load(Ordering::Acquire));
+        if let Some(applied_revision) = &self.applied_revision {
+            let expected = Revision(applied_revision.load(Ordering::Acquire));
             let response = self.client.restore(expected, items).await?;
-            applied.store(response.applied_revision.0, Ordering::Release);
+            applied_revision.store(response.applied_revision.0, Ordering::Release);
             return Ok(());
         }
         let key =
@@ -181,7 +185,7 @@ impl RetryingSender {
 }
 
 /// Returns the items and their line numbers, except for the lines that match `is_excluded`.
-fn without(
+fn without_lines(
     items: &EncodedItems,
     lines: &[u64],
     is_excluded: impl Fn(u64) -> bool,
@@ -211,14 +215,14 @@ fn item_errors(error: &ClientError) -> Option<Vec<(usize, String)>> {
         .errors
         .iter()
         .map(|item_error| {
-            Some((position(item_error.pointer.as_deref()?)?, item_error.detail.clone()))
+            Some((item_index(item_error.pointer.as_deref()?)?, item_error.detail.clone()))
         })
         .collect();
     item_errors.filter(|item_errors| !item_errors.is_empty())
 }
 
 /// Extracts the index of an item from a JSON pointer into the batch.
-fn position(pointer: &str) -> Option<usize> {
+fn item_index(pointer: &str) -> Option<usize> {
     pointer.strip_prefix("/items/")?.split('/').next()?.parse().ok()
 }
 

@@ -135,10 +135,10 @@ impl ImportState {
     /// Records that the server rejected these lines of a batch, so that they are skipped from now
     /// on.
     ///
-    /// The state must be saved before the remaining lines are sent. If that response is lost, a
-    /// resumed import must resend exactly the same lines. With the rejected lines included, the
-    /// server would not recognize the request as a retry and would attribute the stored entries to
-    /// another writer.
+    /// The state must be saved before the remaining lines are sent. If the response to that request
+    /// is lost, a resumed import must resend exactly the same lines. If it included the rejected
+    /// lines again, the server would not recognize the request as a retry and would attribute the
+    /// stored entries to another writer.
     pub(super) fn skip_lines(&mut self, batch: &InputRange, lines: impl Iterator<Item = u64>) {
         let before = self
             .passed_over
@@ -175,7 +175,7 @@ impl ImportState {
     }
 
     /// Whether entries are restored with their metadata.
-    pub(super) const fn restores(&self) -> bool {
+    pub(super) const fn restores_metadata(&self) -> bool {
         self.with_metadata
     }
 

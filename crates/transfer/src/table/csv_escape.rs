@@ -4,7 +4,7 @@
 //! A spreadsheet may split rows at a different separator than the file uses, so formulas are also
 //! escaped after every possible separator (OWASP, "CSV Injection").
 
-use super::boolean;
+use super::parse_boolean;
 
 const SEPARATORS: [char; 6] = [',', ';', '\t', '\r', '\n', '|'];
 const FORMULA_PREFIXES: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
@@ -98,7 +98,7 @@ pub(crate) fn is_convertible(text: &str) -> bool {
         ["", "e", "t", "am", "pm"].iter().any(|part| part.eq_ignore_ascii_case(word))
             || (word.len() >= 3 && MONTHS.into_iter().any(is_prefix_of))
     };
-    boolean(text).is_some()
+    parse_boolean(text).is_some()
         || (text.split(|character: char| !character.is_alphabetic()).all(is_date_word)
             && text.contains(|character: char| character.is_ascii_digit()))
 }

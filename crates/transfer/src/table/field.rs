@@ -4,9 +4,9 @@
 use serde_json::value::RawValue;
 
 use super::{
-    boolean,
     csv_escape::{EscapedCell, is_convertible, unescape},
-    number::{DecimalSeparator, is_number, is_plain, is_quantity, is_reformatted},
+    number::{DecimalSeparator, is_number, is_quantity, is_reformatted, survives_spreadsheet},
+    parse_boolean,
 };
 use crate::json;
 
@@ -21,7 +21,7 @@ pub(crate) struct FieldCell {
 pub(crate) fn write(value: &str, decimal: DecimalSeparator) -> Option<FieldCell> {
     let (text, needs_hint) = match value {
         "null" | "\"\"" => (String::new(), true),
-        _ if is_number(value) => (decimal.write(value), !is_plain(value)),
+        _ if is_number(value) => (decimal.write(value), !survives_spreadsheet(value)),
         _ if value.starts_with('"') => match serde_json::from_str::<String>(value).ok()? {
             text if text.contains(['\r', '\0']) => return None,
             text if is_quantity(&text) => (decimal.write(&text), true),
@@ -57,7 +57,7 @@ pub(crate) fn read(
     if cell.starts_with('\'') || hint.is_some_and(|hint| hint.starts_with('"')) {
         return Ok(Some(json::string(&text)));
     }
-    if let Some(boolean) = boolean(&text) {
+    if let Some(boolean) = parse_boolean(&text) {
         return Ok(Some(boolean.to_owned()));
     }
     if text.starts_with(['{', '[']) {

@@ -33,12 +33,12 @@ impl Dialect {
 }
 
 /// Returns the length of a cell in UTF-16 code units, as spreadsheets count it.
-pub(crate) fn length(cell: &str) -> usize {
+pub(crate) fn utf16_length(cell: &str) -> usize {
     cell.encode_utf16().count()
 }
 
 /// Converts a spreadsheet boolean in one of several Western European languages to JSON.
-pub(crate) fn boolean(cell: &str) -> Option<&'static str> {
+pub(crate) fn parse_boolean(cell: &str) -> Option<&'static str> {
     let is_among = |words: &[&str]| words.iter().any(|word| cell.trim().eq_ignore_ascii_case(word));
     if is_among(&["true", "wahr", "vrai", "verdadero", "vero", "waar"]) {
         return Some("true");

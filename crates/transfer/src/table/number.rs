@@ -69,7 +69,7 @@ pub(crate) fn is_quantity(text: &str) -> bool {
 }
 
 /// Returns whether every spreadsheet saves this JSON number with the same digits.
-pub(crate) fn is_plain(number: &str) -> bool {
+pub(crate) fn survives_spreadsheet(number: &str) -> bool {
     let ends_in_zero = number.contains('.') && number.ends_with('0');
     digits(number) <= PLAIN_DIGITS_MAX
         && number != "-0"

@@ -1,7 +1,7 @@
 //! Compares the throughput of durable PUT and GET with and without an archive, in paired runs.
 //!
-//! The archive is a directory on the same disk, because a local S3 server would use CPU time that
-//! belongs to another machine in production.
+//! The archive is a directory on the same disk. A local S3 server would compete with kvstore for
+//! CPU time, whereas in production it runs on another machine.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use crate::{
     report::{Report, median},
     rounds::Schedule,
     targets,
-    workload::{BATCH_ITEMS, VALUE_BYTES, keys},
+    workload::{BATCH_ITEMS, VALUE_BYTES, key_count},
 };
 
 pub(super) async fn measure(
@@ -68,11 +68,11 @@ async fn rates(
     let batch = BATCH_ITEMS as u64;
     Loader {
         port: server.port,
-        entries: keys(),
+        entries: key_count(),
         value_bytes: VALUE_BYTES,
-        batch,
+        batch_size: batch,
         connections: 4,
-        limit: STEP_TIMEOUT,
+        timeout: STEP_TIMEOUT,
     }
     .run()
     .await?;
@@ -83,10 +83,15 @@ async fn rates(
     for operation in [Operation::Get, Operation::Put] {
         let plan = WorkloadSpec {
             operation,
-            keys: KeyDistribution::Uniform(keys()),
+            keys: KeyDistribution::Uniform(key_count()),
             value_bytes: VALUE_BYTES,
         };
-        let load = Load { server: server.server(), plan, connections: 64, pace: Pace::Closed };
+        let load = Load {
+            server: server.load_target(),
+            workload: plan,
+            connections: 64,
+            pace: Pace::Closed,
+        };
         rates.push(load.run_for(schedule.time).await?.sample()?.per_second);
     }
     server.stop().await.map(|()| rates)

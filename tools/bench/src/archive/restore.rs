@@ -67,9 +67,9 @@ pub(super) async fn measure(
         port: server.port,
         entries,
         value_bytes: STORED_VALUE_BYTES,
-        batch: 1_000,
+        batch_size: 1_000,
         connections: 4,
-        limit: STEP_TIMEOUT,
+        timeout: STEP_TIMEOUT,
     }
     .run()
     .await?;
@@ -116,7 +116,8 @@ async fn write_after_snapshot(server: &mut Kvstore, entries: u64, writes: u64) -
         keys: KeyDistribution::Uniform(entries),
         value_bytes: WRITTEN_VALUE_BYTES,
     };
-    let load = Load { server: server.server(), plan, connections: 64, pace: Pace::Closed };
+    let load =
+        Load { server: server.load_target(), workload: plan, connections: 64, pace: Pace::Closed };
     let sample = load.run(RunDeadline::after_requests(STEP_TIMEOUT, writes)).await?.sample()?;
     ensure!(
         sample.requests == writes,
@@ -135,8 +136,8 @@ async fn write_after_snapshot(server: &mut Kvstore, entries: u64, writes: u64) -
     server.process.stop().await.map(drop)
 }
 
-/// Moves the log from after the writes into the copy from before them, so that startup replays all
-/// of it.
+/// Moves the log of the data directory `after`, which contains the writes, into `before`, a copy
+/// that was made before the writes. A server that starts on `before` then replays all of them.
 fn move_log(after: &Path, before: &Path) -> Result<()> {
     let log = PathBuf::from(DATABASE).join("wal");
     fs::remove_dir_all(before.join(&log))?;
@@ -144,8 +145,8 @@ fn move_log(after: &Path, before: &Path) -> Result<()> {
     Ok(fs::rename(after.join("MARK"), before.join("MARK"))?)
 }
 
-/// Copies a bucket to a directory and describes how long that took, which shows the S3 server's
-/// share of a restore.
+/// Copies a bucket to a directory. Returns a description of how long that took, which shows how
+/// much of the restore time is due to the S3 server.
 fn download(moto: &Moto, bucket: &str, directory: &Path) -> Result<String> {
     let (names, started_at, mut bytes) = (moto.names(bucket)?, Instant::now(), 0);
     for name in &names {

@@ -20,7 +20,7 @@ use crate::{
 
 pub(super) const VALUE_BYTES: usize = 200;
 const LOAD_BATCH: u64 = 5_000;
-pub(super) const SMALL_KEYS: u64 = 100_000;
+pub(super) const BASELINE_KEY_COUNT: u64 = 100_000;
 /// Compaction is considered finished once the total size of the SST files has not changed for this
 /// long.
 const COMPACTION_IDLE_TIME: Duration = Duration::from_secs(5);
@@ -58,9 +58,9 @@ impl LargeBench<'_> {
             port: server.port,
             entries,
             value_bytes: VALUE_BYTES,
-            batch: LOAD_BATCH,
+            batch_size: LOAD_BATCH,
             connections: 4,
-            limit: self.load_timeout(),
+            timeout: self.load_timeout(),
         };
         let elapsed = match loader.run().await {
             Ok(elapsed) => elapsed,

@@ -14,7 +14,7 @@ use anyhow::{Result, ensure};
 pub(crate) use self::settings::LargeSettings;
 use self::{
     bench::{LargeBench, VALUE_BYTES},
-    settings::ALL_ENTRIES,
+    settings::DEFAULT_ENTRIES,
 };
 use crate::{
     kvstore,
@@ -25,12 +25,13 @@ use crate::{
 };
 
 const DEFAULTS: Defaults = Defaults { rounds: 3, seconds: 15 };
-/// The disk space needed for [`ALL_ENTRIES`], including temporary compaction files.
+/// The disk space needed for [`DEFAULT_ENTRIES`], including temporary compaction files.
 const DISK_BYTES: u64 = 10 << 30;
 
-const READS: &[Target] = &[targets::LARGE_READS_DISK];
-const MEMORY: &[Target] = &[targets::LARGE_OOM, targets::LARGE_MEMORY, targets::LARGE_GROWTH];
-const PUTS: &[Target] = &[targets::LARGE_PUT, targets::LARGE_HOT_PUT];
+const READ_TARGETS: &[Target] = &[targets::LARGE_READS_DISK];
+const MEMORY_TARGETS: &[Target] =
+    &[targets::LARGE_OOM, targets::LARGE_MEMORY, targets::LARGE_GROWTH];
+const PUT_TARGETS: &[Target] = &[targets::LARGE_PUT, targets::LARGE_HOT_PUT];
 
 /// Runs the benchmark. Targets that could not be measured are reported with the reason.
 pub(crate) async fn run(settings: &Settings, large: &LargeSettings) -> Result<Report> {
@@ -58,7 +59,7 @@ pub(crate) async fn run(settings: &Settings, large: &LargeSettings) -> Result<Re
     ));
     let mut report = Report::new("large", Machine::detect(), settings.purpose(), parameters);
     if let Err(reason) = check_disk(&bench).and_then(|()| bench.cgroup("trial").map(drop)) {
-        not_run(&mut report, &[READS, MEMORY, PUTS].concat(), &reason);
+        not_run(&mut report, &[READ_TARGETS, MEMORY_TARGETS, PUT_TARGETS].concat(), &reason);
         return Ok(report);
     }
     let (before, selected) =
@@ -66,7 +67,7 @@ pub(crate) async fn run(settings: &Settings, large: &LargeSettings) -> Result<Re
     if let Err(error) = measure(&bench, &mut report, selected).await {
         let evaluated: Vec<&str> =
             report.findings.iter().skip(before).map(|finding| finding.target.name).collect();
-        let remaining: Vec<Target> = [READS, MEMORY, PUTS]
+        let remaining: Vec<Target> = [READ_TARGETS, MEMORY_TARGETS, PUT_TARGETS]
             .concat()
             .into_iter()
             .filter(|target| !evaluated.contains(&target.name))
@@ -108,7 +109,7 @@ async fn measure(
 }
 
 fn check_disk(bench: &LargeBench<'_>) -> Result<()> {
-    let needed = (DISK_BYTES / ALL_ENTRIES * bench.settings.entries).max(2 << 30);
+    let needed = (DISK_BYTES / DEFAULT_ENTRIES * bench.settings.entries).max(2 << 30);
     let free = free_bytes(bench.work_dir)?;
     ensure!(
         free >= needed,

@@ -7,7 +7,7 @@
 use anyhow::{Context, Result};
 
 use super::{
-    bench::{LargeBench, SMALL_KEYS, VALUE_BYTES, finite},
+    bench::{BASELINE_KEY_COUNT, LargeBench, VALUE_BYTES, finite},
     memory::MemoryRecorder,
 };
 use crate::{
@@ -22,10 +22,10 @@ const CONNECTIONS: usize = 64;
 const HOT_KEYS: u64 = 16;
 const HOT_CONNECTIONS: usize = 4;
 const HOT_PER_SECOND: f64 = 200.0;
-const MANY: &str = "random durable PUT, larger than memory";
-const FEW: &str = "random durable PUT, 100,000 keys";
-const HOT_MANY: &str = "PUT to 16 hot keys, larger than memory";
-const HOT_FEW: &str = "PUT to 16 hot keys, 100,000 keys";
+const LARGE_WORKLOAD_NAME: &str = "random durable PUT, larger than memory";
+const BASELINE_WORKLOAD_NAME: &str = "random durable PUT, 100,000 keys";
+const HOT_LARGE_WORKLOAD_NAME: &str = "PUT to 16 hot keys, larger than memory";
+const HOT_BASELINE_WORKLOAD_NAME: &str = "PUT to 16 hot keys, 100,000 keys";
 
 pub(super) async fn measure(
     bench: &LargeBench<'_>,
@@ -34,13 +34,16 @@ pub(super) async fn measure(
     report: &mut Report,
 ) -> Result<()> {
     let cgroup = bench.cgroup("few-keys")?;
-    let few = bench.start_loaded_server(&cgroup, SMALL_KEYS.min(bench.settings.entries)).await?;
+    let few =
+        bench.start_loaded_server(&cgroup, BASELINE_KEY_COUNT.min(bench.settings.entries)).await?;
     memory.begin_workload("writes");
     let mut samples = [const { (Vec::new(), Vec::new()) }; 2];
     for round in 1..=bench.schedule.rounds {
-        progress!("{MANY}, round {round}");
+        progress!("{LARGE_WORKLOAD_NAME}, round {round}");
         for ((server, keys), (puts, hot)) in
-            [(server, bench.settings.entries), (&few, SMALL_KEYS)].into_iter().zip(&mut samples)
+            [(server, bench.settings.entries), (&few, BASELINE_KEY_COUNT)]
+                .into_iter()
+                .zip(&mut samples)
         {
             let (put, hot_put) = load(bench, server, keys.min(bench.settings.entries)).await?;
             puts.push(put);
@@ -51,10 +54,12 @@ pub(super) async fn measure(
     few.stop().await?;
 
     let [(many, hot_many), (few, hot_few)] = &samples;
-    let many = Measurement::of(MANY, "kvstore", CONNECTIONS, REQUESTS, many);
-    let few = Measurement::of(FEW, "kvstore", CONNECTIONS, REQUESTS, few);
-    let hot_many = Measurement::of(HOT_MANY, "kvstore", HOT_CONNECTIONS, REQUESTS, hot_many);
-    let hot_few = Measurement::of(HOT_FEW, "kvstore", HOT_CONNECTIONS, REQUESTS, hot_few);
+    let many = Measurement::of(LARGE_WORKLOAD_NAME, "kvstore", CONNECTIONS, REQUESTS, many);
+    let few = Measurement::of(BASELINE_WORKLOAD_NAME, "kvstore", CONNECTIONS, REQUESTS, few);
+    let hot_many =
+        Measurement::of(HOT_LARGE_WORKLOAD_NAME, "kvstore", HOT_CONNECTIONS, REQUESTS, hot_many);
+    let hot_few =
+        Measurement::of(HOT_BASELINE_WORKLOAD_NAME, "kvstore", HOT_CONNECTIONS, REQUESTS, hot_few);
 
     let ratio = many.ratio_to(&few);
     let rate = finite(ratio.median(), "the rate of PUT")?;
@@ -74,7 +79,7 @@ pub(super) async fn measure(
 async fn load(bench: &LargeBench<'_>, server: &Kvstore, keys: u64) -> Result<(Sample, Sample)> {
     let load = |keys, connections, pace| {
         let plan = WorkloadSpec { operation: Operation::Put, keys, value_bytes: VALUE_BYTES };
-        Load { server: server.server(), plan, connections, pace }
+        Load { server: server.load_target(), workload: plan, connections, pace }
     };
     let puts = load(KeyDistribution::Uniform(keys), CONNECTIONS, Pace::Closed);
     let hot = load(KeyDistribution::Cycle(HOT_KEYS), HOT_CONNECTIONS, Pace::Open(HOT_PER_SECOND));

@@ -32,8 +32,8 @@ pub(super) async fn measure(
         value_bytes: VALUE_BYTES,
     };
     let load = Load {
-        server: server.server(),
-        plan,
+        server: server.load_target(),
+        workload: plan,
         connections: bench.settings.readers,
         pace: Pace::Closed,
     };

@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-pub(super) const ALL_ENTRIES: u64 = 16_000_000;
+pub(super) const DEFAULT_ENTRIES: u64 = 16_000_000;
 /// The read IOPS of the disk for which the targets were set.
 const DISK_READS: u64 = 18_000;
 
@@ -10,7 +10,7 @@ const DISK_READS: u64 = 18_000;
 #[derive(Debug, Args)]
 pub(crate) struct LargeSettings {
     /// Number of entries to load. The targets apply only to the default
-    #[arg(long, value_name = "N", default_value_t = ALL_ENTRIES, value_parser = clap::value_parser!(u64).range(10_000..=1_000_000_000))]
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_ENTRIES, value_parser = clap::value_parser!(u64).range(10_000..=1_000_000_000))]
     pub(super) entries: u64,
 
     /// The server's memory budget

@@ -39,7 +39,7 @@ const TIMER: u64 = u64::MAX;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) server: LoadTarget,
-    pub(crate) plan: WorkloadSpec,
+    pub(crate) workload: WorkloadSpec,
     pub(crate) connections: usize,
     pub(crate) pace: Pace,
 }
@@ -88,7 +88,7 @@ struct Generator {
     idle: VecDeque<usize>,
     pace: Pace,
     stop: RunDeadline,
-    number: u64,
+    next_request_number: u64,
     meter: Meter,
     cpu_time_at_start: Duration,
     histograms: [Histogram<u64>; 3],
@@ -104,7 +104,7 @@ impl Generator {
             epoll::EventFlags::IN | epoll::EventFlags::ET,
         )?;
         let LoadTarget { port, pid, dialect } = load.server;
-        let requests = load.plan.prepare(dialect)?;
+        let requests = load.workload.prepare(dialect)?;
         let mut connections = Vec::with_capacity(load.connections);
         for index in 0..load.connections {
             let connection = Connection::open(port, dialect.protocol())?;
@@ -127,7 +127,7 @@ impl Generator {
             connections,
             pace: load.pace,
             stop: stop.restarted(),
-            number: 0,
+            next_request_number: 0,
             meter: Meter::start(pid)?,
             cpu_time_at_start: thread_time(),
             histograms: [empty.clone(), empty.clone(), empty],
@@ -142,7 +142,7 @@ impl Generator {
             for event in &events {
                 let index = event.data.u64();
                 if index == TIMER {
-                    self.timer.expired();
+                    self.timer.mark_expired();
                 } else {
                     self.resume(usize::try_from(index)?, &mut buffer)?;
                 }
@@ -162,7 +162,7 @@ impl Generator {
     fn send_due_requests(&mut self) -> Result<bool> {
         let mut now = Instant::now();
         loop {
-            let next = self.pace.next(self.number, now, &self.stop);
+            let next = self.pace.next(self.next_request_number, now, &self.stop);
             let (intended, Some(index)) = (next, self.idle.front().copied()) else {
                 return Ok(next != NextSend::Never);
             };
@@ -175,9 +175,9 @@ impl Generator {
                 NextSend::Due(intended) => {
                     let connection =
                         self.connections.get_mut(index).context("no connection with this index")?;
-                    connection.send(self.number, &mut self.requests, intended, now)?;
+                    connection.send(self.next_request_number, &mut self.requests, intended, now)?;
                     self.idle.pop_front();
-                    self.number += 1;
+                    self.next_request_number += 1;
                     now = Instant::now();
                 }
             }
@@ -224,9 +224,9 @@ impl Generator {
 
     /// Records a response.
     ///
-    /// A closed loop ignores responses that arrive after the end of the run. If the run had no
-    /// response at all, the first one extends the run instead, so that a stall as long as the whole
-    /// run is still measured.
+    /// A closed loop ignores responses that arrive after the end of the run. The exception is a run
+    /// that has received no response yet. Its first response is recorded and extends the run, so
+    /// that a stall as long as the whole run is still measured.
     fn record(&mut self, request: InFlightRequest, received_at: Instant) -> Result<()> {
         let InFlightRequest { intended, sent, kind } = request;
         if received_at.saturating_duration_since(intended) > REQUEST_TIMEOUT {

@@ -46,7 +46,7 @@ fn load(port: u16, operation: Operation, connections: usize, pace: Pace) -> Load
     let server = LoadTarget { port, pid: std::process::id(), dialect: Dialect::Kvstore };
     Load {
         server,
-        plan: WorkloadSpec { operation, keys: KeyDistribution::Uniform(100), value_bytes: 100 },
+        workload: WorkloadSpec { operation, keys: KeyDistribution::Uniform(100), value_bytes: 100 },
         connections,
         pace,
     }
@@ -162,8 +162,8 @@ async fn requests_larger_than_the_socket_buffer_are_sent_completely() {
     let port = serve_router(router).await;
     let batch = Operation::Batch { items: 500, response: super::BatchResponse::Entries };
     let mut load = load(port, batch, 2, Pace::Open(20.0));
-    load.plan =
-        WorkloadSpec { value_bytes: 8_000, keys: KeyDistribution::Uniform(1_000), ..load.plan };
+    load.workload =
+        WorkloadSpec { value_bytes: 8_000, keys: KeyDistribution::Uniform(1_000), ..load.workload };
     let results = load.run_for(Duration::from_millis(500)).await.unwrap();
     assert_eq!(results.writes.len(), 10);
 }

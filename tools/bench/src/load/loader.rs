@@ -30,9 +30,9 @@ pub(crate) struct Loader {
     pub(crate) port: u16,
     pub(crate) entries: u64,
     pub(crate) value_bytes: usize,
-    pub(crate) batch: u64,
+    pub(crate) batch_size: u64,
     pub(crate) connections: usize,
-    pub(crate) limit: Duration,
+    pub(crate) timeout: Duration,
 }
 
 #[derive(Debug, Deserialize)]
@@ -55,20 +55,20 @@ impl Loader {
             }
             Ok::<(), anyhow::Error>(())
         };
-        tokio::time::timeout(self.limit, all)
+        tokio::time::timeout(self.timeout, all)
             .await
-            .with_context(|| format!("loading took more than {:?}", self.limit))??;
+            .with_context(|| format!("loading took more than {:?}", self.timeout))??;
         Ok(started.elapsed())
     }
 
     async fn run_worker(self, next: Arc<AtomicU64>) -> Result<()> {
         let mut http = HttpClient::connect(self.port).await?;
         loop {
-            let from = next.fetch_add(self.batch, Ordering::Relaxed);
+            let from = next.fetch_add(self.batch_size, Ordering::Relaxed);
             if from >= self.entries {
                 return Ok(());
             }
-            let to = self.entries.min(from + self.batch);
+            let to = self.entries.min(from + self.batch_size);
             if to / REPORT_EVERY > from / REPORT_EVERY {
                 progress!("{to} entries");
             }
@@ -81,7 +81,7 @@ impl Loader {
     }
 }
 
-/// Posts a batch and retries it after a 503, which guarantees that it was not applied.
+/// Posts a batch and retries it after a 503. That status guarantees that the batch was not applied.
 async fn post(http: &mut HttpClient, body: Bytes, items: u64) -> Result<()> {
     loop {
         let mut request = http.request(Method::POST, &format!("{BASE}/kv/batch/"), body.clone())?;

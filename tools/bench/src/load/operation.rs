@@ -5,7 +5,7 @@
 pub(crate) enum Operation {
     Get,
     Put,
-    /// This percentage of the requests are GETs, and the rest are PUTs.
+    /// A mix in which `reads_percent` percent of the requests are GETs, and the rest are PUTs.
     Mix {
         reads_percent: u32,
     },

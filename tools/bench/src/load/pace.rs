@@ -78,7 +78,8 @@ impl RunDeadline {
         }
     }
 
-    /// Restarts the clock, because connecting is not part of the run.
+    /// Returns a copy whose clock starts now, so that the time spent connecting is not part of the
+    /// run.
     pub(super) fn restarted(&self) -> Self {
         Self { start: Instant::now(), ..self.clone() }
     }

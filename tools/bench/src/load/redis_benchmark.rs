@@ -10,7 +10,7 @@ use super::{LoadTarget, Sample};
 use crate::{
     tools::run_tool,
     usage::{Meter, children_time},
-    workload::{VALUE_BYTES, keys},
+    workload::{VALUE_BYTES, key_count},
 };
 
 /// The test that redis-benchmark runs.
@@ -63,7 +63,7 @@ impl RedisBenchmark {
         };
         command.args(["-t", name]);
         if self.test != RedisBenchmarkTest::HotGet {
-            command.arg("-r").arg(keys().to_string());
+            command.arg("-r").arg(key_count().to_string());
         }
         let (meter, before) = (Meter::start(self.server.pid)?, children_time()?);
         let text = run_tool("redis-benchmark", command, Duration::from_secs(120)).await?;

@@ -54,7 +54,7 @@ impl Timer {
 
     /// Records that the timer has expired. Its counter does not need to be read because the next
     /// `arm` resets it.
-    pub(super) const fn expired(&mut self) {
+    pub(super) const fn mark_expired(&mut self) {
         self.armed = None;
     }
 }

@@ -60,7 +60,7 @@ impl BareRoute {
     }
 
     /// Returns the target for load generators. It responds to a single-key GET like kvstore does.
-    pub(crate) const fn server(&self) -> LoadTarget {
+    pub(crate) const fn load_target(&self) -> LoadTarget {
         LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Kvstore }
     }
 

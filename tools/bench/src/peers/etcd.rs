@@ -16,7 +16,7 @@ use crate::{
         BatchResponse, Dialect, KeyDistribution, Load, LoadTarget, Operation, Pace, RunDeadline,
         WorkloadSpec,
     },
-    workload::{HOT_KEY, VALUE_BYTES, key, keys},
+    workload::{HOT_KEY, VALUE_BYTES, key, key_count},
 };
 
 /// etcd's default `--max-txn-ops`.
@@ -55,8 +55,8 @@ impl Etcd {
         let (process, port) = spawn_one(dir.path()).await?;
         let mut etcd = Self { process, port, dir };
         etcd.load().await?;
-        // Restart after loading. Loading permanently enlarges a buffer that every read copies, so
-        // reads are faster in a fresh process.
+        // Restart after loading. Loading permanently enlarges a buffer inside etcd that is copied
+        // on every read, so reads are faster in a fresh process.
         etcd.process.stop_or_kill().await?;
         (etcd.process, etcd.port) = spawn_one(etcd.dir.path()).await?;
         etcd.check().await?;
@@ -64,7 +64,7 @@ impl Etcd {
     }
 
     /// Returns the target for load generators.
-    pub(crate) const fn server(&self) -> LoadTarget {
+    pub(crate) const fn load_target(&self) -> LoadTarget {
         LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Etcd }
     }
 
@@ -73,17 +73,17 @@ impl Etcd {
         let operation = Operation::Batch { items: BATCH_ITEMS, response: BatchResponse::Minimal };
         let plan = WorkloadSpec {
             operation,
-            keys: KeyDistribution::Scattered(keys()),
+            keys: KeyDistribution::Scattered(key_count()),
             value_bytes: VALUE_BYTES,
         };
         let load = Load {
-            server: self.server(),
-            plan,
+            server: self.load_target(),
+            workload: plan,
             connections: LOADING_CONNECTIONS,
             pace: Pace::Closed,
         };
         let stop =
-            RunDeadline::after_requests(LOADING_TIMEOUT, keys().div_ceil(BATCH_ITEMS as u64));
+            RunDeadline::after_requests(LOADING_TIMEOUT, key_count().div_ceil(BATCH_ITEMS as u64));
         load.run(stop).await.context("loading etcd").map(drop)
     }
 
@@ -95,10 +95,10 @@ impl Etcd {
             format!(r#"{{"key":"{}","range_end":"AA==","count_only":true}}"#, encoded(&key(0)));
         let found: RangeResponse = http.post_json("/v3/kv/range", all).await?;
         ensure!(
-            found.count == keys().to_string(),
+            found.count == key_count().to_string(),
             "etcd has {} keys instead of {}",
             found.count,
-            keys()
+            key_count()
         );
         let one = format!(r#"{{"key":"{}"}}"#, encoded(&key(HOT_KEY)));
         let found: RangeResponse = http.post_json("/v3/kv/range", one).await?;

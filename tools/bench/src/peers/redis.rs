@@ -15,7 +15,7 @@ use tokio::{
 
 use crate::{
     load::{Dialect, LoadTarget},
-    workload::{HOT_KEY, VALUE_BYTES, key, keys, value},
+    workload::{HOT_KEY, VALUE_BYTES, key, key_count, value},
 };
 
 const LOADING_TIMEOUT: Duration = Duration::from_secs(60);
@@ -54,7 +54,7 @@ impl Redis {
     }
 
     /// Returns the target for load generators.
-    pub(crate) const fn server(&self) -> LoadTarget {
+    pub(crate) const fn load_target(&self) -> LoadTarget {
         LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Redis }
     }
 
@@ -87,7 +87,7 @@ async fn load(port: u16) -> Result<()> {
     connection
         .set_all(std::iter::once((BENCHMARK_HOT_KEY.to_owned(), value(0, VALUE_BYTES))))
         .await?;
-    let numbers: Vec<u64> = (0..keys()).collect();
+    let numbers: Vec<u64> = (0..key_count()).collect();
     for chunk in numbers.chunks(usize::try_from(LOADING_CHUNK)?) {
         connection
             .set_all(chunk.iter().map(|number| (key(*number), value(*number, VALUE_BYTES))))

@@ -7,7 +7,7 @@ const CONNECTIONS: usize = 64;
 
 const WIDTH: f64 = 720.0;
 const BAR_HEIGHT: f64 = 16.0;
-const LOAD_HEIGHT: f64 = 84.0;
+const WORKLOAD_HEIGHT: f64 = 84.0;
 /// The x coordinate at which the bars start. Names are to their left and rates to their right.
 const BARS_X: f64 = 80.0;
 const BAR_MAX: f64 = 540.0;
@@ -33,7 +33,7 @@ pub(super) fn draw(all: &[Measurement]) -> String {
         .iter()
         .flat_map(|(_, rates)| rates)
         .fold(1.0, |max_rate: f64, rate| max_rate.max(*rate));
-    let height = 16.0 + LOAD_HEIGHT * loads.len() as f64;
+    let height = 16.0 + WORKLOAD_HEIGHT * loads.len() as f64;
     let mut svg = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
          font-family=\"system-ui, sans-serif\" font-size=\"12\">\n\
@@ -41,7 +41,7 @@ pub(super) fn draw(all: &[Measurement]) -> String {
          <rect width=\"100%\" height=\"100%\" rx=\"6\" fill=\"#f8fafc\"/>\n"
     );
     for (number, (load, rates)) in loads.iter().enumerate() {
-        let top = 24.0 + LOAD_HEIGHT * number as f64;
+        let top = 24.0 + WORKLOAD_HEIGHT * number as f64;
         svg += &format!(
             "<text x=\"12\" y=\"{top}\" font-weight=\"600\" fill=\"#0f172a\">{load}</text>\n"
         );

@@ -94,7 +94,7 @@ impl Measurement {
         samples: &[Sample],
     ) -> Self {
         let all = |of: fn(&Sample) -> f64| samples.iter().map(of).collect::<Vec<f64>>();
-        let middle = |of: fn(&Sample) -> Option<f64>| -> Option<f64> {
+        let median_of = |of: fn(&Sample) -> Option<f64>| -> Option<f64> {
             let reported: Option<Vec<f64>> = samples.iter().map(of).collect();
             reported.filter(|reported| !reported.is_empty()).map(|reported| median(&reported))
         };
@@ -112,10 +112,10 @@ impl Measurement {
             rounds,
             p50_us: median(&all(|sample| sample.p50_us)),
             p99_us: median(&all(|sample| sample.p99_us)),
-            p90_us: middle(|sample| sample.p90_us),
-            p999_us: middle(|sample| sample.p999_us),
+            p90_us: median_of(|sample| sample.p90_us),
+            p999_us: median_of(|sample| sample.p999_us),
             usage: usage(samples),
-            server_us: middle(|sample| {
+            server_us: median_of(|sample| {
                 sample.usage.map(|usage| usage.server_cores * 1e6 / sample.per_second)
             }),
         }
@@ -125,11 +125,11 @@ impl Measurement {
 /// Returns the median CPU usage and the memory usage of the last round.
 fn usage(samples: &[Sample]) -> Option<Usage> {
     let reported: Vec<Usage> = samples.iter().map(|sample| sample.usage).collect::<Option<_>>()?;
-    let middle = |of: fn(&Usage) -> f64| median(&reported.iter().map(of).collect::<Vec<f64>>());
+    let median_of = |of: fn(&Usage) -> f64| median(&reported.iter().map(of).collect::<Vec<f64>>());
     let last = reported.last()?;
     Some(Usage {
-        server_cores: middle(|usage| usage.server_cores),
-        generator_cores: middle(|usage| usage.generator_cores),
+        server_cores: median_of(|usage| usage.server_cores),
+        generator_cores: median_of(|usage| usage.generator_cores),
         ..*last
     })
 }

@@ -27,7 +27,7 @@ use crate::{
     progress::progress,
     report::{Report, median},
     targets,
-    workload::{BASE, key, key_path, keys},
+    workload::{BASE, key, key_count, key_path},
 };
 
 const WRITERS: u64 = 20;
@@ -124,8 +124,8 @@ async fn many_watchers(
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files)?;
     let load = Load {
-        server: server.server(),
-        plan: plan(Operation::Put, KeyDistribution::Uniform(keys())),
+        server: server.load_target(),
+        workload: plan(Operation::Put, KeyDistribution::Uniform(key_count())),
         connections: CONNECTIONS,
         pace: Pace::Closed,
     };
@@ -154,9 +154,9 @@ async fn many_watchers(
 async fn start_watchers(port: u16) -> Result<JoinSet<()>> {
     let mut watchers = JoinSet::new();
     for number in 0..WATCHERS {
-        let last = key(number * (keys() / WATCHERS));
+        let first_key = key(number * (key_count() / WATCHERS));
         // Dropping the last two digits gives a prefix that covers 100 keys.
-        let prefix = last.get(..last.len() - 2).unwrap_or_default();
+        let prefix = first_key.get(..first_key.len() - 2).unwrap_or_default();
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
         let request = format!(
             "GET {BASE}/changes/?prefix={prefix} HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: \

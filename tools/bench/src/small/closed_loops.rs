@@ -13,9 +13,9 @@ use crate::{
     },
     peers::etcd,
     report::{RateUnit, Report},
-    rounds::{Contender, Runner, on_each, run_interleaved},
+    rounds::{Contender, Runner, contenders_for_servers, run_interleaved},
     targets::{self, Target},
-    workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, VALUE_BYTES, keys},
+    workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, VALUE_BYTES, key_count},
 };
 
 const PUT: &str = "durable PUT, random keys";
@@ -35,8 +35,8 @@ const BATCH_TIME_MIN: Duration = Duration::from_secs(4);
 const MIXED_CONNECTIONS: &[usize] = &[64];
 
 /// A workload with half reads and half durable writes on a skewed key distribution.
-pub(super) const MIX_HALF: (&str, u32) = ("50 % GET, 50 % durable PUT, zipfian keys", 50);
-const MIX_READS: (&str, u32) = ("95 % GET, 5 % durable PUT, zipfian keys", 95);
+pub(super) const MIX_HALF_READS: (&str, u32) = ("50 % GET, 50 % durable PUT, zipfian keys", 50);
+const MIX_MOSTLY_READS: (&str, u32) = ("95 % GET, 5 % durable PUT, zipfian keys", 95);
 
 /// Measures a group at each connection count and compares the results with its targets.
 pub(super) async fn measure(
@@ -75,7 +75,7 @@ pub(super) const fn plan(operation: Operation, keys: KeyDistribution) -> Workloa
 }
 
 pub(super) fn mix(reads_percent: u32) -> WorkloadSpec {
-    plan(Operation::Mix { reads_percent }, KeyDistribution::Zipfian(keys()))
+    plan(Operation::Mix { reads_percent }, KeyDistribution::Zipfian(key_count()))
 }
 
 /// Returns the workloads of a group, each with the servers that run it.
@@ -83,7 +83,7 @@ fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
     Ok(match group {
         "hot-get" => {
             vec![with_redis_benchmark(
-                on_each(
+                contenders_for_servers(
                     HOT_GET,
                     plan(Operation::Get, KeyDistribution::One(HOT_KEY)),
                     &servers.readers(),
@@ -93,40 +93,42 @@ fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
             )]
         }
         "random-get" => {
-            let get = on_each(
+            let get = contenders_for_servers(
                 RANDOM_GET,
-                plan(Operation::Get, KeyDistribution::Uniform(keys())),
+                plan(Operation::Get, KeyDistribution::Uniform(key_count())),
                 &servers.readers(),
             );
             vec![with_redis_benchmark(get, RedisBenchmarkTest::RandomGet, servers)]
         }
         "put" => {
-            let put = on_each(
+            let put = contenders_for_servers(
                 PUT,
-                plan(Operation::Put, KeyDistribution::Uniform(keys())),
+                plan(Operation::Put, KeyDistribution::Uniform(key_count())),
                 &servers.writers(),
             );
             vec![with_redis_benchmark(put, RedisBenchmarkTest::Set, servers)]
         }
         "batch" => vec![batches(servers)],
         "pages" => {
-            let mut pages = on_each(
+            let mut pages = contenders_for_servers(
                 PAGE,
                 plan(
                     Operation::Page { entries: PAGE_ENTRIES },
-                    KeyDistribution::Uniform(keys() - PAGE_ENTRIES as u64),
+                    KeyDistribution::Uniform(key_count() - PAGE_ENTRIES as u64),
                 ),
                 &range_query_servers(servers),
             );
-            pages.extend(on_each(
+            pages.extend(contenders_for_servers(
                 PAGE,
                 plan(Operation::Get, KeyDistribution::One(HOT_KEY)),
-                &[("bare route", servers.bare.server())],
+                &[("bare route", servers.bare.load_target())],
             ));
             vec![pages]
         }
-        "mixed" => [MIX_HALF, MIX_READS]
-            .map(|(load, reads_percent)| on_each(load, mix(reads_percent), &servers.writers()))
+        "mixed" => [MIX_HALF_READS, MIX_MOSTLY_READS]
+            .map(|(load, reads_percent)| {
+                contenders_for_servers(load, mix(reads_percent), &servers.writers())
+            })
             .into(),
         _ => bail!("unknown group {group}"),
     })
@@ -154,7 +156,7 @@ fn redis_benchmark(load: &str, test: RedisBenchmarkTest, servers: &Servers) -> C
     Contender::new(
         REDIS_BENCHMARK,
         load,
-        Runner::Redis(RedisBenchmark::new(servers.redis.server(), test)),
+        Runner::Redis(RedisBenchmark::new(servers.redis.load_target(), test)),
     )
 }
 
@@ -162,11 +164,11 @@ fn batches(servers: &Servers) -> Vec<Contender> {
     let contender = |peer, load: &str, server, unit, items, response| {
         let runner = Runner::BuiltIn(
             server,
-            plan(Operation::Batch { items, response }, KeyDistribution::Uniform(keys())),
+            plan(Operation::Batch { items, response }, KeyDistribution::Uniform(key_count())),
         );
         Contender { peer, load: load.to_owned(), unit, runner }
     };
-    let (ours, redis_server) = (servers.kvstore.server(), servers.redis.server());
+    let (ours, redis_server) = (servers.kvstore.load_target(), servers.redis.load_target());
     let mut all = vec![
         contender("kvstore", BATCH, ours, ITEMS, BATCH_ITEMS, BatchResponse::Minimal),
         contender(REDIS_MSET, BATCH, redis_server, ITEMS, BATCH_ITEMS, BatchResponse::Minimal),
@@ -176,7 +178,7 @@ fn batches(servers: &Servers) -> Vec<Contender> {
         all.push(contender(
             "etcd, txn of 128",
             BATCH,
-            etcd.server(),
+            etcd.load_target(),
             ETCD_ITEMS,
             etcd::BATCH_ITEMS,
             BatchResponse::Minimal,
@@ -186,8 +188,9 @@ fn batches(servers: &Servers) -> Vec<Contender> {
     all
 }
 
-/// Evaluates the targets against Redis with the same load generator. redis-benchmark is not used
-/// for this because it is single-threaded and saturates its own core first.
+/// Evaluates the group's targets. For comparisons with Redis, both servers are measured with the
+/// built-in load generator. The results of redis-benchmark are not used, because it is
+/// single-threaded and saturates its own core before it saturates Redis.
 fn evaluate_targets(group: &str, report: &mut Report) -> Result<()> {
     let ratios: &[(Target, &str, &str, usize)] = match group {
         "hot-get" => &[

@@ -17,9 +17,9 @@ use crate::{
     },
     peers::etcd,
     report::Report,
-    rounds::{on_each, run_interleaved},
+    rounds::{contenders_for_servers, run_interleaved},
     targets::{self, Target},
-    workload::{BASE, VALUE_BYTES, keys},
+    workload::{BASE, VALUE_BYTES, key_count},
 };
 
 pub(super) const TARGETS: &[Target] = &[targets::CLUSTER_PUT, targets::CLUSTER_GET];
@@ -46,8 +46,16 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
     }
     let leaders = [("kvstore", ours.leader()), ("etcd", theirs.leader())];
     let followers = [("kvstore", ours.follower()), ("etcd", theirs.follower())];
-    let put = on_each(PUT, plan(Operation::Put, KeyDistribution::Uniform(keys())), &leaders);
-    let get = on_each(GET, plan(Operation::Get, KeyDistribution::Uniform(keys())), &followers);
+    let put = contenders_for_servers(
+        PUT,
+        plan(Operation::Put, KeyDistribution::Uniform(key_count())),
+        &leaders,
+    );
+    let get = contenders_for_servers(
+        GET,
+        plan(Operation::Get, KeyDistribution::Uniform(key_count())),
+        &followers,
+    );
     for (target, load, mut contenders) in
         [(targets::CLUSTER_PUT, PUT, put), (targets::CLUSTER_GET, GET, get)]
     {
@@ -121,17 +129,19 @@ impl Cluster {
             Operation::Batch { items: etcd::BATCH_ITEMS, response: BatchResponse::Minimal };
         let plan = WorkloadSpec {
             operation,
-            keys: KeyDistribution::Scattered(keys()),
+            keys: KeyDistribution::Scattered(key_count()),
             value_bytes: VALUE_BYTES,
         };
         let load = Load {
             server: self.leader(),
-            plan,
+            workload: plan,
             connections: LOADING_CONNECTIONS,
             pace: Pace::Closed,
         };
-        let stop =
-            RunDeadline::after_requests(READY_TIMEOUT, keys().div_ceil(etcd::BATCH_ITEMS as u64));
+        let stop = RunDeadline::after_requests(
+            READY_TIMEOUT,
+            key_count().div_ceil(etcd::BATCH_ITEMS as u64),
+        );
         load.run(stop).await.context("loading a cluster").map(drop)
     }
 }

@@ -21,15 +21,15 @@ use crate::{
     progress::progress,
     report::{Report, median},
     targets,
-    workload::keys,
+    workload::key_count,
 };
 
 /// The metric that counts the bytes written by compaction.
-const COMPACTED: &str = "kvstore_engine_compaction_bytes_total";
+const COMPACTION_BYTES_METRIC: &str = "kvstore_engine_compaction_bytes_total";
 /// The metrics for running background work. The preloaded data is in SST files once no flush is
 /// running.
-const FLUSHING: &str = "kvstore_engine_running_flushes";
-const COMPACTING: &str = "kvstore_engine_running_compactions";
+const RUNNING_FLUSHES_METRIC: &str = "kvstore_engine_running_flushes";
+const RUNNING_COMPACTIONS_METRIC: &str = "kvstore_engine_running_compactions";
 const GIB: f64 = (1_u64 << 30) as f64;
 const CONNECTIONS: usize = 64;
 const PEAK_TIME: Duration = Duration::from_secs(3);
@@ -58,8 +58,8 @@ struct CompactionRound {
     /// Measured from the intended send times.
     p99_ms: f64,
     /// This field and the next are measured from the actual send times.
-    p50_ms: f64,
-    sent_p99_ms: f64,
+    service_p50_ms: f64,
+    service_p99_ms: f64,
     compacted: f64,
     seconds: f64,
     /// The disk probes before the round. `during` is the probe that ran during the round.
@@ -77,12 +77,12 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
         port: server.port,
         entries: STREAM_KEYS,
         value_bytes: STREAM_VALUE_BYTES,
-        batch: 500,
+        batch_size: 500,
         connections: 2,
-        limit: TIME_MAX,
+        timeout: TIME_MAX,
     };
     preload.run().await?;
-    wait_until_idle(&server, &[FLUSHING]).await?;
+    wait_until_idle(&server, &[RUNNING_FLUSHES_METRIC]).await?;
 
     // The preload has evicted the small values from the caches.
     progress!("warming up");
@@ -109,11 +109,11 @@ async fn round(
     index: usize,
 ) -> Result<CompactionRound> {
     progress!("measuring peak PUT throughput, round {index}");
-    wait_until_idle(server, &[FLUSHING, COMPACTING]).await?;
+    wait_until_idle(server, &[RUNNING_FLUSHES_METRIC, RUNNING_COMPACTIONS_METRIC]).await?;
     // Measure the peak before each round, because it changes when other tenants use the machine.
     let rate =
         small_puts(server, Pace::Closed).run_for(PEAK_TIME).await?.sample()?.per_second / 2.0;
-    wait_until_idle(server, &[FLUSHING, COMPACTING]).await?;
+    wait_until_idle(server, &[RUNNING_FLUSHES_METRIC, RUNNING_COMPACTIONS_METRIC]).await?;
     let before = wait_for_stable_disk(bench).await?;
     progress!("PUT at {rate:.0} per second while 1 GiB is compacted, round {index}");
     let (stop, started) = (RunDeadline::after(TIME_MAX), Instant::now());
@@ -131,8 +131,8 @@ async fn round(
     Ok(CompactionRound {
         rate,
         p99_ms: ms(&latencies.writes, 0.99),
-        p50_ms: ms(&latencies.service_time, 0.5),
-        sent_p99_ms: ms(&latencies.service_time, 0.99),
+        service_p50_ms: ms(&latencies.service_time, 0.5),
+        service_p99_ms: ms(&latencies.service_time, 0.99),
         compacted,
         seconds: started.elapsed().as_secs_f64(),
         before,
@@ -184,22 +184,32 @@ impl CompactionRound {
     /// The median is measured from the actual send times. Otherwise, an overloaded server with a
     /// growing queue would have a large median and therefore a good ratio.
     fn ratio(&self) -> f64 {
-        self.p99_ms / self.p50_ms
+        self.p99_ms / self.service_p50_ms
     }
 }
 
 impl fmt::Display for CompactionRound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { rate, p99_ms, p50_ms, sent_p99_ms, compacted, seconds, before, during } = self;
+        let Self {
+            rate,
+            p99_ms,
+            service_p50_ms,
+            service_p99_ms,
+            compacted,
+            seconds,
+            before,
+            during,
+        } = self;
         let (ratio, compacted) = (self.ratio(), compacted / GIB);
         write!(
             f,
             "{ratio:.1}: {rate:.0} per second, p99 {p99_ms:.2} ms from the intended send times \
-             ({sent_p99_ms:.2} from the actual ones), "
+             ({service_p99_ms:.2} from the actual ones), "
         )?;
         write!(
             f,
-            "p50 {p50_ms:.2}, {compacted:.2} GiB compacted in {seconds:.0} s; disk probe before: "
+            "p50 {service_p50_ms:.2}, {compacted:.2} GiB compacted in {seconds:.0} s; disk probe \
+             before: "
         )?;
         for stalls in before {
             write!(f, "{stalls}; ")?;
@@ -256,12 +266,15 @@ async fn wait_for_compacted_bytes(server: &Kvstore) -> Result<f64> {
 }
 
 async fn compacted(server: &Kvstore) -> Result<f64> {
-    server.metric(COMPACTED).await?.with_context(|| format!("the server has no metric {COMPACTED}"))
+    server
+        .metric(COMPACTION_BYTES_METRIC)
+        .await?
+        .with_context(|| format!("the server has no metric {COMPACTION_BYTES_METRIC}"))
 }
 
 fn small_puts(server: &Kvstore, pace: Pace) -> Load {
-    let plan = plan(Operation::Put, KeyDistribution::Uniform(keys()));
-    Load { server: server.server(), plan, connections: CONNECTIONS, pace }
+    let plan = plan(Operation::Put, KeyDistribution::Uniform(key_count()));
+    Load { server: server.load_target(), workload: plan, connections: CONNECTIONS, pace }
 }
 
 fn large_batches(server: &Kvstore) -> Load {
@@ -271,5 +284,10 @@ fn large_batches(server: &Kvstore) -> Load {
         keys: KeyDistribution::Scattered(STREAM_KEYS),
         value_bytes: STREAM_VALUE_BYTES,
     };
-    Load { server: server.server(), plan, connections: 2, pace: Pace::Open(STREAM_PER_SECOND) }
+    Load {
+        server: server.load_target(),
+        workload: plan,
+        connections: 2,
+        pace: Pace::Open(STREAM_PER_SECOND),
+    }
 }

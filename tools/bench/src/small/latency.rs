@@ -6,14 +6,14 @@ use anyhow::{Context, Result};
 
 use super::{
     bench::StandardBench,
-    closed_loops::{MIX_HALF, mix, plan},
+    closed_loops::{MIX_HALF_READS, mix, plan},
     servers::Servers,
 };
 use crate::{
     load::{KeyDistribution, Latencies, Load, LoadTarget, Operation, Pace, Sample, WorkloadSpec},
     progress::progress,
     report::{Latency, Report},
-    workload::keys,
+    workload::key_count,
 };
 
 const CONNECTIONS: usize = 64;
@@ -31,21 +31,22 @@ pub(super) async fn measure(
     let loads = [
         (
             "GET, random keys",
-            plan(Operation::Get, KeyDistribution::Uniform(keys())),
+            plan(Operation::Get, KeyDistribution::Uniform(key_count())),
             servers.readers(),
         ),
         (
             "durable PUT, random keys",
-            plan(Operation::Put, KeyDistribution::Uniform(keys())),
+            plan(Operation::Put, KeyDistribution::Uniform(key_count())),
             servers.writers(),
         ),
-        (MIX_HALF.0, mix(MIX_HALF.1), servers.writers()),
+        (MIX_HALF_READS.0, mix(MIX_HALF_READS.1), servers.writers()),
     ];
     for (name, plan, participants) in loads {
         let mut peaks = Vec::new();
         for (peer, server) in participants {
             progress!("{name} on {peer}: measuring the peak");
-            let load = Load { server, plan, connections: CONNECTIONS, pace: Pace::Closed };
+            let load =
+                Load { server, workload: plan, connections: CONNECTIONS, pace: Pace::Closed };
             let latencies = load
                 .run_for(bench.schedule.time)
                 .await
@@ -83,7 +84,8 @@ async fn run(
     plan: WorkloadSpec,
     per_second: f64,
 ) -> Result<Latencies> {
-    let load = Load { server, plan, connections: CONNECTIONS, pace: Pace::Open(per_second) };
+    let load =
+        Load { server, workload: plan, connections: CONNECTIONS, pace: Pace::Open(per_second) };
     let time =
         if bench.is_quick() { bench.schedule.time } else { bench.schedule.time * TIME_FACTOR };
     load.run_for(time).await

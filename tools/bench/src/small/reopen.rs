@@ -24,7 +24,8 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
     let mut server = Kvstore::start(bench.setup()).await?;
     let (mut slowest, mut min_log_bytes, mut batches) = (Duration::ZERO, u64::MAX, 0);
     for _ in 0..bench.schedule.rounds {
-        // Startup leaves nothing to replay, so the next recovery will replay exactly these bytes.
+        // The log starts empty after startup, so the next recovery will replay exactly the bytes
+        // that are written here.
         let bytes = fill_log(&server, &mut batches).await?;
         server.process.kill().await?;
         // The last acknowledged batch must exist, because a recovery that loses data is not valid.
@@ -43,8 +44,8 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
     server.stop().await
 }
 
-/// Writes batches until the log contains [`WAL_BYTES`]. The server updates that metric once per
-/// second.
+/// Writes batches until the log contains [`WAL_BYTES`], according to [`WAL_BYTES_METRIC`]. The
+/// server updates that metric once per second.
 async fn fill_log(server: &Kvstore, batches: &mut u64) -> Result<u64> {
     let (mut http, started, mut sent) = (server.connect().await?, Instant::now(), 0);
     loop {

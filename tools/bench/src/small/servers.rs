@@ -11,7 +11,7 @@ use crate::{
     machine::program_version,
     peers::{bare_route::BareRoute, etcd::Etcd, redis::Redis},
     report::Report,
-    workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, VALUE_BYTES, keys},
+    workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, VALUE_BYTES, key_count},
 };
 
 const LOADING_TIMEOUT: Duration = Duration::from_secs(120);
@@ -31,11 +31,11 @@ pub(super) async fn start_loaded(setup: Setup<'_>) -> Result<Kvstore> {
     let server = Kvstore::start(setup).await?;
     let loader = Loader {
         port: server.port,
-        entries: keys(),
+        entries: key_count(),
         value_bytes: VALUE_BYTES,
-        batch: 1_000,
+        batch_size: 1_000,
         connections: 2,
-        limit: LOADING_TIMEOUT,
+        timeout: LOADING_TIMEOUT,
     };
     loader.run().await?;
     Ok(server)
@@ -55,7 +55,7 @@ pub(super) async fn versions(kvstore: &Path) -> Vec<(&'static str, String)> {
 impl Servers {
     pub(super) async fn start(bench: &StandardBench<'_>, report: &mut Report) -> Result<Self> {
         let kvstore = start_loaded(bench.setup()).await?;
-        kvstore.check_operations(keys(), VALUE_BYTES, PAGE_ENTRIES, BATCH_ITEMS).await?;
+        kvstore.check_operations(key_count(), VALUE_BYTES, PAGE_ENTRIES, BATCH_ITEMS).await?;
         let entry = kvstore.check_entry(HOT_KEY, VALUE_BYTES).await?;
         let bare = BareRoute::start(bench.work_dir, &entry).await?;
         let redis = Redis::start(bench.work_dir).await?;
@@ -72,14 +72,14 @@ impl Servers {
     /// Returns the servers that support GET.
     pub(super) fn readers(&self) -> Vec<(&'static str, LoadTarget)> {
         let mut all = self.writers();
-        all.insert(1, ("bare route", self.bare.server()));
+        all.insert(1, ("bare route", self.bare.load_target()));
         all
     }
 
     /// Returns the servers that support durable writes.
     pub(super) fn writers(&self) -> Vec<(&'static str, LoadTarget)> {
-        let etcd = self.etcd.as_ref().map(|etcd| ("etcd", etcd.server()));
-        [("kvstore", self.kvstore.server()), ("redis", self.redis.server())]
+        let etcd = self.etcd.as_ref().map(|etcd| ("etcd", etcd.load_target()));
+        [("kvstore", self.kvstore.load_target()), ("redis", self.redis.load_target())]
             .into_iter()
             .chain(etcd)
             .collect()
@@ -88,7 +88,7 @@ impl Servers {
     /// Checks that the servers are running and that the measured data is intact.
     pub(super) async fn check(&mut self) -> Result<()> {
         self.kvstore.process.check_running()?;
-        for number in [0, HOT_KEY, keys() - 1] {
+        for number in [0, HOT_KEY, key_count() - 1] {
             self.kvstore.check_entry(number, VALUE_BYTES).await?;
         }
         if let Some(etcd) = &self.etcd {

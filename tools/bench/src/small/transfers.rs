@@ -20,7 +20,7 @@ use crate::{
     targets::{self, Target},
     tools::run_measured,
     usage::peak_resident,
-    workload::{HOT_KEY, VALUE_BYTES, key, keys, scattered, value},
+    workload::{HOT_KEY, VALUE_BYTES, key, key_count, scattered, value},
 };
 
 pub(super) const TARGETS: &[Target] = &[
@@ -48,10 +48,10 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
     // Restart the server so that export and backup are measured without the state that the import
     // left in memory.
     server.process.stop_or_kill().await?;
-    let started = server.restart(HOT_KEY).await?;
+    let startup_time = server.restart(HOT_KEY).await?;
     report.evaluate(
         targets::STARTUP,
-        started.as_secs_f64(),
+        startup_time.as_secs_f64(),
         format!("from exec to the first read, with {entries} entries"),
     );
     export(bench, &server, entries, report).await?;
@@ -65,7 +65,7 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
 async fn import(bench: &StandardBench<'_>, entries: u64, report: &mut Report) -> Result<Kvstore> {
     let file = bench.work_dir.join("entries.ndjson");
     write_lines(&file, entries).with_context(|| format!("writing {}", file.display()))?;
-    let (mut ours, mut bare, mut last) = (Vec::new(), Vec::new(), None);
+    let (mut ours, mut baseline, mut last) = (Vec::new(), Vec::new(), None);
     for round in 1..=bench.schedule.rounds {
         progress!("import and plain loader, round {round}");
         // Only one server may run during a measurement.
@@ -77,11 +77,11 @@ async fn import(bench: &StandardBench<'_>, entries: u64, report: &mut Report) ->
             port: server.port,
             entries,
             value_bytes: VALUE_BYTES,
-            batch: BATCH,
+            batch_size: BATCH,
             connections: IMPORT_CONCURRENCY,
-            limit: TOOL_TIMEOUT,
+            timeout: TOOL_TIMEOUT,
         };
-        bare.push(entries as f64 / loader.run().await?.as_secs_f64());
+        baseline.push(entries as f64 / loader.run().await?.as_secs_f64());
         server.stop().await?;
 
         let server = Kvstore::start(bench.setup()).await?;
@@ -94,11 +94,11 @@ async fn import(bench: &StandardBench<'_>, entries: u64, report: &mut Report) ->
         last = Some(server);
     }
     std::fs::remove_file(&file)?;
-    let (ours, bare) = (median(&ours), median(&bare));
+    let (ours, baseline) = (median(&ours), median(&baseline));
     report.evaluate(
         targets::IMPORT,
-        ours / bare,
-        format!("{ours:.0} vs. {bare:.0} entries per second, with {entries} entries"),
+        ours / baseline,
+        format!("{ours:.0} vs. {baseline:.0} entries per second, with {entries} entries"),
     );
     last.context("no round was run")
 }
@@ -122,8 +122,8 @@ async fn export(
         BareRoute::start(bench.work_dir, &server.check_entry(HOT_KEY, VALUE_BYTES).await?).await?;
     let gets = plan(Operation::Get, KeyDistribution::One(HOT_KEY));
     let gets = Load {
-        server: bare_route.server(),
-        plan: gets,
+        server: bare_route.load_target(),
+        workload: gets,
         connections: CONNECTIONS,
         pace: Pace::Closed,
     };
@@ -169,9 +169,13 @@ async fn backups(
     entries: u64,
     report: &mut Report,
 ) -> Result<()> {
-    let puts = plan(Operation::Put, KeyDistribution::Uniform(entries.min(keys())));
-    let puts =
-        Load { server: server.server(), plan: puts, connections: CONNECTIONS, pace: Pace::Closed };
+    let puts = plan(Operation::Put, KeyDistribution::Uniform(entries.min(key_count())));
+    let puts = Load {
+        server: server.load_target(),
+        workload: puts,
+        connections: CONNECTIONS,
+        pace: Pace::Closed,
+    };
     let (mut without_backups, mut with_backups, mut backup_count) = (Vec::new(), Vec::new(), 0);
     for round in 1..=bench.schedule.rounds {
         progress!("PUT with and without backups, round {round}");

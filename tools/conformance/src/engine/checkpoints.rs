@@ -3,7 +3,7 @@
 use super::harness::{EngineHarness, START, engine_cases};
 use crate::{
     CaseError,
-    check::{ensure, ensure_eq},
+    assertions::{ensure, ensure_eq},
     test_store::{applied, delete, pattern, put, put_ttl},
 };
 
@@ -13,12 +13,12 @@ engine_cases! {
 }
 
 fn checkpoint_restores_all_state(harness: EngineHarness) -> Result<(), CaseError> {
-    let once = vec![
+    let idempotent_items = vec![
         put("small", "1"),
         put("large", pattern(50_000)),
         put_ttl("mortal", pattern(5000), 10),
     ];
-    harness.apply_group(vec![(once.clone(), Some("once"))])?;
+    harness.apply_group(vec![(idempotent_items.clone(), Some("once"))])?;
     harness.apply(vec![put("gone", "1")])?;
     harness.apply(vec![delete("gone")])?;
     harness.set_meta("clock", b"7")?;
@@ -51,8 +51,10 @@ fn checkpoint_restores_all_state(harness: EngineHarness) -> Result<(), CaseError
         1,
         "the number of expired entries to reclaim"
     );
-    let outcomes = restored
-        .apply_group(vec![(once, Some("once")), (vec![put("small", "3")], Some("twice"))])?;
+    let outcomes = restored.apply_group(vec![
+        (idempotent_items, Some("once")),
+        (vec![put("small", "3")], Some("twice")),
+    ])?;
     ensure!(
         applied(outcomes[0].clone())?.replayed,
         "the checkpoint must contain the earlier idempotency record"

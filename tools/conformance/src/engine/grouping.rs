@@ -12,8 +12,10 @@ use kvstore_types::{
 use super::harness::{EngineHarness, START, engine_cases, proposal};
 use crate::{
     CaseError,
-    check::{ensure, ensure_eq},
-    test_store::{applied, at, delete, failed_conditions, if_absent, if_present, pattern, put},
+    assertions::{ensure, ensure_eq},
+    test_store::{
+        applied, delete, failed_conditions, if_absent, if_present, if_revision, pattern, put,
+    },
 };
 
 engine_cases! {
@@ -34,12 +36,12 @@ fn group_is_evaluated_in_order(harness: EngineHarness) -> Result<(), CaseError> 
     let outcomes = harness.apply_group(vec![
         (vec![if_absent(put("a", "1"))], None),
         (vec![if_absent(put("a", "2")), put("untouched", "2")], None),
-        (vec![at(Revision(base.0 + 1), put("a", pattern(5000)))], None),
+        (vec![if_revision(Revision(base.0 + 1), put("a", pattern(5000)))], None),
         (vec![if_present(delete("a"))], None),
         (vec![delete("a")], None),
         (vec![put("a", "3"), put("b", "3")], None),
-        (vec![at(base, put("base", "1"))], None),
-        (vec![at(base, put("base", "2"))], None),
+        (vec![if_revision(base, put("base", "1"))], None),
+        (vec![if_revision(base, put("base", "2"))], None),
     ])?;
     ensure_eq!(outcomes.len(), 8, "one outcome per batch");
     let kind = |index: usize| {

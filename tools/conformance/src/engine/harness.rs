@@ -101,11 +101,11 @@ impl EngineHarness {
         &self,
         batches: Vec<(Vec<Item>, Option<&str>)>,
     ) -> Result<Vec<Outcome>, CaseError> {
-        let apply_group = batches
+        let proposals = batches
             .into_iter()
             .map(|(items, key)| proposal(items, key))
             .collect::<Result<Vec<_>, _>>()?;
-        let outcomes = self.engine.apply(&apply_group, START)?;
+        let outcomes = self.engine.apply(&proposals, START)?;
         Ok(outcomes.into_iter().collect::<Result<_, _>>()?)
     }
 

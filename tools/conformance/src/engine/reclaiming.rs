@@ -8,7 +8,7 @@ use kvstore_types::{Kind, Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
 use super::harness::{EngineHarness, START, engine_cases, proposal};
 use crate::{
     CaseError,
-    check::{ensure, ensure_eq},
+    assertions::{ensure, ensure_eq},
     test_store::{
         applied, delete, failed_conditions, if_absent, if_present, pattern, put, put_ttl,
     },
@@ -133,8 +133,9 @@ fn reclaiming_removes_only_the_given_expired_entries(
         .filter(|due| due.key.as_str() != "left")
         .collect();
     ensure_eq!(due.len(), 3, "the number of due entries, excluding the one that is kept");
-    // Add entries that must not be reclaimed: one that was rewritten after it became due, one that
-    // is not due, and one that never existed.
+    // Include entries that must not be reclaimed. `again` is already in the list and is rewritten
+    // here after it became due. An entry with the wrong revision, one that never existed and one
+    // that is not due are added below.
     let again = harness
         .engine
         .apply(&[proposal(vec![put("again", "y")], None)?], after_start(11))?
@@ -193,7 +194,8 @@ fn reclaiming_uses_no_revision(harness: EngineHarness) -> Result<(), CaseError> 
     ensure_eq!(after.revision, before.revision, "the revision after reclaiming");
     ensure!(
         after.stamp >= after_start(20),
-        "the timestamp after reclaiming ({:?}) must not be before the proposed time",
+        "the timestamp after reclaiming ({:?}) must not be before the time that was passed to \
+         reclaim",
         after.stamp
     );
     let done = harness.apply(vec![put("b", "x")])?;
@@ -246,8 +248,8 @@ fn headers_prefetched_before_reclaiming_are_ignored(
         1,
         "the number of reclaimed entries"
     );
-    // The proposed time is before the prefetched entry's expiration, but the store clock is already
-    // past it.
+    // The time passed to `apply` is before the prefetched entry's expiration, but the store clock
+    // is already past it.
     let outcomes = harness.engine.apply(&[Proposal { batch, headers: Some(prefetched) }], START)?;
     let done = applied(
         outcomes.into_iter().next().ok_or_else(|| CaseError::Failed("no outcome".into()))??,
@@ -264,17 +266,17 @@ fn headers_prefetched_before_reclaiming_are_ignored(
 fn unexpired_idempotency_records_are_not_reclaimed(
     harness: EngineHarness,
 ) -> Result<(), CaseError> {
-    let once = || vec![put_ttl("a", "x", 10)];
-    let first = applied(harness.apply_group(vec![(once(), Some("once"))])?.remove(0))?;
+    let idempotent_items = || vec![put_ttl("a", "x", 10)];
+    let first = applied(harness.apply_group(vec![(idempotent_items(), Some("once"))])?.remove(0))?;
     let end = first.stamp.plus_seconds(IDEMPOTENCY_KEPT_SECONDS);
     let just_before = Timestamp::from_micros(end.as_micros() - 10);
     reclaim(&harness, &harness.engine.expired_entries(None, just_before, 10)?, just_before)?;
     ensure!(
-        applied(harness.apply_group(vec![(once(), Some("once"))])?.remove(0))?.replayed,
+        applied(harness.apply_group(vec![(idempotent_items(), Some("once"))])?.remove(0))?.replayed,
         "a retry must be replayed after the entry was reclaimed"
     );
     reclaim(&harness, &[], end)?;
-    let again = applied(harness.apply_group(vec![(once(), Some("once"))])?.remove(0))?;
+    let again = applied(harness.apply_group(vec![(idempotent_items(), Some("once"))])?.remove(0))?;
     ensure!(!again.replayed, "a retry must not be replayed after the idempotency record expired");
     Ok(())
 }

@@ -65,7 +65,7 @@ const FAULTS: &[(StoreFault, &[&str])] = &[
         &["pages_add_up_to_the_range", "paging_is_exact_under_writes"],
     ),
     (StoreFault::EndsAfterOnePage, &["page_ends_at_its_entry_limit", "pages_add_up_to_the_range"]),
-    (StoreFault::AlwaysHasANext, &["full_page_has_a_cursor_only_if_more_entries_follow"]),
+    (StoreFault::AlwaysReturnsACursor, &["full_page_has_a_cursor_only_if_more_entries_follow"]),
     (StoreFault::JoinsPages, &["page_ends_at_its_entry_limit", "page_ends_at_its_byte_limit"]),
     (StoreFault::OrdersByUtf16, &["keys_are_ordered_by_their_bytes"]),
     (

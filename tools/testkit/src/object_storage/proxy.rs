@@ -61,7 +61,7 @@ impl StorageProxy {
     ///
     /// # Errors
     /// Returns an error if no port is available.
-    pub fn start(server: u16) -> Result<Self> {
+    pub fn start(upstream_port: u16) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let port = listener.local_addr()?.port();
         let state = Arc::new(Mutex::new(StorageProxyState {
@@ -70,7 +70,7 @@ impl StorageProxy {
             in_flight: 0,
         }));
         let weak = Arc::downgrade(&state);
-        thread::spawn(move || accept(&listener, &weak, server));
+        thread::spawn(move || accept(&listener, &weak, upstream_port));
         Ok(Self { port, state })
     }
 
@@ -136,16 +136,20 @@ fn lock(state: &Mutex<StorageProxyState>) -> MutexGuard<'_, StorageProxyState> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn accept(listener: &TcpListener, state: &Weak<Mutex<StorageProxyState>>, server: u16) {
+fn accept(listener: &TcpListener, state: &Weak<Mutex<StorageProxyState>>, upstream_port: u16) {
     for client in listener.incoming().flatten().take_while(|_| state.strong_count() > 0) {
         let state = Weak::clone(state);
         // Ignore connection errors, because the client sees them too.
-        thread::spawn(move || serve(&client, &state, server).ok());
+        thread::spawn(move || serve(&client, &state, upstream_port).ok());
     }
 }
 
 /// Serves a single request per connection, as the upstream server does.
-fn serve(client: &TcpStream, state: &Weak<Mutex<StorageProxyState>>, server: u16) -> Result<()> {
+fn serve(
+    client: &TcpStream,
+    state: &Weak<Mutex<StorageProxyState>>,
+    upstream_port: u16,
+) -> Result<()> {
     client.set_read_timeout(Some(IO_TIMEOUT))?;
     client.set_write_timeout(Some(IO_TIMEOUT))?;
     let mut reader = BufReader::new(client);
@@ -157,7 +161,7 @@ fn serve(client: &TcpStream, state: &Weak<Mutex<StorageProxyState>>, server: u16
         state.in_flight += 1;
         (state.script)(&request)
     };
-    let result = apply_action(&mut reader, &request, head, &action, server);
+    let result = apply_action(&mut reader, &request, head, &action, upstream_port);
     if let Some(state) = state.upgrade() {
         lock(&state).in_flight -= 1;
     }
@@ -172,7 +176,7 @@ fn apply_action(
     request: &Request,
     mut bytes: Vec<u8>,
     action: &ProxyAction,
-    server: u16,
+    upstream_port: u16,
 ) -> io::Result<()> {
     let mut client = *reader.get_ref();
     let rate = if let ProxyAction::Slow(rate) = action { *rate } else { usize::MAX };
@@ -184,27 +188,29 @@ fn apply_action(
     }
     match action {
         ProxyAction::Pass | ProxyAction::Slow(_) => {
-            forward(&bytes, server)?.chunks(rate / 10).try_for_each(|chunk| {
+            forward(&bytes, upstream_port)?.chunks(rate / 10).try_for_each(|chunk| {
                 throttle(chunk.len(), rate);
                 client.write_all(chunk)
             })
         }
         ProxyAction::DropRequest | ProxyAction::Hold => Ok(()),
-        ProxyAction::DropResponse | ProxyAction::HoldResponse => forward(&bytes, server).map(drop),
-        ProxyAction::TruncateResponse => forward(&bytes, server)
+        ProxyAction::DropResponse | ProxyAction::HoldResponse => {
+            forward(&bytes, upstream_port).map(drop)
+        }
+        ProxyAction::TruncateResponse => forward(&bytes, upstream_port)
             .and_then(|response| client.write_all(response.split_at(response.len() / 2).0)),
         ProxyAction::Duplicate(delay) => {
-            client.write_all(&forward(&bytes, server)?)?;
+            client.write_all(&forward(&bytes, upstream_port)?)?;
             client.shutdown(std::net::Shutdown::Write)?;
             wait(*delay);
-            forward(&bytes, server).map(drop)
+            forward(&bytes, upstream_port).map(drop)
         }
         ProxyAction::Respond(response) => client.write_all(&response.to_bytes(&request.method)),
     }
 }
 
-fn forward(request: &[u8], server: u16) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, server))?;
+fn forward(request: &[u8], upstream_port: u16) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, upstream_port))?;
     stream.set_read_timeout(Some(IO_TIMEOUT))?;
     stream.write_all(request)?;
     let mut response = Vec::new();

@@ -46,7 +46,8 @@ impl Request {
         let headers = parsed.headers.iter().map(|header| {
             (header.name.to_ascii_lowercase(), String::from_utf8_lossy(header.value).into())
         });
-        let (method, target) = parsed.method.zip(parsed.path).context("a request line")?;
+        let (method, target) =
+            parsed.method.zip(parsed.path).context("the request has no request line")?;
         Ok((
             Self { method: method.into(), target: target.into(), headers: headers.collect() },
             bytes,

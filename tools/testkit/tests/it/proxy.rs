@@ -85,7 +85,7 @@ fn data_and_end_of_stream_are_forwarded() {
     assert_receives(&mut stream, "bye");
     assert_closed(&mut stream);
     assert_eq!(proxy.accepted(), 1);
-    wait_until("the connection to close", DEADLINE, || Ok(proxy.open() == 0))
+    wait_until("the connection to close", DEADLINE, || Ok(proxy.open_connections() == 0))
         .expect("the connection closes");
 }
 

@@ -14,7 +14,7 @@ fn postgres_keeps_committed_data_when_killed() {
     let options =
         PostgresOptions { sync_mode: SyncMode::On, settings, ..PostgresOptions::default() };
     let postgres = Postgres::start(options).expect("a cluster");
-    let url = postgres.database().expect("a database");
+    let url = postgres.create_database().expect("a database");
     let name = url.rsplit('/').next().expect("a name");
     postgres.sql(name, "CREATE TABLE t AS SELECT 42 AS x").expect("a table");
     for round in 0..3 {
@@ -44,7 +44,10 @@ fn postgres_keeps_committed_data_when_killed() {
 #[test]
 fn each_database_is_distinct() {
     let postgres = Postgres::shared().expect("a cluster");
-    assert_ne!(postgres.database().expect("a database"), postgres.database().expect("another"));
+    assert_ne!(
+        postgres.create_database().expect("a database"),
+        postgres.create_database().expect("another")
+    );
 }
 
 #[test]

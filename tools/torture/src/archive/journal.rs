@@ -48,8 +48,9 @@ pub(super) enum ExpectedWrites {
     Until(Timestamp),
     /// The store must contain all writes acknowledged before this time, and none sent after it.
     At(Timestamp),
-    /// The store must contain no write after revision `last`, and all writes acknowledged before
-    /// that revision was sent. The commit group of `last` is either complete or missing entirely.
+    /// The store must contain no write with a revision above `last`. It must contain every write
+    /// that was acknowledged before `sent`, which is when the write with revision `last` was sent.
+    /// The commit group of `last` is either complete or missing entirely.
     Revision { last: u64, sent: Timestamp },
 }
 

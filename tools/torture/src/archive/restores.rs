@@ -25,7 +25,8 @@ pub(super) struct RestoreVerifier {
     pub(super) latest_restores: u32,
     pub(super) time_restores: u32,
     pub(super) revision_restores: u32,
-    /// The number of restores that were rejected because the requested time was in a gap.
+    /// The number of restores that were rejected because the requested time was in a gap, which is
+    /// a period whose log never reached the archive.
     pub(super) rejected_restores: u32,
 }
 
@@ -65,8 +66,8 @@ impl RestoreVerifier {
         self.compare_restored(journal, expected).await
     }
 
-    /// Verifies that an abandoned history contains every write in its journal, and then discards
-    /// it.
+    /// Restores an abandoned history (a branch of the archive that no server continues), verifies
+    /// that it contains every write in `journal`, and then deletes it from the archive.
     pub(super) async fn recover_and_discard(
         &mut self,
         history: &str,

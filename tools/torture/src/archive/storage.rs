@@ -79,7 +79,7 @@ impl ArchiveStorage {
                 proxy.apply_to_all(ProxyAction::Pass)
             }
             (Self::Bucket { proxy, .. }, StorageCondition::Flaky) => {
-                proxy.script(|_| random_flaky_treatment())
+                proxy.script(|_| random_flaky_action())
             }
             (Self::Bucket { proxy, .. }, StorageCondition::Unavailable) => {
                 proxy.apply_to_all(ProxyAction::DropRequest)
@@ -142,7 +142,7 @@ impl ArchiveStorage {
     }
 }
 
-fn random_flaky_treatment() -> ProxyAction {
+fn random_flaky_action() -> ProxyAction {
     match rand::rng().random_range(0..10) {
         0 => ProxyAction::DropRequest,
         1 => ProxyAction::DropResponse,

@@ -36,7 +36,7 @@ pub(super) async fn write(
     let value = Bytes::from(vec![b'b'; BALLAST_MIB << 20]);
     for _ in 0..mib.div_ceil(BALLAST_MIB) {
         deployment.put(through, "ballast", &value).await?;
-        deployment.measure()?;
+        deployment.check_resource_usage()?;
     }
     Ok(())
 }

@@ -114,7 +114,7 @@ impl ClusterDeployment {
 
     /// Kills the given nodes simultaneously.
     pub(super) async fn kill_nodes(&mut self, indexes: &[usize]) -> anyhow::Result<()> {
-        self.measure()?;
+        self.check_resource_usage()?;
         for index in indexes {
             self.node(*index)?.signal(kvstore_testkit::Signal::KILL);
         }
@@ -125,7 +125,7 @@ impl ClusterDeployment {
     }
 
     /// Records the resource usage of all nodes, and fails if a node exceeds a limit.
-    pub(super) fn measure(&mut self) -> anyhow::Result<()> {
+    pub(super) fn check_resource_usage(&mut self) -> anyhow::Result<()> {
         self.machines.iter().try_for_each(|node| self.peaks.measure(node))
     }
 

@@ -33,7 +33,7 @@ pub(super) async fn run(
     exit: LeaderExit,
     rate: RequestRate,
 ) -> anyhow::Result<TestReport> {
-    let (mut rounds, mut gaps) = (RoundRunner::with_shape(rate.load()), Vec::new());
+    let (mut rounds, mut gaps) = (RoundRunner::with_load_config(rate.load()), Vec::new());
     let clients = deployment.clients();
     observe::clear(clients.first().context("no nodes")?).await?;
     for failover in 1..=times {

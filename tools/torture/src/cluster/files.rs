@@ -77,7 +77,7 @@ impl NodeDataDir {
     /// Flips a byte near the end of the log.
     pub(super) fn flip_log_byte(&self, pick: usize) -> anyhow::Result<()> {
         let file = self.log_files().pop().context("no log file exists")?;
-        // The rest of the file is preallocated.
+        // Find the end of the written data. The zeros after it are preallocated space.
         let written = fs::read(&file)?
             .iter()
             .rposition(|byte| *byte != 0)

@@ -33,8 +33,8 @@ pub(crate) struct Options {
 }
 
 struct Mutant {
-    /// The mutant's name. The bug is described at the point in the server that passes this name to
-    /// `crates/embedded/src/mutant.rs`.
+    /// The mutant's name. To find the bug and its description, search the server code for the call
+    /// to `mutant::is` with this name (see `crates/embedded/src/mutant.rs`).
     name: &'static str,
     /// The faults that expose the bug.
     faults: &'static [ClusterFault],

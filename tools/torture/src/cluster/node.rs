@@ -82,8 +82,8 @@ impl ClusterNode {
             ("TORTURE_SOURCE", source.to_string().into()),
             ("KVSTORE_MEMORY_MB", MEMORY_MIB.to_string().into()),
             ("KVSTORE_FREE_SPACE_FLOOR_MB", "16".into()),
-            // Delete each log file as soon as its entries are in SST files, so that a node falls
-            // behind the log after only a few writes.
+            // Delete each log file as soon as its entries are in SST files, so that a lagging node
+            // needs a Raft snapshot after only a few writes.
             ("KVSTORE_CHANGES_KEPT_MB", "0".into()),
             ("KVSTORE_CHANGES_KEPT_HOURS", "0".into()),
         ]);

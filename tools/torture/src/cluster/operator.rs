@@ -19,7 +19,7 @@ pub(super) enum MembershipChange {
         url: String,
     },
     Replace {
-        lost: String,
+        lost_id: String,
         url: String,
     },
     Remove {
@@ -62,8 +62,8 @@ pub(super) async fn run(mut command: Command) -> anyhow::Result<()> {
 /// Checks that the given node reports all members as healthy and caught up.
 pub(super) async fn check_status(via: &ClusterNode) -> anyhow::Result<()> {
     match run(command(via, &["status", "--check"])).await {
-        // The command reports this only if all members are healthy. It is expected between a
-        // removal and an addition, when there are only two members.
+        // This error means that all members are healthy but the cluster cannot tolerate a failure.
+        // It is expected between a removal and an addition, when there are only two members.
         Err(error) if error.to_string().contains("cannot tolerate a node failure") => Ok(()),
         result => result.with_context(|| via.name.clone()),
     }
@@ -90,11 +90,11 @@ pub(super) async fn member_id(
 pub(super) async fn lose_disk(
     deployment: &mut ClusterDeployment,
     index: usize,
-    lost: String,
+    lost_id: String,
 ) -> anyhow::Result<MembershipChange> {
     deployment.node_mut(index)?.wipe().await?;
     deployment.start_node(index).await?;
-    Ok(MembershipChange::Replace { lost, url: deployment.node(index)?.url() })
+    Ok(MembershipChange::Replace { lost_id, url: deployment.node(index)?.url() })
 }
 
 /// Wipes a member and adds it back at the same address. This is the fix for a rejected or corrupt
@@ -102,9 +102,9 @@ pub(super) async fn lose_disk(
 pub(super) async fn replace(
     deployment: &mut ClusterDeployment,
     index: usize,
-    lost: String,
+    lost_id: String,
 ) -> anyhow::Result<()> {
-    let change = lose_disk(deployment, index, lost).await?;
+    let change = lose_disk(deployment, index, lost_id).await?;
     change.complete(deployment, (index + 1) % deployment.count()).await?;
     deployment.wait_until_serving(index).await
 }
@@ -135,7 +135,7 @@ impl MembershipChange {
     pub(super) fn command(&self, via: &ClusterNode) -> Command {
         match self {
             Self::Add { url } => command(via, &["add", url]),
-            Self::Replace { lost, url } => command(via, &["replace", lost, url]),
+            Self::Replace { lost_id, url } => command(via, &["replace", lost_id, url]),
             Self::Remove { id } => command(via, &["remove", id]),
         }
     }
@@ -169,7 +169,7 @@ impl MembershipChange {
         let is_removed = |id: &str| members.iter().all(|member| member.id != id);
         match self {
             Self::Add { url } => is_voter(url),
-            Self::Replace { lost, url } => is_removed(lost) && is_voter(url),
+            Self::Replace { lost_id, url } => is_removed(lost_id) && is_voter(url),
             Self::Remove { id } => is_removed(id),
         }
     }

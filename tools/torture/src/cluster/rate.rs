@@ -23,7 +23,7 @@ impl RequestRate {
     }
 
     /// Transaction clients pause only once per two requests, so their share is halved here.
-    pub(super) fn transactions(self) -> Duration {
+    pub(super) fn transaction_pause_max(self) -> Duration {
         self.pause_max(transactions::TASKS, 0.1)
     }
 

@@ -30,8 +30,8 @@ const STEPS_PER_ROUND: usize = 2;
 /// How long the load runs before each fault.
 const WARM_UP: Duration = Duration::from_millis(400);
 
-/// A single fault may leave no node able to respond, so successes during faults are counted over
-/// the whole run instead of per history.
+/// A single fault may leave no node able to respond, so `during_faults` is zero here. Instead,
+/// `DURING_FAULTS_MIN` sets the minimum number of successes during faults for the whole run.
 const COVERAGE_MIN: Coverage = Coverage { successes: 50, during_faults: 0 };
 const DURING_FAULTS_MIN: usize = 10;
 const COMMITS_MIN: usize = 5;
@@ -61,7 +61,7 @@ impl ClusterRun {
         })
         .await?;
         let (watchers, rounds) =
-            (ClusterWatchers::start(&clients).await?, RoundRunner::with_shape(rate.load()));
+            (ClusterWatchers::start(&clients).await?, RoundRunner::with_load_config(rate.load()));
         let (histories, transactions, injected) = Default::default();
         Ok(Self {
             deployment,
@@ -98,7 +98,7 @@ impl ClusterRun {
                     self.rounds
                         .violations
                         .iter()
-                        .map(|violation| format!("round {round} ({names}): {violation}"))
+                        .map(|fault| format!("round {round} ({names}): {fault}"))
                         .collect(),
                 );
             }
@@ -108,7 +108,7 @@ impl ClusterRun {
             .extend(self.deployment.stop().await.err().map(|error| format!("{error:#}")));
         let (during_faults, has_load) = (
             self.histories.during_faults,
-            self.injected.keys().any(|violation| !violation.needs_idle_cluster()),
+            self.injected.keys().any(|fault| !fault.needs_idle_cluster()),
         );
         if has_load && during_faults < DURING_FAULTS_MIN {
             self.rounds.violations.push(format!(
@@ -136,7 +136,7 @@ impl ClusterRun {
         self.watchers.check(&ops, &contents).await?;
         for node in self.deployment.members() {
             anyhow::ensure!(
-                !node.has_logged("was evaluated against a state that differs"),
+                !node.has_logged("data differs from the leader's"),
                 "{} skipped an entry that was evaluated against a different state",
                 node.name
             );
@@ -155,7 +155,8 @@ impl ClusterRun {
         let load = self.rounds.start_load(&clients);
         let recording =
             Recording::start(self.rate.histories(histories::plan(clients.clone(), round)?));
-        let transactions = TransactionRecording::start(&clients, self.rate.transactions())?;
+        let transactions =
+            TransactionRecording::start(&clients, self.rate.transaction_pause_max())?;
         let mut spans = Vec::new();
         for step in steps.iter().filter(|step| !step.first.fault.needs_idle_cluster()) {
             tokio::time::sleep(WARM_UP).await;
@@ -166,7 +167,7 @@ impl ClusterRun {
         RoundRunner::wait_for_all_kinds_since(&load, &load.shared.counts.snapshot(), WAIT_TIMEOUT)
             .await?;
         eventually("enough operations for a meaningful history", async || {
-            let (completed, commits) = (recording.completed(), transactions.counts().commits);
+            let (completed, commits) = (recording.success_count(), transactions.counts().commits);
             anyhow::ensure!(
                 completed >= COVERAGE_MIN.successes && commits >= COMMITS_MIN,
                 "{completed} responses, {commits} commits"

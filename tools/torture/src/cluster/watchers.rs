@@ -106,8 +106,8 @@ fn check_streams(streams: &[PutStream], ops: &[Op]) -> anyhow::Result<()> {
         let agrees = if *follows_a_gap { longest.ends_with(puts) } else { longest == puts };
         anyhow::ensure!(
             agrees,
-            "the watcher on node-{number} disagrees with the other puts received: it has {}, and \
-             the longest stream has {}",
+            "the watcher on node-{number} disagrees with the other puts received: its stream has \
+             {} puts, and the longest stream of any watcher has {}",
             puts.len(),
             longest.len()
         );

@@ -31,7 +31,7 @@ impl DiskPressurePlan {
     pub(super) const fn for_round(round: u32) -> DiskPressurePlan {
         DiskPressurePlan {
             free_space: match round % 4 {
-                // Less than the log preallocates with zeros at a time.
+                // Less than the amount by which the log preallocates its file in one step.
                 0 => FreeSpace::Bytes(300 << 10),
                 1 => FreeSpace::Bytes(0),
                 // Enough for the log, but not for an SST file.

@@ -127,11 +127,11 @@ async fn detect_split_brain(setup: &Setup, violations: &mut Vec<String>) -> anyh
     let recording =
         Recording::start(plan(servers.iter().map(|server| server.client.clone()).collect(), 0)?);
     let deadline = Instant::now() + SPLIT_BRAIN_TIMEOUT;
-    while recording.completed() < SPLIT_BRAIN_OPERATIONS {
+    while recording.success_count() < SPLIT_BRAIN_OPERATIONS {
         anyhow::ensure!(
             Instant::now() < deadline,
             "the two servers completed only {} requests in {SPLIT_BRAIN_TIMEOUT:?}",
-            recording.completed()
+            recording.success_count()
         );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -47,7 +47,7 @@ impl Recording {
     }
 
     /// Returns the number of operations with a successful outcome, as defined by [`is_success`].
-    pub(crate) fn completed(&self) -> usize {
+    pub(crate) fn success_count(&self) -> usize {
         self.shared
             .record
             .lock()

@@ -30,7 +30,7 @@ pub(crate) struct HistoryStats {
     pub(crate) reads: usize,
     pub(crate) writes: usize,
     pub(crate) conditional: usize,
-    pub(crate) rejected: usize,
+    pub(crate) failed_preconditions: usize,
     pub(crate) during_faults: usize,
     pub(crate) unknown: usize,
     /// The highest latency of a successful operation, in nanoseconds.
@@ -43,7 +43,7 @@ impl HistoryStats {
         self.reads += other.reads;
         self.writes += other.writes;
         self.conditional += other.conditional;
-        self.rejected += other.rejected;
+        self.failed_preconditions += other.failed_preconditions;
         self.during_faults += other.during_faults;
         self.unknown += other.unknown;
         self.slowest = self.slowest.max(other.slowest);
@@ -59,7 +59,7 @@ impl HistoryStats {
             self.reads,
             self.writes,
             self.conditional,
-            self.rejected,
+            self.failed_preconditions,
             self.during_faults,
             Duration::from_nanos(self.slowest),
             self.unknown
@@ -76,7 +76,7 @@ impl HistoryStats {
             match (operation.call, operation.outcome) {
                 (Call::Get, OperationOutcome::Unknown) | (_, OperationOutcome::NotApplied) => {}
                 (_, OperationOutcome::Unknown) => stats.unknown += 1,
-                (_, OperationOutcome::PreconditionFailed { .. }) => stats.rejected += 1,
+                (_, OperationOutcome::PreconditionFailed { .. }) => stats.failed_preconditions += 1,
                 (Call::Get, _) => stats.reads += 1,
                 (
                     Call::Put { condition: Some(_), .. }
@@ -91,7 +91,7 @@ impl HistoryStats {
     }
 
     const fn successes(&self) -> usize {
-        self.reads + self.writes + self.conditional + self.rejected
+        self.reads + self.writes + self.conditional + self.failed_preconditions
     }
 }
 

@@ -16,11 +16,12 @@ struct RandomStep {
     /// the response.
     effect_delay: u64,
     response_delay: u64,
+    /// 0 means no response, 1 means "not applied", and any other value means a normal response.
     delivery: u8,
 }
 
-fn step(overlap: u64) -> impl Strategy<Value = RandomStep> {
-    (0..8_u8, 0..overlap, 0..overlap, 0..12_u8).prop_map(
+fn step(max_delay: u64) -> impl Strategy<Value = RandomStep> {
+    (0..8_u8, 0..max_delay, 0..max_delay, 0..12_u8).prop_map(
         |(kind, effect_delay, response_delay, delivery)| RandomStep {
             kind,
             effect_delay,

@@ -45,8 +45,8 @@ struct LinearizationSearch<'a> {
     visited: HashSet<SearchState, RandomState>,
     /// The stack of states to visit, each with its last step.
     stack: Vec<(SearchState, usize)>,
-    /// The latest time up to which some linearization covers all responses. `ends` has the last
-    /// steps of those linearizations.
+    /// The latest time up to which some partial linearization covers all responses. For each such
+    /// linearization, `ends` holds the final state of the key and the index of the last step.
     furthest: u64,
     ends: Vec<(Register, usize)>,
 }
@@ -93,7 +93,7 @@ impl<'a> LinearizationSearch<'a> {
 
     /// Greedily linearizes all operations that are valid in this state and do not change it, such
     /// as reads. This is safe because delaying them cannot help. Returns the operations that may
-    /// come next.
+    /// come next, and the earliest response time among the remaining operations.
     fn linearize_reads(
         &mut self,
         state: &mut SearchState,
@@ -122,8 +122,8 @@ impl<'a> LinearizationSearch<'a> {
     /// most of them had no effect.
     fn push_pending(&mut self, state: &SearchState, step: usize, end: u64) {
         let history = self.history;
-        for (kind, group) in history.pending.iter().enumerate() {
-            let used = state.used.get(kind).copied().unwrap_or(u16::MAX);
+        for (group_index, group) in history.pending.iter().enumerate() {
+            let used = state.used.get(group_index).copied().unwrap_or(u16::MAX);
             let Some(Pending { original_index, invoked }) =
                 group.operations.get(usize::from(used)).filter(|pending| pending.invoked <= end)
             else {
@@ -132,7 +132,7 @@ impl<'a> LinearizationSearch<'a> {
             if let Some(register) = state.register.apply_pending(group.call, *invoked) {
                 let mut state = state.clone();
                 state.register = register;
-                if let Some(used) = state.used.get_mut(kind) {
+                if let Some(used) = state.used.get_mut(group_index) {
                     *used += 1;
                 }
                 let step = self.step(step, *original_index);

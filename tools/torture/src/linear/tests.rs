@@ -50,7 +50,7 @@ impl HistoryBuilder {
         )
     }
 
-    fn lost_put(self, at: u64, value: u64) -> HistoryBuilder {
+    fn pending_put(self, at: u64, value: u64) -> HistoryBuilder {
         self.op(
             (at, at),
             Call::Put { value, condition: None, ttl: None },
@@ -70,7 +70,7 @@ impl HistoryBuilder {
         self.op(times, Call::Delete { condition: None }, OperationOutcome::Deleted)
     }
 
-    fn lost_delete(self, at: u64) -> HistoryBuilder {
+    fn pending_delete(self, at: u64) -> HistoryBuilder {
         self.op((at, at), Call::Delete { condition: None }, OperationOutcome::Unknown)
     }
 
@@ -173,7 +173,7 @@ fn successful_delete_of_missing_key_is_rejected() {
 #[test]
 fn read_of_future_write_is_rejected() {
     history().get((0, 1), 1, 1, 5).put((2, 3), 1, 1, 5).assert_violation_at(0);
-    history().get((0, 1), 1, 1, 5).lost_put(2, 1).assert_violation_at(0);
+    history().get((0, 1), 1, 1, 5).pending_put(2, 1).assert_violation_at(0);
 }
 
 #[test]
@@ -196,11 +196,11 @@ fn write_reported_as_not_applied_must_not_be_visible() {
 
 #[test]
 fn pending_write_may_take_effect_late_or_never() {
-    history().lost_put(0, 1).get_absent((1, 2)).get_absent((3, 4)).assert_linearizable();
-    history().lost_put(0, 1).get_absent((1, 2)).get((3, 4), 1, 1, 5).assert_linearizable();
+    history().pending_put(0, 1).get_absent((1, 2)).get_absent((3, 4)).assert_linearizable();
+    history().pending_put(0, 1).get_absent((1, 2)).get((3, 4), 1, 1, 5).assert_linearizable();
     history()
         .put((0, 1), 1, 1, 5)
-        .lost_delete(2)
+        .pending_delete(2)
         .get((3, 4), 1, 1, 5)
         .get_absent((5, 6))
         .assert_linearizable();
@@ -208,16 +208,16 @@ fn pending_write_may_take_effect_late_or_never() {
 
 #[test]
 fn observed_pending_write_must_not_vanish() {
-    history().lost_put(0, 1).get((1, 2), 1, 1, 5).get_absent((3, 4)).assert_violation_at(2);
+    history().pending_put(0, 1).get((1, 2), 1, 1, 5).get_absent((3, 4)).assert_violation_at(2);
     history()
         .put((0, 1), 1, 1, 5)
-        .lost_put(2, 2)
+        .pending_put(2, 2)
         .get((3, 4), 2, 2, 6)
         .get((5, 6), 1, 1, 5)
         .assert_violation_at(3);
     history()
         .put((0, 1), 1, 1, 5)
-        .lost_delete(2)
+        .pending_delete(2)
         .get_absent((3, 4))
         .get((5, 6), 1, 1, 5)
         .assert_violation_at(3);
@@ -227,14 +227,14 @@ fn observed_pending_write_must_not_vanish() {
 fn pending_write_takes_effect_at_most_once() {
     history()
         .put((0, 1), 1, 1, 5)
-        .lost_delete(2)
+        .pending_delete(2)
         .get_absent((3, 4))
         .put((5, 6), 2, 1, 8)
         .get_absent((7, 8))
         .assert_violation_at(4);
     history()
         .put((0, 1), 1, 1, 5)
-        .lost_put(2, 7)
+        .pending_put(2, 7)
         .put((3, 4), 2, 3, 8)
         .put((5, 6), 3, 5, 9)
         .assert_violation_at(3);
@@ -242,8 +242,8 @@ fn pending_write_takes_effect_at_most_once() {
 
 #[test]
 fn unobserved_pending_write_explains_version_gap() {
-    history().put((0, 1), 1, 1, 5).lost_put(2, 7).put((3, 4), 2, 3, 8).assert_linearizable();
-    history().put((0, 1), 1, 1, 5).put((3, 4), 2, 3, 8).lost_put(5, 7).assert_violation_at(1);
+    history().put((0, 1), 1, 1, 5).pending_put(2, 7).put((3, 4), 2, 3, 8).assert_linearizable();
+    history().put((0, 1), 1, 1, 5).put((3, 4), 2, 3, 8).pending_put(5, 7).assert_violation_at(1);
 }
 
 #[test]
@@ -252,7 +252,11 @@ fn revisions_increase_across_a_delete() {
     history().put((0, 1), 1, 1, 5).delete((2, 3)).put((4, 5), 2, 1, 5).assert_violation_at(2);
     history().put((0, 1), 1, 1, 5).put((2, 3), 2, 2, 5).assert_violation_at(1);
     // The intermediate write has no response, but it still uses up a revision.
-    history().put((0, 1), 1, 1, 5).lost_put(2, 7).put((3, 4), 2, 3, 6).assert_violation_at(1 + 1);
+    history()
+        .put((0, 1), 1, 1, 5)
+        .pending_put(2, 7)
+        .put((3, 4), 2, 3, 6)
+        .assert_violation_at(1 + 1);
 }
 
 #[test]
@@ -303,16 +307,16 @@ fn pending_write_has_a_single_revision() {
     let if_9 = Condition::Revision(9);
     let rejected = |current| OperationOutcome::PreconditionFailed { current: Some(current) };
     history()
-        .lost_put(0, 1)
+        .pending_put(0, 1)
         .put_if((1, 2), 2, if_9, rejected(7))
         .put_if((3, 4), 3, if_9, rejected(7))
         .assert_linearizable();
     history()
-        .lost_put(0, 1)
+        .pending_put(0, 1)
         .put_if((1, 2), 2, if_9, rejected(7))
         .put_if((3, 4), 3, if_9, rejected(6))
         .assert_violation_at(2);
-    history().lost_put(0, 1).get((1, 2), 1, 1, 5).get((3, 4), 1, 1, 6).assert_violation_at(2);
+    history().pending_put(0, 1).get((1, 2), 1, 1, 5).get((3, 4), 1, 1, 6).assert_violation_at(2);
 }
 
 #[test]
@@ -374,7 +378,7 @@ fn report_shows_operations_around_the_violation() {
         .put((2, 3), 2, 2, 6)
         .get((3, 9), 2, 2, 6)
         .get((4, 5), 1, 1, 5)
-        .lost_put(4, 3)
+        .pending_put(4, 3)
         .assert_violation_at(3);
     let expected = "\
 k: no order of its 5 operations explains the responses (1 pending)
@@ -403,7 +407,7 @@ fn long_history_is_checked_quickly() {
             n + 5,
         );
         if n % 100 == 0 {
-            long = long.lost_put(at, 1_000_000 + n).lost_delete(at);
+            long = long.pending_put(at, 1_000_000 + n).pending_delete(at);
         }
     }
     assert!(check(&long.0).is_empty());

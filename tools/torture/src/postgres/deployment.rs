@@ -61,7 +61,7 @@ impl PostgresDeployment {
                         ..PostgresOptions::default()
                     })
                 })?;
-                let url = block_in_place(|| postgres.database())?;
+                let url = block_in_place(|| postgres.create_database())?;
                 (Database::Managed(postgres), Some(url))
             }
         };

@@ -37,7 +37,7 @@ pub(super) async fn run(
         let recording = Recording::start(plan(deployment.clients(), history)?);
         let spans = inject_faults(
             deployment,
-            &planned(deployment, cache, history)?,
+            &plan_faults(deployment, cache, history)?,
             &recording,
             &mut injected,
         )
@@ -64,35 +64,36 @@ pub(super) async fn run(
     ))
 }
 
-/// Returns the faults for one history. These are all Redis faults if the cache is enabled, or all
-/// node faults otherwise, plus one random fault.
-fn planned(
+/// Returns the faults for one history. If the cache is enabled, the list contains every Redis
+/// fault, and otherwise it contains every node fault. One random node or PostgreSQL fault is added
+/// in both cases.
+fn plan_faults(
     deployment: &PostgresDeployment,
     cache: Cache,
     history: u32,
 ) -> anyhow::Result<Vec<InjectedFault>> {
-    let mut planned = if cache == Cache::Off {
+    let mut plan_faults = if cache == Cache::Off {
         InjectedFault::NODES.to_vec()
     } else {
         InjectedFault::REDIS.to_vec()
     };
-    planned.push(match (&deployment.database, history % 3) {
+    plan_faults.push(match (&deployment.database, history % 3) {
         (Database::External, _) | (_, 0) => InjectedFault::one_of(&InjectedFault::NODES)?,
         (Database::Managed(_), _) => InjectedFault::one_of(&InjectedFault::POSTGRES)?,
     });
-    planned.shuffle(&mut rand::rng());
-    Ok(planned)
+    plan_faults.shuffle(&mut rand::rng());
+    Ok(plan_faults)
 }
 
 async fn inject_faults(
     deployment: &mut PostgresDeployment,
-    planned: &[InjectedFault],
+    plan_faults: &[InjectedFault],
     recording: &Recording,
     injected: &mut BTreeMap<InjectedFault, u32>,
 ) -> anyhow::Result<Vec<FaultSpan>> {
     let started_at = Instant::now();
     let mut spans = Vec::new();
-    for fault in planned {
+    for fault in plan_faults {
         tokio::time::sleep(random_duration(FAULT_INTERVAL_MS)).await;
         let from = recording.now();
         fault.inject(deployment, FAULT_MS).await?;

@@ -23,8 +23,9 @@ struct TracedLogFile {
     written: Vec<String>,
     /// The number of writes that completed syncs cover.
     synced: usize,
-    /// For each sync in progress, the number of writes that had completed when it started. The
-    /// address of the call's arguments identifies the sync.
+    /// For each sync in progress, the number of writes that had completed when it started. The map
+    /// key is a pointer to the call's arguments in the trace text, which uniquely identifies the
+    /// sync.
     syncing: HashMap<*const u8, usize>,
 }
 

@@ -169,8 +169,8 @@ impl TransactionHistory {
 }
 
 impl ReadSnapshot {
-    /// Returns the revision of the last commit before the snapshot. It is visible in the snapshot
-    /// because every commit writes a key.
+    /// Returns the revision of the last commit before the snapshot. This is the highest revision of
+    /// any key in the snapshot, because every commit writes a key.
     fn revision(&self) -> u64 {
         self.versions.iter().map(|version| version.revision).max().unwrap_or(0)
     }

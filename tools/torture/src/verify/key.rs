@@ -33,7 +33,11 @@ impl KeyVerifier<'_> {
     ) {
         match current {
             None => self.check_missing(violations),
-            Some(entry) if self.old().is_some_and(|old| old.revision == entry.revision) => {
+            Some(entry)
+                if self
+                    .baseline_entry()
+                    .is_some_and(|baseline_entry| baseline_entry.revision == entry.revision) =>
+            {
                 self.check_unchanged(entry, violations)
             }
             Some(entry) => self.check_new(entry, violations),
@@ -44,7 +48,7 @@ impl KeyVerifier<'_> {
         DurabilityViolation { kind, key: self.name.to_owned(), detail }
     }
 
-    pub(super) fn old(&self) -> Option<&ReadEntry> {
+    pub(super) fn baseline_entry(&self) -> Option<&ReadEntry> {
         self.baseline.contents.get(self.name)
     }
 
@@ -60,7 +64,7 @@ impl KeyVerifier<'_> {
 
     /// Verifies a key whose revision has not changed since the baseline.
     fn check_unchanged(&self, entry: &ReadEntry, violations: &mut Vec<DurabilityViolation>) {
-        if self.old().is_some_and(|old| old.value != entry.value) {
+        if self.baseline_entry().is_some_and(|baseline_entry| baseline_entry.value != entry.value) {
             violations.push(self.violation(
                 ViolationKind::Corrupt,
                 format!("the value of revision {} has changed", entry.revision),
@@ -202,12 +206,14 @@ impl KeyVerifier<'_> {
     fn check_missing(&self, violations: &mut Vec<DurabilityViolation>) {
         let removed =
             self.requests.iter().any(|request| request.may_remove(self.read_interval.ended));
-        if let Some(old) = self.old().filter(|old| !removed && !old.has_ttl) {
+        if let Some(baseline_entry) =
+            self.baseline_entry().filter(|baseline_entry| !removed && !baseline_entry.has_ttl)
+        {
             violations.push(self.violation(
                 ViolationKind::Lost,
                 format!(
                     "revision {} existed before and is missing, although nothing removed it",
-                    old.revision
+                    baseline_entry.revision
                 ),
             ));
         }

@@ -38,9 +38,9 @@ impl AckCounts {
     /// Counts one acknowledgment.
     pub(crate) fn add(&self, kind: RequestKind, ack: &Ack) {
         let kind = match kind {
-            RequestKind::Put if !ack.created => RequestKind::Overwrite,
+            RequestKind::Put if !ack.created_or_deleted => RequestKind::Overwrite,
             // A delete of a missing key does not count as a write.
-            RequestKind::Delete if !ack.created => return,
+            RequestKind::Delete if !ack.created_or_deleted => return,
             kind => kind,
         };
         self.increment(kind, 1);

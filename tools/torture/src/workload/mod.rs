@@ -132,7 +132,7 @@ async fn write_until_stopped(shared: &LoadState) {
         match request::send(client, &op).await {
             Ok(ack) => {
                 let deleted = op.writes.iter().all(|write| write.change == KeyChange::Delete);
-                match (deleted, ack.created) {
+                match (deleted, ack.created_or_deleted) {
                     // A delete of a missing key has no effect.
                     (true, false) => shared.journal.not_applied(handle),
                     (true, true) => shared.journal.applied(handle, None),

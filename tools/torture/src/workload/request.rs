@@ -14,7 +14,7 @@ pub(crate) struct Ack {
     /// The revision of the write, or 0 for a delete.
     pub(crate) revision: u64,
     /// For a put, whether it created the key. For a delete, whether the key existed.
-    pub(crate) created: bool,
+    pub(crate) created_or_deleted: bool,
     pub(crate) replayed: bool,
 }
 
@@ -29,7 +29,7 @@ pub(crate) async fn send(client: &Client, op: &Op) -> Result<Ack, ClientError> {
                 KeyChange::Delete => {
                     let created =
                         client.delete(&key, &DeleteOptions { condition, idempotency }).await?;
-                    Ok(Ack { revision: 0, created, replayed: false })
+                    Ok(Ack { revision: 0, created_or_deleted: created, replayed: false })
                 }
                 KeyChange::Put { .. } => {
                     let options = PutOptions {
@@ -42,7 +42,7 @@ pub(crate) async fn send(client: &Client, op: &Op) -> Result<Ack, ClientError> {
                         client.put(&key, op.value(0).unwrap_or_default(), &options).await?;
                     Ok(Ack {
                         revision: response.entry.revision.0,
-                        created: response.created,
+                        created_or_deleted: response.created,
                         replayed: response.replayed,
                     })
                 }
@@ -58,7 +58,7 @@ pub(crate) async fn send(client: &Client, op: &Op) -> Result<Ack, ClientError> {
             let response = client.batch(&items, idempotency.as_ref()).await?;
             Ok(Ack {
                 revision: response.revision.unwrap_or_default().0,
-                created: false,
+                created_or_deleted: false,
                 replayed: response.replayed,
             })
         }

@@ -52,7 +52,7 @@ fn serialized_fields_match_the_wire_type() {
 }
 
 #[test]
-fn strings_and_timestamps_are_correct_on_fast_and_slow_paths() {
+fn every_ascii_byte_is_escaped_and_distinct_timestamps_are_written() {
     let mut out = Vec::new();
     for byte in 0..=0x7f_u8 {
         let text = format!("before {} after", char::from(byte));

@@ -127,9 +127,9 @@ pub(crate) struct BatchItem {
     /// The media type of the value.
     #[schema(example = "image/png", max_length = 255, required = false, nullable = false)]
     content_type: Option<String>,
-    /// With `value`, the TTL in seconds or `keep`. If it is omitted, the value does not expire.
-    /// With `merge` or `increment`, the TTL in seconds or null to remove the expiry. If it is
-    /// omitted, the expiry is unchanged.
+    /// With `value`, this is the TTL in seconds or `keep`, and omitting it stores a value that does
+    /// not expire. With `merge` or `increment`, this is the TTL in seconds or null to remove the
+    /// expiry, and omitting it leaves the expiry unchanged.
     #[schema(required = false)]
     ttl: Option<TtlOrKeep>,
     /// Requires the key to have this revision or ETag. `*` only requires the key to exist.
@@ -160,8 +160,8 @@ pub(crate) struct BatchBody {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RestoreBody {
-    /// The revision that the store must have last applied. Use 0 for an empty store, and then
-    /// `applied_revision` from the previous response.
+    /// The restore is applied only if this is the store's last applied revision. Use 0 for an empty
+    /// store, and then `applied_revision` from the previous response.
     #[schema(maximum = 9_007_199_254_740_992_i64)]
     if_applied_revision: u64,
     #[schema(min_items = 1, max_items = 10_000)]

@@ -10,7 +10,7 @@ fn default_inputs() -> RetentionInputs {
     RetentionInputs {
         persisted: u64::MAX,
         change_retention,
-        nodes: Vec::new(),
+        log_demands: Vec::new(),
         archive: None,
         data_bytes: 0,
         capacity_bytes: u64::MAX,
@@ -36,7 +36,7 @@ fn retained_mib(inputs: &RetentionInputs) -> u64 {
 
 fn with_node(mode: CatchUpMode, from: u64, idle_seconds: u64) -> RetentionInputs {
     RetentionInputs {
-        nodes: vec![LogDemand { mode, from, idle: Duration::from_secs(idle_seconds) }],
+        log_demands: vec![LogDemand { mode, from, idle: Duration::from_secs(idle_seconds) }],
         ..default_inputs()
     }
 }

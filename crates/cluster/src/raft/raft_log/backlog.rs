@@ -55,7 +55,7 @@ impl RaftLog {
     pub(crate) async fn wait_for_capacity(&self, term: u64) -> bool {
         let mut progress = self.progress();
         while self.contents().unsynced_bytes > UNSYNCED_BYTES_MAX
-            && !mutant::is("gathers-unsynced-entries")
+            && !mutant::is_enabled("gathers-unsynced-entries")
         {
             if self.term() > term || self.failure().is_some() || progress.changed().await.is_err() {
                 return false;

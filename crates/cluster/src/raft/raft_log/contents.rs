@@ -178,7 +178,7 @@ impl LogContents {
     }
 
     /// Records that these updates are on disk.
-    pub(super) fn written(&mut self, updates: &[LogUpdate], offset: LogOffset, number: u64) {
+    pub(super) fn mark_written(&mut self, updates: &[LogUpdate], offset: LogOffset, number: u64) {
         self.is_full = false;
         for update in updates {
             self.unsynced_bytes -= update.entries.iter().map(entry_bytes).sum::<u64>();

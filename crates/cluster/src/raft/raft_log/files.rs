@@ -85,8 +85,8 @@ impl LogFiles {
     }
 }
 
-/// Returns whether a record contains values for entries in `range`. Decoding a record without its
-/// values fails only in that case or if the record is corrupt.
+/// Returns whether a record contains values for entries in `range`. The record's values have not
+/// been loaded yet, so decoding fails only if such an entry needs them or if the record is corrupt.
 fn has_values_of(record: &Record, range: &Range<u64>) -> bool {
     decode(record, range).is_err()
 }

@@ -93,7 +93,7 @@ impl RaftLog {
     /// Fails if the range starts before the log ([`is_purged`]) or the files cannot be read.
     pub(crate) fn read_chunk(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         let contents = self.contents();
-        let start = if mutant::is("starts-with-a-hole") {
+        let start = if mutant::is_enabled("starts-with-a-hole") {
             range.start.max(contents.first())
         } else {
             range.start

@@ -83,7 +83,7 @@ impl LogWriter {
     /// Writes the updates as one record. Returns `false` if the log has become unwritable.
     fn write(&mut self, mut updates: Vec<LogUpdate>) -> bool {
         let start = self.wal.end();
-        if mutant::is("acknowledges-before-sync") {
+        if mutant::is_enabled("acknowledges-before-sync") {
             updates
                 .iter_mut()
                 .filter_map(|update| update.flushed.take())
@@ -96,15 +96,15 @@ impl LogWriter {
                 self.high_water_mark
                     .advance(AppliedPosition { record: id.number, ..AppliedPosition::default() });
                 let mut contents = self.state.contents.lock();
-                contents.written(&updates, start, id.number);
+                contents.mark_written(&updates, start, id.number);
                 contents.open_bytes = self.wal.end().offset;
                 if self.wal.end().segment != start.segment {
                     contents.closed = self.wal.closed_segments();
                 }
             }
             Err(error) => {
-                tracing::error!(%error, "cannot write to the Raft log; check the disk (dmesg), and \
-                    then restart the node");
+                tracing::error!(%error, "cannot write to the Raft log; check the disk (dmesg), \
+                    and then restart the node");
                 // This thread is about to exit, so no update may keep waiting for it. Queued
                 // updates fail together with this batch, and later updates fail immediately.
                 let mut contents = self.state.contents.lock();

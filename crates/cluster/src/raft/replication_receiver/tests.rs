@@ -226,8 +226,8 @@ async fn follower_with_full_disk_rejects_appends() {
     with_timeout(async { while append().await.is_err() {} }).await;
 }
 
-/// Otherwise the leader would count this node toward the quorum for entries that a power failure
-/// could destroy.
+/// If the snapshot were acknowledged before the sync, the leader would count this node toward the
+/// quorum for entries that a power failure could destroy.
 #[tokio::test(flavor = "multi_thread")]
 async fn redundant_snapshot_is_acknowledged_only_after_log_sync() {
     let dir = TempDir::new().expect("a directory");
@@ -283,7 +283,8 @@ async fn pending_entries_are_not_applied_before_a_snapshot() {
     node.commit(1, vec![blank(1, 10)]).await;
 }
 
-/// Otherwise a follower would apply an entry that the later term has overwritten.
+/// If the commit index were accepted, a follower would apply an entry that the later term has
+/// overwritten.
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_term_with_later_commit_index_commits_nothing() {
     let dir = TempDir::new().expect("a directory");

@@ -144,21 +144,26 @@ fn expired_idempotency_records_are_found_until_deletion_commits() {
         (engine.database.load_full(), START.plus_seconds(IDEMPOTENCY_KEPT_SECONDS + 1));
     for search in 0..2 {
         assert_eq!(
-            database.expired_requests(later).expect("readable").0.len(),
+            database.expired_idempotency_records(later).expect("readable").0.len(),
             3,
             "search {search}, without a commit"
         );
     }
-    assert_eq!(engine.reclaim(&[], later, later).expect("the write should be logged").requests, 3);
+    assert_eq!(
+        engine.reclaim(&[], later, later).expect("the write should be logged").idempotency_records,
+        3
+    );
     assert_eq!(
         (
-            database.request_bytes(),
-            database.request(&IdempotencyKey::new("first").expect("a key")).expect("readable")
+            database.idempotency_bytes(),
+            database
+                .idempotency_record(&IdempotencyKey::new("first").expect("a key"))
+                .expect("readable")
         ),
         (0, None)
     );
     assert_eq!(
-        database.requests_deleted_until.load(std::sync::atomic::Ordering::Relaxed),
+        database.idempotency_deleted_until.load(std::sync::atomic::Ordering::Relaxed),
         START.as_micros() + 2,
         "the next search should start after the deleted records"
     );

@@ -19,7 +19,7 @@ const CHANGE_BYTES: usize = 256;
 /// A log record that has been applied.
 pub(super) struct AppliedRecord {
     pub(super) id: RecordId,
-    pub(super) predecessor_run: u64,
+    pub(super) predecessor_incarnation: u64,
     pub(super) keys: Vec<KeyChange>,
     /// Whether the values that readers need are present. If not, all values are empty.
     pub(super) has_values: bool,
@@ -34,11 +34,11 @@ impl AppliedRecord {
     /// Creates a record for a single watcher, without a key index.
     pub(super) const fn new(
         id: RecordId,
-        predecessor_run: u64,
+        predecessor_incarnation: u64,
         keys: Vec<KeyChange>,
         next: LogOffset,
     ) -> Self {
-        Self { id, predecessor_run, keys, has_values: true, next, by_key: None }
+        Self { id, predecessor_incarnation, keys, has_values: true, next, by_key: None }
     }
 
     /// Returns the cursor after this record in the history of `store`.
@@ -50,7 +50,7 @@ impl AppliedRecord {
     /// `bytes_max`, and returns `None` if the record is still too large.
     pub(super) fn shared_copy(
         id: RecordId,
-        predecessor_run: u64,
+        predecessor_incarnation: u64,
         changes: &CommitRecord,
         next: LogOffset,
         bytes_max: u64,
@@ -84,7 +84,7 @@ impl AppliedRecord {
         Some(Self {
             has_values,
             by_key: Some(OnceLock::new()),
-            ..Self::new(id, predecessor_run, keys.collect(), next)
+            ..Self::new(id, predecessor_incarnation, keys.collect(), next)
         })
     }
 

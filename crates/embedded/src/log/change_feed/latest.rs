@@ -42,8 +42,9 @@ impl LatestRecords {
         self.bytes_max / 4
     }
 
-    /// Returns whether a watcher has read from the cache recently. With `with_margin`, returns
-    /// `false` early, so that the caller renews its interest in time.
+    /// Returns whether a watcher has read from the cache within `KEEP_ALIVE`. With `with_margin`,
+    /// returns `false` after half of that time, so that the caller calls `renew` before caching
+    /// stops.
     pub(super) fn are_wanted(&self, with_margin: bool) -> bool {
         let margin = if with_margin { KEEP_ALIVE / 2 } else { Duration::ZERO };
         self.wanted_until.is_some_and(|until| Instant::now() + margin < until)

@@ -63,7 +63,7 @@ impl<'a> FeedPageBuilder<'a> {
         in_memory: Option<Arc<AppliedRecord>>,
     ) -> Result<FeedCursor, EngineError> {
         let (record, indexes) = match in_memory {
-            Some(record) if !is_next(from, record.id, record.predecessor_run) => {
+            Some(record) if !is_next(from, record.id, record.predecessor_incarnation) => {
                 return Err(EngineError::Purged);
             }
             Some(record) => {
@@ -106,7 +106,7 @@ impl<'a> FeedPageBuilder<'a> {
         let (query, reservation, limit) = (self.query, &mut self.reservation, self.budget_bytes);
         // Read the values only after memory has been reserved for them.
         let mut wants_values = |record: &Record| {
-            if !is_next(from, record.id, record.predecessor_run) {
+            if !is_next(from, record.id, record.predecessor_incarnation) {
                 return false;
             }
             let mut find_matches = || -> Result<bool, EngineError> {
@@ -139,13 +139,13 @@ impl<'a> FeedPageBuilder<'a> {
             .record_after(from, &mut wants_values)?;
         scan_result?;
         let (record, next) = read
-            .filter(|(record, _)| is_next(from, record.id, record.predecessor_run))
+            .filter(|(record, _)| is_next(from, record.id, record.predecessor_incarnation))
             .ok_or(EngineError::Purged)?;
         if !record.values.is_empty() {
             add_values(&mut changes, record.values)?;
         }
         Ok((
-            Arc::new(AppliedRecord::new(record.id, record.predecessor_run, changes, next)),
+            Arc::new(AppliedRecord::new(record.id, record.predecessor_incarnation, changes, next)),
             indexes,
         ))
     }
@@ -161,8 +161,9 @@ impl<'a> FeedPageBuilder<'a> {
         while let Some(index) = indexes.next() {
             let change = changes.get(index)?;
             self.add(change);
-            let batch = batch(change);
-            let is_in_batch = |other: &KeyChange| batch.is_some() && self::batch(other) == batch;
+            let batch = batch_revision(change);
+            let is_in_batch =
+                |other: &KeyChange| batch.is_some() && self::batch_revision(other) == batch;
             let batch_continues =
                 indexes.peek().and_then(|next| changes.get(*next)).is_some_and(is_in_batch);
             if self.events.len() >= self.query.limit && !batch_continues {
@@ -199,7 +200,7 @@ impl<'a> FeedPageBuilder<'a> {
 
 /// Returns the revision of the batch that made a change, or `None` for an expiry, which belongs to
 /// no batch.
-const fn batch(change: &KeyChange) -> Option<Revision> {
+const fn batch_revision(change: &KeyChange) -> Option<Revision> {
     match &change.after {
         NewState::Put(header, _) => Some(header.revision),
         NewState::Deleted(revision) => Some(*revision),
@@ -232,15 +233,15 @@ const fn value_len(change: &KeyChange) -> u64 {
 /// even a very large record can be read while some of the budget is in use.
 fn reserve_memory<'c>(
     reservation: &mut Reservation,
-    limit: u64,
+    budget_bytes: u64,
     changes: impl Iterator<Item = &'c KeyChange>,
-    values: u64,
+    value_bytes: u64,
 ) -> Result<(), EngineError> {
-    let bytes = values
+    let bytes = value_bytes
         + changes
             .map(|change| (change.key.as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64)
             .sum::<u64>();
-    let max_bytes = limit / 4 * 3;
+    let max_bytes = budget_bytes / 4 * 3;
     reservation
         .grow(bytes.min(max_bytes.saturating_sub(reservation.bytes())))
         .then_some(())

@@ -56,9 +56,9 @@ impl FeedHarness {
     }
 
     fn commit(&mut self, keys: Vec<KeyChange>) {
-        let (changes, mut heads) = (CommitRecord { keys, ..CommitRecord::default() }, Vec::new());
-        changes.encode_headers(&mut heads);
-        let id = self.log.append(&heads, changes.values()).expect("appended");
+        let (changes, mut headers) = (CommitRecord { keys, ..CommitRecord::default() }, Vec::new());
+        changes.encode_headers(&mut headers);
+        let id = self.log.append(&headers, changes.values()).expect("appended");
         self.feed.publish(id, &changes, self.log.end());
     }
 
@@ -108,7 +108,7 @@ fn large_group_is_read_from_memory() {
     let start = harness.feed.end();
     // Simulate an active watcher, which enables the cache.
     read(&harness.feed, &after(start, ""), ReadTier::Memory).expect("an empty page");
-    harness.feed.latest(1);
+    harness.feed.cached_record(1);
     harness.commit_group(5_000, 100);
     let page = read(&harness.feed, &after(start, "42/"), ReadTier::Memory)
         .expect("the group should be cached");
@@ -123,7 +123,7 @@ fn large_group_is_read_from_memory() {
 fn oversized_group_is_cached_without_values() {
     let mut harness = FeedHarness::new(Budget::new(64 * MIB));
     let start = harness.feed.end();
-    harness.feed.latest(1);
+    harness.feed.cached_record(1);
     harness.commit_group(1_000, 10_000);
     let full = after(start, "42/");
     assert!(matches!(read(&harness.feed, &full, ReadTier::Memory), Err(EngineError::WouldBlock)));
@@ -145,7 +145,7 @@ fn oversized_group_is_cached_without_values() {
 fn pages_from_memory_and_from_files_are_the_same() {
     let mut harness = FeedHarness::new(Budget::default());
     let start = harness.feed.end();
-    harness.feed.latest(1);
+    harness.feed.cached_record(1);
     for changes in [1, 12, 300] {
         harness.commit_group(changes, 3);
     }
@@ -173,7 +173,7 @@ fn record_cache_leaves_budget_for_pages() {
     let mut harness = FeedHarness::new(Budget::new(4 * MIB));
     let (start, budget) = (harness.feed.end(), harness.feed.budget.clone());
     for _ in 0..50 {
-        harness.feed.latest(1);
+        harness.feed.cached_record(1);
         harness.commit_group(200, 100);
         assert!(budget.used() <= MIB, "{} bytes are reserved", budget.used());
     }

@@ -52,8 +52,8 @@ impl MatchingRecords {
 #[derive(Default)]
 struct PrefixWatchers {
     asleep: BTreeMap<u64, oneshot::Sender<Wakeup>>,
-    /// Maps each watcher that was woken but has not read yet to the record after which it was
-    /// woken. Lower IDs were woken earlier.
+    /// Maps the ID of each watcher that was woken but has not read yet to the record after which it
+    /// was woken. Watchers with lower IDs were woken earlier.
     woken: BTreeMap<u64, u64>,
     /// The cursor before each matching record, starting at the earliest record that a woken watcher
     /// still needs.

@@ -25,7 +25,7 @@ use kvstore_types::{
     encoding::{Reader, Writer},
 };
 
-use super::{CommitRecord, KeyChange, NewState, PreviousEntry, RequestChange};
+use super::{CommitRecord, IdempotencyChange, KeyChange, NewState, PreviousEntry};
 
 const FORMAT: u8 = 1;
 const PUT: u8 = 0;
@@ -42,11 +42,11 @@ impl CommitRecord {
         out.push(FORMAT);
         out.put_varint(self.position.revision.0);
         out.put_time(self.position.stamp);
-        out.put_varint(self.request_bytes);
+        out.put_varint(self.idempotency_bytes);
         out.put_varint(self.keys.len() as u64);
         self.keys.iter().for_each(|change| change.encode(out));
-        out.put_varint(self.requests.len() as u64);
-        self.requests.iter().for_each(|change| change.encode(out));
+        out.put_varint(self.idempotency_changes.len() as u64);
+        self.idempotency_changes.iter().for_each(|change| change.encode(out));
         out.put_varint(self.meta.len() as u64);
         for (name, value) in &self.meta {
             out.put_bytes(name.as_bytes());
@@ -87,14 +87,14 @@ impl CommitRecord {
     pub(crate) fn decode_headers(mut headers: &[u8]) -> Result<Self, DecodeError> {
         let headers = &mut headers;
         let position = decode_position(headers)?;
-        let request_bytes = headers.take_varint()?;
+        let idempotency_bytes = headers.take_varint()?;
         let keys = take_list(headers, KeyChange::decode)?;
-        let requests = take_list(headers, RequestChange::decode)?;
+        let requests = take_list(headers, IdempotencyChange::decode)?;
         let meta = take_list(headers, |headers| {
             Ok((text(headers.take_bytes()?)?.to_owned(), headers.take_bytes()?.to_vec()))
         })?;
         if headers.is_empty() {
-            Ok(Self { position, request_bytes, keys, requests, meta })
+            Ok(Self { position, idempotency_bytes, keys, idempotency_changes: requests, meta })
         } else {
             Err(DecodeError::TrailingBytes)
         }
@@ -184,13 +184,13 @@ impl KeyChange {
     }
 }
 
-impl RequestChange {
+impl IdempotencyChange {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Inserted { key, record, replaced: ended } => {
+            Self::Inserted { key, record, replaced: replaced_stamp } => {
                 out.push(INSERTED);
                 out.put_bytes(key.as_str().as_bytes());
-                out.put_time(ended.unwrap_or(Timestamp::ZERO));
+                out.put_time(replaced_stamp.unwrap_or(Timestamp::ZERO));
                 out.put_bytes(&record.encode());
             }
             Self::Evicted { key, stamp } => {
@@ -207,10 +207,10 @@ impl RequestChange {
             .map_err(|_| DecodeError::OutOfRange)?;
         match tag {
             INSERTED => {
-                let ended = take_optional_time(headers)?;
+                let replaced_stamp = take_optional_time(headers)?;
                 Ok(Self::Inserted {
                     key,
-                    replaced: ended,
+                    replaced: replaced_stamp,
                     record: IdempotencyRecord::decode(headers.take_bytes()?)?,
                 })
             }

@@ -45,7 +45,7 @@ pub(crate) fn sample() -> CommitRecord {
     let request = |text| IdempotencyKey::new(text).expect("a key");
     CommitRecord {
         position: Position { revision: Revision(301), stamp: LATER.next() },
-        request_bytes: 1 << 40,
+        idempotency_bytes: 1 << 40,
         keys: vec![
             KeyChange { key: key("a"), before: None, after: NewState::Put(header(1), "1".into()) },
             KeyChange {
@@ -60,13 +60,13 @@ pub(crate) fn sample() -> CommitRecord {
             },
             KeyChange { key: key("c"), before: stored(true), after: NewState::Expired },
         ],
-        requests: vec![
-            RequestChange::Inserted {
+        idempotency_changes: vec![
+            IdempotencyChange::Inserted {
                 key: request("once"),
                 record: IdempotencyRecord::of(RequestHash([9; 32]), &batch, &applied),
                 replaced: Some(LATER),
             },
-            RequestChange::Evicted { key: request("long-ago"), stamp: LATER },
+            IdempotencyChange::Evicted { key: request("long-ago"), stamp: LATER },
         ],
         meta: vec![("clock".into(), vec![0; 16])],
     }

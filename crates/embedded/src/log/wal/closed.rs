@@ -32,13 +32,13 @@ pub(super) struct ClosedSegments {
     segments: VecDeque<ClosedSegment>,
     bytes: u64,
     /// The time from which all records are known to be retained, if known.
-    oldest: Option<SystemTime>,
+    retained_since: Option<SystemTime>,
 }
 
 impl ClosedSegments {
     /// Lists all segments in `dir`, for a log that ends with record `last`.
     pub(super) fn read(dir: &Path, store: &str, mut last: u64) -> io::Result<Self> {
-        let mut closed = Self { segments: VecDeque::new(), bytes: 0, oldest: None };
+        let mut closed = Self { segments: VecDeque::new(), bytes: 0, retained_since: None };
         // Iterate backward, because each segment ends just before the first record of the next one.
         for name in segment::list(dir, store)?.into_iter().rev() {
             let file = fs::metadata(&name.path)?;
@@ -50,7 +50,7 @@ impl ClosedSegments {
                 closed_at: Instant::now(),
             });
             closed.bytes += file.len();
-            closed.oldest = file.modified().ok();
+            closed.retained_since = file.modified().ok();
             last = first.map_or(last, |first| first.saturating_sub(1));
         }
         Ok(closed)
@@ -76,8 +76,8 @@ impl ClosedSegments {
     }
 
     /// Returns the time from which all records are known to be retained.
-    pub(super) const fn oldest(&self) -> Option<SystemTime> {
-        self.oldest
+    pub(super) const fn retained_since(&self) -> Option<SystemTime> {
+        self.retained_since
     }
 
     /// Selects segments for deletion, oldest first, and returns their paths. Only segments that end
@@ -103,7 +103,7 @@ impl ClosedSegments {
         }) {
             bytes = bytes.saturating_sub(oldest.bytes);
             self.bytes = self.bytes.saturating_sub(oldest.bytes);
-            self.oldest = fs::metadata(&oldest.path).and_then(|file| file.modified()).ok();
+            self.retained_since = fs::metadata(&oldest.path).and_then(|file| file.modified()).ok();
             purged.push(oldest.path);
         }
         purged

@@ -50,11 +50,12 @@ impl LogReader {
                 Err(error) if error.kind() == ErrorKind::NotFound => None,
                 first => first?,
             };
-            let Some(before) = first.and_then(|first| (record + 1).checked_sub(first)) else {
+            let Some(records_to_skip) = first.and_then(|first| (record + 1).checked_sub(first))
+            else {
                 continue;
             };
             let Some(mut reader) = self.open(&name, FIRST_RECORD)? else { break };
-            for _ in 0..before {
+            for _ in 0..records_to_skip {
                 if reader.next_with(&mut |_| false)?.is_err() {
                     return Ok(None);
                 }

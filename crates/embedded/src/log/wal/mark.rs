@@ -57,7 +57,7 @@ impl HighWaterMark {
         // partial one.
         write_atomically(
             &path,
-            std::str::from_utf8(text(&prefix, end, &mut [0; BYTES_MAX])?)
+            std::str::from_utf8(format_contents(&prefix, end, &mut [0; BYTES_MAX])?)
                 .map_err(io::Error::other)?,
         )?;
         Ok(Self {
@@ -70,7 +70,7 @@ impl HighWaterMark {
     /// Advances the high-water mark to a durable record. Call this before the record's writes are
     /// acknowledged.
     pub fn advance(&self, end: AppliedPosition) {
-        let written = text(&self.prefix, end, &mut [0; BYTES_MAX])
+        let written = format_contents(&self.prefix, end, &mut [0; BYTES_MAX])
             .and_then(|text| self.file.write_all_at(text, 0));
         if let Err(error) = written
             && !self.failed.swap(true, Ordering::Relaxed)
@@ -88,7 +88,7 @@ pub(crate) fn log_write_failure(error: &io::Error) {
 }
 
 /// Formats the file's contents. All numbers are padded to a fixed width.
-fn text<'a>(
+fn format_contents<'a>(
     prefix: &str,
     AppliedPosition { record, position }: AppliedPosition,
     out: &'a mut [u8],
@@ -155,12 +155,8 @@ impl StoredHighWaterMark {
     ) -> Result<(), OpenError> {
         let corruption = corruption
             .map_or(String::new(), |corruption| format!(", and its log is corrupt ({corruption})"));
-        self.describe_missing(found).map_or(Ok(()), |describe_missing| {
-            Err(missing_writes_error(
-                &self.root,
-                database,
-                &format!("{describe_missing}{corruption}"),
-            ))
+        self.describe_missing(found).map_or(Ok(()), |missing| {
+            Err(missing_writes_error(&self.root, database, &format!("{missing}{corruption}")))
         })
     }
 

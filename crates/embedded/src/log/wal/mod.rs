@@ -13,8 +13,8 @@
 //! padding to a multiple of 8 bytes. Numbers are little-endian, and checksums use CRC-32C
 //! (Castagnoli). `../commit_record/codec.rs` defines the entry headers and the values.
 //!
-//! - Each record identifies its predecessor by number and by `run`, a random incarnation ID that
-//!   changes whenever the log is opened. This detects a missing file or a file from another store.
+//! - Each record identifies its predecessor by number and by incarnation, a random ID that changes
+//!   whenever the log is opened. This detects a missing file or a file from another store.
 //! - If a corrupt record is followed by other records, startup fails and reports the file and
 //!   offset (`recovery.rs`).
 //! - The high-water mark (`mark.rs`) records the last acknowledged write, which detects a log that
@@ -86,7 +86,7 @@ pub struct WriteAheadLog {
     store: String,
     last: RecordId,
     /// The random incarnation ID that was chosen when the log was opened.
-    run: u64,
+    incarnation: u64,
     current: PreparedSegment,
     /// The offset of the next record in the current segment.
     offset: u64,
@@ -118,7 +118,7 @@ impl WriteAheadLog {
         let log = Self {
             store: store.to_owned(),
             last,
-            run: getrandom::u64().map_err(io::Error::other)?,
+            incarnation: getrandom::u64().map_err(io::Error::other)?,
             current: PreparedSegment { file: name.create(store)?, name, zeros_until: FIRST_RECORD },
             offset: FIRST_RECORD,
             large_bytes: 0,
@@ -141,7 +141,7 @@ impl WriteAheadLog {
 
     /// Returns the ID that the next record will get.
     pub(crate) const fn next(&self) -> RecordId {
-        RecordId { number: self.last.number + 1, incarnation: self.run }
+        RecordId { number: self.last.number + 1, incarnation: self.incarnation }
     }
 
     /// Appends a record and waits until it is durable.
@@ -154,7 +154,7 @@ impl WriteAheadLog {
         let sum = |sum, value: &Bytes| crc32c::crc32c_append(sum, value);
         let header = RecordHeader {
             id: self.next(),
-            predecessor_run: self.last.incarnation,
+            predecessor_incarnation: self.last.incarnation,
             entry_headers_len: u32::try_from(entry_headers.len())
                 .map_err(|error| no_space(io::Error::other(error)))?,
             entry_headers_checksum: crc32c::crc32c(entry_headers),
@@ -306,7 +306,7 @@ impl WriteAheadLog {
     }
 
     fn update_size_stats(&self) {
-        self.stats.record_size(self.closed.bytes() + self.offset, self.closed.oldest());
+        self.stats.record_size(self.closed.bytes() + self.offset, self.closed.retained_since());
     }
 }
 

@@ -19,7 +19,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     pub id: RecordId,
-    pub predecessor_run: u64,
+    pub predecessor_incarnation: u64,
     pub entry_headers: Bytes,
     /// Empty if the values were not requested.
     pub values: Bytes,
@@ -103,9 +103,9 @@ impl SegmentReader {
             return Ok(Err(RecordError::Truncated));
         }
         let entry_headers = self.read_part(u64::from(header.entry_headers_len))?;
-        let RecordHeader { id, predecessor_run, values_len, .. } = header;
+        let RecordHeader { id, predecessor_incarnation, values_len, .. } = header;
         let mut record =
-            Record { id, predecessor_run, entry_headers, values: Bytes::new(), values_len };
+            Record { id, predecessor_incarnation, entry_headers, values: Bytes::new(), values_len };
         if crc32c::crc32c(&record.entry_headers) != header.entry_headers_checksum {
             return Ok(Err(RecordError::ChecksumMismatch));
         }

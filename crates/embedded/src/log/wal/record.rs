@@ -7,7 +7,7 @@
 //! | 4 to 8 | length of the entry headers |
 //! | 8 to 16 | length of the values |
 //! | 16 to 24 | record number |
-//! | 24 to 32 | incarnation ID (`run`) |
+//! | 24 to 32 | incarnation ID |
 //! | 32 to 40 | incarnation ID of the predecessor |
 //! | 40 to 44 | checksum of the entry headers |
 //! | 44 to 48 | checksum of the values |
@@ -21,7 +21,7 @@ pub(super) const ALIGNMENT: u64 = 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RecordHeader {
     pub(super) id: RecordId,
-    pub(super) predecessor_run: u64,
+    pub(super) predecessor_incarnation: u64,
     pub(super) entry_headers_len: u32,
     pub(super) entry_headers_checksum: u32,
     pub(super) values_len: u64,
@@ -35,7 +35,7 @@ impl RecordHeader {
             &self.values_len.to_le_bytes(),
             &self.id.number.to_le_bytes(),
             &self.id.incarnation.to_le_bytes(),
-            &self.predecessor_run.to_le_bytes(),
+            &self.predecessor_incarnation.to_le_bytes(),
             &self.entry_headers_checksum.to_le_bytes(),
             &self.values_checksum.to_le_bytes(),
         ];
@@ -60,7 +60,7 @@ impl RecordHeader {
                 number: u64::from_le_bytes(take(rest)?),
                 incarnation: u64::from_le_bytes(take(rest)?),
             },
-            predecessor_run: u64::from_le_bytes(take(rest)?),
+            predecessor_incarnation: u64::from_le_bytes(take(rest)?),
             entry_headers_checksum: u32::from_le_bytes(take(rest)?),
             values_checksum: u32::from_le_bytes(take(rest)?),
         })
@@ -91,7 +91,7 @@ mod tests {
         let id = RecordId { number: 7, incarnation: u64::MAX };
         let header = RecordHeader {
             id,
-            predecessor_run: 3,
+            predecessor_incarnation: 3,
             entry_headers_len: 5,
             entry_headers_checksum: 9,
             values_len: 12,

@@ -48,7 +48,7 @@ struct RecoveredSegment {
     name: SegmentName,
     /// The offset of the first record that must be replayed, if any.
     replayed_from: Option<u64>,
-    /// The start offset of the last record. `end` is its end offset.
+    /// The offset at which the last record starts. The record ends at `end`.
     last: u64,
     end: u64,
 }
@@ -111,14 +111,15 @@ impl Recovery {
         Ok(recovery)
     }
 
-    /// Scans all existing records, for a log whose state does not record its last applied record.
+    /// Scans the log from its oldest existing record. Use this if the ID of the last applied record
+    /// is not known.
     pub fn read_all(dir: &Path, store: &str) -> io::Result<Self> {
         let mut headers = segment::list(dir, store)?
             .into_iter()
             .filter_map(|name| first_header(&name).transpose());
         let before = |first: RecordHeader| RecordId {
             number: first.id.number.saturating_sub(1),
-            incarnation: first.predecessor_run,
+            incarnation: first.predecessor_incarnation,
         };
         Self::read(dir, store, headers.next().transpose()?.map(before).unwrap_or_default())
     }
@@ -191,7 +192,8 @@ impl Recovery {
 
     /// Accepts the next record if it is the successor of the previous one.
     fn accept_record(&mut self, record: Record) -> Result<(), String> {
-        let Record { id, predecessor_run, entry_headers: heads, .. } = record;
+        let Record { id, predecessor_incarnation: predecessor_run, entry_headers: headers, .. } =
+            record;
         if id.number < self.applied.number || id == self.applied {
             return Ok(());
         }
@@ -207,7 +209,7 @@ impl Recovery {
                 id.number
             ));
         }
-        (self.last, self.last_entry_headers) = (id, Some(heads));
+        (self.last, self.last_entry_headers) = (id, Some(headers));
         Ok(())
     }
 
@@ -309,7 +311,7 @@ fn segment_header_problem(name: &SegmentName) -> io::Result<Option<String>> {
 
 /// Returns the length without trailing zeros. Compares 4 KiB at a time, because this affects
 /// startup time.
-pub(super) fn written_len(bytes: &[u8]) -> usize {
+pub(super) fn len_without_trailing_zeros(bytes: &[u8]) -> usize {
     let mut written = bytes;
     while let Some((rest, last)) = written.split_last_chunk()
         && *last == [0_u8; 4096]
@@ -338,7 +340,7 @@ impl TailScan {
             file.seek(SeekFrom::Start(at))?;
             // Chunks overlap by the size of a header.
             file.by_ref().take(CHUNK_BYTES + HEADER_BYTES as u64).read_to_end(&mut chunk)?;
-            let written = written_len(&chunk);
+            let written = len_without_trailing_zeros(&chunk);
             if written == 0 {
                 continue;
             }

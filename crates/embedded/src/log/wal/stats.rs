@@ -13,7 +13,7 @@ pub struct LogStats {
     syncs: AtomicU64,
     /// The time from which all records are retained, in milliseconds since the epoch, or 0 if
     /// unknown.
-    oldest: AtomicU64,
+    retained_since: AtomicU64,
 }
 
 impl LogStats {
@@ -34,9 +34,9 @@ impl LogStats {
 
     /// Returns how far back in time the log is known to be complete. Older records may also exist.
     pub(crate) fn retained_duration(&self) -> Duration {
-        match self.oldest.load(Ordering::Relaxed) {
+        match self.retained_since.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
-            oldest => (SystemTime::UNIX_EPOCH + Duration::from_millis(oldest))
+            retained_since => (SystemTime::UNIX_EPOCH + Duration::from_millis(retained_since))
                 .elapsed()
                 .unwrap_or_default(),
         }
@@ -47,11 +47,13 @@ impl LogStats {
         self.syncs.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn record_size(&self, bytes: u64, oldest: Option<SystemTime>) {
-        let oldest = oldest.and_then(|oldest| oldest.duration_since(SystemTime::UNIX_EPOCH).ok());
+    pub(super) fn record_size(&self, bytes: u64, retained_since: Option<SystemTime>) {
+        let retained_since = retained_since
+            .and_then(|retained_since| retained_since.duration_since(SystemTime::UNIX_EPOCH).ok());
         self.bytes.store(bytes, Ordering::Relaxed);
-        self.oldest.store(
-            oldest.map_or(0, |oldest| u64::try_from(oldest.as_millis()).unwrap_or(0)),
+        self.retained_since.store(
+            retained_since
+                .map_or(0, |retained_since| u64::try_from(retained_since.as_millis()).unwrap_or(0)),
             Ordering::Relaxed,
         );
     }

@@ -9,7 +9,7 @@ use std::{
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use super::{recovery::written_len, *};
+use super::{recovery::len_without_trailing_zeros, *};
 
 mod not_replayed;
 
@@ -64,7 +64,7 @@ impl TestLog {
     fn newest(&self) -> (PathBuf, usize) {
         let names = segment::list(&self.path(), STORE).expect("a directory");
         let path = names.into_iter().next_back().expect("a segment").path;
-        let end = written_len(&fs::read(&path).expect("readable"));
+        let end = len_without_trailing_zeros(&fs::read(&path).expect("readable"));
         (path, end)
     }
 }
@@ -136,7 +136,7 @@ fn full_segment_is_rotated_and_deleted_when_obsolete() {
     let after = Recovery::read(
         &test_log.path(),
         STORE,
-        RecordId { number: 4, incarnation: test_log.run_of(4) },
+        RecordId { number: 4, incarnation: test_log.incarnation_of(4) },
     )
     .expect("readable");
     assert_eq!((after.last().0.number, after.corruption().map(ToString::to_string)), (6, None));
@@ -144,12 +144,12 @@ fn full_segment_is_rotated_and_deleted_when_obsolete() {
 
 impl TestLog {
     /// Returns the incarnation ID of record `number`, as stored in its successor.
-    fn run_of(&self, number: u64) -> u64 {
+    fn incarnation_of(&self, number: u64) -> u64 {
         for name in segment::list(&self.path(), STORE).expect("a directory") {
             let mut reader = reader::SegmentReader::open(&name).expect("readable");
             while let Ok(record) = reader.next().expect("readable") {
                 if record.id.number == number + 1 {
-                    return record.predecessor_run;
+                    return record.predecessor_incarnation;
                 }
             }
         }
@@ -325,7 +325,7 @@ enum Corruption {
     Remove(usize),
 }
 
-fn harm() -> impl Strategy<Value = Corruption> {
+fn any_corruption() -> impl Strategy<Value = Corruption> {
     let (file, place) = (any::<usize>(), any::<usize>());
     let length = 0..600_usize;
     prop_oneof![
@@ -391,7 +391,7 @@ fn intact_files() -> &'static [(PathBuf, Vec<u8>)] {
         test_log.append(4).append(4).append(4);
         let read = |name: SegmentName| {
             let mut bytes = fs::read(&name.path).expect("readable");
-            bytes.truncate(written_len(&bytes) + 7);
+            bytes.truncate(len_without_trailing_zeros(&bytes) + 7);
             (name.path.file_name().expect("a name").into(), bytes)
         };
         segment::list(&test_log.path(), STORE).expect("a directory").into_iter().map(read).collect()
@@ -401,9 +401,9 @@ fn intact_files() -> &'static [(PathBuf, Vec<u8>)] {
 proptest! {
     /// Set `PROPTEST_CASES=1000000` for a more thorough run.
     #[test]
-    fn corrupted_log_replays_only_what_was_written(harms in proptest::collection::vec(harm(), 1..5)) {
+    fn corrupted_log_replays_only_what_was_written(corruptions in proptest::collection::vec(any_corruption(), 1..5)) {
         let (names, mut files): (Vec<_>, Vec<_>) = intact_files().iter().cloned().unzip();
-        harms.iter().for_each(|harm| harm.apply(&mut files));
+        corruptions.iter().for_each(|harm| harm.apply(&mut files));
         let test_log = TestLog::new();
         fs::create_dir(test_log.path()).expect("a directory");
         for (name, bytes) in names.iter().zip(&files).filter(|(_, bytes)| !bytes.is_empty()) {

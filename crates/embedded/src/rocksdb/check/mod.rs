@@ -10,8 +10,8 @@
 //! performance.
 
 mod entries;
+mod idempotency;
 mod index;
-mod requests;
 mod values;
 mod walk;
 
@@ -62,10 +62,15 @@ pub fn check_embedded(
     let view = data_directory::inspect(root)?;
     if let Some(database) = &view.database {
         if root.join(RAFT_DIR).exists() {
-            let mut checked =
-                check_until(database, &view.identity, None, CHECK_MEMORY_MB, observer);
-            check_cluster_log(root, &view.identity, database, check_log, &mut checked, observer);
-            return Ok(checked);
+            let mut summary = check_database_against_mark(
+                database,
+                &view.identity,
+                None,
+                CHECK_MEMORY_MB,
+                observer,
+            );
+            check_cluster_log(root, &view.identity, database, check_log, &mut summary, observer);
+            return Ok(summary);
         }
         let high_water_mark = StoredHighWaterMark::read(root, &view.identity, database);
         if let Err(reason) = &high_water_mark
@@ -75,7 +80,7 @@ pub fn check_embedded(
                 "{reason}, so it can't be told whether acknowledged writes are missing at the end"
             ));
         }
-        return Ok(check_until(
+        return Ok(check_database_against_mark(
             database,
             &view.identity,
             high_water_mark.ok().as_ref(),
@@ -93,7 +98,7 @@ fn check_cluster_log(
     identity: &str,
     database: &Path,
     check_log: CheckLog,
-    checked: &mut CheckSummary,
+    summary: &mut CheckSummary,
     observer: &mut dyn CheckObserver,
 ) {
     // A database that cannot be opened has already been reported.
@@ -103,9 +108,9 @@ fn check_cluster_log(
         return;
     };
     match check_log(&root.join(RAFT_DIR), identity, tip.record) {
-        Ok(entries) => checked.items += entries,
+        Ok(entries) => summary.items += entries,
         Err(error) => {
-            checked.findings += 1;
+            summary.findings += 1;
             observer.finding(Finding {
                 location: "the cluster's log".into(),
                 key: None,
@@ -122,18 +127,18 @@ pub fn check_database(
     memory_mb: u64,
     observer: &mut dyn CheckObserver,
 ) -> CheckSummary {
-    check_until(path, "", None, memory_mb, observer)
+    check_database_against_mark(path, "", None, memory_mb, observer)
 }
 
 /// Checks a database, including that it reaches its high-water mark if it has one.
-fn check_until(
+fn check_database_against_mark(
     path: &Path,
     identity: &str,
     high_water_mark: Option<&StoredHighWaterMark>,
     memory_mb: u64,
     observer: &mut dyn CheckObserver,
 ) -> CheckSummary {
-    let mut checked = CheckSummary::default();
+    let mut summary = CheckSummary::default();
     let opened =
         ReadOnlyDatabase::<RocksStorage>::open(path, identity, memory_mb).and_then(|opened| {
             let families =
@@ -143,7 +148,7 @@ fn check_until(
     let (opened, families) = match opened {
         Ok(opened) => opened,
         Err(error) => {
-            checked.findings = 1;
+            summary.findings = 1;
             let message =
                 format!("it can't be opened, so nothing in it was read: {}", reason(error));
             observer.finding(Finding {
@@ -151,13 +156,13 @@ fn check_until(
                 key: None,
                 description: message,
             });
-            return checked;
+            return summary;
         }
     };
     let mut check = IntegrityCheck {
         db: &opened.storage.db,
         observer,
-        checked,
+        summary,
         progress: CheckProgress::default(),
         limit: Position { revision: Revision(u64::MAX), stamp: Timestamp::from_micros(i64::MAX) },
         out_of_line: 0,
@@ -173,8 +178,8 @@ fn check_until(
     check.entries();
     check.values();
     check.expiry();
-    check.requests();
-    check.checked
+    check.check_idempotency_records();
+    check.summary
 }
 
 /// Returns the cause of an error without the advice that is meant for server startup.
@@ -188,7 +193,7 @@ fn reason(error: OpenError) -> String {
 struct IntegrityCheck<'a> {
     db: &'a DB,
     observer: &'a mut dyn CheckObserver,
-    checked: CheckSummary,
+    summary: CheckSummary,
     progress: CheckProgress,
     /// No stored revision or timestamp may exceed this position.
     limit: Position,
@@ -209,7 +214,7 @@ enum OwningEntry {
 
 impl<'a> IntegrityCheck<'a> {
     fn finding(&mut self, location: &str, key: Option<&[u8]>, message: impl Into<String>) {
-        self.checked.findings += 1;
+        self.summary.findings += 1;
         self.observer.finding(Finding {
             location: location.into(),
             key: key.map(<[u8]>::to_vec),
@@ -250,8 +255,8 @@ impl<'a> IntegrityCheck<'a> {
             (None, None) => {}
         }
         let read = opened.log.replay(|record| {
-            self.checked.items += 1;
-            self.checked.bytes += (record.entry_headers.len() + record.values.len()) as u64;
+            self.summary.items += 1;
+            self.summary.bytes += (record.entry_headers.len() + record.values.len()) as u64;
             if let Err(error) = CommitRecord::decode(&record.entry_headers, record.values) {
                 self.finding("the log", None, format!("record {}: {error}", record.id.number));
             }
@@ -261,7 +266,7 @@ impl<'a> IntegrityCheck<'a> {
             self.finding("the log", None, error.to_string());
         }
         if end.position != Position::default() {
-            self.checked.position = Some(end.position);
+            self.summary.position = Some(end.position);
         }
     }
 

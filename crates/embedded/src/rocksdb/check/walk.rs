@@ -13,10 +13,10 @@ impl<'a> IntegrityCheck<'a> {
     pub(super) fn walk(&mut self, column_family: &'static str, visit: Visit<'_, 'a>) {
         let mut read_errors = Vec::new();
         self.for_each_record(column_family, &mut read_errors, &mut |check, key, value| {
-            check.checked.items += 1;
-            check.checked.bytes += (key.len() + value.len()) as u64;
-            check.progress.items = check.checked.items;
-            check.progress.bytes = check.checked.bytes;
+            check.summary.items += 1;
+            check.summary.bytes += (key.len() + value.len()) as u64;
+            check.progress.items = check.summary.items;
+            check.progress.bytes = check.summary.bytes;
             check.observer.progress(check.progress);
             visit(check, key, value);
         });

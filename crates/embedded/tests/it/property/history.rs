@@ -120,7 +120,7 @@ fn projection() -> impl Strategy<Value = Projection> {
     prop_oneof![Just(Projection::Full), Just(Projection::Header)]
 }
 
-fn change() -> impl Strategy<Value = MutationSpec> {
+fn mutation_spec() -> impl Strategy<Value = MutationSpec> {
     let ttl = prop_oneof![3 => Just(None), 2 => (1..20_u64).prop_map(Some)];
     prop_oneof![
         3 => (prop::sample::select(&SIZES[..]), any::<u8>(), ttl).prop_map(|(size, fill, ttl)| MutationSpec::Put { size, fill, ttl }),
@@ -132,20 +132,20 @@ fn change() -> impl Strategy<Value = MutationSpec> {
     ]
 }
 
-fn test() -> impl Strategy<Value = ConditionSpec> {
+fn condition_spec() -> impl Strategy<Value = ConditionSpec> {
     prop_oneof![6 => Just(ConditionSpec::None), 1 => Just(ConditionSpec::Absent), 1 => Just(ConditionSpec::Present), 2 => (0..6_usize).prop_map(ConditionSpec::Revision)]
 }
 
 fn write() -> impl Strategy<Value = WriteSpec> {
     let items = prop_oneof![
-        2 => prop::collection::vec((a_key(), change(), test()), 1..=1),
-        1 => prop::collection::vec((a_key(), change(), test()), 2..=6),
+        2 => prop::collection::vec((a_key(), mutation_spec(), condition_spec()), 1..=1),
+        1 => prop::collection::vec((a_key(), mutation_spec(), condition_spec()), 2..=6),
     ];
     (items, prop::option::weighted(0.3, 0..3_u8))
         .prop_map(|(items, idempotency)| WriteSpec { items, idempotency })
 }
 
-fn span() -> impl Strategy<Value = ScanSpec> {
+fn scan_spec() -> impl Strategy<Value = ScanSpec> {
     let bounds = (
         prop::option::of(a_key()),
         prop::option::of(a_key()),
@@ -170,7 +170,7 @@ pub(super) fn op() -> impl Strategy<Value = Op> {
         12 => write().prop_map(Op::Batch),
         5 => (a_key(), projection()).prop_map(|(key, projection)| Op::Read(key, projection)),
         2 => prop::collection::vec(a_key(), 0..8).prop_map(Op::ReadMany),
-        5 => span().prop_map(Op::RangeQuery),
+        5 => scan_spec().prop_map(Op::RangeQuery),
         2 => (0..15_000_000_i64).prop_map(Op::Clock),
         1 => (-20_000_000..0_i64).prop_map(Op::Clock),
         1 => Just(Op::Clock(13 * 3600 * 1_000_000)),
@@ -193,11 +193,11 @@ impl RequestBuilder {
 
     pub(super) fn batch(&self, write: &WriteSpec) -> Arc<WriteBatch> {
         let mut items: Vec<Item> = Vec::new();
-        for (index, change, test) in &write.items {
+        for (index, mutation_spec, condition_spec) in &write.items {
             if items.iter().any(|item| item.key == key(*index)) {
                 continue;
             }
-            let mutation = match change {
+            let mutation = match mutation_spec {
                 MutationSpec::Delete => Mutation::Delete,
                 MutationSpec::Check => Mutation::Check,
                 MutationSpec::Update { size, fill } => {
@@ -209,7 +209,11 @@ impl RequestBuilder {
                 MutationSpec::Increment(by) => patch(Edit::Increment(*by), Expiry::Keep),
                 MutationSpec::Expire(ttl) => patch(Edit::Keep, Expiry::Set(to_ttl(*ttl))),
             };
-            items.push(Item { key: key(*index), mutation, condition: self.condition(test) });
+            items.push(Item {
+                key: key(*index),
+                mutation,
+                condition: self.condition(condition_spec),
+            });
         }
         let idempotency = write
             .idempotency
@@ -217,8 +221,8 @@ impl RequestBuilder {
         Arc::new(WriteBatch::new(items, idempotency).expect("a valid batch"))
     }
 
-    fn condition(&self, test: &ConditionSpec) -> Option<Condition> {
-        match test {
+    fn condition(&self, condition_spec: &ConditionSpec) -> Option<Condition> {
+        match condition_spec {
             ConditionSpec::None => None,
             ConditionSpec::Absent => Some(Condition::Absent),
             ConditionSpec::Present => Some(Condition::Present),
@@ -237,18 +241,18 @@ impl RequestBuilder {
         ))
     }
 
-    pub(super) fn read_range(&self, span: &ScanSpec) -> RangeQuery {
-        let (mut start, mut end) = (span.start.map(key), span.end.map(key));
+    pub(super) fn read_range(&self, scan_spec: &ScanSpec) -> RangeQuery {
+        let (mut start, mut end) = (scan_spec.start.map(key), scan_spec.end.map(key));
         if start > end && end.is_some() {
             std::mem::swap(&mut start, &mut end);
         }
-        let range = KeyRange::new(start, end, span.prefix.map(|index| PREFIXES[index]))
+        let range = KeyRange::new(start, end, scan_spec.prefix.map(|index| PREFIXES[index]))
             .expect("ordered ends");
         RangeQuery {
-            after: span.after.map(key),
-            limit: span.limit,
-            reverse: span.reverse,
-            projection: span.projection,
+            after: scan_spec.after.map(key),
+            limit: scan_spec.limit,
+            reverse: scan_spec.reverse,
+            projection: scan_spec.projection,
             ..RangeQuery::of(range)
         }
     }

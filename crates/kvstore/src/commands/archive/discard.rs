@@ -56,11 +56,12 @@ impl Discard {
             format_time(plan.last_upload)
         );
         if plan.is_newest {
-            let check = "Check that the server's health reports this history as missing_writes";
+            let check = "Check that the server's health response reports a missing_writes problem \
+                for this history";
             writeln!(
                 io::stderr(),
-                "warning: history {history} was written last, so it may belong to the running \
-                 server. {check}"
+                "warning: history {history} is the most recently written one, so it may belong to \
+                 the running server. {check}"
             )?;
         }
         if !self.yes
@@ -74,7 +75,7 @@ impl Discard {
         }
         let objects = plan.apply(&archive).await.map_err(Fatal::from)?;
         if self.output.is_json() {
-            output::print_line(
+            output::print_json_line(
                 &json!({"history": history.to_string(), "deleted_objects": objects}),
             )?;
         } else {

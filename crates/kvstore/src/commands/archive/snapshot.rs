@@ -73,7 +73,7 @@ impl Snapshot {
             );
         };
         if self.output.is_json() {
-            output::print_line(&json!({"snapshot_at": taken}))?;
+            output::print_json_line(&json!({"snapshot_at": taken}))?;
         } else {
             writeln!(io::stdout(), "the snapshot of {} is in the archive", taken.escape_debug())?;
         }

@@ -34,7 +34,7 @@ impl Status {
         let histories =
             overview(&archive::open_for_reading(&self.location)?).await.map_err(Fatal::from)?;
         if self.output.is_json() {
-            output::print_line(
+            output::print_json_line(
                 &json!({"location": self.location.to_string(), "histories": histories.iter().map(to_json).collect::<Vec<_>>()}),
             )?;
         } else {
@@ -93,7 +93,7 @@ fn print(history: &HistoryOverview) -> io::Result<()> {
 fn to_json(history: &HistoryOverview) -> Value {
     json!({
         "history": history.id.to_string(), "store": history.store, "default": history.is_default, "snapshots": history.snapshots,
-        "last_upload": format_time(history.last_upload), "restorable": history.restorable.iter().map(archive::span_json).collect::<Vec<_>>(),
+        "last_upload": format_time(history.last_upload), "restorable": history.restorable.iter().map(archive::restorable_range_json).collect::<Vec<_>>(),
         "latest_restorable": history.is_end_restorable, "problem": history.loss,
     })
 }

@@ -33,8 +33,8 @@ pub(super) fn unpack(
     // them.
     let entries = archive.entries().map_err(interrupted)?.raw(true);
     let mut unpacker = Unpacker { entries, dir, sums: Sums::default() };
-    let list = unpacker.metadata_file(MANIFEST)?;
-    let manifest = Manifest::parse(&list).map_err(|error| match error {
+    let manifest_bytes = unpacker.metadata_file(MANIFEST)?;
+    let manifest = Manifest::parse(&manifest_bytes).map_err(|error| match error {
         BackupFormatError::Damaged(_) => corrupt(error.to_string()),
         error => {
             Fatal::new(Exit::DataDir, format!("cannot use the backup sent by the server: {error}"))

@@ -92,8 +92,8 @@ impl Zipfian {
     }
 
     fn draw(&self, random: &mut impl Rng) -> u64 {
-        let share: f64 = random.random();
-        let scaled = share * self.zeta;
+        let uniform: f64 = random.random();
+        let scaled = uniform * self.zeta;
         if scaled < 1.0 || self.items == 1 {
             return 0;
         }
@@ -101,7 +101,7 @@ impl Zipfian {
             return 1;
         }
         let rank =
-            self.items as f64 * (self.eta * share - self.eta + 1.0).powf(1.0 / (1.0 - THETA));
+            self.items as f64 * (self.eta * uniform - self.eta + 1.0).powf(1.0 / (1.0 - THETA));
         (rank as u64).min(self.items - 1)
     }
 }

@@ -38,7 +38,7 @@ use self::{
     workload::Workload,
 };
 use crate::{
-    client_args::server::{Server, check},
+    client_args::server::{Server, check_connection},
     error::Fatal,
     exit::Exit,
     serve::shutdown::Signals,
@@ -130,7 +130,7 @@ pub(super) struct Bench {
     seed: u64,
 
     #[command(flatten)]
-    answer: OutputArgs,
+    output_args: OutputArgs,
 
     #[command(flatten)]
     server: Server,
@@ -164,7 +164,7 @@ struct BenchSession {
 impl Bench {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
-        check(&client).await?;
+        check_connection(&client).await?;
         let records = Arc::new(Records::new(
             &self.prefix,
             self.records,
@@ -287,7 +287,7 @@ impl Bench {
             load,
         };
         let report = Report::new(header, &outcome);
-        if self.answer.is_json() {
+        if self.output_args.is_json() {
             output::print_document(&report)?;
         } else {
             output::print(report.text().as_bytes())?;
@@ -312,7 +312,7 @@ impl BenchSession {
     }
 
     async fn run(&mut self, plan: &BenchPlan) -> anyhow::Result<BenchOutcome> {
-        let bar = bar::message();
+        let bar = bar::with_status_message();
         let (stop, clients) = (self.stop.clone(), self.clients.clone());
         let outcome = self.await_with_signals(plan.run(&clients, &bar, &stop)).await;
         bar.finish_and_clear();

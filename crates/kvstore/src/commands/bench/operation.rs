@@ -36,7 +36,7 @@ pub(super) async fn perform(
     random: &mut impl Rng,
 ) -> Result<OperationCounts, OperationFailure> {
     let number = if kind == OperationKind::Insert {
-        records.next()
+        records.allocate_number()
     } else {
         chooser.draw(records.count(), random)
     };

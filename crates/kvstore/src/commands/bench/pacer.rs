@@ -135,7 +135,7 @@ fn due_time(number: u64, rate: f64) -> Duration {
 mod tests {
     use super::*;
 
-    fn count(pacer: &Pacer) -> Vec<Instant> {
+    fn collect_start_times(pacer: &Pacer) -> Vec<Instant> {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         runtime.block_on(async {
             let mut started = Vec::new();
@@ -150,14 +150,14 @@ mod tests {
     fn operation_limit_is_exact() {
         for rate in [None, Some(50_000.0)] {
             let pacer = Pacer::start(RunLimit::Operations(1_000), rate, 1).expect("a thread");
-            assert_eq!((count(&pacer).len(), pacer.unsent()), (1_000, 0), "{rate:?}");
+            assert_eq!((collect_start_times(&pacer).len(), pacer.unsent()), (1_000, 0), "{rate:?}");
         }
     }
 
     #[test]
     fn open_loop_measures_latency_from_the_scheduled_time() {
         let pacer = Pacer::start(RunLimit::Operations(100), Some(1_000.0), 1).expect("a thread");
-        let started = count(&pacer);
+        let started = collect_start_times(&pacer);
         for (number, from) in (0..).zip(&started) {
             assert_eq!(*from, pacer.start + due_time(number, 1_000.0), "{number}");
         }
@@ -170,7 +170,7 @@ mod tests {
             let pacer = Pacer::start(RunLimit::Time(Duration::from_secs(3_600)), rate, 1)
                 .expect("a thread");
             pacer.stop();
-            assert!(count(&pacer).is_empty(), "{rate:?}");
+            assert!(collect_start_times(&pacer).is_empty(), "{rate:?}");
         }
     }
 }

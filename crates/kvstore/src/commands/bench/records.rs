@@ -83,7 +83,7 @@ impl Records {
     }
 
     /// Allocates the number of the next record to insert.
-    pub(super) fn next(&self) -> u64 {
+    pub(super) fn allocate_number(&self) -> u64 {
         self.count.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -156,7 +156,7 @@ impl Records {
         bar: &ProgressBar,
         stop: &CancellationToken,
     ) -> anyhow::Result<u64> {
-        let items = (IMPORT_BATCH_BYTES_MAX / self.value_bytes.max(1))
+        let batch_size = (IMPORT_BATCH_BYTES_MAX / self.value_bytes.max(1))
             .clamp(1, IMPORT_BATCH_ITEMS_MAX) as u64;
         let next = Arc::new(AtomicU64::new(0));
         let mut loaders = JoinSet::new();
@@ -166,8 +166,8 @@ impl Records {
             loaders.spawn(async move {
                 let mut stored = 0;
                 while !stop.is_cancelled() {
-                    let from = next.fetch_add(items, Ordering::Relaxed);
-                    let to = records.loaded.min(from.saturating_add(items));
+                    let from = next.fetch_add(batch_size, Ordering::Relaxed);
+                    let to = records.loaded.min(from.saturating_add(batch_size));
                     if from >= to {
                         break;
                     }

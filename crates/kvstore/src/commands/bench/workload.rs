@@ -1,6 +1,6 @@
 //! The operation mixes of the YCSB core workloads (Cooper et al., "Benchmarking Cloud Serving
-//! Systems with YCSB", SoCC 2010). Workload D is omitted, because its reads are those of workload A
-//! with a different key distribution.
+//! Systems with YCSB", SoCC 2010). Workload D is omitted, because its reads differ from those of
+//! workload A only in their key distribution, which `--distribution latest` provides.
 
 use clap::ValueEnum;
 use rand::Rng;

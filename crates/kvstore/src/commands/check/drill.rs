@@ -1,5 +1,5 @@
-//! `kvstore check --restore`: proves that an archive can be restored by restoring it into a
-//! temporary directory.
+//! `kvstore check --restore`: runs a restore drill, which proves that an archive can be restored by
+//! restoring it into a temporary directory.
 
 use std::{
     io::{self, Write as _},
@@ -46,8 +46,8 @@ pub(super) async fn run(
     let restored = downloaded.map_err(Fatal::from)?;
     let position =
         restored.sink.finish(&restored.point, TokenPolicy::Drop).map_err(Fatal::from)?.position;
-    for what in restored.avoided_errors {
-        observer.finding(Finding { location: "the archive".into(), key: None, description: what });
+    for description in restored.avoided_errors {
+        observer.finding(Finding { location: "the archive".into(), key: None, description });
     }
     for missing in restored.missing {
         observer.note(format!("the restored store does not contain {missing}"));
@@ -68,7 +68,7 @@ pub(super) async fn run(
         .max(0);
     let (findings, seconds) = (observer.findings, started.elapsed().as_secs_f64());
     if observer.is_json {
-        output::print_line(&json!({
+        output::print_json_line(&json!({
             "sound": findings == 0, "place": location.to_string(), "findings": findings, "records": items, "bytes": bytes, "seconds": seconds,
             "history": restored.history.to_string(), "revision": revision.0, "last_write": last_write, "last_write_age_seconds": age,
         }))?;

@@ -21,7 +21,7 @@ pub(super) struct FindingPrinter {
 }
 
 impl FindingPrinter {
-    fn line(&mut self, line: &str) {
+    fn print_line(&mut self, line: &str) {
         if let Err(error) = self.progress.printer().suspend(|| writeln!(io::stdout(), "{line}")) {
             self.output_error.get_or_insert(error);
         }
@@ -29,19 +29,19 @@ impl FindingPrinter {
 }
 
 impl CheckObserver for FindingPrinter {
-    fn finding(&mut self, Finding { location: place, key, description: what }: Finding) {
+    fn finding(&mut self, Finding { location: place, key, description }: Finding) {
         self.findings += 1;
-        let (place, what) = (escape(place.as_bytes()), escape(what.as_bytes()));
+        let (place, description) = (escape(place.as_bytes()), escape(description.as_bytes()));
         let key = key.map(|key| escape(&key));
         if self.is_json {
-            self.line(
-                &serde_json::json!({"finding": {"place": place, "key": key, "what": what}})
+            self.print_line(
+                &serde_json::json!({"finding": {"place": place, "key": key, "what": description}})
                     .to_string(),
             );
             return;
         }
         let key = key.map_or(String::new(), |key| format!(" \"{key}\""));
-        self.line(&format!("{place}{key}: {what}"));
+        self.print_line(&format!("{place}{key}: {description}"));
     }
 
     fn note(&mut self, note: String) {
@@ -51,7 +51,7 @@ impl CheckObserver for FindingPrinter {
         } else {
             format!("note: {note}")
         };
-        self.line(&line);
+        self.print_line(&line);
     }
 
     fn progress(&mut self, progress: CheckProgress) {
@@ -62,10 +62,14 @@ impl CheckObserver for FindingPrinter {
 }
 
 /// Prints the human-readable summary line.
-pub(super) fn print_summary(checked: &impl Display, findings: u64, read: &str) -> io::Result<()> {
+pub(super) fn print_summary(
+    checked: &impl Display,
+    findings: u64,
+    read_summary: &str,
+) -> io::Result<()> {
     match findings {
-        0 => writeln!(io::stdout(), "sound: {checked} ({read})"),
-        1 => writeln!(io::stdout(), "DAMAGED: {checked}, 1 finding ({read})"),
-        _ => writeln!(io::stdout(), "DAMAGED: {checked}, {findings} findings ({read})"),
+        0 => writeln!(io::stdout(), "sound: {checked} ({read_summary})"),
+        1 => writeln!(io::stdout(), "DAMAGED: {checked}, 1 finding ({read_summary})"),
+        _ => writeln!(io::stdout(), "DAMAGED: {checked}, {findings} findings ({read_summary})"),
     }
 }

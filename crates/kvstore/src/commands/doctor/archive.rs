@@ -7,7 +7,7 @@ use kvstore_objects::{StorageErrorKind, error_kind, message};
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 
 use super::diagnosis::Diagnosis;
-use crate::settings::{Settings, object_access};
+use crate::settings::{Settings, aws_settings};
 
 const CHECK: &str = "archive";
 /// The size of the parts in which the server uploads large files.
@@ -19,7 +19,7 @@ pub(super) async fn diagnose(settings: &Settings) -> Option<Diagnosis> {
     if let Err(error) = crate::serve::archive::check_location(settings) {
         return Some(problem(&error.to_string(), StorageErrorKind::Misconfigured));
     }
-    let probed = match kvstore_objects::open(&location, &object_access()) {
+    let probed = match kvstore_objects::open(&location, &aws_settings()) {
         Ok(store) => probe_object(&*store).await,
         Err(error) => return Some(problem(&error.to_string(), StorageErrorKind::Misconfigured)),
     };
@@ -87,8 +87,8 @@ async fn try_multipart_upload(store: &dyn ObjectStore, name: &Path) -> object_st
 
 /// Builds a diagnosis from an error message. Any text after the first semicolon is used as the
 /// advice.
-fn problem(message: &str, fault: StorageErrorKind) -> Diagnosis {
-    let (detail, advice) = message.split_once("; ").unwrap_or(match fault {
+fn problem(message: &str, kind: StorageErrorKind) -> Diagnosis {
+    let (detail, advice) = message.split_once("; ").unwrap_or(match kind {
         StorageErrorKind::Misconfigured => {
             (message, "correct --archive, or what the message names")
         }

@@ -7,8 +7,8 @@ use indicatif::BinaryBytes;
 
 use super::diagnosis::Diagnosis;
 
-const MEMORY: &str = "memory";
-const SWAP: &str = "swap";
+const MEMORY_CHECK: &str = "memory";
+const SWAP_CHECK: &str = "swap";
 /// Swap usage above this number of bytes suggests that memory in active use has been swapped out.
 const SWAPPED_MAX: u64 = 256 << 20;
 
@@ -31,7 +31,7 @@ fn budget(budget: u64, machine: Option<u64>, group: Option<u64>) -> Diagnosis {
         (Some(machine), _) => (machine, "this machine has"),
         (None, Some(group)) => (group, "this process may take (cgroup)"),
         (None, None) => {
-            return Diagnosis::ok(MEMORY, "how much this machine has can't be told here");
+            return Diagnosis::ok(MEMORY_CHECK, "how much this machine has can't be told here");
         }
     };
     let detail = format!(
@@ -42,11 +42,15 @@ fn budget(budget: u64, machine: Option<u64>, group: Option<u64>) -> Diagnosis {
     let recommended_max = limit / 4 * 3;
     let advice = format!("give --memory-mb at most {} here", (recommended_max >> 20).max(1));
     if budget > limit {
-        Diagnosis::problem(MEMORY, detail, advice)
+        Diagnosis::problem(MEMORY_CHECK, detail, advice)
     } else if budget > recommended_max {
-        Diagnosis::warning(MEMORY, format!("{detail}, which leaves little for the rest"), advice)
+        Diagnosis::warning(
+            MEMORY_CHECK,
+            format!("{detail}, which leaves little for the rest"),
+            advice,
+        )
     } else {
-        Diagnosis::ok(MEMORY, detail)
+        Diagnosis::ok(MEMORY_CHECK, detail)
     }
 }
 
@@ -58,13 +62,13 @@ fn swap(total: Option<u64>, free: Option<u64>) -> Option<Diagnosis> {
             BinaryBytes(used)
         );
         Diagnosis::warning(
-            SWAP,
+            SWAP_CHECK,
             detail,
             "give --memory-mb less, or the machine more: a cache that was swapped out is slower \
              than none",
         )
     } else {
-        Diagnosis::ok(SWAP, "hardly anything is swapped out")
+        Diagnosis::ok(SWAP_CHECK, "hardly anything is swapped out")
     })
 }
 

@@ -70,13 +70,13 @@ pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
                 )
             }
         }
-        Err(OpenError::NotPermitted { file, owner, user, remedy: cure }) => Diagnosis::problem(
+        Err(OpenError::NotPermitted { file, owner, user, remedy: advice }) => Diagnosis::problem(
             CHECK,
             format!(
                 "{} can't be used: it belongs to {owner}, and this runs as {user}",
                 file.display()
             ),
-            cure,
+            advice,
         ),
         Err(OpenError::NotADataDir(_)) if is_empty(dir) => {
             Diagnosis::ok(CHECK, format!("{path} is empty and can be written"))

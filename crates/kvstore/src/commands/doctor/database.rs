@@ -70,7 +70,7 @@ fn server(address: &str, facts: &DatabaseFacts) -> Diagnosis {
             detail,
             "make room on its disk, where that is the reason, or switch the setting off",
         )
-    } else if facts.server_number < SERVER_VERSION_MIN {
+    } else if facts.server_version_number < SERVER_VERSION_MIN {
         Diagnosis::warning(DATABASE, detail, "upgrade it: PostgreSQL before 14 gets no more fixes")
     } else if facts.round_trip > ROUND_TRIP_MAX {
         Diagnosis::warning(
@@ -84,14 +84,14 @@ fn server(address: &str, facts: &DatabaseFacts) -> Diagnosis {
 }
 
 fn tables(facts: &DatabaseFacts, migrate: Migrate) -> Diagnosis {
-    let known = facts.schema_supported;
+    let supported = facts.schema_supported;
     match &facts.schema {
         Err(error) => Diagnosis::problem(
             TABLES,
             format!("their version can't be told: {error}"),
             "give the role the rights on them",
         ),
-        Ok(found) if *found == known && facts.revisions_behind > 0 => {
+        Ok(found) if *found == supported && facts.revisions_behind > 0 => {
             let detail = format!(
                 "the sequence kv_revision is {} behind the entries: they were copied without it",
                 facts.revisions_behind
@@ -100,18 +100,18 @@ fn tables(facts: &DatabaseFacts, migrate: Migrate) -> Diagnosis {
                 ones refuse writes until then";
             Diagnosis::warning(TABLES, detail, advice)
         }
-        Ok(found) if *found == known => {
+        Ok(found) if *found == supported => {
             Diagnosis::ok(TABLES, format!("they have schema {found}, as this version needs"))
         }
-        Ok(found) if *found > known => Diagnosis::problem(
+        Ok(found) if *found > supported => Diagnosis::problem(
             TABLES,
-            format!("they have schema {found}, and this version knows up to {known}"),
+            format!("they have schema {found}, and this version knows up to {supported}"),
             "use a newer kvstore",
         ),
         Ok(found) => {
             let detail = match found {
                 0 => "there are none yet".to_owned(),
-                found => format!("they have schema {found}, and this version needs {known}"),
+                found => format!("they have schema {found}, and this version needs {supported}"),
             };
             match (migrate, facts.may_create) {
                 (Migrate::Check, _) => Diagnosis::problem(
@@ -248,7 +248,7 @@ mod tests {
     fn healthy_facts() -> DatabaseFacts {
         DatabaseFacts {
             server_version: "15.18".into(),
-            server_number: 150_018,
+            server_version_number: 150_018,
             role: "kv".into(),
             round_trip: Duration::from_millis(1),
             now_micros: SystemClock::default().now().as_micros(),
@@ -282,7 +282,7 @@ mod tests {
     fn each_problem_is_reported_by_the_matching_check() {
         let cases: [Case; 17] = [
             (|_| {}, 0, Level::Ok),
-            (|facts| facts.server_number = 130_010, 0, Level::Warning),
+            (|facts| facts.server_version_number = 130_010, 0, Level::Warning),
             (|facts| facts.round_trip = Duration::from_millis(50), 0, Level::Warning),
             (|facts| facts.schema = Ok(3), 1, Level::Problem),
             (|facts| facts.schema = Ok(0), 1, Level::Problem),

@@ -22,11 +22,11 @@ use crate::settings::Settings;
 const SPACE: &str = "space";
 const FILE_SYSTEM: &str = "filesystem";
 const SYNC: &str = "sync";
-const SYNCS: usize = 32;
+const SYNC_SAMPLES: usize = 32;
 /// Every durable write waits for a sync, so a higher sync latency is noticeable.
-const SLOW: Duration = Duration::from_millis(20);
+const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(20);
 /// No disk syncs this fast, so a lower latency means that some layer acknowledges syncs early.
-const TOO_FAST: Duration = Duration::from_micros(15);
+const IMPLAUSIBLY_FAST_SYNC: Duration = Duration::from_micros(15);
 
 pub(super) fn diagnose(settings: &Settings) -> Vec<Diagnosis> {
     let dir = std::path::absolute(&settings.data_dir).unwrap_or_else(|_| settings.data_dir.clone());
@@ -89,7 +89,7 @@ fn file_system(dir: &Path) -> Diagnosis {
             );
         }
     };
-    let (name, class) = name(kind);
+    let (name, class) = classify_file_system(kind);
     match class {
         FileSystemClass::Local if trims_synchronously(dir) => {
             let detail = format!(
@@ -128,7 +128,7 @@ fn file_system(dir: &Path) -> Diagnosis {
 }
 
 /// Returns the name and class of a file system from its `statfs(2)` magic number.
-fn name(kind: u64) -> (String, FileSystemClass) {
+fn classify_file_system(kind: u64) -> (String, FileSystemClass) {
     let (name, class) = match kind {
         0xef53 => ("ext4", FileSystemClass::Local),
         0x5846_5342 => ("xfs", FileSystemClass::Local),
@@ -174,16 +174,16 @@ fn sync(dir: &Path) -> Diagnosis {
 
 fn evaluate_sync(median: Duration, slowest: Duration) -> Diagnosis {
     let detail = format!(
-        "a sync takes {} (slowest of {SYNCS}: {})",
+        "a sync takes {} (slowest of {SYNC_SAMPLES}: {})",
         format_millis(median),
         format_millis(slowest)
     );
-    if median > SLOW {
+    if median > SLOW_SYNC_THRESHOLD {
         let advice = "each durable write takes at least that; a disk with a protected write cache \
             is faster";
         return Diagnosis::warning(SYNC, detail, advice);
     }
-    if median < TOO_FAST {
+    if median < IMPLAUSIBLY_FAST_SYNC {
         let detail = format!("{detail}, which no disk can do");
         return Diagnosis::warning(
             SYNC,
@@ -203,8 +203,8 @@ fn format_millis(time: Duration) -> String {
 fn measure(dir: &Path) -> io::Result<(Duration, Duration)> {
     let flags = i32::try_from(OFlags::TMPFILE.bits()).map_err(io::Error::other)?;
     let mut file = OpenOptions::new().write(true).custom_flags(flags).mode(0o600).open(dir)?;
-    let mut times = Vec::with_capacity(SYNCS);
-    for _ in 0..SYNCS {
+    let mut times = Vec::with_capacity(SYNC_SAMPLES);
+    for _ in 0..SYNC_SAMPLES {
         file.write_all(&[0x5a; 4096])?;
         let started = Instant::now();
         file.sync_data()?;
@@ -212,7 +212,7 @@ fn measure(dir: &Path) -> io::Result<(Duration, Duration)> {
     }
     times.sort();
     Ok((
-        times.get(SYNCS / 2).copied().unwrap_or_default(),
+        times.get(SYNC_SAMPLES / 2).copied().unwrap_or_default(),
         times.last().copied().unwrap_or_default(),
     ))
 }
@@ -236,7 +236,10 @@ mod tests {
     #[test]
     fn file_systems_without_hard_links_are_recognized() {
         for magic in [0x4d44, 0x2011_bab0] {
-            assert!(matches!(name(magic), (_, FileSystemClass::NoHardLinks)), "{magic:#x}");
+            assert!(
+                matches!(classify_file_system(magic), (_, FileSystemClass::NoHardLinks)),
+                "{magic:#x}"
+            );
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 const CHECK: &str = "port";
-/// The process that owns the port may never respond.
+/// Limits the wait for a health response, because the process that owns the port may never respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the diagnosis and whether a kvstore server is running at the address.

@@ -203,8 +203,9 @@ fn wrong_archive_path_error_suggests_the_correct_path() {
     }
 }
 
-/// After a restore, a Unix timestamp falls within the range of skipped revisions. Passing one to
-/// `--at` must not silently return the state as of that restore.
+/// A restore skips a large range of revision numbers, and a Unix timestamp that is read as a
+/// revision falls within that range. Passing one to `--at` must not silently return the state as of
+/// that restore.
 #[test]
 fn unix_timestamp_is_not_mistaken_for_a_revision() {
     let fixture = ArchiveFixture::new();
@@ -297,7 +298,7 @@ fn histories_of_two_cloned_servers_are_both_restorable() {
 }
 
 #[test]
-fn disk_rollback_keeps_both_branches_and_ambiguous_restore_needs_history() {
+fn disk_rollback_keeps_both_branches_and_ambiguous_restore_needs_history_flag() {
     let fixture = ArchiveFixture::new();
     let server = fixture.serve("data");
     put(&server, "k", "yesterday");

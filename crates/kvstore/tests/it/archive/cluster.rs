@@ -78,8 +78,9 @@ fn archive_continues_after_failover_and_after_cluster_restore() {
     assert_eq!(export_entries(&Server::start(Path::new(&fixture.path("again")), &[])), newest);
 }
 
-/// The new cluster's first records outnumber the abandoned ones. The cluster's history must still
-/// not be treated as their continuation, or `--at` would return the cluster's older state.
+/// A new cluster writes more records at startup than the point-in-time restore abandoned. Even so,
+/// the cluster's history must not be treated as a continuation of the abandoned records. Otherwise
+/// `--at` would return the cluster's older state instead of the abandoned one.
 #[test]
 fn cluster_from_rolled_back_store_keeps_abandoned_branch_restorable() {
     let (fixture, nodes) = (ArchiveFixture::new(), Nodes::new(3));

@@ -67,7 +67,7 @@ fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
     assert_eq!(
         fixture.restore_and_export(&["--at", "3"]),
         served,
-        "the shared part of the log object still leads to this state"
+        "the records that both histories share must remain restorable after the discard"
     );
 }
 
@@ -158,7 +158,7 @@ fn a_cluster_that_starts_from_stale_data_reports_the_writes_that_it_lacks() {
 }
 
 #[test]
-fn a_point_in_time_restore_is_not_reported_even_after_the_next_restore() {
+fn writes_undone_by_point_in_time_restore_are_never_reported_as_missing() {
     let fixture = ArchiveFixture::new();
     let server = fixture.serve("data");
     let (revision, _) = put(&server, "k", "correct");

@@ -82,7 +82,7 @@ impl ArchiveFixture {
         text(&output.stderr)
     }
 
-    /// Returns the archive objects in all directories named `folder`, sorted by file name.
+    /// Returns the archive objects in all directories named `dir_name`, sorted by file name.
     fn objects(&self, dir_name: &str) -> Vec<PathBuf> {
         let children = |dir: PathBuf| {
             fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("an entry").path())

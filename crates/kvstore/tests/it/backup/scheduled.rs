@@ -28,10 +28,10 @@ fn arguments<'a>(backups: &'a Path, extra_arguments: &[&'a str]) -> Vec<&'a str>
     [&["--backup-dir", backups.to_str().expect("UTF-8")], extra_arguments].concat()
 }
 
-fn health(server: &Server) -> Value {
-    let health: Value =
+fn backup_health(server: &Server) -> Value {
+    let backup_health: Value =
         serde_json::from_str(&expect_exit(&server.client(&["health"], b""), 0)).expect("JSON");
-    health.get("backup").cloned().unwrap_or_default()
+    backup_health.get("backup").cloned().unwrap_or_default()
 }
 
 const BACKUP_CREATED: &str = "scheduled backup completed";
@@ -42,7 +42,8 @@ fn first_backup_is_immediate_restorable_and_not_repeated_at_restart() {
     let server = Server::start(&data, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     assert!(
-        health(&server).is_null() && !server.http_get("/metrics").contains("kvstore_backup_"),
+        backup_health(&server).is_null()
+            && !server.http_get("/metrics").contains("kvstore_backup_"),
         "no backup status may be reported without `--backup-dir`"
     );
     server.stop();
@@ -52,9 +53,9 @@ fn first_backup_is_immediate_restorable_and_not_repeated_at_restart() {
     let created = file_names(&backups);
     assert_eq!(created.len(), 1, "{created:?}");
     eventually("the health response reports the backup", || {
-        health(&server)["age_seconds"].as_u64().is_some_and(|age| age < 60)
+        backup_health(&server)["age_seconds"].as_u64().is_some_and(|age| age < 60)
     });
-    assert_eq!(health(&server)["failed"], false);
+    assert_eq!(backup_health(&server)["failed"], false);
     let metrics = server.http_get("/metrics");
     assert!(metrics.contains("kvstore_backup_interval_seconds 21600"), "{metrics}");
     assert!(!metrics.contains("kvstore_backup_last_success_timestamp_seconds 0"), "{metrics}");
@@ -62,7 +63,10 @@ fn first_backup_is_immediate_restorable_and_not_repeated_at_restart() {
 
     let server = Server::start(&data, &arguments(&backups, &["--backup-every", "6h"]));
     server.wait_for("scheduled backups enabled");
-    assert!(health(&server)["last"].is_string(), "the backup from before the restart must count");
+    assert!(
+        backup_health(&server)["last"].is_string(),
+        "the backup from before the restart must count"
+    );
     assert!(!server.stop().contains(BACKUP_CREATED));
     assert_eq!(file_names(&backups), created);
 
@@ -150,17 +154,23 @@ fn failed_backup_is_reported_and_retried_while_the_server_runs() {
     let assert_backup_fails = |server: &Server, reason: &str| {
         let log = server.wait_for("scheduled backup failed");
         assert!(log.contains(reason), "{reason:?} is not in {log}");
-        eventually("the health response reports the failure", || health(server)["failed"] == true);
+        eventually("the health response reports the failure", || {
+            backup_health(server)["failed"] == true
+        });
         expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     };
     let missing = dir.path().join("not/mounted");
     let server = Server::start(&data, &arguments(&missing, &["--backup-every", "1s"]));
     assert_backup_fails(&server, "it does not exist");
-    assert!(!missing.exists(), "the server must not create the directory on the underlying disk");
+    assert!(
+        !missing.exists(),
+        "the server must not create a missing backup directory, because its volume may be \
+         unmounted"
+    );
     fs::create_dir_all(&missing).expect("a directory");
     server.wait_for(BACKUP_CREATED);
     eventually("the failure is cleared from the health response", || {
-        health(&server)["failed"] == false
+        backup_health(&server)["failed"] == false
     });
     server.stop();
 
@@ -177,7 +187,7 @@ fn failed_backup_is_reported_and_retried_while_the_server_runs() {
     }
     fs::remove_dir(&inside).expect("the directory is empty");
     let server = Server::start(&data, &arguments(Path::new("/proc"), &[]));
-    assert_backup_fails(&server, "can't be written");
+    assert_backup_fails(&server, "is not writable");
     server.stop();
     assert_eq!(file_names(&backups), Vec::<String>::new());
 }

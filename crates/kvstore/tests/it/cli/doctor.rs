@@ -82,7 +82,8 @@ fn running_server_is_detected_and_is_not_a_problem() {
         "{detail}"
     );
 
-    // A second server at another address could not use the same data directory.
+    // With a different `--listen` address, the settings describe a second server, which would find
+    // the data directory locked.
     let (level, detail, advice) =
         check_result(&doctor(&data, &["--listen", &free_address(), "-o", "json"]), 1, "data");
     assert!(

@@ -29,7 +29,8 @@ fn self_signed(dir: &Path, name: &str) -> ServerCertificate {
     ServerCertificate { certificate: read("cert.pem"), key: read("key.pem") }
 }
 
-/// curl accepts such a certificate, so kvstore must not reject it with `CaUsedAsEndEntity`.
+/// curl accepts a self-signed server certificate that is marked as a CA, so kvstore must not reject
+/// it with `CaUsedAsEndEntity`.
 #[test]
 fn self_signed_certificate_is_trusted_through_ca_file() {
     let dir = TempDir::new().expect("a directory");

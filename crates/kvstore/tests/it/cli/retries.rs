@@ -75,7 +75,8 @@ fn rust_client_survives_a_restart_without_duplicate_watch_events() {
     runtime.block_on(put("before"));
     assert_eq!(runtime.block_on(changes.next()).expect("the entry").len(), 1);
     server.stop();
-    // Keep the server down for longer than the client retries a server that it has never reached.
+    // A client gives up quickly on a server that it has never reached. This client has reached the
+    // server, so it must keep retrying through a longer outage.
     let mut next = Box::pin(changes.next());
     runtime
         .block_on(async { tokio::time::timeout(Duration::from_secs(1), &mut next).await })

@@ -56,7 +56,8 @@ fn packages_are_complete_small_and_work_outside_the_repository() {
         grep -q '^# kvstore for JavaScript' node_modules/@kvstore/client/README.md
         grep -q '^# kvstore for Python' python/*.dist-info/METADATA"#,
     );
-    // Jest and Node.js versions before 20.19 resolve `require` to `dist/cjs`.
+    // Also load the `dist` files by path. Jest, and Node.js before version 20.19, resolve `require`
+    // to `dist/cjs`.
     let usage_script = r#"count='new KvStore(process.env.KVSTORE_URL, { token: process.env.KVSTORE_TOKEN }).increment("k")'
         for name in @kvstore/client ./node_modules/@kvstore/client/dist/kvstore.js; do
             node --input-type=module -e "import { KvStore } from '$name'; await $count"

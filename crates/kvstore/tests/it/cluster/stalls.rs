@@ -96,8 +96,8 @@ fn trigger_file(nodes: &Nodes, node: usize) -> PathBuf {
     nodes.data(node).with_extension("trigger")
 }
 
-/// A stalled follower keeps its connection open but never replies. The leader must not retain its
-/// log for that pending request until its own disk is full.
+/// A stalled follower keeps its connection open but never replies. The pending request must not
+/// stop the leader from deleting old log files, or the leader's disk would fill up.
 #[test]
 fn stalled_follower_does_not_make_the_leader_retain_its_log() {
     let cluster = Cluster::start();

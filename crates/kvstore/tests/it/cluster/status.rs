@@ -77,7 +77,8 @@ fn status_health_and_metrics_report_node_failures() {
         "{health}"
     );
 
-    // The last remaining node must not keep reporting itself as the leader with exit code 0.
+    // Once only one node remains, `cluster status` must fail instead of still showing that node as
+    // the leader.
     drop(second);
     wait_for_metrics(&["kvstore_cluster_has_leader 0"]);
     let status = first.client(&["cluster", "status"], b"");

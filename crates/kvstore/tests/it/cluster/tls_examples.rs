@@ -56,8 +56,8 @@ impl TlsCluster {
         self.dir.path().join(name)
     }
 
-    /// Returns an example file, adapted to use this cluster's addresses and its temporary directory
-    /// instead of `folder`.
+    /// Returns an example file, adapted to use this cluster's addresses, and its temporary
+    /// directory instead of `config_dir`.
     fn example(&self, name: &str, config_dir: &str) -> String {
         let example =
             fs::read_to_string(examples().join("cluster").join(name)).expect("the example");

@@ -10,7 +10,7 @@ use super::{
     ROOT_TOKEN, archive, fixture_path,
     frozen_clock_server::FrozenClockServer,
     requests::assert_responses_match,
-    stored::{data_sets, embedded},
+    stored::{data_sets, open_embedded_store},
 };
 
 #[test]
@@ -26,7 +26,7 @@ fn old_tokens_and_signed_urls_keep_their_permissions() {
             .expect("a time");
         let now = Timestamp::from_micros(time.as_microsecond()).plus_seconds(60);
         let server = FrozenClockServer::serve_with_token(Some(ROOT_TOKEN), now, |clock| async {
-            embedded(&dir.path().join("stopped"), clock).expect("a store")
+            open_embedded_store(&dir.path().join("stopped"), clock).expect("a store")
         });
         assert_responses_match(&format!("stored/{set}/requests.ndjson"), &server.url);
         server.stop();

@@ -5,7 +5,7 @@ use std::{fs, io::Cursor, path::Path};
 
 /// The maximum uncompressed size of a fixture.
 const BYTES_MAX: usize = 64 << 20;
-/// The highest compression level that does not need a larger window.
+/// The highest regular zstd compression level. The "ultra" levels above it need a larger window.
 const LEVEL: i32 = 19;
 
 /// Returns the decompressed contents of a file.

@@ -15,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use kvstore_cluster::{Accept, BoxStream, Connect, Membership, open_cluster};
+use kvstore_cluster::{Accept, BoxStream, Connect, MembershipSettings, open_cluster};
 use kvstore_embedded::EmbeddedConfig;
 use kvstore_storage::{Clock, Store};
 use kvstore_testkit::pause;
@@ -26,7 +26,7 @@ use tempfile::TempDir;
 use super::{
     archive, fixture_path,
     requests::assert_responses_match,
-    stored::{data_sets, embedded, serve_and_assert_intact},
+    stored::{data_sets, open_embedded_store, serve_and_assert_intact},
 };
 use crate::support::running::{DEADLINE, expect_exit, kvstore, run};
 
@@ -69,10 +69,10 @@ async fn open(set: &Path, directories: &[PathBuf], clock: Arc<dyn Clock>) -> Vec
     });
     let mut stores = Vec::new();
     for (directory, url) in directories.iter().zip(&urls) {
-        let membership = Membership {
+        let membership = MembershipSettings {
             nodes: urls.clone(),
             secret: String::new(),
-            secret_also: None,
+            secondary_secret: None,
             bootstrap_blocker: None,
             listener_problem: None,
             connect: Arc::clone(&connect),
@@ -138,7 +138,7 @@ fn old_cluster_is_recoverable_from_one_node_or_a_backup() {
                 &restored,
             );
             serve_and_assert_intact(&set, &entries, |clock| async {
-                embedded(&restored, clock).expect("a store")
+                open_embedded_store(&restored, clock).expect("a store")
             })
             .stop();
         }

@@ -17,7 +17,7 @@ use super::{
     ROOT_TOKEN, archive,
     difference::{abbreviate, diff_json},
     fixture_path,
-    recording::{RecordedLine, compare},
+    recording::{RecordedLine, replay_and_compare},
 };
 use crate::{
     docs::readme::normalized,
@@ -168,7 +168,7 @@ fn assert_commands_match(recording: &str, variables: Vec<(&'static str, String)>
     let unreachable = TcpSocket::new_v4().expect("a socket");
     unreachable.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
     let environment = ScriptEnvironment::new(root.path(), &unreachable, variables);
-    compare(recording, |command: &RecordedCommand| environment.run(command));
+    replay_and_compare(recording, |command: &RecordedCommand| environment.run(command));
     environment.server.stop();
 }
 

@@ -49,7 +49,7 @@ fn new_set(name: &str) -> std::path::PathBuf {
 
 #[test]
 #[ignore = "writes fixtures to the source tree"]
-fn keep_a_data_directory_and_a_backup() {
+fn generate_data_directory_and_backup_fixtures() {
     let set = new_set(&format!("format-{DATA_FORMAT}"));
     let dir = TempDir::new().expect("a directory");
     for name in ["stopped", "killed"] {
@@ -113,7 +113,7 @@ fn request_field(
 
 #[test]
 #[ignore = "writes fixtures to the source tree"]
-fn keep_a_cluster() {
+fn generate_cluster_fixtures() {
     const ALL: [usize; 3] = [0, 1, 2];
     for name in ["stopped", "killed"] {
         let nodes = Nodes::new(3);
@@ -170,7 +170,7 @@ fn keep_a_cluster() {
 /// and then the snapshot and log of the cluster that was created from that node.
 #[test]
 #[ignore = "writes fixtures to the source tree"]
-fn keep_an_archive() {
+fn generate_archive_fixture() {
     let set = new_set(&format!("archive-{}", env!("CARGO_PKG_VERSION")));
     let (fixture, nodes) = (ArchiveFixture::new(), Nodes::new(3));
     let location = fixture.location();
@@ -208,7 +208,7 @@ fn keep_an_archive() {
 
 #[test]
 #[ignore = "writes fixtures to the source tree"]
-fn keep_tokens_and_links() {
+fn generate_token_and_signed_url_fixture() {
     let set = fixture_path("stored").join(format!("access-{}", env!("CARGO_PKG_VERSION")));
     fs::create_dir(&set)
         .expect("the data set does not exist yet (existing sets must never change)");
@@ -267,9 +267,9 @@ fn keep_tokens_and_links() {
 
 #[test]
 #[ignore = "writes fixtures to the source tree"]
-fn keep_a_database() {
+fn generate_postgres_fixture() {
     let postgres = Postgres::shared().expect("PostgreSQL starts");
-    let url = postgres.database().expect("a database");
+    let url = postgres.create_database().expect("a database");
     let mut command =
         kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0", "--database-url"]);
     command.arg(&url);

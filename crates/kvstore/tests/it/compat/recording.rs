@@ -18,7 +18,10 @@ pub(super) trait RecordedLine: Serialize + DeserializeOwned {
 
 /// Replays a recording in order, and asserts that every difference is listed in `accepted.txt`.
 #[track_caller]
-pub(super) fn compare<L: RecordedLine>(recording: &str, mut replay: impl FnMut(&L) -> L) {
+pub(super) fn replay_and_compare<L: RecordedLine>(
+    recording: &str,
+    mut replay: impl FnMut(&L) -> L,
+) {
     let path = fixture_path(recording);
     let text = std::fs::read_to_string(&path).expect("a recording");
     let is_recording = std::env::var_os(RECORD).is_some();

@@ -12,7 +12,7 @@ use super::{
     ROOT_TOKEN,
     difference::{abbreviate, diff_json},
     exchange::{RawResponse, send},
-    recording::{RecordedLine, compare},
+    recording::{RecordedLine, replay_and_compare},
 };
 use crate::support::running::{Server, eventually, text};
 
@@ -275,7 +275,7 @@ fn replay(url: &str, recorded: &Exchange, carried: &mut BTreeMap<&str, String>) 
 #[track_caller]
 pub(super) fn assert_responses_match(recording: &str, url: &str) {
     let mut carried = BTreeMap::new();
-    compare(recording, |recorded: &Exchange| replay(url, recorded, &mut carried));
+    replay_and_compare(recording, |recorded: &Exchange| replay(url, recorded, &mut carried));
 }
 
 fn exchanges(recording: &str) -> Vec<Exchange> {

@@ -60,7 +60,10 @@ fn archives(set: &str) -> Vec<PathBuf> {
     files.filter(|path| path.extension().is_some_and(|extension| extension == "zst")).collect()
 }
 
-pub(super) fn embedded(data_dir: &Path, clock: Arc<dyn Clock>) -> Result<Arc<dyn Store>, String> {
+pub(super) fn open_embedded_store(
+    data_dir: &Path,
+    clock: Arc<dyn Clock>,
+) -> Result<Arc<dyn Store>, String> {
     open_embedded(&EmbeddedConfig::new(data_dir), clock).map_err(|error| error.to_string())
 }
 
@@ -122,7 +125,7 @@ fn data_directories_and_backups_of_all_formats_open_intact() {
                 format!("{name}.ndjson")
             });
             assert_intact(&set, &entries, |clock| async move {
-                embedded(&data, clock).expect("a store")
+                open_embedded_store(&data, clock).expect("a store")
             });
         }
     }
@@ -150,7 +153,7 @@ fn archives_of_all_versions_restore_intact() {
                 0,
             );
             assert_intact(&set, &set_dir.join(format!("{name}.ndjson")), |clock| async move {
-                embedded(Path::new(&data), clock).expect("a store")
+                open_embedded_store(Path::new(&data), clock).expect("a store")
             });
         }
     }
@@ -161,7 +164,7 @@ fn databases_of_all_schemas_open_intact() {
     let postgres = Postgres::shared().expect("PostgreSQL starts");
     for set in data_sets("postgres-") {
         let set_dir = fixture_path("stored").join(&set);
-        let url = postgres.database().expect("a database");
+        let url = postgres.create_database().expect("a database");
         let dump = String::from_utf8(archive::read(&set_dir.join("dump.sql.zst"))).expect("SQL");
         let file = TempDir::new().expect("a directory");
         let path = file.path().join("dump.sql");
@@ -205,8 +208,8 @@ fn every_format_has_a_data_set() {
         "run `cargo test -p kvstore --test it compat::keep -- --ignored` to generate the missing \
          data sets: {missing:?}"
     );
-    // If the versions match, an older `kvstore backup` reports that a newer version is needed
-    // instead of reporting corruption.
+    // The backup format version must increase with the data format version. An older
+    // `kvstore backup` then reports that it needs a newer version instead of reporting corruption.
     const {
         assert!(
             DATA_FORMAT == 2 || backup::FORMAT == DATA_FORMAT,

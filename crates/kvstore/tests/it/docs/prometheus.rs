@@ -79,7 +79,7 @@ fn alert_rules_pass_their_promtool_tests() {
 fn alerts_and_dashboard_use_only_exported_series() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let (database, redis) =
-        (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
+        (postgres.create_database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
     let dir = TempDir::new().expect("a directory");
     let [backups, archive] = ["backups", "archive"].map(|name| {
         std::fs::create_dir(dir.path().join(name)).expect("a directory");

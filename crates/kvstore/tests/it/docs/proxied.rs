@@ -183,7 +183,8 @@ async fn cluster_behind_nginx_survives_restarts_and_skips_a_dead_node() {
 async fn assert_keys_are_not_rewritten(example: &Example) {
     let (proxy, node) = (example.client(0), example.client(2));
     for name in KEYS {
-        // The client rejects a response for a different key.
+        // The client rejects a response for a different key, so this put fails if the proxy
+        // rewrites the path.
         let put = proxy.put(&key(name), value(name), &PutOptions::default()).await;
         assert!(put.is_ok(), "{name:?}: {put:?}");
         let entry = node.get(&key(name)).await.expect("a response").expect(name);

@@ -28,8 +28,8 @@ use crate::{
 /// could contain commands that are never run.
 const BLOCK_LANGUAGES: &[&str] = &["sh", "python", "javascript", "console", "json", "text", "toml"];
 const SKIP_MARKER: &str = "<!-- not run: ";
-const PORT: &str = "127.0.0.1:8000";
-const SECOND_SERVER: &str = "<!-- test: second server -->";
+const DOCUMENTED_ADDRESS: &str = "127.0.0.1:8000";
+const SECOND_SERVER_MARKER: &str = "<!-- test: second server -->";
 const SECOND_URL: &str = "http://127.0.0.1:8001";
 /// Units of measurements that vary between runs. A number that is followed by one of these units is
 /// not compared.
@@ -102,7 +102,7 @@ struct DocumentedCommand {
     includes_stderr: bool,
 }
 
-fn documented(blocks: &[Block]) -> Vec<DocumentedCommand> {
+fn documented_commands(blocks: &[Block]) -> Vec<DocumentedCommand> {
     let mut all = Vec::new();
     for (index, block) in blocks.iter().enumerate().filter(|(_, block)| block.skip_reason.is_none())
     {
@@ -159,7 +159,7 @@ struct DocSandbox {
 }
 
 /// The file that preserves the `PATH` from one command to the next, as a terminal session would.
-const SEARCH_PATH: &str = ".search-path";
+const SAVED_PATH_FILE: &str = ".search-path";
 
 impl DocSandbox {
     /// If `on_path` is true, `kvstore` is on the `PATH` from the start. Otherwise the document must
@@ -174,7 +174,7 @@ impl DocSandbox {
             let dirs = std::iter::once(release.to_owned()).chain(std::env::split_paths(&path));
             path = std::env::join_paths(dirs).expect("directory names without colons");
         }
-        std::fs::write(dir.path().join(SEARCH_PATH), path.into_encoded_bytes())
+        std::fs::write(dir.path().join(SAVED_PATH_FILE), path.into_encoded_bytes())
             .expect("the PATH is saved");
         let server = Server::start(&dir.path().join("kvstore-data"), &[]);
         Self { dir, server }
@@ -186,7 +186,7 @@ impl DocSandbox {
         std::fs::create_dir_all(&scope).expect("a directory");
         std::os::unix::fs::symlink(libraries::client_path("js"), scope.join("client"))
             .expect("a link");
-        let path_file = self.dir.path().join(SEARCH_PATH);
+        let path_file = self.dir.path().join(SAVED_PATH_FILE);
         let path = std::fs::read_to_string(&path_file).expect("the saved PATH");
         std::fs::write(
             path_file,
@@ -202,9 +202,9 @@ impl DocSandbox {
     /// Runs a documented command. Returns a description of the failure, or `None` if it behaves as
     /// documented.
     fn check_command(&self, documented: &DocumentedCommand) -> Option<String> {
-        let line = documented.command.replace(PORT, self.address());
+        let line = documented.command.replace(DOCUMENTED_ADDRESS, self.address());
         let line = if documented.includes_stderr { format!("{{ {line}\n}} 2>&1") } else { line };
-        let path_file = self.dir.path().join(SEARCH_PATH);
+        let path_file = self.dir.path().join(SAVED_PATH_FILE);
         let line = format!("{line}\nprintf %s \"$PATH\" >'{}'", path_file.display());
         let mut shell = Command::new("timeout");
         shell
@@ -220,7 +220,7 @@ impl DocSandbox {
             .env("PYTHONPATH", libraries::client_path("python"))
             .env("PYTHONDONTWRITEBYTECODE", "1");
         let output = run(shell, b"");
-        let printed = text(&output.stdout).replace(self.address(), PORT);
+        let printed = text(&output.stdout).replace(self.address(), DOCUMENTED_ADDRESS);
         let shows_error =
             documented.includes_stderr && printed.lines().any(|line| line.starts_with("error: "));
         if !output.status.success() && !shows_error {
@@ -298,7 +298,7 @@ fn report(name: &str, run_count: usize, skipped: &[(usize, &String)]) {
 }
 
 /// Runs all blocks of a document in order. Returns the failures and the number of skipped blocks.
-fn failures(name: &str, document: &str, on_path: bool) -> (Vec<String>, usize) {
+fn run_document(name: &str, document: &str, on_path: bool) -> (Vec<String>, usize) {
     let blocks = blocks(document);
     let unknown = blocks.iter().filter(|block| !BLOCK_LANGUAGES.contains(&block.kind.as_str()));
     let mut failures: Vec<_> = unknown
@@ -313,9 +313,9 @@ fn failures(name: &str, document: &str, on_path: bool) -> (Vec<String>, usize) {
     if document.contains("kvstore_client") || document.contains("@kvstore/client") {
         sandbox.install_clients();
     }
-    let mut shown = documented(&blocks);
+    let mut shown = documented_commands(&blocks);
     let second = document
-        .contains(SECOND_SERVER)
+        .contains(SECOND_SERVER_MARKER)
         .then(|| Server::start(&sandbox.dir.path().join("second-data"), &[]));
     if let Some(second) = &second {
         for example in &mut shown {
@@ -343,10 +343,10 @@ fn assert_examples_work(name: &str, on_path: bool, min_examples: usize, max_skip
     let path: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(name);
     let document = std::fs::read_to_string(&path).expect("the document exists");
     assert!(
-        documented(&blocks(&document)).len() >= min_examples,
+        documented_commands(&blocks(&document)).len() >= min_examples,
         "{name} has fewer runnable examples than expected"
     );
-    let (faults, skipped) = failures(name, &document, on_path);
+    let (faults, skipped) = run_document(name, &document, on_path);
     assert!(faults.is_empty(), "{}", faults.join("\n\n"));
     assert!(
         skipped <= max_skipped,
@@ -441,7 +441,7 @@ false
 true
 ```
 "#;
-    let (faults, skipped) = failures("wrong.md", document, true);
+    let (faults, skipped) = run_document("wrong.md", document, true);
     let locations: Vec<_> =
         faults.iter().filter_map(|failure| failure.split(": ").next()).collect();
     let lines = ["23", "2", "8", "11", "15", "17"].map(|line| format!("wrong.md:{line}"));

@@ -134,7 +134,7 @@ fn doctor_finds_the_request_size_limit_of_a_proxy() {
 }
 
 #[test]
-fn the_first_start_rejects_a_key_that_cannot_read() {
+fn the_first_start_rejects_credentials_without_read_permission() {
     let bucket = BucketFixture::new();
     let is_read =
         |request: &Request| ["GET", "HEAD"].contains(&&*request.method) && !request.is_list();

@@ -165,7 +165,7 @@ fn cluster_forms_and_recovers_after_no_pod_was_ready() {
     eventually("all pods are ready", || set.reconcile() == 3);
     eventually("a write", || set.succeeds(0, &["put", "k", "v"]));
     set.pods[1..].fill_with(|| None);
-    eventually("the last pod is not ready", || {
+    eventually("the remaining pod is not ready", || {
         !set.pods[0].as_ref().is_some_and(|pod| set.is_ready(pod))
     });
     eventually("all pods are ready again", || set.reconcile() == 3);

@@ -22,7 +22,7 @@ fn metric(server: &Server, name: &str) -> f64 {
 fn two_servers_share_a_cache_and_survive_its_outage() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let (database, redis) =
-        (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
+        (postgres.create_database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
     let dir = TempDir::new().expect("a directory");
     let url = redis.url();
     let environment = [("KVSTORE_DATABASE_URL", database.as_str()), ("REDIS_URL", url.as_str())];
@@ -60,8 +60,8 @@ fn two_servers_share_a_cache_and_survive_its_outage() {
     eventually("the cache is enabled again", || {
         health(&one)["cache"]["state"] == "on" && health(&other)["cache"]["state"] == "on"
     });
-    // The health endpoint sees the open fence immediately, but the log reports it only after the
-    // next background check.
+    // The health endpoint shows immediately that the cache is on again, but the log reports it only
+    // after the next background check.
     for server in [&one, &other] {
         eventually("the log reports that the cache is on again", || {
             server.log().matches("the cache is on").count() == 2
@@ -87,7 +87,7 @@ fn two_servers_share_a_cache_and_survive_its_outage() {
 fn server_without_redis_disables_the_cache_on_other_servers() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let (database, redis) =
-        (postgres.database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
+        (postgres.create_database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
     let (dir, url) = (TempDir::new().expect("a directory"), redis.url());
     let start = |environment: &[(&str, &str)]| {
         Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], environment)
@@ -119,7 +119,7 @@ fn server_without_redis_disables_the_cache_on_other_servers() {
 #[test]
 fn invalid_redis_url_fails_startup() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
-    let database = postgres.database().expect("a database");
+    let database = postgres.create_database().expect("a database");
     let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
     command.envs([("KVSTORE_DATABASE_URL", database.as_str()), ("REDIS_URL", "http://127.0.0.1")]);
     let output = run(command, b"");

@@ -50,7 +50,7 @@ fn doctor_checks_the_database_and_redis() {
     let settings = vec![("max_connections".into(), "30".into())];
     let postgres = Postgres::start(PostgresOptions { settings, ..PostgresOptions::default() })
         .expect("PostgreSQL starts");
-    let url = postgres.database().expect("a database");
+    let url = postgres.create_database().expect("a database");
     let name = url.rsplit('/').next().expect("a name");
     let (evicting, unlimited) = (
         Redis::start(&["--maxmemory", "20mb", "--maxmemory-policy", "allkeys-lru"]),

@@ -34,7 +34,7 @@ fn states(server: &Server) -> Vec<String> {
 #[test]
 fn health_reports_the_state_of_other_nodes() {
     let postgres = Postgres::shared().expect("PostgreSQL starts");
-    let database = postgres.database().expect("a database");
+    let database = postgres.create_database().expect("a database");
     let (first, second) = (free_port().expect("a port"), free_port().expect("a port"));
     // Simulate an unrelated web server that accepts connections but is not kvstore.
     let foreign = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -118,11 +118,11 @@ fn node_reports_to_its_peers_that_its_database_is_unreachable() {
     let healthy_postgres = Postgres::shared().expect("PostgreSQL starts");
     let (first, second) = (free_port().expect("a port"), free_port().expect("a port"));
     let one = serve(
-        &healthy_postgres.database().expect("a database"),
+        &healthy_postgres.create_database().expect("a database"),
         first,
         &format!("127.0.0.1:{second}"),
     );
-    let other = serve(&postgres.database().expect("a database"), second, "");
+    let other = serve(&postgres.create_database().expect("a database"), second, "");
     eventually("both nodes are ready", || states(&one) == ["ready", "ready"]);
     postgres.stop().expect("PostgreSQL stops");
     eventually("the other node reports that its database is unreachable", || {

@@ -156,7 +156,7 @@ fn nodes_share_pooled_connections_and_leave_no_session_state() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let pooler =
         PgBouncer::start(postgres.port(), PoolMode::Transaction, CONNECTIONS).expect("a pooler");
-    let database = postgres.database().expect("a database");
+    let database = postgres.create_database().expect("a database");
     let url = pooler.url(database.rsplit('/').next().expect("a name"));
     // Start the nodes concurrently, so that they race to create the tables.
     let nodes = std::thread::scope(|scope| {
@@ -241,7 +241,7 @@ fn commits_are_synchronous_even_if_the_role_disables_it() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let pooler =
         PgBouncer::start(postgres.port(), PoolMode::Transaction, CONNECTIONS).expect("a pooler");
-    let database = postgres.database().expect("a database");
+    let database = postgres.create_database().expect("a database");
     let name = database.rsplit('/').next().expect("a name");
     postgres
         .sql("postgres", "ALTER ROLE postgres SET synchronous_commit = off")
@@ -266,7 +266,7 @@ fn commits_are_synchronous_even_if_the_role_disables_it() {
 fn session_pooling_needs_no_setting_and_unknown_modes_are_rejected() {
     let postgres = Postgres::shared().expect("PostgreSQL starts");
     let pooler = PgBouncer::start(postgres.port(), PoolMode::Session, 20).expect("a pooler");
-    let database = postgres.database().expect("a database");
+    let database = postgres.create_database().expect("a database");
     let node = serve(&pooler.url(database.rsplit('/').next().expect("a name")), &[]);
     expect_exit(&node.client(&["put", "k", "v"], b""), 0);
     assert_eq!(expect_exit(&node.client(&["get", "k"], b""), 0), "v");
@@ -296,7 +296,7 @@ fn log_suggests_the_setting_if_transaction_pooling_is_detected() {
     let postgres = Postgres::shared().expect("PostgreSQL starts");
     let pooler =
         PgBouncer::start(postgres.port(), PoolMode::Transaction, CONNECTIONS).expect("a pooler");
-    let database = postgres.database().expect("a database");
+    let database = postgres.create_database().expect("a database");
     let url = pooler.url(database.rsplit('/').next().expect("a name"));
     let (one, other) = (serve(&url, &[]), serve(&url, &[]));
     eventually("a node reports a missing prepared statement", || {

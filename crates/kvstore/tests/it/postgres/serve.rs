@@ -23,7 +23,7 @@ fn serve(url: &str) -> Server {
 #[test]
 fn writes_are_visible_on_other_nodes_and_survive_a_restart() {
     let postgres = Postgres::shared().expect("PostgreSQL starts");
-    let url = postgres.database().expect("a database");
+    let url = postgres.create_database().expect("a database");
     let (first, second) = (serve(&url), serve(&url));
     expect_exit(&first.client(&["put", "k", "v"], b""), 0);
     assert_eq!(expect_exit(&second.client(&["get", "k"], b""), 0), "v");
@@ -48,8 +48,11 @@ fn writes_are_visible_on_other_nodes_and_survive_a_restart() {
 #[test]
 fn permanent_database_errors_fail_startup_and_name_the_setting() {
     let postgres = Postgres::shared().expect("PostgreSQL starts");
-    let (newer, empty_database, url) =
-        (database(&postgres), database(&postgres), postgres.database().expect("a database"));
+    let (newer, empty_database, url) = (
+        create_named_database(&postgres),
+        create_named_database(&postgres),
+        postgres.create_database().expect("a database"),
+    );
     postgres.sql("postgres", "DROP ROLE IF EXISTS guarded").expect("the role is dropped");
     postgres
         .sql("postgres", "CREATE ROLE guarded LOGIN PASSWORD 'right-password'")
@@ -118,7 +121,7 @@ fn permanent_database_errors_fail_startup_and_name_the_setting() {
 #[test]
 fn a_table_is_not_distributed_without_citus() {
     let postgres = Postgres::shared().expect("PostgreSQL starts");
-    let name = database(&postgres);
+    let name = create_named_database(&postgres);
     let mut command =
         kvstore(&["migrate", "--storage", "postgres", "--distribute", "--database-url"]);
     command.arg(postgres.url(&name));
@@ -135,15 +138,15 @@ fn a_table_is_not_distributed_without_citus() {
     assert_eq!(table_count, "0", "a rejected migration must not create tables");
 }
 
-fn database(postgres: &Postgres) -> String {
-    let url = postgres.database().expect("a database");
+fn create_named_database(postgres: &Postgres) -> String {
+    let url = postgres.create_database().expect("a database");
     url.rsplit('/').next().expect("a name").to_owned()
 }
 
 #[test]
 fn server_waits_for_an_unavailable_database() {
     let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
-    let url = postgres.database().expect("a database");
+    let url = postgres.create_database().expect("a database");
     postgres.stop().expect("PostgreSQL stops");
     let server = serve(&url);
     assert!(
@@ -178,7 +181,7 @@ fn database_can_be_set_by_separate_variables_and_password_is_hidden() {
         assert!(output.contains("(hidden)") && !output.contains("secret-word"), "{output}");
     }
     let postgres = Postgres::shared().expect("PostgreSQL starts");
-    let (name, port) = (database(&postgres), postgres.port().to_string());
+    let (name, port) = (create_named_database(&postgres), postgres.port().to_string());
     let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
     command.envs([
         ("POSTGRES_DB", &*name),
@@ -194,7 +197,7 @@ fn database_can_be_set_by_separate_variables_and_password_is_hidden() {
 #[test]
 fn exhausted_pool_returns_503_and_recovers_without_a_restart() {
     let postgres = Postgres::shared().expect("PostgreSQL starts");
-    let database = postgres.database().expect("a database");
+    let database = postgres.create_database().expect("a database");
     let proxy = Proxy::start(postgres.port()).expect("a proxy");
     let url = database.replace(&format!(":{}/", postgres.port()), &format!(":{}/", proxy.port()));
     let mut command = kvstore(&SERVE);
@@ -236,7 +239,7 @@ fn exhausted_pool_returns_503_and_recovers_without_a_restart() {
 #[test]
 fn nodes_are_ready_again_soon_after_the_database_refused_connections() {
     let postgres = Postgres::shared().expect("PostgreSQL starts");
-    let name = database(&postgres);
+    let name = create_named_database(&postgres);
     serve(&postgres.url(&name)).stop();
     let grants = "CREATE ROLE crowded LOGIN CONNECTION LIMIT 6; GRANT ALL ON ALL TABLES IN SCHEMA \
         public TO crowded; GRANT ALL ON ALL SEQUENCES IN SCHEMA public TO crowded";

@@ -7,11 +7,11 @@ use tempfile::TempDir;
 
 use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
 
-/// Starts a cluster whose certificate is only valid for `localhost`.
+/// Starts a PostgreSQL server whose certificate is only valid for `localhost`.
 fn start_postgres_with_tls(ca: &TestCa) -> Postgres {
     let certificate = Some(ca.issue(&["localhost"]).expect("a certificate"));
     Postgres::start(PostgresOptions { certificate, ..PostgresOptions::default() })
-        .expect("a cluster")
+        .expect("PostgreSQL starts")
 }
 
 /// Runs `kvstore migrate` and returns its stderr if it fails.
@@ -37,7 +37,7 @@ fn is_encrypted(postgres: &Postgres) -> Option<bool> {
 fn each_sslmode_behaves_as_in_libpq() {
     let (trusted, other) = (TestCa::new().expect("a CA"), TestCa::new().expect("a CA"));
     let postgres = start_postgres_with_tls(&trusted);
-    let plain = Postgres::shared().expect("a cluster");
+    let plain = Postgres::shared().expect("PostgreSQL starts");
     let (port, plain_port) = (postgres.port(), plain.port());
     let (trusted, other) =
         (trusted.file().display().to_string(), other.file().display().to_string());
@@ -186,8 +186,8 @@ fn rediss_uses_tls_or_disables_the_cache() {
     ];
     let _redis = Redis::start(&[&tls[..], &["--tls-ca-cert-file", &certificate]].concat())
         .expect("Redis starts");
-    let postgres = Postgres::shared().expect("a cluster");
-    let database = postgres.database().expect("a database");
+    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let database = postgres.create_database().expect("a database");
     let command = |url: &str, file: &TestCa| {
         let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
         command

@@ -224,7 +224,7 @@ fn a_read_only_database_serves_transactions_that_only_read() {
 #[test]
 fn postgres_nodes_support_everything_except_publish() {
     let postgres = Postgres::shared().expect("PostgreSQL starts");
-    let url = postgres.database().expect("a database");
+    let url = postgres.create_database().expect("a database");
     let servers = [serve_postgres(&url), serve_postgres(&url)];
     nodes_share_keys(&servers);
     pipelined_commands_do_not_conflict(&servers);

@@ -85,7 +85,7 @@ fn a_subscriber_receives_every_message_that_counted_it() {
             assert_eq!(
                 subscriber.query("SUBSCRIBE c"),
                 "[subscribe c :1]",
-                "a message arrived after the confirmation"
+                "a message arrived after the UNSUBSCRIBE confirmation"
             );
             subscriber.send(b"UNSUBSCRIBE c\r\n").expect("sent");
             received.extend(

@@ -24,8 +24,8 @@ fn scripts_with_undeclared_keys_do_not_starve() {
     assert_eq!(RespClient::connect(&server).query("GET counter"), "1920");
 }
 
-/// HTTP clients keep overwriting the counter. The other commands make the pipeline so slow that it
-/// nearly always conflicts with them.
+/// HTTP clients keep overwriting the counter. The SETRANGE commands make the pipeline so slow that
+/// it nearly always conflicts with those HTTP writes.
 #[test]
 fn a_conflict_on_one_key_fails_no_command_of_a_pipeline() {
     let (server, _dir) = start(&[]);

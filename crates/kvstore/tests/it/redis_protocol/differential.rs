@@ -73,8 +73,8 @@ pub(super) fn compare_without(
     commands: usize,
     unsupported: Option<&str>,
 ) {
-    // In its compact encoding, Redis keeps the fields of a hash in the order in which they were
-    // added.
+    // Redis keeps the fields of a hash in insertion order only in its compact (listpack) encoding,
+    // so raise the value size limit of that encoding.
     let redis = Redis::start(&["--hash-max-listpack-value", "1024"]).expect("Redis");
     let (mut ours, mut theirs, mut generator) = (
         RespClient::connect_to_port(our_port),

@@ -100,7 +100,8 @@ impl Fuzzer {
 
     fn command(&mut self) -> CommandArgs {
         if self.0.random_ratio(2, 3) {
-            // The padding moves the point at which the script reaches the limit of its first heap.
+            // The padding varies the point at which the script outgrows its initial heap and is
+            // retried with a larger one.
             let padding = self.0.random_range(0..2 << 20);
             return script(
                 &format!(

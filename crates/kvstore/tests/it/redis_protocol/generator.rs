@@ -73,8 +73,8 @@ impl Generator {
 
     fn script(&mut self) -> CommandArgs {
         let command = self.command();
-        // Redis 7.0 and 7.2 word these errors differently, and 7.0 validates the subcommand before
-        // it rejects the command.
+        // Do not wrap CLIENT or CONFIG in a script. Redis 7.0 and 7.2 reject them there with
+        // different messages, and 7.0 validates the subcommand before it rejects the command.
         if matches!(command.first().map(Vec::as_slice), Some(b"CLIENT" | b"CONFIG")) {
             return command;
         }
@@ -115,7 +115,8 @@ impl Generator {
                 b"*", b"a*", b"?", b"[a-f]*", b"[^a]?", b"h\\*", b"*\xff*", b"\xc3*", b"h\xc3*",
                 b"u*r*1", b"[", b"[]", b"x",
             ],
-            // A hash with such a value is large enough to stay parsed during a transaction.
+            // A hash with such a value is large enough that the server caches its parsed form
+            // during a transaction.
             "%long" => &[&[b'l'; 600]],
             "%k" => {
                 return {
@@ -152,8 +153,8 @@ impl Generator {
     }
 }
 
-fn placeholder_choices(expand: &str) -> Option<&'static str> {
-    Some(match expand {
+fn placeholder_choices(placeholder: &str) -> Option<&'static str> {
+    Some(match placeholder {
         "%n" => {
             "0|1|-1|5|-17|9223372036854775807|-9223372036854775808|9223372036854775808|+1|-0|1.0|x"
         }

@@ -80,7 +80,8 @@ fn increments_keep_the_json_type_of_a_field() {
     );
 }
 
-/// Unless they are offloaded, each of these pipelines occupies an async worker for minutes.
+/// Each of these pipelines would block an async worker thread for minutes if the server did not
+/// move the work to another thread.
 #[test]
 fn reads_of_a_large_hash_do_not_delay_other_connections() {
     let (server, _dir) = start(&[]);

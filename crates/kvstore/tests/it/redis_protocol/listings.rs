@@ -3,7 +3,7 @@
 use super::wire::{Reply, RespClient, encode, split_command, start};
 
 #[test]
-fn keys_is_limited_by_the_bytes_of_the_names() {
+fn keys_command_is_limited_by_total_name_size_not_key_count() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
     wire.fill((0..340_000).map(|number| format!("key:{number:08}")));

@@ -1,5 +1,5 @@
-//! Tests details of the script library that cannot be compared with Redis, because its version or
-//! number format differs.
+//! Tests details of the Lua script library that cannot be compared with Redis, because they depend
+//! on the version or on the number format.
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 

@@ -113,8 +113,8 @@ fn script_is_sandboxed_and_cannot_modify_globals() {
     }
 }
 
-/// Each of these scripts would run past `DEADLINE` inside a single call to Luau's standard library,
-/// which does not check the time.
+/// Luau's standard library does not check the script's time limit. With its unmodified functions,
+/// each of these scripts would spend longer than the test's `DEADLINE` in a single call.
 #[test]
 fn long_search_or_sort_stops_at_the_script_deadline() {
     let (server, _dir) = start(&[]);

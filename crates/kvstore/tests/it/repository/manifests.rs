@@ -90,8 +90,8 @@ fn dependencies<'a>(manifest: &'a Value, sections: &[&str]) -> BTreeSet<&'a str>
     tables.flat_map(|table| table.keys().map(String::as_str)).collect()
 }
 
-const NORMAL: &[&str] = &["dependencies", "build-dependencies"];
-const ALL: &[&str] = &["dependencies", "build-dependencies", "dev-dependencies"];
+const NON_DEV_SECTIONS: &[&str] = &["dependencies", "build-dependencies"];
+const ALL_SECTIONS: &[&str] = &["dependencies", "build-dependencies", "dev-dependencies"];
 
 #[test]
 fn crates_have_only_allowed_dependencies() {
@@ -108,7 +108,7 @@ fn crates_have_only_allowed_dependencies() {
             .find(|(from, _)| *from == name)
             .map_or(&[][..], |(_, to)| to);
         for (sections, permitted) in
-            [(NORMAL, allowed.to_vec()), (ALL, [allowed, in_tests].concat())]
+            [(NON_DEV_SECTIONS, allowed.to_vec()), (ALL_SECTIONS, [allowed, in_tests].concat())]
         {
             for dependency in dependencies(&manifest, sections)
                 .into_iter()
@@ -127,7 +127,7 @@ fn crates_have_only_allowed_dependencies() {
 fn only_the_api_the_clients_and_the_tools_depend_on_http() {
     let mut violations = Vec::new();
     for (_, manifest) in crates() {
-        let http = dependencies(&manifest, ALL)
+        let http = dependencies(&manifest, ALL_SECTIONS)
             .into_iter()
             .filter(|to| HTTP_CRATES.contains(to))
             .collect::<Vec<_>>();
@@ -145,7 +145,7 @@ fn only_the_api_the_clients_and_the_tools_depend_on_http() {
 fn only_the_embedded_store_depends_on_rocksdb() {
     let dependents: Vec<_> = crates()
         .iter()
-        .filter(|(_, manifest)| dependencies(manifest, ALL).contains("rocksdb"))
+        .filter(|(_, manifest)| dependencies(manifest, ALL_SECTIONS).contains("rocksdb"))
         .map(|(_, manifest)| name(manifest).to_owned())
         .collect();
     assert!(

@@ -32,8 +32,8 @@ struct FileReferences {
 }
 
 impl FileReferences {
-    /// Resolves a path relative to the crate root. A path into another crate is treated as a child
-    /// of this module, which is harmless because no such module exists.
+    /// Converts a path as written in this file to a path from the crate root. A path into another
+    /// crate is treated as a child of this module, which is harmless because no such module exists.
     fn resolve(&self, path: &[String]) -> Option<ModulePath> {
         let supers = path.iter().take_while(|name| *name == "super").count();
         match path.first()?.as_str() {

@@ -7,7 +7,7 @@ use super::workspace::{assert_no_violations, crates, read, root, rust_files};
 
 const MAY_READ_ENVIRONMENT: &[&str] = &["crates/kvstore/", "tools/"];
 /// The crates that contain storage backends, each of which has an `open.rs`.
-const DEPLOYMENTS: [&str; 3] = ["crates/embedded", "crates/cluster", "crates/postgres"];
+const BACKEND_CRATES: [&str; 3] = ["crates/embedded", "crates/cluster", "crates/postgres"];
 
 /// The files that may exceed the line limit, each with a reason.
 const LONG_FILES: &[(&str, &str)] = &[];
@@ -122,7 +122,7 @@ fn only_backends_create_values_without_validation() {
 }
 
 #[test]
-fn only_open_refers_to_concrete_backends() {
+fn only_open_modules_refer_to_concrete_backends() {
     let mut violations = Vec::new();
     let mut opened = 0;
     for (path, source) in sources("src") {
@@ -133,7 +133,8 @@ fn only_open_refers_to_concrete_backends() {
         ]
         .iter()
         .any(|own| path.starts_with(own));
-        // The benchmark has unrelated modules with these names, and unit tests are exempt.
+        // Skip the backends themselves, unit tests, and the benchmark, which has unrelated modules
+        // with the same names as the backends.
         if backend
             || path.starts_with("tools/bench/")
             || path.ends_with("/tests.rs")
@@ -156,7 +157,7 @@ fn only_open_refers_to_concrete_backends() {
             let found = code_lines(&source, part)
                 .filter(|(_, line)| contains_at_name_start(line, part))
                 .map(|(at, line)| format!("{path}:{at}: {line}"));
-            if DEPLOYMENTS.iter().any(|dir| path == format!("{dir}/src/open.rs")) {
+            if BACKEND_CRATES.iter().any(|dir| path == format!("{dir}/src/open.rs")) {
                 opened += found.count();
             } else {
                 violations.extend(found);
@@ -169,7 +170,7 @@ fn only_open_refers_to_concrete_backends() {
 
 #[test]
 fn every_open_function_is_covered_by_tests() {
-    let open = DEPLOYMENTS.map(|dir| read(&root().join(dir).join("src/open.rs"))).concat();
+    let open = BACKEND_CRATES.map(|dir| read(&root().join(dir).join("src/open.rs"))).concat();
     let open_functions: Vec<_> = open
         .lines()
         .filter_map(|line| {
@@ -185,7 +186,7 @@ fn every_open_function_is_covered_by_tests() {
         open_functions.len() >= 6,
         "found too few open functions in open.rs: {open_functions:?}"
     );
-    let tests: String = DEPLOYMENTS
+    let tests: String = BACKEND_CRATES
         .iter()
         .flat_map(|dir| rust_files(&root().join(dir).join("tests")))
         .map(|path| read(&path))
@@ -238,7 +239,7 @@ fn files_stay_short() {
 }
 
 #[test]
-fn one_function_decides_outcomes() {
+fn only_evaluate_decides_the_outcome_of_a_write() {
     let mut violations = Vec::new();
     let mut definitions = 0;
     for (path, source) in sources("src") {

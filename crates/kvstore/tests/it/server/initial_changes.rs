@@ -29,7 +29,8 @@ fn fill(server: &Server, prefix: &str, numbers: std::ops::Range<usize>) {
     expect_exit(&server.client(&["batch", "-"], lines.as_bytes()), 0);
 }
 
-/// Applies a page of changes to a local copy of the entries, as a live list would.
+/// Applies a page of changes to a local copy of the entries, as a client that mirrors the store
+/// would.
 fn apply_page(replica: &mut BTreeMap<String, Value>, page: &Value) {
     if page["reset"] == true {
         replica.clear();

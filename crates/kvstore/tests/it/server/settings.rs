@@ -91,8 +91,9 @@ fn unknown_log_level_does_not_disable_logging() {
     }
 }
 
-/// Kubernetes sets such variables for a Service named `kvstore` or `postgres`, and Docker Compose
-/// passes unset variables as empty ones. Neither may prevent startup.
+/// Kubernetes sets variables such as `KVSTORE_PORT=tcp://…` for a Service named `kvstore` or
+/// `postgres`, and Docker Compose passes unset variables as empty ones. Neither may prevent
+/// startup.
 #[test]
 fn empty_and_kubernetes_service_variables_are_ignored() {
     let dir = TempDir::new().expect("a directory");

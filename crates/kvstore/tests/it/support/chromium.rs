@@ -215,8 +215,8 @@ impl Chromium {
         }
     }
 
-    /// Clicks the element that matches `selector`. As for a real user, the element must exist and
-    /// must not be covered.
+    /// Clicks the element that matches `selector`. This simulates a real click, so the element must
+    /// exist and must not be covered.
     #[track_caller]
     pub(crate) fn click(&self, selector: &str) {
         self.wait(selector, &format!("document.querySelector({}) !== null", json!(selector)));

@@ -137,7 +137,7 @@ fn each_export_matches_its_csv_case_and_round_trips() {
 }
 
 #[test]
-fn late_fields_get_a_column_and_other_values_use_a_single_cell() {
+fn fields_first_seen_in_late_rows_get_a_column_and_non_tabular_values_use_one_cell() {
     let (server, dir) = server();
     let mut lines: String =
         (0..1_200).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":{{\"n\":{n}}}}}\n")).collect();

@@ -75,7 +75,8 @@ fn ambiguous_input_stores_nothing() {
     ] {
         let file = dir.path().join(name);
         std::fs::write(&file, input).expect("a file");
-        // A pipe has no file name from which to infer the format.
+        // Import each input from a file and from a pipe. `one.ndjson` is ambiguous only because of
+        // its file name, so it is not piped.
         for source in [file.to_str().expect("UTF-8"), "-"]
             .into_iter()
             .take(if name == "one.ndjson" { 1 } else { 2 })

@@ -21,7 +21,7 @@ fn has_key(server: &Server, key: &str) -> bool {
 }
 
 /// Stores a key with a TTL of `seconds` and returns its expiry time.
-fn expiry_of(server: &Server, key: &str, seconds: &str) -> String {
+fn put_with_ttl(server: &Server, key: &str, seconds: &str) -> String {
     expect_exit(&server.client(&["put", key, "v", "--ttl", seconds], b""), 0);
     let entry: Value =
         serde_json::from_str(&expect_exit(&server.client(&["get", key, "-o", "json"], b""), 0))
@@ -38,11 +38,11 @@ fn entries_that_expire_before_resuming_are_not_revived() {
     let server = Server::start(&dir.path().join("data"), &[]);
     let state_file = dir.path().join("state");
     let state_file = state_file.to_str().expect("UTF-8");
-    let later = expiry_of(&server, "later", "3600");
-    let soon = expiry_of(&server, "marker", "3");
+    let later = put_with_ttl(&server, "later", "3600");
+    let soon = put_with_ttl(&server, "marker", "3");
     let line = |n: usize| match n {
-        // One entry expires later. The last line for another key expires before the import is
-        // resumed.
+        // Entry 1 has an expiry time that outlasts the test. The key `gone` appears twice, and its
+        // last line expires before the import is resumed.
         1 => format!("{{\"key\":\"k{n:05}\",\"value\":\"{n}\",\"expires_at\":\"{later}\"}}\n"),
         1_200 => format!(
             "{{\"key\":\"gone\",\"value\":\"old\"}}\n{{\"key\":\"gone\",\"value\":\"new\",\"expires_at\":\"{soon}\"}}\n"

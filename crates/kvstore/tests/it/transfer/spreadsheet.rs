@@ -64,7 +64,7 @@ fn csv_saved_by_libreoffice_imports_as_the_same_entries() {
 
 #[test]
 #[ignore = "needs LibreOffice and rewrites the fixtures; run `make test-spreadsheet`"]
-fn libreoffice_opens_adds_up_and_saves_each_form() {
+fn libreoffice_opens_sums_and_saves_each_variant() {
     let dir = TempDir::new().expect("a directory");
     let server = Server::start(&dir.path().join("data"), &[]);
     import(&server, "entries.ndjson");

@@ -28,7 +28,7 @@ fn values_are_created_viewed_edited_and_deleted() {
 #[test]
 fn values_are_created_viewed_edited_and_deleted_on_postgres() {
     let postgres = Postgres::shared().expect("PostgreSQL starts");
-    let database = postgres.database().expect("a database");
+    let database = postgres.create_database().expect("a database");
     let command = kvstore(&[
         "serve",
         "--storage",

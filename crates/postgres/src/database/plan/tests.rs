@@ -70,7 +70,7 @@ fn multiple_writes_to_a_key_produce_one_row() {
     let batches = [batch(vec![put("a")]), batch(vec![put("a")]), batch(vec![put("a")])];
     let plan = CommitPlan::new(batches.iter(), &snapshot(&[("a", stored(7, None))], 3));
     assert_eq!(written(&plan), [("a".to_owned(), Some(6), 103, 7)]);
-    assert_eq!(plan.applied, Some(Revision(103)));
+    assert_eq!(plan.highest_revision, Some(Revision(103)));
 }
 
 /// The batch depends on the key being missing. Without a tombstone, another node could create the
@@ -84,8 +84,8 @@ fn missing_key_that_batch_depends_on_is_written_as_tombstone() {
 
 #[test]
 fn no_op_batches_write_nothing() {
-    let absent = Item { condition: Some(Condition::Present), ..put("a") };
-    let batches = [batch(vec![absent]), batch(vec![delete("b")])];
+    let requires_present = Item { condition: Some(Condition::Present), ..put("a") };
+    let batches = [batch(vec![requires_present]), batch(vec![delete("b")])];
     let plan = CommitPlan::new(batches.iter(), &snapshot(&[], 2));
     assert!(plan.is_empty());
     assert!(

@@ -5,7 +5,7 @@ SELECT
     set_config('idle_in_transaction_session_timeout', $3, false),
     set_config('synchronous_commit', CASE current_setting('synchronous_commit') WHEN 'off' THEN 'on' ELSE current_setting('synchronous_commit') END, false),
     set_config('default_transaction_isolation', 'read committed', false),
-    -- A warning tells of a standby that did not confirm a commit.
+    -- PostgreSQL sends a warning if a standby did not confirm a commit.
     set_config('client_min_messages', 'warning', false),
     coalesce(current_setting('fsync', true), 'on') AS fsync,
     (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint AS server

@@ -6,7 +6,7 @@ SELECT
     current_setting('max_connections')::bigint AS connections_max,
     current_setting('superuser_reserved_connections')::bigint AS connections_reserved,
     (SELECT coalesce(sum(numbackends), 0)::bigint FROM pg_stat_database) AS connections_used,
-    -- Superusers are not held to these.
+    -- These limits do not apply to superusers.
     (SELECT nullif(rolconnlimit, -1)::bigint FROM pg_roles WHERE rolname = current_user AND NOT rolsuper) AS role_connections_max,
     (SELECT count(*) FROM pg_stat_activity WHERE usename = current_user) AS role_connections_used,
     current_setting('server_encoding') AS server_encoding,

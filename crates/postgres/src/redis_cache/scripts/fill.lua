@@ -1,5 +1,6 @@
--- Stores what was read, if the token of its miss still stands and no mark does. KEYS: the instance's key, the value, the token, the marks.
--- ARGV: instance, token, milliseconds to live, what was read. Gives 1, 0 where it is refused, -1 in another instance.
+-- Caches a value if its fill token is still valid and the key has no invalidation marker. KEYS: the
+-- instance key, the value, the token, the markers. ARGV: instance, token, TTL in ms, value. Returns
+-- 1 if cached, 0 if not, and -1 if the Redis instance has changed.
 if redis.call('GET', KEYS[1]) ~= ARGV[1] then
   return -1
 end

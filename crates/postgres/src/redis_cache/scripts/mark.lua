@@ -1,7 +1,8 @@
--- Before a write: removes what is cached of its keys, and the tokens of fills under way, and sets its mark.
--- KEYS: the instance's key; of each key its value, its token and its marks. ARGV: instance, mark, its time to live in ms, the Redis time in
--- ms after which it comes too late. Gives 1, 0 where it comes too late, -1 in another instance. Removing comes first: after a script's
--- first change Redis gives it memory beyond its limit.
+-- Runs before a write. Deletes the cached values and fill tokens of its keys, and sets its
+-- invalidation marker. KEYS: the instance key, then the value, token and markers of each key. ARGV:
+-- instance, marker, TTL in ms, deadline in ms of Redis time. Returns 1 on success, 0 after the
+-- deadline, and -1 if the Redis instance has changed. The deletion comes first, because Redis lets
+-- a script exceed the memory limit after its first write.
 if redis.call('GET', KEYS[1]) ~= ARGV[1] then
   return -1
 end

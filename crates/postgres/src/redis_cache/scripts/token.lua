@@ -1,5 +1,6 @@
--- At a miss: the right to fill, unless a mark stands or another has it. KEYS: the instance's key, the token, the marks.
--- ARGV: instance, token, its time to live in ms. Gives 1, 0 where it is refused, -1 in another instance.
+-- Grants a fill token after a cache miss, unless the key has an invalidation marker or another
+-- reader holds the token. KEYS: the instance key, the token, the markers. ARGV: instance, token,
+-- TTL in ms. Returns 1 if granted, 0 if not, and -1 if the Redis instance has changed.
 if redis.call('GET', KEYS[1]) ~= ARGV[1] then
   return -1
 end

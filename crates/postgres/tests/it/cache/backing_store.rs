@@ -32,9 +32,9 @@ pub(crate) struct MemoryBackingStore {
     /// The number of single-key reads, including header-only reads.
     pub(crate) reads: AtomicUsize,
     /// While this is true, incoming writes block before they are applied.
-    pub(crate) writes_wait: watch::Sender<bool>,
+    pub(crate) block_writes: watch::Sender<bool>,
     /// While this is true, reads block after reading their result and before returning it.
-    pub(crate) reads_wait: watch::Sender<bool>,
+    pub(crate) block_reads: watch::Sender<bool>,
 }
 
 struct FenceRecord {
@@ -59,8 +59,8 @@ impl MemoryBackingStore {
             store,
             fence: Mutex::new(fence),
             reads: AtomicUsize::new(0),
-            writes_wait: watch::Sender::new(false),
-            reads_wait: watch::Sender::new(false),
+            block_writes: watch::Sender::new(false),
+            block_reads: watch::Sender::new(false),
         })
     }
 
@@ -170,7 +170,7 @@ impl Store for MemoryBackingStore {
     ) -> Result<Option<Entry>, StoreError> {
         self.reads.fetch_add(1, Ordering::SeqCst);
         let result = self.store.read(key, projection, consistency).await;
-        wait_for_gate(&self.reads_wait).await;
+        wait_for_gate(&self.block_reads).await;
         result
     }
 
@@ -191,7 +191,7 @@ impl Store for MemoryBackingStore {
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        wait_for_gate(&self.writes_wait).await;
+        wait_for_gate(&self.block_writes).await;
         self.store.write(batch).await
     }
 

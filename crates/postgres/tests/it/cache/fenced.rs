@@ -69,7 +69,7 @@ async fn fill_overtaken_by_a_write_is_rejected() {
         redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await == 0
     })
     .await;
-    backing_store.reads_wait.send_replace(true);
+    backing_store.block_reads.send_replace(true);
     let reads = backing_store.reads();
     let reader = tokio::spawn({
         let other = other.clone();
@@ -77,7 +77,7 @@ async fn fill_overtaken_by_a_write_is_rejected() {
     });
     eventually("the reader has read the old value", async || backing_store.reads() > reads).await;
     one.put("k", "new").await;
-    backing_store.reads_wait.send_replace(false);
+    backing_store.block_reads.send_replace(false);
     assert_eq!(
         reader.await.expect("a reader").as_deref(),
         Some("old"),
@@ -93,7 +93,7 @@ async fn key_is_not_cached_while_a_write_is_in_flight() {
     let (backing_store, one, other) = two_nodes(&redis).await;
     one.put("k", "old").await;
     other.warm(&backing_store, "k").await;
-    backing_store.writes_wait.send_replace(true);
+    backing_store.block_writes.send_replace(true);
     let writer = tokio::spawn({
         let one = one.clone();
         async move { one.put("k", "new").await }
@@ -110,7 +110,7 @@ async fn key_is_not_cached_while_a_write_is_in_flight() {
         0,
         "a marked key must not be cached"
     );
-    backing_store.writes_wait.send_replace(false);
+    backing_store.block_writes.send_replace(false);
     writer.await.expect("a writer");
     assert_eq!(other.value("k").await.as_deref(), Some("new"));
 }
@@ -121,19 +121,19 @@ async fn abandoned_write_keeps_its_key_from_being_cached() {
     let (backing_store, one, other) = two_nodes(&redis).await;
     one.put("k", "old").await;
     other.warm(&backing_store, "k").await;
-    backing_store.writes_wait.send_replace(true);
+    backing_store.block_writes.send_replace(true);
     let writer = tokio::spawn({
         let one = one.clone();
         async move { one.put("k", "new").await }
     });
     eventually("the write has set its marker and started", async || {
-        backing_store.writes_wait.receiver_count() == 1
+        backing_store.block_writes.receiver_count() == 1
     })
     .await;
     assert_eq!(redis_command::<u8>(&redis, &["EXISTS", "kvm:k"]).await, 1);
     writer.abort();
     assert!(writer.await.expect_err("the task was aborted").is_cancelled());
-    backing_store.writes_wait.send_replace(false);
+    backing_store.block_writes.send_replace(false);
     for _ in 0..20 {
         other.value("k").await;
     }
@@ -201,8 +201,8 @@ async fn entry_near_expiry_is_read_from_backing_store() {
     assert_eq!(node.value("k").await, None);
 }
 
-/// Otherwise, after the backing store's clock was set back, the cache could serve an entry that
-/// other clients had seen as expired.
+/// If an expired entry stayed in Redis and the backing store's clock was then set back, the cache
+/// could serve an entry that other clients had seen as expired.
 #[tokio::test(flavor = "multi_thread")]
 async fn entry_leaves_the_cache_when_it_expires() {
     let (backing_store, redis) = (MemoryBackingStore::new(), start(&[]));
@@ -249,7 +249,7 @@ async fn stays_consistent_when_redis_restarts_empty() {
     assert!(stalled < STALL, "the longest stall was {stalled:?}");
     assert_eq!(one.state(), "off");
     redis.restart().expect("Redis starts");
-    write_and_verify(&one, &other, 20, "on the way back").await;
+    write_and_verify(&one, &other, 20, "while the nodes reconnect to Redis").await;
     one.wait_for_state("on").await;
     other.wait_for_state("on").await;
     write_and_verify(&one, &other, 5, "after").await;
@@ -382,8 +382,11 @@ async fn a_node_that_shuts_down_leaves_the_fence() {
 async fn crashed_node_is_removed_from_the_fence() {
     let backing_store = MemoryBackingStore::new();
     let redis = start(&[]);
-    let short_times =
-        CacheTimes { lapse: Duration::from_secs(1), removal: Duration::from_secs(2), ..times() };
+    let short_times = CacheTimes {
+        heartbeat_age_max: Duration::from_secs(1),
+        node_removal: Duration::from_secs(2),
+        ..times()
+    };
     let one = CacheNode::with(&backing_store, &redis.url(), short_times);
     one.wait_for_state("on").await;
     let other = CacheNode::with(&backing_store, &redis.url(), short_times);

@@ -2,7 +2,7 @@
 //! that no Redis failure is visible to readers or writers.
 
 pub(crate) mod backing_store;
-pub(crate) mod conforms;
+pub(crate) mod conformance;
 mod fenced;
 mod foreign;
 pub(crate) mod node;

@@ -23,7 +23,7 @@ pub(crate) struct CacheNode {
 
 /// Disables the sampled audit, because tests count the reads of the backing store.
 pub(crate) fn times() -> CacheTimes {
-    CacheTimes { compare_one_in: 0, ..CacheTimes::default() }
+    CacheTimes { audit_one_in: 0, ..CacheTimes::default() }
 }
 
 /// Returns the settings for conformance cases, which move the clock manually. The cache cannot
@@ -73,31 +73,35 @@ impl CacheNode {
         );
     }
 
-    pub(crate) async fn get(&self, text: &str) -> Option<Entry> {
+    pub(crate) async fn get(&self, key_name: &str) -> Option<Entry> {
         self.store
-            .read(&key(text), Projection::Full, Consistency::Linearizable)
+            .read(&key(key_name), Projection::Full, Consistency::Linearizable)
             .await
             .expect("a read")
     }
 
-    /// Reads a value, or returns `None` if the read fails.
-    pub(crate) async fn try_value(&self, text: &str) -> Option<Option<String>> {
-        let read =
-            self.store.read(&key(text), Projection::Full, Consistency::Linearizable).await.ok()?;
+    /// Like `value`, but does not panic. The outer `None` means that the read failed, and the inner
+    /// one that the key is missing.
+    pub(crate) async fn try_value(&self, key_name: &str) -> Option<Option<String>> {
+        let read = self
+            .store
+            .read(&key(key_name), Projection::Full, Consistency::Linearizable)
+            .await
+            .ok()?;
         Some(
             read.and_then(|entry| entry.value)
                 .map(|value| String::from_utf8_lossy(&value).into_owned()),
         )
     }
 
-    pub(crate) async fn value(&self, text: &str) -> Option<String> {
-        self.get(text)
+    pub(crate) async fn value(&self, key_name: &str) -> Option<String> {
+        self.get(key_name)
             .await
             .map(|entry| String::from_utf8(entry.value.expect("a value").to_vec()).expect("text"))
     }
 
-    pub(crate) async fn put(&self, text: &str, value: &str) -> Outcome {
-        self.write(item(text, value)).await.expect("a put")
+    pub(crate) async fn put(&self, key_name: &str, value: &str) -> Outcome {
+        self.write(item(key_name, value)).await.expect("a put")
     }
 
     pub(crate) async fn write(&self, item: Item) -> Result<Outcome, StoreError> {
@@ -108,12 +112,12 @@ impl CacheNode {
     pub(crate) async fn warm(
         &self,
         backing_store: &MemoryBackingStore,
-        text: &str,
+        key_name: &str,
     ) -> Option<String> {
         let mut value = None;
         eventually("the read is served from the cache", async || {
             let before = backing_store.reads();
-            value = self.value(text).await;
+            value = self.value(key_name).await;
             backing_store.reads() == before
         })
         .await;
@@ -132,13 +136,13 @@ pub(crate) async fn eventually(description: &str, mut condition: impl AsyncFnMut
     assert!(waited.await.is_ok(), "timed out after {DEADLINE:?} waiting until {description}");
 }
 
-pub(crate) fn key(text: &str) -> Key {
-    Key::new(text).expect("a valid key")
+pub(crate) fn key(key_name: &str) -> Key {
+    Key::new(key_name).expect("a valid key")
 }
 
-pub(crate) fn item(text: &str, value: &str) -> Item {
+pub(crate) fn item(key_name: &str, value: &str) -> Item {
     Item {
-        key: key(text),
+        key: key(key_name),
         mutation: Mutation::Put {
             value: Bytes::copy_from_slice(value.as_bytes()).into(),
             ttl: None,
@@ -147,10 +151,10 @@ pub(crate) fn item(text: &str, value: &str) -> Item {
     }
 }
 
-pub(crate) fn item_with_ttl(text: &str, value: &str, seconds: u64) -> Item {
+pub(crate) fn item_with_ttl(key_name: &str, value: &str, seconds: u64) -> Item {
     let ttl = Some(Ttl::from_seconds(seconds).expect("a valid TTL"));
     Item {
-        key: key(text),
+        key: key(key_name),
         mutation: Mutation::Put { value: Bytes::copy_from_slice(value.as_bytes()).into(), ttl },
         condition: None,
     }

@@ -21,7 +21,7 @@ struct CacheDeployment {
 
 async fn deploy() -> CacheDeployment {
     let postgres = cluster().await;
-    let url = postgres.database().expect("a database");
+    let url = postgres.create_database().expect("a database");
     CacheDeployment { _postgres: postgres, url, redis: start(&[]) }
 }
 
@@ -45,7 +45,10 @@ async fn node_with_redis_port(url: &str, redis: u16) -> CacheNode {
 async fn plain_node(url: &str) -> CacheNode {
     let backing_store =
         open_postgres(PostgresConfig::from_url(url).expect("a URL")).await.expect("a store");
-    CacheNode { store: open_cached(backing_store, &CacheConfig::none()).expect("no URL") }
+    CacheNode {
+        store: open_cached(backing_store, &CacheConfig::none())
+            .expect("a configuration without a URL should be accepted"),
+    }
 }
 
 /// Starts a dedicated PostgreSQL server behind a proxy that can be redirected to another server.
@@ -55,7 +58,7 @@ async fn proxied_postgres() -> (Arc<Postgres>, Proxy, String) {
     );
     let proxy = Proxy::start(postgres.port()).expect("a proxy");
     let url = postgres
-        .database()
+        .create_database()
         .expect("a database")
         .replace(&format!(":{}/", postgres.port()), &format!(":{}/", proxy.port()));
     (postgres, proxy, url)
@@ -100,8 +103,8 @@ async fn wait_until_cached(node: &CacheNode, redis: &Redis, key: &str) {
     .await;
 }
 
-/// Otherwise no node could cache the key for ten minutes, and the node's row would remain in the
-/// fence after shutdown.
+/// If the abandoned write were still tracked as having an unknown outcome, no node could cache the
+/// key for ten minutes, and the node's row would remain in the fence after shutdown.
 #[test]
 fn abandoned_put_leaves_no_marker_or_fence_row() {
     run(async {
@@ -138,7 +141,8 @@ fn abandoned_put_leaves_no_marker_or_fence_row() {
     });
 }
 
-/// Otherwise the cache would serve the lost writes for up to five minutes.
+/// If cached entries stayed valid after a failover, the cache would serve the lost writes for up to
+/// five minutes.
 #[test]
 fn cache_does_not_serve_writes_lost_in_failover() {
     run(async {
@@ -230,7 +234,8 @@ fn database_copy_does_not_serve_cached_values_of_original() {
             postgres.sql("postgres", &sessions).expect("a query result") == "0"
         })
         .await;
-        let (dumped, cloned) = (postgres.database().expect("a database"), postgres.url("cloned"));
+        let (dumped, cloned) =
+            (postgres.create_database().expect("a database"), postgres.url("cloned"));
         let dump = tempfile::NamedTempFile::new().expect("a file");
         assert_succeeds(
             postgres.tool("pg_dump").expect("pg_dump").arg("-f").arg(dump.path()).arg(&original),
@@ -268,7 +273,8 @@ fn database_copy_does_not_serve_cached_values_of_original() {
     });
 }
 
-/// Otherwise the other nodes would serve the values that it replaced for up to five minutes.
+/// A node without Redis cannot invalidate cached entries. If the other nodes kept using their
+/// cache, they would serve the values that it replaced for up to five minutes.
 #[test]
 fn node_without_redis_disables_cache_of_other_nodes() {
     run(async {
@@ -307,9 +313,9 @@ fn cache_stays_closed_if_node_without_redis_started_first() {
             store: open_cached(backing_store, &config).expect("a URL that can be used"),
         };
         cached.wait_for_state("closed").await;
-        let agreed = session(&url).await;
+        let observer = session(&url).await;
         eventually("only the node with Redis has agreed", async || {
-            count(&agreed, "SELECT count(*) FROM kv_fence_nodes WHERE agreed_epoch IS NOT NULL")
+            count(&observer, "SELECT count(*) FROM kv_fence_nodes WHERE agreed_epoch IS NOT NULL")
                 .await
                 == 1
         })

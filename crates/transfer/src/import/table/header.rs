@@ -14,7 +14,7 @@ pub(crate) struct CsvHeader {
     pub(super) bytes_before: usize,
     pub(super) rows_before: u64,
     pub(super) delimiter: u8,
-    pub(super) blanks: WhitespaceMode,
+    pub(super) whitespace: WhitespaceMode,
     /// The column names, with surrounding whitespace removed.
     pub(super) names: Vec<String>,
     pub(super) kind: CsvKind,
@@ -38,17 +38,17 @@ impl CsvHeader {
     pub(crate) fn find(beginning: &[u8], key: Option<&str>, delimiter: Option<u8>) -> Option<Self> {
         line_starts(beginning).zip(0..).find_map(|(bytes_before, rows_before)| {
             let line = beginning.get(bytes_before..)?;
-            let readings = candidates(line, delimiter).filter_map(|(delimiter, names)| {
+            let interpretations = candidates(line, delimiter).filter_map(|(delimiter, names)| {
                 let (kind, key) = detect_kind(&names, key)?;
-                let blanks =
+                let whitespace =
                     if cells(line, delimiter, WhitespaceMode::Text).as_ref() == Some(&names) {
                         WhitespaceMode::Text
                     } else {
                         WhitespaceMode::Padding
                     };
-                Some(Self { bytes_before, rows_before, delimiter, blanks, names, kind, key })
+                Some(Self { bytes_before, rows_before, delimiter, whitespace, names, kind, key })
             });
-            readings.rev().max_by_key(|header| header.names.len())
+            interpretations.rev().max_by_key(|header| header.names.len())
         })
     }
 
@@ -60,9 +60,9 @@ impl CsvHeader {
         delimiter: Option<u8>,
     ) -> anyhow::Result<()> {
         let lines = line_starts(beginning).filter_map(|start| beginning.get(start..));
-        let readings: Vec<_> =
+        let interpretations: Vec<_> =
             lines.flat_map(|line| candidates(line, delimiter)).map(|(_, names)| names).collect();
-        let widest = readings.into_iter().rev().max_by_key(|names| non_empty(names).count());
+        let widest = interpretations.into_iter().rev().max_by_key(|names| non_empty(names).count());
         if str::from_utf8(beginning).is_err_and(|error| error.error_len().is_some()) {
             bail!("cannot read the input: {NOT_UTF_8}");
         }
@@ -146,8 +146,8 @@ fn candidates(
     )
 }
 
-fn cells(mut line: &[u8], delimiter: u8, blanks: WhitespaceMode) -> Option<Vec<String>> {
-    CsvReader::new(&mut line, delimiter, blanks).next().ok()??.ok()
+fn cells(mut line: &[u8], delimiter: u8, whitespace: WhitespaceMode) -> Option<Vec<String>> {
+    CsvReader::new(&mut line, delimiter, whitespace).next().ok()??.ok()
 }
 
 fn line_starts(beginning: &[u8]) -> impl Iterator<Item = usize> {

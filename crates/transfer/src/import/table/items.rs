@@ -14,18 +14,20 @@ use super::{
 use crate::{
     json::{self, RawFields},
     table::{
-        RESERVED_PREFIX, boolean,
+        RESERVED_PREFIX,
         csv_escape::unescape,
         field,
         number::{DecimalSeparator, is_reformatted, is_rounded_integer},
+        parse_boolean,
     },
 };
 
-const OTHER_COLUMNS: &str = "had cells in unrecognized columns, which were not kept";
-const SUM_ROW: &str = "came from a row that looks like a totals row";
+const IGNORED_COLUMNS_WARNING: &str = "had cells in unrecognized columns, which were not kept";
+const TOTALS_ROW_WARNING: &str = "came from a row that looks like a totals row";
 const SUM_LABELS: [&str; 7] =
     ["total", "totals", "subtotal", "grand total", "sum", "summe", "gesamt"];
-const NO_ZONE: &str = "had an expiry time without a time zone, which was interpreted as UTC";
+const NO_TIME_ZONE_WARNING: &str =
+    "had an expiry time without a time zone, which was interpreted as UTC";
 
 /// An item as JSON, and the warnings about its row.
 pub(super) struct RowItem {
@@ -155,12 +157,12 @@ impl<'a> ColumnLayout<'a> {
             self.ignored
                 .iter()
                 .any(|at| !row.cell(Some(*at)).trim().is_empty())
-                .then_some(OTHER_COLUMNS),
+                .then_some(IGNORED_COLUMNS_WARNING),
         );
         let label = row.cell(Some(self.header.key)).trim().trim_end_matches(':');
         let is_sum = self.header.kind != CsvKind::Entries
             && SUM_LABELS.iter().any(|sum| label.eq_ignore_ascii_case(sum));
-        warnings.extend(is_sum.then_some(SUM_ROW));
+        warnings.extend(is_sum.then_some(TOTALS_ROW_WARNING));
         let (ttl, time) = (row.cell(self.ttl).trim(), row.cell(self.expires_at).trim());
         item.extend((!ttl.is_empty()).then(|| ("ttl", json::string(ttl))));
         if let Some(at) = self.expires_at.filter(|_| !time.is_empty()) {
@@ -192,20 +194,20 @@ impl<'a> ColumnLayout<'a> {
     /// Builds a document from the field columns. Returns `None` if the row has its value in a
     /// single cell.
     fn document(&self, row: &CsvRow<'_>) -> Result<Option<String>, String> {
-        let notes = match (row.field_hints(), self.guard) {
-            (Some(notes), Some(at)) => RawFields::parse(notes).ok_or_else(|| {
+        let hints = match (row.field_hints(), self.guard) {
+            (Some(hints), Some(at)) => RawFields::parse(hints).ok_or_else(|| {
                 self.header.cell_error(at, "the hints are not a valid JSON object")
             })?,
             _ => RawFields::default(),
         };
-        let notes: HashMap<_, _> =
-            notes.0.iter().map(|(name, note)| (name.as_str(), note.get())).collect();
+        let hints: HashMap<_, _> =
+            hints.0.iter().map(|(name, hint)| (name.as_str(), hint.get())).collect();
         let mut fields = Vec::new();
         for FieldColumn { at, name, has_numbers } in &self.fields {
             let cell = row.cell(Some(*at));
             let field = match self.header.kind {
                 CsvKind::Columns => {
-                    field::read(cell, notes.get(name.as_str()).copied(), self.decimal)
+                    field::read(cell, hints.get(name.as_str()).copied(), self.decimal)
                 }
                 _ if !has_numbers => Ok(Some(json::string(cell))),
                 _ if cell.trim().is_empty() => Ok(Some("null".to_owned())),
@@ -220,7 +222,7 @@ impl<'a> ColumnLayout<'a> {
             );
         }
         match self.value {
-            Some(_) if fields.is_empty() && notes.is_empty() => Ok(None),
+            Some(_) if fields.is_empty() && hints.is_empty() => Ok(None),
             Some(at) if !row.cell(self.value).is_empty() => Err(self.header.cell_error(
                 at,
                 "the row has both a value and document fields; clear one or the other",
@@ -252,7 +254,7 @@ impl<'a> ColumnLayout<'a> {
             }
             Ok(document) => document.to_owned(),
             Err(error) => {
-                let normalized = boolean(&value).map_or_else(
+                let normalized = parse_boolean(&value).map_or_else(
                     || self.decimal.read(&value),
                     |boolean| Ok(Some(boolean.to_owned())),
                 );
@@ -283,7 +285,7 @@ fn expiry(cell: &str) -> Result<(Timestamp, Option<&'static str>), String> {
         .ok()
         .filter(|_| cell.contains('-'))
         .and_then(|time| TimeZone::UTC.to_timestamp(time).ok());
-    time.map(|time| (time, Some(NO_ZONE))).ok_or_else(|| {
+    time.map(|time| (time, Some(NO_TIME_ZONE_WARNING))).ok_or_else(|| {
         format!("{cell:?} is not a valid time, such as 2026-11-22T21:00:00Z or 2026-11-22 21:00")
     })
 }

@@ -28,7 +28,7 @@ pub(super) fn read(
     reader: &mut dyn BufRead,
     header: &CsvHeader,
     args: &RowOptions,
-    lines: impl Fn() -> Lines,
+    parse_mode: impl Fn() -> Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let layout = ColumnLayout::new(
@@ -38,7 +38,7 @@ pub(super) fn read(
         args.dialect.decimal(header.delimiter),
     )?;
     io::copy(&mut reader.take(header.bytes_before as u64), &mut io::sink())?;
-    let mut records = CsvReader::new(reader, header.delimiter, header.blanks);
+    let mut records = CsvReader::new(reader, header.delimiter, header.whitespace);
     records.next()?;
     batcher.count_as_rows(header.rows_before + 1);
     if header.kind == CsvKind::Rows {
@@ -79,9 +79,9 @@ pub(super) fn read(
             None => (ParsedLine::Blank, None),
             Some(Err(reason)) => (ParsedLine::Invalid(reason), None),
             Some(Ok(RowItem { json: item, warnings })) => {
-                let (parsed, data_loss) = parse_line(item.as_bytes(), lines(), &mut json);
+                let (parsed, data_loss) = parse_line(item.as_bytes(), parse_mode(), &mut json);
                 if let ParsedLine::Item { key, .. } = &parsed {
-                    warnings.into_iter().for_each(|warning| batcher.report(warning, key));
+                    warnings.into_iter().for_each(|warning| batcher.report_data_loss(warning, key));
                 }
                 (parsed, data_loss)
             }

@@ -3,7 +3,7 @@
 use super::header::{CsvHeader, CsvKind};
 use crate::table::{
     csv_escape::{strip_inner_escapes, strip_leading_escape, unescape},
-    length,
+    utf16_length,
 };
 
 pub(super) struct CsvRow<'a> {
@@ -47,7 +47,7 @@ impl<'a> CsvRow<'a> {
         };
         match self
             .hint(&format!("{name}-length"))
-            .filter(|exported| exported.parse() != Ok(length(&text)))
+            .filter(|exported| exported.parse() != Ok(utf16_length(&text)))
         {
             Some(exported) => Err(self.header.cell_error(
                 column.unwrap_or_default(),
@@ -55,7 +55,7 @@ impl<'a> CsvRow<'a> {
                     "the cell was exported with {exported} characters but now has {}, so a \
                      spreadsheet may have truncated it; if the change is intended, remove \
                      {name}-length from the last column",
-                    length(&text)
+                    utf16_length(&text)
                 ),
             )),
             None => Ok(text),

@@ -3,7 +3,7 @@
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 
-use super::parts::{HOST, ValuePool, push_body, push_key, push_number};
+use super::parts::{VERSION_AND_HOST, ValuePool, push_body, push_key, push_number};
 
 pub(super) fn get(key: u64, body: &mut Vec<u8>, out: &mut Vec<u8>) {
     body.clear();
@@ -48,7 +48,7 @@ pub(super) fn batch(keys: &[u64], values: &ValuePool, body: &mut Vec<u8>, out: &
 
 fn push_request(path: &[u8], body: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(path);
-    out.extend_from_slice(HOST);
+    out.extend_from_slice(VERSION_AND_HOST);
     push_body(body, out);
 }
 

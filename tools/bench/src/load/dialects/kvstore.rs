@@ -2,14 +2,14 @@
 
 use super::{
     super::operation::BatchResponse,
-    parts::{HOST, ValuePool, push_body, push_key, push_number},
+    parts::{VERSION_AND_HOST, ValuePool, push_body, push_key, push_number},
 };
 
 pub(super) fn get(key: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(b"GET /kv-store/v1/kv/");
     push_key(key, out);
     out.push(b'/');
-    out.extend_from_slice(HOST);
+    out.extend_from_slice(VERSION_AND_HOST);
     out.extend_from_slice(b"\r\n");
 }
 
@@ -21,7 +21,7 @@ pub(super) fn put(key: u64, value: &[u8], body: &mut Vec<u8>, out: &mut Vec<u8>)
     out.extend_from_slice(b"PUT /kv-store/v1/kv/");
     push_key(key, out);
     out.push(b'/');
-    out.extend_from_slice(HOST);
+    out.extend_from_slice(VERSION_AND_HOST);
     push_body(body, out);
 }
 
@@ -30,7 +30,7 @@ pub(super) fn page(key: u64, entries: usize, out: &mut Vec<u8>) {
     push_key(key, out);
     out.extend_from_slice(b"&limit=");
     push_number(entries, out);
-    out.extend_from_slice(HOST);
+    out.extend_from_slice(VERSION_AND_HOST);
     out.extend_from_slice(b"\r\n");
 }
 
@@ -51,7 +51,7 @@ pub(super) fn batch(
     }
     body.extend_from_slice(b"]}");
     out.extend_from_slice(b"POST /kv-store/v1/kv/batch/");
-    out.extend_from_slice(HOST);
+    out.extend_from_slice(VERSION_AND_HOST);
     if response == BatchResponse::Minimal {
         out.extend_from_slice(b"Prefer: return=minimal\r\n");
     }

@@ -56,7 +56,7 @@ impl Dialect {
         match self {
             Self::Kvstore => kvstore::page(key, entries, out),
             Self::Etcd => etcd::page(key, entries, body, out),
-            // Redis has no page operation, which `supports` reports.
+            // Unreachable, because `supports` returns `false` for page requests to Redis.
             Self::Redis => {}
         }
     }

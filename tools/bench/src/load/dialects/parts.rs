@@ -9,30 +9,34 @@ use crate::workload::ALPHABET;
 /// The number of digits in a key.
 const KEY_DIGITS: usize = 12;
 /// The end of the request line and the `Host` header.
-pub(super) const HOST: &[u8] = b" HTTP/1.1\r\nHost: 127.0.0.1\r\n";
+pub(super) const VERSION_AND_HOST: &[u8] = b" HTTP/1.1\r\nHost: 127.0.0.1\r\n";
 
 /// Provides random values as slices of one random string.
 pub(in crate::load) struct ValuePool {
     text: Vec<u8>,
-    bytes: usize,
+    value_bytes: usize,
     offset: usize,
 }
 
 impl ValuePool {
-    pub(in crate::load) fn new(text_bytes: usize, bytes: usize, random: &mut SmallRng) -> Self {
+    pub(in crate::load) fn new(
+        text_bytes: usize,
+        value_bytes: usize,
+        random: &mut SmallRng,
+    ) -> Self {
         let letter = |random: &mut SmallRng| {
             ALPHABET.get(random.random_range(0..ALPHABET.len())).copied().unwrap_or(b'A')
         };
         Self {
-            text: (0..text_bytes.max(bytes * 2)).map(|_| letter(random)).collect(),
-            bytes,
+            text: (0..text_bytes.max(value_bytes * 2)).map(|_| letter(random)).collect(),
+            value_bytes,
             offset: 0,
         }
     }
 
     /// Picks a new random offset for the next values.
     pub(in crate::load) fn choose(&mut self, random: &mut SmallRng) {
-        self.offset = random.random_range(0..=self.text.len() - self.bytes);
+        self.offset = random.random_range(0..=self.text.len() - self.value_bytes);
     }
 
     pub(in crate::load) fn first(&self) -> &[u8] {
@@ -42,9 +46,9 @@ impl ValuePool {
     /// Returns the value for item `number` of a batch. The items use consecutive slices, which wrap
     /// around at the end of the string.
     pub(in crate::load) fn nth(&self, number: usize) -> &[u8] {
-        let starts = self.text.len() - self.bytes + 1;
-        let start = (self.offset + number * self.bytes) % starts;
-        self.text.get(byte_range(start, self.bytes)).unwrap_or_default()
+        let starts = self.text.len() - self.value_bytes + 1;
+        let start = (self.offset + number * self.value_bytes) % starts;
+        self.text.get(byte_range(start, self.value_bytes)).unwrap_or_default()
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
     load::pgbench::Pgbench,
     peers,
     settings::is_in_memory,
-    workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, VALUE_BYTES, keys},
+    workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, VALUE_BYTES, key_count},
 };
 
 /// Enough connections for pgbench and the connection pools of two nodes.
@@ -66,7 +66,7 @@ impl Deployment {
             port: self.postgres.port(),
             database: self.database.clone(),
             script,
-            keys: keys(),
+            keys: key_count(),
             work_dir: self.work_dir.clone(),
         }
     }
@@ -74,7 +74,7 @@ impl Deployment {
     /// Checks that the measured data is intact, and that the cache never returned a wrong entry.
     pub(super) async fn check(&self) -> Result<()> {
         for server in [&self.plain, &self.cached] {
-            for number in [0, HOT_KEY, keys() - 1] {
+            for number in [0, HOT_KEY, key_count() - 1] {
                 server.check_entry(number, VALUE_BYTES).await?;
             }
         }
@@ -115,19 +115,19 @@ async fn node(
     postgres: &Postgres,
     cache: Option<&Redis>,
 ) -> Result<Kvstore> {
-    let url = block_in_place(|| postgres.database())?;
+    let url = block_in_place(|| postgres.create_database())?;
     let name = url.rsplit('/').next().unwrap_or_default().to_owned();
     let mut settings =
         vec![("KVSTORE_STORAGE", "postgres".to_owned()), ("KVSTORE_DATABASE_URL", url)];
     settings.extend(cache.map(|cache| ("REDIS_URL", cache.url())));
     let server = servers::start_loaded(Setup { settings, ..bench.setup() }).await?;
-    server.check_operations(keys(), VALUE_BYTES, PAGE_ENTRIES, BATCH_ITEMS).await?;
+    server.check_operations(key_count(), VALUE_BYTES, PAGE_ENTRIES, BATCH_ITEMS).await?;
     block_in_place(|| vacuum(postgres, &name, "kv"))?;
     Ok(server)
 }
 
 fn create_pgbench_database(postgres: &Postgres) -> Result<String> {
-    let url = postgres.database()?;
+    let url = postgres.create_database()?;
     let database =
         url.rsplit('/').next().context("the database URL has no database name")?.to_owned();
     postgres.sql(&database, PLAIN_TABLE)?;
@@ -135,7 +135,7 @@ fn create_pgbench_database(postgres: &Postgres) -> Result<String> {
         "INSERT INTO plain SELECT 'key:' || lpad(n::text, 12, '0'), convert_to('{}', 'UTF8'), 1, \
          now() FROM generate_series(0, {}) n",
         crate::workload::value(0, VALUE_BYTES),
-        keys() - 1
+        key_count() - 1
     );
     postgres.sql(&database, &rows)?;
     vacuum(postgres, &database, "plain")?;

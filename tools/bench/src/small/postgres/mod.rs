@@ -1,8 +1,8 @@
-//! Compares kvstore on PostgreSQL, with and without a Redis cache, with pgbench running equivalent
-//! prepared statements and with redis-benchmark.
+//! Compares kvstore on PostgreSQL against pgbench running equivalent prepared statements, and
+//! against redis-benchmark. kvstore is measured with and without a Redis cache.
 //!
-//! All use the same PostgreSQL server over TCP on loopback. It has its default durability, so each
-//! commit waits for the WAL to be synced.
+//! kvstore and pgbench use the same PostgreSQL server over TCP on loopback. It has its default
+//! durability, so each commit waits for the WAL to be synced.
 
 mod deployment;
 
@@ -17,9 +17,9 @@ use crate::{
     },
     progress::progress,
     report::{RateUnit, Report},
-    rounds::{Contender, Runner, on_each, run_interleaved},
+    rounds::{Contender, Runner, contenders_for_servers, run_interleaved},
     targets::{self, Target},
-    workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, keys},
+    workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, key_count},
 };
 
 /// The targets that this group measures.
@@ -38,7 +38,7 @@ const CACHED_ONE_IN: u64 = 10;
 /// The minimum hit rate for the cached GET workload.
 const HIT_RATE_MIN: f64 = 0.95;
 
-const PLAIN: &str = "kvstore";
+const UNCACHED: &str = "kvstore";
 const CACHED: &str = "kvstore, cache";
 const PGBENCH: &str = "pgbench";
 const REDIS_BENCHMARK: &str = "redis-benchmark";
@@ -49,8 +49,8 @@ const PUT: &str = "PostgreSQL: PUT, random keys";
 const HOT_PUT: &str = "PostgreSQL: PUT, one hot key";
 const BATCH: &str = "PostgreSQL: batch of 1,000";
 const PAGE: &str = "PostgreSQL: page of 100";
-const MIX_HALF: &str = "PostgreSQL: 50 % GET, 50 % PUT, zipfian keys";
-const MIX_READS: &str = "PostgreSQL: 95 % GET, 5 % PUT, zipfian keys";
+const MIX_HALF_READS: &str = "PostgreSQL: 50 % GET, 50 % PUT, zipfian keys";
+const MIX_MOSTLY_READS: &str = "PostgreSQL: 95 % GET, 5 % PUT, zipfian keys";
 
 const ITEMS: RateUnit = RateUnit { name: "items", per_request: BATCH_ITEMS as f64 };
 
@@ -98,11 +98,11 @@ async fn measure_cached(
     report: &mut Report,
 ) -> Result<String> {
     progress!("{CACHED}: warming up the cache");
-    let working_set = keys() / CACHED_ONE_IN;
+    let working_set = key_count() / CACHED_ONE_IN;
     let fill = plan(Operation::Get, KeyDistribution::Cycle(working_set));
     let load = Load {
-        server: deployment.cached.server(),
-        plan: fill,
+        server: deployment.cached.load_target(),
+        workload: fill,
         connections: CONNECTIONS,
         pace: Pace::Closed,
     };
@@ -113,8 +113,9 @@ async fn measure_cached(
         tries += 1;
     }
     let get = plan(Operation::Get, KeyDistribution::Uniform(working_set));
-    let mut contenders = on_each(CACHED_GET, get, &[(CACHED, deployment.cached.server())]);
-    let redis = RedisBenchmark::new(deployment.redis.server(), RedisBenchmarkTest::RandomGet);
+    let mut contenders =
+        contenders_for_servers(CACHED_GET, get, &[(CACHED, deployment.cached.load_target())]);
+    let redis = RedisBenchmark::new(deployment.redis.load_target(), RedisBenchmarkTest::RandomGet);
     contenders.push(Contender::new(REDIS_BENCHMARK, CACHED_GET, Runner::Redis(redis)));
     let before = hits(&deployment.cached).await?;
     run_interleaved(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
@@ -132,51 +133,59 @@ async fn measure_cached(
 
 /// Returns this group's workloads, each with the servers that run it.
 fn contenders(deployment: &Deployment) -> Vec<Vec<Contender>> {
-    let plain = (PLAIN, deployment.plain.server());
-    let both = [plain, (CACHED, deployment.cached.server())];
+    let plain = (UNCACHED, deployment.plain.load_target());
+    let both = [plain, (CACHED, deployment.cached.load_target())];
     let with = |mut contenders: Vec<Contender>, other: Contender| {
         contenders.push(other);
         contenders
     };
-    let random = KeyDistribution::Uniform(keys());
+    let random = KeyDistribution::Uniform(key_count());
     let page = plan(
         Operation::Page { entries: PAGE_ENTRIES },
-        KeyDistribution::Uniform(keys() - PAGE_ENTRIES as u64),
+        KeyDistribution::Uniform(key_count() - PAGE_ENTRIES as u64),
     );
     let batch =
         plan(Operation::Batch { items: BATCH_ITEMS, response: BatchResponse::Entries }, random);
     let batches = Contender {
-        peer: PLAIN,
+        peer: UNCACHED,
         load: BATCH.to_owned(),
         unit: ITEMS,
         runner: Runner::BuiltIn(plain.1, batch),
     };
-    let mix =
-        |reads_percent| plan(Operation::Mix { reads_percent }, KeyDistribution::Zipfian(keys()));
+    let mix = |reads_percent| {
+        plan(Operation::Mix { reads_percent }, KeyDistribution::Zipfian(key_count()))
+    };
     vec![
         with(
-            on_each(GET, plan(Operation::Get, random), &[plain]),
+            contenders_for_servers(GET, plan(Operation::Get, random), &[plain]),
             pgbench(GET, deployment, SELECT),
         ),
-        with(on_each(PUT, plan(Operation::Put, random), &both), pgbench(PUT, deployment, UPSERT)),
         with(
-            on_each(HOT_PUT, plan(Operation::Put, KeyDistribution::One(HOT_KEY)), &[plain]),
+            contenders_for_servers(PUT, plan(Operation::Put, random), &both),
+            pgbench(PUT, deployment, UPSERT),
+        ),
+        with(
+            contenders_for_servers(
+                HOT_PUT,
+                plan(Operation::Put, KeyDistribution::One(HOT_KEY)),
+                &[plain],
+            ),
             pgbench(HOT_PUT, deployment, UPSERT_HOT),
         ),
         vec![batches, pgbench(BATCH, deployment, UPSERT)],
-        with(on_each(PAGE, page, &[plain]), pgbench(PAGE, deployment, SELECT_PAGE)),
-        on_each(MIX_HALF, mix(50), &both),
-        on_each(MIX_READS, mix(95), &both),
+        with(contenders_for_servers(PAGE, page, &[plain]), pgbench(PAGE, deployment, SELECT_PAGE)),
+        contenders_for_servers(MIX_HALF_READS, mix(50), &both),
+        contenders_for_servers(MIX_MOSTLY_READS, mix(95), &both),
     ]
 }
 
 fn evaluate_targets(hits: &str, report: &mut Report) -> Result<()> {
     let ratios = [
-        (targets::POSTGRES_GET, GET, PLAIN, PGBENCH),
+        (targets::POSTGRES_GET, GET, UNCACHED, PGBENCH),
         (targets::POSTGRES_CACHED_GET, CACHED_GET, CACHED, REDIS_BENCHMARK),
-        (targets::POSTGRES_PUT, PUT, PLAIN, PGBENCH),
-        (targets::POSTGRES_BATCH, BATCH, PLAIN, PGBENCH),
-        (targets::POSTGRES_HOT_PUT, HOT_PUT, PLAIN, PGBENCH),
+        (targets::POSTGRES_PUT, PUT, UNCACHED, PGBENCH),
+        (targets::POSTGRES_BATCH, BATCH, UNCACHED, PGBENCH),
+        (targets::POSTGRES_HOT_PUT, HOT_PUT, UNCACHED, PGBENCH),
     ];
     for (target, load, ours, theirs) in ratios {
         let ratio_for = |ours: &str| {

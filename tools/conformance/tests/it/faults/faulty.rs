@@ -27,7 +27,7 @@ pub(super) struct StoreWithFault {
     fault: StoreFault,
     inner: Arc<dyn Store>,
     writes: AtomicUsize,
-    old: Mutex<HashMap<Key, Option<Entry>>>,
+    first_reads: Mutex<HashMap<Key, Option<Entry>>>,
     remembered: Mutex<HashMap<String, Outcome>>,
     /// Serializes writes while a batch is only partly visible.
     partial_batch_lock: Mutex<()>,
@@ -36,9 +36,16 @@ pub(super) struct StoreWithFault {
 impl StoreWithFault {
     pub(super) fn on(clock: Arc<ManualClock>, fault: StoreFault) -> Self {
         let inner = open_memory(clock, None).expect("a thread for the committer");
-        let (old, remembered, partial_batch_lock) =
+        let (first_reads, remembered, partial_batch_lock) =
             (Mutex::default(), Mutex::default(), Mutex::default());
-        Self { fault, inner, writes: AtomicUsize::new(0), old, remembered, partial_batch_lock }
+        Self {
+            fault,
+            inner,
+            writes: AtomicUsize::new(0),
+            first_reads,
+            remembered,
+            partial_batch_lock,
+        }
     }
 
     fn has(&self, fault: StoreFault) -> bool {
@@ -269,7 +276,7 @@ impl Store for StoreWithFault {
             .await?
             .map(|entry| self.fault.distort_entry(entry, projection));
         if self.has(StoreFault::ServesStaleReads) && projection == Projection::Full {
-            return Ok(self.old.lock().await.entry(key.clone()).or_insert(entry).clone());
+            return Ok(self.first_reads.lock().await.entry(key.clone()).or_insert(entry).clone());
         }
         Ok(entry)
     }

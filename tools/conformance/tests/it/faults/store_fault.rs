@@ -21,7 +21,7 @@ pub(super) enum StoreFault {
     RepeatsTheCursor,
     SkipsAfterTheCursor,
     EndsAfterOnePage,
-    AlwaysHasANext,
+    AlwaysReturnsACursor,
     JoinsPages,
     OrdersByUtf16,
     ExcludesTheEnd,
@@ -100,7 +100,7 @@ impl StoreFault {
                 drop(page.entries.remove(0))
             }
             Self::EndsAfterOnePage => page.next = None,
-            Self::AlwaysHasANext => {
+            Self::AlwaysReturnsACursor => {
                 page.next = page.next.or_else(|| page.entries.last().map(|entry| entry.key.clone()))
             }
             _ => {}

@@ -28,8 +28,8 @@ impl FenceModel {
                 {
                     return None;
                 }
-                // The node has already agreed to another instance in this epoch, and has set
-                // markers there since.
+                // The node must not agree twice in one epoch, because it has set markers in the
+                // instance that it agreed to first.
                 if node.agreed.is_some_and(|agreed| agreed.epoch >= agreement.epoch)
                     && self.flaw != Flaw::AgreesTwiceInOneEpoch
                 {

@@ -10,8 +10,8 @@ pub(super) const WRITES: usize = 2;
 /// The first incarnation number of the second Redis process.
 pub(super) const SECOND_REDIS_INCARNATION: u8 = 100;
 
-/// Identifies a Redis instance by its incarnation and by an identifier that is lost together with
-/// its data.
+/// Identifies a Redis instance by its incarnation, which changes whenever the Redis process
+/// restarts, and by an identifier that Redis stores with its data and loses when the data is lost.
 pub(super) type Instance = (u8, u8);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -170,8 +170,8 @@ impl WriteState {
             Self::Unprotected { node, protected_by: Some(connection) } => {
                 Some((node, Some(connection)))
             }
-            // The write is not registered yet. It will find that its node has agreed to reopen the
-            // fence, and will close the fence again.
+            // The node does not track this write as in flight yet. If the node agrees to reopen the
+            // fence in the meantime, the write notices that and closes the fence again.
             Self::Unprotected { protected_by: None, .. }
             | Self::None
             | Self::Acknowledged { .. }

@@ -18,8 +18,8 @@ impl FenceModel {
                     return None;
                 }
                 let owner = &state.nodes[node];
-                // A write is not performed if it was protected by another server's fence, or if its
-                // node has not joined the fence yet.
+                // A write does not start if its node last observed the fence on a previous database
+                // server, or if its node has not joined the fence yet.
                 let is_current_server = owner.observed.server == state.fence.server
                     || self.flaw == Flaw::TrustsProtectionFromPreviousServer;
                 if !is_current_server || !(owner.joined || self.flaw == Flaw::WritesBeforeJoining) {

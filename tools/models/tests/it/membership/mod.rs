@@ -1,6 +1,6 @@
 //! A model of how nodes discover each other, bootstrap a cluster and change its membership. The
 //! checker explores all interleavings within fixed bounds: three or four node addresses, and disks
-//! that can be lost at any point. The model mirrors `membership/formation.rs`,
+//! that can be lost at any point. The model mirrors `membership/membership/formation.rs`,
 //! `membership/changes.rs` and `bootstrap.rs` in `crates/cluster/src`, so update it whenever they
 //! change.
 //!
@@ -9,10 +9,11 @@
 //! because votes and logs are stored on disks that can be lost.
 //!
 //! The model does not cover a leader that is deposed during a membership change, or membership
-//! changes in a cluster that two nodes bootstrapped concurrently. The latter requires a disk to be
-//! lost and replaced within one discovery round. The two nodes end up in one cluster and lose no
-//! writes. However, the one that becomes a follower keeps the membership from its own first entry
-//! until the next change, and would omit the other node from that change.
+//! changes in a cluster that two nodes bootstrapped concurrently. A concurrent bootstrap requires a
+//! disk to be lost and replaced within one discovery round. The two nodes then end up in one
+//! cluster and lose no writes. However, the node that becomes a follower keeps the membership from
+//! its own first log entry until the next membership change. If that node made the change itself,
+//! the new membership would omit the other bootstrapping node.
 
 mod operator;
 mod protocol;

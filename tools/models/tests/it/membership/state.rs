@@ -70,7 +70,8 @@ pub(super) struct Log {
     pub(super) writes: u8,
     pub(super) voters: IdSet,
     /// Whether the voters come from the first log entry. That entry has the same log ID in every
-    /// new cluster, so a follower that already has one keeps its own.
+    /// new cluster, so a follower that already has a first entry keeps it instead of taking the
+    /// leader's.
     pub(super) is_initial_membership: bool,
 }
 

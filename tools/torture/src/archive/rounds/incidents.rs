@@ -24,8 +24,9 @@ impl ArchiveRounds {
         self.catch_up(client).await
     }
 
-    /// Rolls the data directory back to an older copy, then recovers and discards the writes that
-    /// the copy is missing. Returns the server that runs on the copy.
+    /// Rolls the data directory back to an older copy. Then checks that the writes missing from the
+    /// copy can be restored from the archive, and deletes them from the archive. Returns the server
+    /// that runs on the copy.
     pub(super) async fn roll_back(&mut self, server: Server) -> Result<Server> {
         let (data_dir, image) = (self.launch.data_dir.clone(), self.second_server.data_dir.clone());
         self.terminate(server, Termination::Shutdown).await?;
@@ -57,8 +58,9 @@ impl ArchiveRounds {
         Ok(server)
     }
 
-    /// Runs a restored second server alongside the first until both report the conflict, and then
-    /// recovers and discards the second server's writes.
+    /// Runs a restored second server alongside the first until both report the conflict. Then
+    /// checks that the second server's writes can be restored from the archive, and deletes them
+    /// from the archive.
     pub(super) async fn overlap(&mut self, client: &Client) -> Result<()> {
         remove_if_present(&self.second_server.data_dir)?;
         self.restores.restore_into(&self.second_server.data_dir).await?;

@@ -84,8 +84,9 @@ pub(super) async fn kill_after_purge(
 ) -> anyhow::Result<()> {
     let all = deployment.all();
     let mut closed = ballast::fill_log_file(deployment, &all, &[node]).await?;
-    // Do this twice because ballast is flushed immediately. A restart also closes a log file, and
-    // that file ends with small entries that are not yet flushed.
+    // Kill the nodes twice. The first log file ends with ballast, which is flushed immediately, so
+    // purging it too early would lose nothing. The restart closes another log file, which ends with
+    // small entries that are not yet flushed.
     for _ in 0..2 {
         let deadline = Instant::now() + PURGE_WAIT;
         while closed.iter().any(|file| file.exists()) && Instant::now() < deadline {

@@ -91,7 +91,7 @@ pub(super) async fn change_address(
     moved.await.context("a member did not rejoin at its new address")
 }
 
-/// Completes a membership change. If the coin flip says so, the leader is killed and restarted
+/// Completes a membership change. If `params.coin_flip` is set, the leader is killed and restarted
 /// during the first attempt.
 async fn complete_with_optional_crash(
     deployment: &mut ClusterDeployment,

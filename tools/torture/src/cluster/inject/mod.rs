@@ -29,7 +29,7 @@ pub(super) async fn inject(
     let (first, second) =
         tokio::join!(Box::pin(inject_primary(deployment, &step.first, leader, &targets)), second);
     first.and(second)?;
-    deployment.measure()
+    deployment.check_resource_usage()
 }
 
 async fn inject_primary(

@@ -87,8 +87,8 @@ pub(super) async fn roll_back_majority(
     let (id, others) =
         (operator::member_id(deployment, survivor).await?, deployment.all_except(&[survivor]));
     save_images(deployment, &others).await?;
-    // Write twice. The node must still know after a crash that the first entry is committed, and
-    // only a later entry records that.
+    // Write twice. After a restart, the survivor must still know that the first write is committed,
+    // and that fact is persisted only with a later log entry.
     for _ in 0..2 {
         write(deployment, survivor).await?;
     }

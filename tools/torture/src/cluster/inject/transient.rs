@@ -26,7 +26,7 @@ pub(super) struct FaultTargets {
 }
 
 struct FaultTarget {
-    links: Arc<Proxy>,
+    proxy: Arc<Proxy>,
     source: IpAddr,
     syncs: SyncControl,
     clock: ClockControl,
@@ -44,7 +44,7 @@ impl FaultTargets {
                 .and_then(|server| Pid::from_raw(server.process.pid().cast_signed()));
             let process = pidfd_open(pid.context("a member is not running")?, PidfdFlags::empty())?;
             anyhow::Ok(FaultTarget {
-                links: Arc::clone(&node.proxy),
+                proxy: Arc::clone(&node.proxy),
                 source: node.source,
                 syncs: node.syncs.clone(),
                 clock: node.clock.clone(),
@@ -66,14 +66,14 @@ impl FaultTargets {
         match params.fault {
             ClusterFault::LeaderPaused => leader.pause(params.duration).await,
             ClusterFault::NodePaused => random_node.pause(params.duration).await,
-            ClusterFault::LinksCut => leader.links.cut(),
+            ClusterFault::LinksCut => leader.proxy.cut(),
             ClusterFault::DiskSlow => {
                 random_node.syncs.delay(SLOW_SYNC)?;
                 tokio::time::sleep(params.duration).await;
                 random_node.syncs.heal();
             }
             ClusterFault::NetworkLatency => {
-                self.nodes.iter().for_each(|node| node.links.set_both(Flow::Latency(LATENCY)));
+                self.nodes.iter().for_each(|node| node.proxy.set_both(Flow::Latency(LATENCY)));
                 heal_after(params, &self.nodes.iter().collect::<Vec<_>>()).await;
             }
             ClusterFault::WrongClock => {
@@ -84,12 +84,12 @@ impl FaultTargets {
             ClusterFault::NodeDeaf | ClusterFault::AnswersLost | ClusterFault::LinksRefused => {
                 match params.fault {
                     ClusterFault::NodeDeaf => {
-                        random_node.links.set(Direction::ToServer, Flow::Hold)
+                        random_node.proxy.set(Direction::ToServer, Flow::Hold)
                     }
                     ClusterFault::AnswersLost => {
-                        random_node.links.set(Direction::ToClient, Flow::Hold)
+                        random_node.proxy.set(Direction::ToClient, Flow::Hold)
                     }
-                    _ => random_node.links.refuse(),
+                    _ => random_node.proxy.refuse(),
                 }
                 heal_after(params, &[random_node]).await;
             }
@@ -115,8 +115,8 @@ impl FaultTarget {
     }
 
     fn partition_from(&self, other: &Self) {
-        self.links.hold_client(other.source);
-        other.links.hold_client(self.source);
+        self.proxy.hold_client(other.source);
+        other.proxy.hold_client(self.source);
     }
 }
 
@@ -126,8 +126,8 @@ async fn heal_after(params: &FaultParams, nodes: &[&FaultTarget]) {
     tokio::time::sleep(params.duration).await;
     for node in nodes {
         if params.coin_flip {
-            node.links.cut();
+            node.proxy.cut();
         }
-        node.links.heal();
+        node.proxy.heal();
     }
 }

@@ -14,7 +14,7 @@ fn corruption_in_applied_records_is_skipped() {
         log.append(&entry_headers, values.iter()).expect("appended");
         ends.push(log.offset);
     }
-    let (path, run) = (log.current.name.path.clone(), log.run);
+    let (path, incarnation) = (log.current.name.path.clone(), log.incarnation);
     drop(log);
     let intact = fs::read(&path).expect("readable");
     let offset = |record: usize| usize::try_from(ends[record]).expect("small");
@@ -31,7 +31,7 @@ fn corruption_in_applied_records_is_skipped() {
             }
             fs::write(&path, &bytes).expect("writable");
             let recovery =
-                Recovery::read(&test_log.path(), STORE, RecordId { number: 8, incarnation: run })
+                Recovery::read(&test_log.path(), STORE, RecordId { number: 8, incarnation })
                     .expect("readable");
             assert!(
                 recovery.corruption().is_none(),
@@ -51,9 +51,8 @@ fn corruption_in_applied_records_is_skipped() {
     let mut bytes = intact;
     bytes[offset(8) + 20] ^= 1;
     fs::write(&path, &bytes).expect("writable");
-    let recovery =
-        Recovery::read(&test_log.path(), STORE, RecordId { number: 8, incarnation: run })
-            .expect("readable");
+    let recovery = Recovery::read(&test_log.path(), STORE, RecordId { number: 8, incarnation })
+        .expect("readable");
     assert!(
         recovery.corruption().is_some_and(|corruption| corruption.has_later_records),
         "record 9 is corrupt"

@@ -24,7 +24,7 @@ use crate::{
         options::{SharedResources, SstFileOptions},
     },
     storage_engine::layout::{
-        EntryRecord, POSITION_KEY, expiry_key, queue_key, record_key, value_key,
+        EntryRecord, POSITION_KEY, expiry_key, idempotency_record_key, queue_key, value_key,
     },
 };
 
@@ -96,7 +96,7 @@ impl Format1Writer {
             write.put_cf(family(EXPIRY), expiry_key(&key, header.revision, at), "");
         }
         let request = request(number);
-        write.put_cf(family(REQUESTS), record_key("once"), request.encode());
+        write.put_cf(family(REQUESTS), idempotency_record_key("once"), request.encode());
         // Queue entries from earlier uses of the key are not deleted.
         write.put_cf(family(REQUESTS), queue_key(request.stamp, "once"), "");
         let mut position = vec![1];
@@ -226,7 +226,7 @@ impl CrashedStore {
             let request = engine
                 .database
                 .load()
-                .request(&IdempotencyKey::new("once").expect("a key"))
+                .idempotency_record(&IdempotencyKey::new("once").expect("a key"))
                 .expect("readable");
             assert_eq!(
                 request,
@@ -285,8 +285,8 @@ impl CrashedStore {
 struct Findings(Vec<String>);
 
 impl CheckObserver for Findings {
-    fn finding(&mut self, Finding { location: place, description: case, .. }: Finding) {
-        self.0.push(format!("{place}: {case}"));
+    fn finding(&mut self, Finding { location, description: case, .. }: Finding) {
+        self.0.push(format!("{location}: {case}"));
     }
 
     fn note(&mut self, _: String) {}

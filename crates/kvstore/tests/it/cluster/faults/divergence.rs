@@ -11,8 +11,8 @@ use crate::{
 
 const MANUAL_PAGE: &str = include_str!("../../../../../../docs/operations/cluster.md");
 const ALARM: &str = "this node has diverged from its cluster";
-/// The spare machine whose data directory stores the disk image of node 1.
-const IMAGE: usize = 3;
+/// The index of a spare node that is never started. Its data directory holds a disk image of node 1.
+const IMAGE_NODE: usize = 3;
 
 /// Returns the last log index of each member, as recorded by `node`.
 fn known_log_ends(harness: &FaultHarness, node: usize) -> Vec<u64> {
@@ -24,8 +24,8 @@ fn known_log_ends(harness: &FaultHarness, node: usize) -> Vec<u64> {
 fn a_rolled_back_node_does_not_vote_if_the_network_comes_up_late() {
     let mut harness = FaultHarness::with_three_nodes();
     harness.stop(1);
-    harness.copy_data(1, IMAGE);
-    let before = known_log_ends(&harness, IMAGE).into_iter().max().unwrap_or(0);
+    harness.copy_data(1, IMAGE_NODE);
+    let before = known_log_ends(&harness, IMAGE_NODE).into_iter().max().unwrap_or(0);
     harness.start(1);
     (0..5).for_each(|_| harness.put(1, "between"));
     eventually("node 2 knows that all logs have grown", || {
@@ -37,7 +37,7 @@ fn a_rolled_back_node_does_not_vote_if_the_network_comes_up_late() {
     ALL.into_iter().for_each(|node| harness.kill(node));
     // The vote request races with the next status poll, so repeat the scenario several times.
     for _ in 0..4 {
-        harness.copy_data(IMAGE, 1);
+        harness.copy_data(IMAGE_NODE, 1);
         harness.copy_data(4, 2);
         harness.proxies.iter().for_each(|proxy| proxy.refuse());
         harness.start(1);
@@ -66,12 +66,12 @@ fn forked_cluster() -> FaultHarness {
     let mut harness = FaultHarness::with_three_nodes();
     harness.stop(2);
     harness.stop(1);
-    harness.copy_data(1, IMAGE);
+    harness.copy_data(1, IMAGE_NODE);
     harness.start(1);
     harness.put(0, "lost");
     harness.stop(0);
     harness.stop(1);
-    harness.copy_data(IMAGE, 1);
+    harness.copy_data(IMAGE_NODE, 1);
     harness.start(1);
     harness.start(2);
     // These leadership transfers give the new history the higher term, and ensure that both of its

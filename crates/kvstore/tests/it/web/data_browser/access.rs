@@ -41,8 +41,8 @@ fn controls(browser: &Browser) -> serde_json::Value {
     )
 }
 
-/// A token that is limited to a prefix must open on that prefix instead of an error. A read-only
-/// user must not be offered edits that would fail only when they are saved.
+/// With a token that is limited to a prefix, the page must open at that prefix instead of showing
+/// an error. A read-only user must not be offered edits that would fail only when they are saved.
 #[test]
 fn token_opens_its_prefix_and_sees_only_permitted_controls() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -92,8 +92,8 @@ fn csv_import_uses_the_selected_key_and_numeric_columns() {
     );
     // The key count must update after an import.
     browser.wait("the count", "document.getElementById('total').innerText.trim() === '2 keys'");
-    // Header detection must not choose a data row because it has more non-empty cells than the
-    // header, or because it contains many commas.
+    // A data row must not be mistaken for the header, even if it has more non-empty cells than the
+    // header or contains many commas.
     for csv in
         [",name,city\n0,Ada,Bath\n1,Bob,Ulm\n", "name;city\nAda;Bath, Somerset, England\nBob;Ulm\n"]
     {

@@ -1,4 +1,4 @@
--- A standby may be behind, so nothing is vouched for by what it has.
+-- A standby may be out of date, so it never reports the fence as open.
 SELECT
     store, epoch, is_open AND NOT pg_is_in_recovery(), instance,
     (extract(epoch FROM clock_timestamp()) * 1000000)::bigint,

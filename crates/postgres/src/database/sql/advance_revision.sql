@@ -1,2 +1,3 @@
--- Never back: a writer may have drawn since, and what it drew must not be drawn again.
+-- Never move the sequence backward, because a writer may have allocated revisions since it was
+-- read.
 SELECT setval('kv_revision', greatest($1::bigint, last_value)) FROM kv_revision WHERE last_value < $1::bigint OR NOT is_called

@@ -1,9 +1,10 @@
 WITH written AS (
     INSERT INTO kv (key, value, value_len, version, revision, prior, created_at, updated_at, expires_at, media_type)
     SELECT * FROM unnest($1::text[], $2::bytea[], $3::bigint[], $4::bigint[], $5::bigint[], $6::bigint[], $7::bigint[], $8::bigint[], $9::bigint[], $10::text[])
-    -- What comes too late writes nothing: the node stood still, and others no longer count with it.
+    -- Write nothing after the deadline, because other nodes no longer wait for a stalled node.
     WHERE (extract(epoch FROM statement_timestamp()) * 1000000)::bigint <= $11::bigint
-    -- A row without a value that is no tombstone was only checked: it stays as it is, and is written so that nobody else changes it.
+    -- A row that has no value and is not a tombstone was only checked. Rewrite it unchanged, so
+    -- that no other transaction can change it.
     ON CONFLICT (key) DO UPDATE SET
         value = CASE WHEN excluded.value IS NULL AND excluded.version > 0 THEN kv.value ELSE excluded.value END,
         media_type = CASE WHEN excluded.value IS NULL AND excluded.version > 0 THEN kv.media_type ELSE excluded.media_type END,
@@ -12,5 +13,6 @@ WITH written AS (
     WHERE kv.revision = excluded.prior
     RETURNING key
 )
--- Where it wrote fewer rows than were sent, it must fail, so that nothing of it lasts: there is no other way to say so in one statement.
+-- If fewer rows were written than sent, raise an error, which is the only way to roll back a single
+-- statement.
 SELECT 1 / (count(*) = $12::bigint)::int FROM written

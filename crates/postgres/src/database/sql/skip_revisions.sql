@@ -1,4 +1,5 @@
--- A million more than the last, since no lock holds the look at the sequence and its change together, and others draw meanwhile.
+-- Skip a million revisions, because no lock covers both reading and setting the sequence, and other
+-- nodes allocate revisions concurrently.
 SELECT setval('kv_revision', greatest(
     (extract(epoch FROM clock_timestamp()) * 1000000)::bigint,
     greatest($1::bigint, last_value) + 1000000

@@ -51,8 +51,8 @@ macro_rules! ensure_eq {
                 return Err($crate::CaseError::Failed(format!(
                     "{}: found {}, expected {}",
                     format_args!($($message)+),
-                    $crate::check::brief(found),
-                    $crate::check::brief(expected),
+                    $crate::assertions::brief(found),
+                    $crate::assertions::brief(expected),
                 )));
             }
         }

@@ -1,5 +1,5 @@
--- The run of the server, with the database and the sequence in it, that revisions were last given by. The row stays locked until the
--- transaction ends, also where it is as it was.
+-- Records the incarnation of the server, database and sequence that last allocated revisions. The
+-- row stays locked until the transaction ends, even if it is unchanged.
 INSERT INTO kv_meta (name, value) VALUES ('revision_run',
     (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint
     # (SELECT oid::bigint << 31 FROM pg_database WHERE datname = current_database())

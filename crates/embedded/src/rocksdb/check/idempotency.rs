@@ -6,19 +6,21 @@ use kvstore_types::{IdempotencyKey, IdempotencyRecord};
 use super::{IntegrityCheck, read_options};
 use crate::{
     rocksdb::column_families::REQUESTS,
-    storage_engine::layout::{QUEUE_PREFIX, RECORD_PREFIX, parse_queue_key, queue_key, record_key},
+    storage_engine::layout::{
+        QUEUE_PREFIX, RECORD_PREFIX, idempotency_record_key, parse_queue_key, queue_key,
+    },
 };
 
 impl IntegrityCheck<'_> {
-    pub(super) fn requests(&mut self) {
+    pub(super) fn check_idempotency_records(&mut self) {
         self.walk(REQUESTS, &mut |check, key, value| match key.split_first() {
-            Some((&RECORD_PREFIX, name)) => check.request(key, name, value),
+            Some((&RECORD_PREFIX, name)) => check.check_idempotency_record(key, name, value),
             Some((&QUEUE_PREFIX, rest)) => check.check_queue_entry(key, rest, value),
             _ => check.finding(REQUESTS, Some(key), "this version knows no such record"),
         });
     }
 
-    fn request(&mut self, key: &[u8], name: &[u8], stored: &[u8]) {
+    fn check_idempotency_record(&mut self, key: &[u8], name: &[u8], stored: &[u8]) {
         let name = std::str::from_utf8(name).ok().filter(|name| IdempotencyKey::new(name).is_ok());
         let Some(name) = name else {
             return self.finding(REQUESTS, Some(key), "its key is not an idempotency key");
@@ -61,13 +63,15 @@ impl IntegrityCheck<'_> {
         }
         let Some(requests) = self.column_family(REQUESTS) else { return };
         // An unreadable record has already been reported.
-        let Ok(stored) = self.db.get_pinned_cf_opt(requests, record_key(name), &read_options())
+        let Ok(stored) =
+            self.db.get_pinned_cf_opt(requests, idempotency_record_key(name), &read_options())
         else {
             return;
         };
         match stored.map(|stored| IdempotencyRecord::decode(&stored)) {
             None => self.finding(REQUESTS, Some(key), "the queue names a record that is not there"),
-            // A later record is valid, because a key can be reused after its record has expired.
+            // The record may be newer than its queue entry, because a key can be reused after its
+            // record has expired.
             Some(Ok(record)) if record.stamp < stamp => {
                 self.finding(
                     REQUESTS,
