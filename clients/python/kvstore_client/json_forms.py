@@ -58,7 +58,7 @@ def _form(value: Any) -> Any:
         return value.tolist() if value.dtype.kind not in "mM" else list(value)
     if _is(value, "numpy", "generic") and value.dtype.kind in "biuf":
         return float(value) if value.dtype.kind == "f" else value.item()
-    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable; convert it, for example with str(), float() or list()")
+    raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable; convert it with str(), float() or list()")
 
 
 def _cell(cell: Any) -> Any:

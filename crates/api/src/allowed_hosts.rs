@@ -11,7 +11,7 @@ use http::{HeaderMap, Uri, Version, header};
 use crate::{
     host_pattern::{HostPattern, has_wildcard, split_port},
     options::ApiOptions,
-    problem::{Kind, Problem},
+    problem::{ApiProblem, ProblemKind},
 };
 
 /// The hosts that this server accepts requests for.
@@ -54,17 +54,23 @@ impl AllowedHosts {
         version: Version,
         uri: &Uri,
         headers: &HeaderMap,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ApiProblem> {
         let mut hosts = headers.get_all(header::HOST).into_iter();
         let host = hosts.next();
         if hosts.next().is_some() {
-            return Err(Problem::new(Kind::BadRequest, "The request has two Host headers.").close());
+            return Err(ApiProblem::new(
+                ProblemKind::BadRequest,
+                "The request has two Host headers.",
+            )
+            .close());
         }
         match host {
             None if version >= Version::HTTP_11 => {
-                return Err(
-                    Problem::new(Kind::BadRequest, "The request has no Host header.").close()
-                );
+                return Err(ApiProblem::new(
+                    ProblemKind::BadRequest,
+                    "The request has no Host header.",
+                )
+                .close());
             }
             None => {}
             Some(host) => self.check_one(host.to_str().unwrap_or_default())?,
@@ -72,13 +78,13 @@ impl AllowedHosts {
         uri.authority().map_or(Ok(()), |authority| self.check_one(authority.as_str()))
     }
 
-    fn check_one(&self, host: &str) -> Result<(), Problem> {
+    fn check_one(&self, host: &str) -> Result<(), ApiProblem> {
         if self.allows(host) {
             return Ok(());
         }
         let detail = "The host in the Host header is not allowed. To allow it, add it to \
             KVSTORE_ALLOWED_HOSTS.";
-        Err(Problem::new(Kind::WrongHost, detail).close())
+        Err(ApiProblem::new(ProblemKind::WrongHost, detail).close())
     }
 
     /// Returns whether `host`, which may include a port, is allowed.

@@ -13,7 +13,7 @@ use axum::extract::Request;
 use futures_util::FutureExt;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body::Body as _;
-use kvstore_service::{Budget, Caller, Demand, Reason, Service};
+use kvstore_service::{Budget, Caller, RejectionReason, ResourceDemand, Service};
 use kvstore_types::limits::HEADERS_MAX;
 use tower::{Layer, ServiceExt};
 use tower_http::cors::CorsLayer;
@@ -24,7 +24,7 @@ use crate::{
     operation::Operation,
     options::ApiOptions,
     peer_upgrade,
-    problem::{Kind, Problem},
+    problem::{ApiProblem, ProblemKind},
     request_id::{self, X_REQUEST_ID},
     request_log::{self, RequestLogEntry},
     response::Response,
@@ -35,14 +35,14 @@ use crate::{
 
 /// The HTTP application. Cloning it is cheap.
 #[derive(Clone)]
-pub struct App {
+pub struct HttpApp {
     api: Arc<ApiState>,
     cors: Option<CorsLayer>,
     /// The client's address, for the request log.
     peer: Option<SocketAddr>,
 }
 
-impl App {
+impl HttpApp {
     /// Creates the API on top of `service`. If the service requires a token, its root token must
     /// already be set. Metrics are sent to the recorder that is installed at the time of this call.
     #[must_use]
@@ -111,7 +111,7 @@ impl App {
 /// Handles one request and converts any error or panic into a response.
 async fn handle(api: &ApiState, peer: Option<SocketAddr>, request: Request) -> Response {
     let route = urls::operation(request.method(), request.uri());
-    let exchange = Exchange {
+    let exchange = RequestTrace {
         operation: *route.as_ref().unwrap_or(&Operation::Unknown),
         started: Instant::now(),
         client_request_id: request_id::from_headers(request.headers()),
@@ -122,7 +122,7 @@ async fn handle(api: &ApiState, peer: Option<SocketAddr>, request: Request) -> R
 }
 
 /// The state of one request that is needed to log it and record its metrics.
-pub(crate) struct Exchange {
+pub(crate) struct RequestTrace {
     operation: Operation,
     started: Instant,
     /// The request ID, if the client sent one.
@@ -130,7 +130,7 @@ pub(crate) struct Exchange {
     log_entry: Option<RequestLogEntry>,
 }
 
-impl Exchange {
+impl RequestTrace {
     /// Creates an exchange that has no request ID and is not logged.
     pub(crate) fn unlogged(operation: Operation) -> Self {
         Self { operation, started: Instant::now(), client_request_id: None, log_entry: None }
@@ -142,7 +142,7 @@ impl Exchange {
     }
 
     /// Converts the result into a response, records its metrics, and logs it.
-    pub(crate) fn finish(self, api: &ApiState, result: Result<Response, Problem>) -> Response {
+    pub(crate) fn finish(self, api: &ApiState, result: Result<Response, ApiProblem>) -> Response {
         let mut response = match result {
             Ok(mut response) => {
                 if let Some(id) = &self.client_request_id {
@@ -174,13 +174,13 @@ impl Exchange {
 /// Validates, authenticates and admits a request, and then calls its handler.
 async fn check_and_dispatch(
     api: &ApiState,
-    exchange: &Exchange,
+    exchange: &RequestTrace,
     route: Result<Operation, NoRoute>,
     mut request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     if !request.body().is_end_stream() && has_unsupported_transfer_coding(request.headers()) {
-        return Err(Problem::new(
-            Kind::BadRequest,
+        return Err(ApiProblem::new(
+            ProblemKind::BadRequest,
             "Only a single chunked transfer coding is supported. Send the body chunked or with \
              Content-Length.",
         )
@@ -189,14 +189,14 @@ async fn check_and_dispatch(
     if request.extensions().get::<ProbesOnly>().is_some()
         && !route.as_ref().is_ok_and(|operation| operation.is_probe())
     {
-        return Err(Problem::from(Reason::TooManyConnections).close());
+        return Err(ApiProblem::from(RejectionReason::TooManyConnections).close());
     }
     if request.headers().len() > HEADERS_MAX {
         let detail = format!(
             "The request has {} header fields; the limit is {HEADERS_MAX}.",
             request.headers().len()
         );
-        return Err(Problem::new(Kind::HeadersTooLarge, detail).close());
+        return Err(ApiProblem::new(ProblemKind::HeadersTooLarge, detail).close());
     }
     api.hosts.check(request.version(), request.uri(), request.headers())?;
     let needs_origin_check =
@@ -213,22 +213,24 @@ async fn check_and_dispatch(
     }
     // Memory for the body is reserved later, as the body arrives.
     let demand = if exchange.operation.can_be_shed() {
-        Demand::Entries { bytes: 0 }
+        ResourceDemand::Entries { bytes: 0 }
     } else {
-        Demand::Control
+        ResourceDemand::Control
     };
     let session = api
         .service
         .enter(&caller, demand)
-        .map_err(|error| Problem::from(error).close_if_overloaded())?;
+        .map_err(|error| ApiProblem::from(error).close_if_overloaded())?;
     let operation = route.map_err(|no_route| match no_route {
-        NoRoute::Path => Problem::new(
-            Kind::UnknownPath,
+        NoRoute::Path => ApiProblem::new(
+            ProblemKind::UnknownPath,
             "This path does not exist. Keys are at /kv-store/v1/kv/<key>/.",
         ),
         NoRoute::Method(allowed) => {
-            let problem =
-                Problem::new(Kind::MethodNotAllowed, format!("This path allows only {allowed}."));
+            let problem = ApiProblem::new(
+                ProblemKind::MethodNotAllowed,
+                format!("This path allows only {allowed}."),
+            );
             match HeaderValue::from_str(&allowed) {
                 Ok(allowed) => problem.header(header::ALLOW, allowed),
                 Err(_) => problem,
@@ -253,17 +255,17 @@ fn has_unsupported_transfer_coding(headers: &HeaderMap) -> bool {
 
 /// Runs `work` and converts a panic into a problem.
 pub(crate) async fn catch_panic<T>(
-    work: impl Future<Output = Result<T, Problem>>,
-) -> Result<T, Problem> {
+    work: impl Future<Output = Result<T, ApiProblem>>,
+) -> Result<T, ApiProblem> {
     AssertUnwindSafe(work)
         .catch_unwind()
         .await
-        .unwrap_or_else(|panic| Err(Problem::panicked(panic_message(&*panic))))
+        .unwrap_or_else(|panic| Err(ApiProblem::panicked(panic_message(&*panic))))
 }
 
 /// Converts a problem into a response and logs the details that are not sent to the client.
 fn problem_response(
-    problem: Problem,
+    problem: ApiProblem,
     operation: Operation,
     client_request_id: Option<HeaderValue>,
 ) -> Response {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use axum::extract::Request;
 use http::{HeaderValue, Method, header};
-use kvstore_service::{Caller, Reason, Unauthenticated};
+use kvstore_service::{AuthenticationFailure, Caller, RejectionReason};
 
 use crate::{
     operation::Operation,
-    problem::{Kind, Problem},
+    problem::{ApiProblem, ProblemKind},
     signed_url::{self, SignedUrl},
     state::ApiState,
 };
@@ -24,7 +24,7 @@ impl ApiState {
         &self,
         request: &mut Request,
         operation: Operation,
-    ) -> Result<(Arc<Caller>, Option<SignedUrl>), Problem> {
+    ) -> Result<(Arc<Caller>, Option<SignedUrl>), ApiProblem> {
         let uri = request.uri().path_and_query().map_or("", |uri| uri.as_str());
         if let Some((target, signature)) =
             signed_url::split_last_parameter(uri, signed_url::SIGNATURE)
@@ -38,7 +38,7 @@ impl ApiState {
             bearer_token(request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes));
         let caller = self.service.token_cache().caller(token).or_else(|reason| {
             match (reason, operation, token) {
-                (Unauthenticated::Unreadable, Operation::Metrics, Some(token)) => {
+                (AuthenticationFailure::Unreadable, Operation::Metrics, Some(token)) => {
                     self.service.metrics_caller(token).ok_or(reason)
                 }
                 _ => Err(reason),
@@ -52,23 +52,25 @@ impl ApiState {
         method: &Method,
         target: &str,
         signature: &str,
-    ) -> Result<(Arc<Caller>, SignedUrl), Problem> {
+    ) -> Result<(Arc<Caller>, SignedUrl), ApiProblem> {
         let tokens = self.service.token_cache();
-        let is_verified = tokens.has_root();
-        let caller = if is_verified {
+        let needs_verification = tokens.has_root();
+        let caller = if needs_verification {
             self.service.verify_signed_url(&signed_url::candidate_encodings(target), signature)
         } else {
             tokens.caller(None)
         };
-        match (caller, SignedUrl::parse(target, is_verified)) {
+        match (caller, SignedUrl::parse(target, needs_verification)) {
             (Ok(caller), Some(signed_url)) if method == Method::GET || method == Method::HEAD => {
                 Ok((caller, signed_url))
             }
-            (Err(Unauthenticated::Unreadable), _) => Err(unauthorized(Unauthenticated::Unreadable)),
+            (Err(AuthenticationFailure::Unreadable), _) => {
+                Err(unauthorized(AuthenticationFailure::Unreadable))
+            }
             _ => {
                 let detail = "The signed URL has expired, its token was revoked, or it was signed \
                     for a different request. Request a new one.";
-                Err(Problem::new(Kind::Unauthorized, detail))
+                Err(ApiProblem::new(ProblemKind::Unauthorized, detail))
             }
         }
     }
@@ -80,20 +82,20 @@ pub(crate) fn bearer_token(authorization: Option<&[u8]>) -> Option<&[u8]> {
     (scheme.eq_ignore_ascii_case(b"bearer ") && !token.is_empty()).then_some(token)
 }
 
-fn unauthorized(reason: Unauthenticated) -> Problem {
-    if reason == Unauthenticated::Unreadable {
-        return Reason::TokensUnreadable.into();
+fn unauthorized(reason: AuthenticationFailure) -> ApiProblem {
+    if reason == AuthenticationFailure::Unreadable {
+        return RejectionReason::TokensUnreadable.into();
     }
     let detail = match reason {
-        Unauthenticated::NoToken => "Send a token as \"Authorization: Bearer <token>\".",
-        Unauthenticated::Unknown | Unauthenticated::Unreadable => {
+        AuthenticationFailure::NoToken => "Send a token as \"Authorization: Bearer <token>\".",
+        AuthenticationFailure::Unknown | AuthenticationFailure::Unreadable => {
             "The token is unknown, has been revoked, or has expired."
         }
-        Unauthenticated::NotConfigured => {
+        AuthenticationFailure::NotConfigured => {
             "The store contains tokens, but this node was started without KVSTORE_TOKEN. Restart \
              the node with KVSTORE_TOKEN set."
         }
     };
-    let problem = Problem::new(Kind::Unauthorized, detail);
+    let problem = ApiProblem::new(ProblemKind::Unauthorized, detail);
     problem.header(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"kvstore\""))
 }

@@ -20,22 +20,23 @@ use hyper_util::rt::TokioIo;
 use kvstore_net::{
     AllowedRequests, CloseReason, ConnectionCloser, ConnectionPermit, GuardedIo, RequestTracker,
 };
-use kvstore_service::Reason;
+use kvstore_service::RejectionReason;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{
-    app::App,
+    app::HttpApp,
     extensions::{EndlessStream, ProbesOnly},
     peer_upgrade::PeerUpgrade,
-    problem::{Kind, Problem},
+    problem::{ApiProblem, ProblemKind},
     response::Response,
     watched_bodies::{WatchedRequestBody, WatchedResponseBody},
 };
 
-/// One period during which hyper serves a connection.
+/// The state that hyper needs to serve a connection until the connection closes or returns to the
+/// fast path.
 pub(crate) struct HyperFallback<'a> {
     pub(crate) http: &'a Builder,
-    pub(crate) app: &'a App,
+    pub(crate) app: &'a HttpApp,
     pub(crate) allowed_requests: AllowedRequests,
     /// The response to the first request, if the fast path has already executed that request.
     pub(crate) response: Option<Response>,
@@ -52,7 +53,7 @@ pub(crate) enum HyperExit<I> {
     /// The connection must be closed, but the client may still be sending data.
     Lingering(I),
     /// hyper sent no response. The caller must send this problem and close the connection.
-    Rejected(I, Problem),
+    Rejected(I, ApiProblem),
 }
 
 impl HyperFallback<'_> {
@@ -80,7 +81,7 @@ impl HyperFallback<'_> {
                 request.extensions_mut().insert(ProbesOnly);
             }
             // Avoid an allocation if the body is empty.
-            let receive = move |body: Incoming| match body.is_end_stream() {
+            let wrap_body = move |body: Incoming| match body.is_end_stream() {
                 true => Body::empty(),
                 false => Body::new(WatchedRequestBody::new(body, Arc::clone(tracker), keeps_alive)),
             };
@@ -89,7 +90,7 @@ impl HyperFallback<'_> {
             async move {
                 let mut response = match pending_response {
                     Some(response) => response,
-                    None => app.handle(request.map(receive)).await,
+                    None => app.handle(request.map(wrap_body)).await,
                 };
                 if let Some(requested) = response.extensions().get::<PeerUpgrade>() {
                     // This is set at most once, because the connection no longer uses HTTP after an
@@ -135,19 +136,19 @@ impl HyperFallback<'_> {
             {
                 HyperExit::Rejected(
                     io,
-                    Problem::new(
-                        Kind::HeaderTimeout,
+                    ApiProblem::new(
+                        ProblemKind::HeaderTimeout,
                         "The request headers did not arrive in time. Send all headers without \
                          pausing.",
                     ),
                 )
             }
             CloseReason::Protocol(Err(_)) if tracker.ran_out_of_memory() => {
-                HyperExit::Rejected(io, Reason::BuffersFull.into())
+                HyperExit::Rejected(io, RejectionReason::BuffersFull.into())
             }
             // The body is incomplete, so the request has not been executed.
             CloseReason::Evicted if tracker.is_handling_request() => {
-                HyperExit::Rejected(io, Reason::TooManyConnections.into())
+                HyperExit::Rejected(io, RejectionReason::TooManyConnections.into())
             }
             CloseReason::Protocol(_) | CloseReason::Evicted | CloseReason::Aborted => {
                 HyperExit::Ended

@@ -34,7 +34,7 @@ mod urls;
 mod views;
 mod watched_bodies;
 
-pub use app::App;
+pub use app::HttpApp;
 pub use kvstore_net::{ConnectionLimit, TlsConfig};
 pub use options::ApiOptions;
 pub use peer_upgrade::PeerConnectionHandler;

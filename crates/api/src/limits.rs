@@ -35,5 +35,5 @@ pub(crate) const CHANGES_WAIT_SECONDS_MAX: u64 = 50;
 /// How long an event stream client may go without reading. The limit is short because a stalled
 /// client holds memory that other requests need, and the client can resume the stream.
 pub(crate) const EVENTS_UNREAD_SECONDS_MAX: u64 = 5;
-/// The longest time for which an event stream sends nothing.
+/// How long an event stream waits for changes before it sends an empty page as a heartbeat.
 pub(crate) const EVENTS_IDLE_SECONDS_MAX: u64 = 10;

@@ -83,9 +83,8 @@ impl OperationMetrics {
 fn describe() {
     describe_counter!(
         "kvstore_requests_total",
-        "Completed HTTP requests. A series normally appears when its first response is counted. \
-         The series for status 503 (reads and writes) and for 504 and 507 (writes only) are \
-         initialized to 0 at startup."
+        "Completed HTTP requests. Most series appear with their first response. The series for \
+         503 on reads and writes, and for 504 and 507 on writes, start at 0."
     );
     describe_histogram!(
         "kvstore_request_duration_seconds",

@@ -48,7 +48,7 @@ macro_rules! define {
             security(("token" = []), ()),
             modifiers(&AddIntroduction, &AddEntryFields, &AddTokenScheme, &AddKeyInQuery, &AddHeadOperations, &AddCommonResponses),
         )]
-        struct Description;
+        struct ApiDescription;
     };
 }
 with_operations!(define);
@@ -92,10 +92,12 @@ struct AddKeyInQuery;
 
 impl Modify for AddKeyInQuery {
     fn modify(&self, model: &mut Model) {
-        let Some(value) = model.paths.paths.get("/kv-store/v1/kv/{key}/").cloned() else { return };
-        let Some(keys) = model.paths.paths.get_mut("/kv-store/v1/kv/") else { return };
-        keys.put = value.put.map(with_key_in_query);
-        keys.patch = value.patch.map(with_key_in_query);
+        let Some(key_path) = model.paths.paths.get("/kv-store/v1/kv/{key}/").cloned() else {
+            return;
+        };
+        let Some(collection_path) = model.paths.paths.get_mut("/kv-store/v1/kv/") else { return };
+        collection_path.put = key_path.put.map(with_key_in_query);
+        collection_path.patch = key_path.patch.map(with_key_in_query);
     }
 }
 
@@ -182,7 +184,7 @@ pub(crate) fn document() -> OpenApiDocument {
 /// are released when the thread exits.
 fn build(write: fn(&Model) -> String) -> Bytes {
     let builder = std::thread::Builder::new().name("document".to_owned());
-    let built = builder.spawn(move || write(&Description::openapi()));
+    let built = builder.spawn(move || write(&ApiDescription::openapi()));
     built.ok().and_then(|thread| thread.join().ok()).unwrap_or_default().into()
 }
 

@@ -7,7 +7,7 @@
 
 use http::Method;
 
-use crate::problem::Kind;
+use crate::problem::ProblemKind;
 
 /// The base path of the API.
 pub(crate) const BASE: &str = "/kv-store/v1";
@@ -127,9 +127,9 @@ macro_rules! define {
 
             /// Returns the problems that this operation can return in addition to those of its
             /// class.
-            pub(crate) const fn own_problems(self) -> &'static [Kind] {
+            pub(crate) const fn own_problems(self) -> &'static [ProblemKind] {
                 match self {
-                    $(Self::$operation => &[$(Kind::$problem),*],)+
+                    $(Self::$operation => &[$(ProblemKind::$problem),*],)+
                     Self::Unknown => &[],
                 }
             }

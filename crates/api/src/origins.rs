@@ -1,9 +1,9 @@
 //! Implements CORS for the allowed origins and protects against cross-site request forgery (CSRF).
 //!
-//! A browser sends requests that need no CORS preflight on behalf of any page and only hides the
-//! response from that page. The server therefore rejects writes that come from a page of another
-//! origin. This check is unnecessary if a token is required, because browsers do not add the token
-//! automatically.
+//! Any page can make a browser send a request that needs no CORS preflight. The browser hides the
+//! response from the page, but the request still reaches the server. The server therefore rejects
+//! writes that come from a page of another origin. This check is unnecessary if a token is
+//! required, because browsers do not add the token automatically.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tower_http::cors::{AllowOrigin, CorsLayer};
 
 use crate::{
     host_pattern::{HostPattern, has_wildcard},
-    problem::{Kind, Problem},
+    problem::{ApiProblem, ProblemKind},
 };
 
 /// How long a browser may cache a preflight response. This is Chromium's maximum.
@@ -43,7 +43,7 @@ impl AllowedOrigins {
     ///
     /// # Errors
     /// Returns 403 if the request came from a page of another origin that is not allowed.
-    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
+    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), ApiProblem> {
         let origin = headers.get(header::ORIGIN);
         let is_same_origin = match headers.get(SEC_FETCH_SITE) {
             // `same-site` is not sufficient, because it includes other ports on the same host.
@@ -57,7 +57,7 @@ impl AllowedOrigins {
         }
         let detail = "This request came from a page of another origin. Allow the origin with \
             KVSTORE_CORS_ORIGINS, or set KVSTORE_TOKEN.";
-        Err(Problem::new(Kind::CrossOrigin, detail).close())
+        Err(ApiProblem::new(ProblemKind::CrossOrigin, detail).close())
     }
 
     fn allows(&self, origin: &HeaderValue) -> bool {

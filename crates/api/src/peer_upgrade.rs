@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use axum::{body::Body, extract::Request};
 use http::{HeaderValue, StatusCode, header};
-use kvstore_net::Stream;
+use kvstore_net::ClientStream;
 
 use crate::response::Response;
 
@@ -16,7 +16,7 @@ const PATH: &str = "/kv-store/v1/cluster/link/";
 const PROTOCOL: &str = "kvstore-link";
 
 /// A callback that takes ownership of an upgraded peer connection.
-pub type PeerConnectionHandler = Arc<dyn Fn(Stream) + Send + Sync>;
+pub type PeerConnectionHandler = Arc<dyn Fn(ClientStream) + Send + Sync>;
 
 /// Marks a response after which the connection switches from HTTP to the peer protocol.
 #[derive(Clone)]

@@ -1,4 +1,4 @@
-//! Defines `Problem`, the RFC 9457 format of every error response, and maps service errors to
+//! Defines `ApiProblem`, the RFC 9457 format of every error response, and maps service errors to
 //! problems.
 //!
 //! Internal error details are stored in `cause`. The middleware logs them once with the request ID,
@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use axum::body::Body;
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use kvstore_service::{Reason, Rejection, RejectionClass, ServiceError, StoreError};
+use kvstore_service::{Rejection, RejectionClass, RejectionReason, ServiceError, StoreError};
 use serde::Serialize;
 
 use crate::{limits::PROBLEM_ERRORS_MAX, response::Response};
@@ -20,9 +20,9 @@ macro_rules! kinds {
     ($($name:ident $status:ident $slug:literal $title:literal)*) => {
         /// The type of a problem.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(crate) enum Kind { $($name,)* }
+        pub(crate) enum ProblemKind { $($name,)* }
 
-        impl Kind {
+        impl ProblemKind {
             /// All kinds, ordered by status.
             pub(crate) const ALL: &[Self] = &[$(Self::$name),*];
 
@@ -50,21 +50,21 @@ kinds! {
     TokenNotFound       NOT_FOUND "token-not-found" "There is no token with this name"
     MethodNotAllowed    METHOD_NOT_ALLOWED "method-not-allowed" "The path does not take this method"
     BodyTimeout         REQUEST_TIMEOUT "body-timeout" "The body did not arrive in time"
-    HeaderTimeout         REQUEST_TIMEOUT "head-timeout" "The head did not arrive in time"
-    TooManyBackups      CONFLICT "backup-under-way" "Too many backups are under way"
+    HeaderTimeout         REQUEST_TIMEOUT "head-timeout" "The request headers did not arrive in \
+        time"
+    TooManyBackups      CONFLICT "backup-under-way" "Too many backups are in progress"
     TokenConflict         CONFLICT "tokens-do-not-fit" "The tokens can't be changed so"
     PatchConflict               CONFLICT "patch-does-not-fit" "The patch does not fit the value"
-    MembershipConflict        CONFLICT "members-do-not-fit" "The nodes of the cluster can't be \
-        changed so"
+    MembershipConflict        CONFLICT "members-do-not-fit" "The membership change is not allowed"
     ChangesPurged       GONE "changes-purged" "The changes are not kept any more"
     PreconditionFailed  PRECONDITION_FAILED "precondition-failed" "A condition did not hold"
     TooLarge            PAYLOAD_TOO_LARGE "too-large" "The request is over a limit"
     MediaType           UNSUPPORTED_MEDIA_TYPE "unsupported-media-type" "The body has a media type that the operation does not take"
-    RangeNotSatisfiable          RANGE_NOT_SATISFIABLE "range-does-not-fit" "The range lies behind the end of the value"
+    RangeNotSatisfiable          RANGE_NOT_SATISFIABLE "range-does-not-fit" "The range starts after the end of the value"
     WrongHost           MISDIRECTED_REQUEST "wrong-host" "The request is for another host"
     IdempotencyMismatch UNPROCESSABLE_ENTITY "idempotency-mismatch" "The idempotency key was used \
         for another request"
-    RateLimited         TOO_MANY_REQUESTS "rate-limited" "The token allows fewer requests"
+    RateLimited         TOO_MANY_REQUESTS "rate-limited" "The token's rate limit was exceeded"
     HeadersTooLarge        REQUEST_HEADER_FIELDS_TOO_LARGE "head-too-large" "The head is too large"
     Internal            INTERNAL_SERVER_ERROR "internal" "The server failed"
     NotSupported        NOT_IMPLEMENTED "not-supported" "This store can't do that"
@@ -77,14 +77,14 @@ kinds! {
 /// Whether a failed write may have been applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum WriteOutcome {
+enum FailedWriteOutcome {
     NotApplied,
     Unknown,
 }
 
 /// A validation error in a request body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct ValidationError {
+pub(crate) struct BodyValidationError {
     /// A JSON pointer (RFC 6901) into the body.
     pub(crate) pointer: String,
     pub(crate) detail: String,
@@ -94,7 +94,7 @@ pub(crate) struct ValidationError {
 /// stored.
 #[derive(Debug, Default)]
 pub(crate) struct ValidationErrors {
-    list: Vec<ValidationError>,
+    list: Vec<BodyValidationError>,
     count: usize,
 }
 
@@ -102,7 +102,7 @@ impl ValidationErrors {
     pub(crate) fn push(&mut self, pointer: impl Into<String>, detail: impl Into<String>) {
         self.count += 1;
         if self.list.len() < PROBLEM_ERRORS_MAX {
-            self.list.push(ValidationError { pointer: pointer.into(), detail: detail.into() });
+            self.list.push(BodyValidationError { pointer: pointer.into(), detail: detail.into() });
         }
     }
 
@@ -113,15 +113,15 @@ impl ValidationErrors {
 
 /// An error to be sent to the client. It is boxed to keep `Result` values small.
 #[derive(Debug)]
-pub(crate) struct Problem(Box<ProblemData>);
+pub(crate) struct ApiProblem(Box<ProblemData>);
 
 #[derive(Debug)]
 struct ProblemData {
-    kind: Kind,
+    kind: ProblemKind,
     detail: Cow<'static, str>,
     errors: ValidationErrors,
-    reason: Option<Reason>,
-    outcome: WriteOutcome,
+    reason: Option<RejectionReason>,
+    outcome: FailedWriteOutcome,
     headers: Vec<(HeaderName, HeaderValue)>,
     cause: Option<String>,
 }
@@ -133,18 +133,18 @@ struct ProblemDocument<'a> {
     status: u16,
     detail: &'a str,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    errors: &'a [ValidationError],
+    errors: &'a [BodyValidationError],
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    outcome: Option<WriteOutcome>,
+    outcome: Option<FailedWriteOutcome>,
     request_id: &'a str,
 }
 
-impl Problem {
+impl ApiProblem {
     /// Creates a problem. `detail` should tell the reader what went wrong and what to do.
-    pub(crate) fn new(kind: Kind, detail: impl Into<Cow<'static, str>>) -> Self {
-        let (detail, outcome) = (detail.into(), WriteOutcome::NotApplied);
+    pub(crate) fn new(kind: ProblemKind, detail: impl Into<Cow<'static, str>>) -> Self {
+        let (detail, outcome) = (detail.into(), FailedWriteOutcome::NotApplied);
         Self(Box::new(ProblemData {
             kind,
             detail,
@@ -157,7 +157,7 @@ impl Problem {
     }
 
     /// Creates a problem that lists validation errors.
-    pub(crate) fn with_errors(kind: Kind, errors: ValidationErrors) -> Self {
+    pub(crate) fn with_errors(kind: ProblemKind, errors: ValidationErrors) -> Self {
         let detail = match errors.list.first() {
             Some(only) if errors.count == 1 => {
                 format!(
@@ -166,7 +166,7 @@ impl Problem {
                     only.detail
                 )
             }
-            _ if kind == Kind::PreconditionFailed => {
+            _ if kind == ProblemKind::PreconditionFailed => {
                 format!("{} preconditions failed. See errors.", errors.count)
             }
             _ if errors.count > errors.list.len() => {
@@ -196,7 +196,7 @@ impl Problem {
 
     /// Closes the connection if the request was shed, because the connection also adds load.
     pub(crate) fn close_if_overloaded(self) -> Self {
-        if self.0.kind == Kind::Overloaded { self.close() } else { self }
+        if self.0.kind == ProblemKind::Overloaded { self.close() } else { self }
     }
 
     fn retry_later(self) -> Self {
@@ -204,7 +204,7 @@ impl Problem {
     }
 
     fn outcome_unknown(mut self) -> Self {
-        self.0.outcome = WriteOutcome::Unknown;
+        self.0.outcome = FailedWriteOutcome::Unknown;
         self
     }
 
@@ -217,7 +217,7 @@ impl Problem {
     /// case.
     pub(crate) fn panicked(message: &str) -> Self {
         Self::new(
-            Kind::Internal,
+            ProblemKind::Internal,
             "An internal error occurred. Please report it and include the request ID.",
         )
         .outcome_unknown()
@@ -227,7 +227,8 @@ impl Problem {
     /// Logs the internal cause, if there is one.
     pub(crate) fn log(&self, request_id: &str, operation: &str) {
         if let Some(cause) = &self.0.cause {
-            let (status, reason) = (self.0.kind.row().0.as_u16(), self.0.reason.map(Reason::code));
+            let (status, reason) =
+                (self.0.kind.row().0.as_u16(), self.0.reason.map(RejectionReason::code));
             tracing::error!(request_id, operation, status, reason, cause, "request failed");
         }
     }
@@ -242,7 +243,7 @@ impl Problem {
             status: status.as_u16(),
             detail: &self.0.detail,
             errors: &self.0.errors.list,
-            reason: self.0.reason.map(Reason::code),
+            reason: self.0.reason.map(RejectionReason::code),
             outcome: (is_write && status.is_server_error()).then_some(self.0.outcome),
             request_id,
         };
@@ -292,7 +293,7 @@ pub(crate) fn sentence(text: &str) -> String {
         .map_or_else(String::new, |first| format!("{}{}.", first.to_uppercase(), chars.as_str()))
 }
 
-impl From<ServiceError> for Problem {
+impl From<ServiceError> for ApiProblem {
     fn from(error: ServiceError) -> Self {
         match error {
             ServiceError::ValueTooLarge { item, .. } => {
@@ -304,26 +305,26 @@ impl From<ServiceError> for Problem {
                     ),
                     error.to_string(),
                 );
-                Self::with_errors(Kind::TooLarge, errors)
+                Self::with_errors(ProblemKind::TooLarge, errors)
             }
-            ServiceError::TooManyKeys { .. } => Self::new(Kind::BadBody, error.to_string()),
+            ServiceError::TooManyKeys { .. } => Self::new(ProblemKind::BadBody, error.to_string()),
             ServiceError::IdempotencyMismatch => Self::new(
-                Kind::IdempotencyMismatch,
+                ProblemKind::IdempotencyMismatch,
                 "This idempotency key was already used with a different payload. Use a new key \
                  for each new request.",
             ),
             ServiceError::Rejected(rejection) => from_rejection(rejection.report()),
             ServiceError::Forbidden { .. } => {
-                Self::new(Kind::Forbidden, sentence(&error.to_string()))
+                Self::new(ProblemKind::Forbidden, sentence(&error.to_string()))
             }
             ServiceError::TokenRevoked => {
-                Self::new(Kind::Unauthorized, sentence(&error.to_string()))
+                Self::new(ProblemKind::Unauthorized, sentence(&error.to_string()))
             }
             ServiceError::TokenConflict(_) => {
-                Self::new(Kind::TokenConflict, sentence(&error.to_string()))
+                Self::new(ProblemKind::TokenConflict, sentence(&error.to_string()))
             }
             ServiceError::TooManyBackups => Self::new(
-                Kind::TooManyBackups,
+                ProblemKind::TooManyBackups,
                 "The maximum number of backups is already in progress. Wait for one to finish or \
                  stop its client, and then retry.",
             ),
@@ -332,23 +333,25 @@ impl From<ServiceError> for Problem {
     }
 }
 
-impl From<Reason> for Problem {
-    fn from(reason: Reason) -> Self {
+impl From<RejectionReason> for ApiProblem {
+    fn from(reason: RejectionReason) -> Self {
         ServiceError::from(reason).into()
     }
 }
 
-fn from_rejection(rejection: Rejection) -> Problem {
-    let problem_for = |kind| Problem::new(kind, sentence(&rejection.detail()));
+fn from_rejection(rejection: Rejection) -> ApiProblem {
+    let problem_for = |kind| ApiProblem::new(kind, sentence(&rejection.detail()));
     let mut problem = match rejection.class {
-        RejectionClass::RateLimited => problem_for(Kind::RateLimited).retry_later().header(
+        RejectionClass::RateLimited => problem_for(ProblemKind::RateLimited).retry_later().header(
             HeaderName::from_static("ratelimit"),
             HeaderValue::from_static("\"token\";r=0;t=1"),
         ),
-        RejectionClass::Overloaded => problem_for(Kind::Overloaded).retry_later(),
-        RejectionClass::Unavailable => problem_for(Kind::Unavailable).retry_later(),
-        RejectionClass::NoSpace => problem_for(Kind::NoSpace),
-        RejectionClass::OutcomeUnknown => problem_for(Kind::OutcomeUnknown).outcome_unknown(),
+        RejectionClass::Overloaded => problem_for(ProblemKind::Overloaded).retry_later(),
+        RejectionClass::Unavailable => problem_for(ProblemKind::Unavailable).retry_later(),
+        RejectionClass::NoSpace => problem_for(ProblemKind::NoSpace),
+        RejectionClass::OutcomeUnknown => {
+            problem_for(ProblemKind::OutcomeUnknown).outcome_unknown()
+        }
     };
     problem.0.reason = Some(rejection.reason);
     // For a full disk, the response already contains the cause, so it is not logged.
@@ -357,40 +360,42 @@ fn from_rejection(rejection: Rejection) -> Problem {
     problem
 }
 
-fn from_store(error: StoreError) -> Problem {
+fn from_store(error: StoreError) -> ApiProblem {
     match error {
         StoreError::Rejected(_) | StoreError::Unknown(_) => ServiceError::from(error).into(),
-        StoreError::TooLarge { limit } => Problem::new(
-            Kind::TooLarge,
+        StoreError::TooLarge { limit } => ApiProblem::new(
+            ProblemKind::TooLarge,
             format!("The values total more than {limit} bytes. Request fewer keys."),
         ),
-        StoreError::Membership(reason) => Problem::new(
-            Kind::MembershipConflict,
+        StoreError::Membership(reason) => ApiProblem::new(
+            ProblemKind::MembershipConflict,
             format!("The cluster membership cannot be changed: {reason}."),
         ),
-        StoreError::Purged => Problem::new(
-            Kind::ChangesPurged,
+        StoreError::Purged => ApiProblem::new(
+            ProblemKind::ChangesPurged,
             "The changes after this cursor are no longer retained, or the cursor belongs to a \
              different store. Request a new cursor by omitting it, list the keys, and then \
              continue from the new cursor.",
         ),
-        StoreError::Corrupt(_) => Problem::new(
-            Kind::Internal,
+        StoreError::Corrupt(_) => ApiProblem::new(
+            ProblemKind::Internal,
             "Stored data needed for this request is corrupt. See the server log.",
         )
         .cause(error),
-        StoreError::Checkpoint(_) => Problem::new(
-            Kind::Internal,
+        StoreError::Checkpoint(_) => ApiProblem::new(
+            ProblemKind::Internal,
             "A checkpoint of the data could not be created. See the server log.",
         )
         .cause(error),
-        StoreError::NotSupported(reason) => {
-            Problem::new(Kind::NotSupported, format!("This operation is not supported: {reason}."))
-        }
-        StoreError::Read(_) => {
-            Problem::new(Kind::Internal, "Stored data could not be read. See the server log.")
-                .cause(error)
-        }
+        StoreError::NotSupported(reason) => ApiProblem::new(
+            ProblemKind::NotSupported,
+            format!("This operation is not supported: {reason}."),
+        ),
+        StoreError::Read(_) => ApiProblem::new(
+            ProblemKind::Internal,
+            "Stored data could not be read. See the server log.",
+        )
+        .cause(error),
     }
 }
 

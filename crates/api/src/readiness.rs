@@ -1,7 +1,7 @@
 //! Tracks whether a load balancer is probing `/readyz` and whether the node has reported that it is
 //! shutting down.
 //!
-//! The caller of `App::mark_not_ready` is responsible for the shutdown deadlines.
+//! The caller of `HttpApp::mark_not_ready` is responsible for the shutdown deadlines.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -11,7 +11,7 @@ use std::{
 /// Shutdown does not wait for a load balancer whose last probe is older than this.
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
-pub(crate) struct Readiness {
+pub(crate) struct ReadinessTracker {
     epoch: Instant,
     /// The time of the last readiness probe in milliseconds since `epoch`, or 0 if there has been
     /// none.
@@ -19,7 +19,7 @@ pub(crate) struct Readiness {
     is_shutting_down: AtomicBool,
 }
 
-impl Readiness {
+impl ReadinessTracker {
     pub(crate) fn new() -> Self {
         Self {
             epoch: Instant::now(),

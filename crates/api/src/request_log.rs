@@ -9,7 +9,7 @@ use std::{
 
 use axum::extract::Request;
 use http::{HeaderValue, Method, Uri};
-use kvstore_service::{Caller, Reason};
+use kvstore_service::{Caller, RejectionReason};
 
 use crate::{operation::Operation, request_id::X_REQUEST_ID, response::Response};
 
@@ -47,7 +47,7 @@ impl RequestLogEntry {
             path = self.uri.path(),
             operation = operation.name(),
             status = response.status().as_u16(),
-            reason = response.extensions().get::<Reason>().map(|reason| reason.code()),
+            reason = response.extensions().get::<RejectionReason>().map(|reason| reason.code()),
             micros = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX),
             request_id = response.headers().get(X_REQUEST_ID).and_then(|id: &HeaderValue| id.to_str().ok()),
             "request completed"

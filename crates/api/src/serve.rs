@@ -13,17 +13,17 @@ use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;
 use kvstore_net::{
-    AllowedRequests, BUFFER_BYTES_MAX, CloseReason, ConnectionCloser, ConnectionLimit,
-    ConnectionPermit, GuardedIo, ListenerOptions, Protocol, RequestTracker, SendTimeouts, Stream,
-    Tls, TlsConfig, listen,
+    AllowedRequests, BUFFER_BYTES_MAX, ClientStream, CloseReason, ConnectionCloser,
+    ConnectionLimit, ConnectionPermit, GuardedIo, ListenerOptions, ListenerProtocol, ListenerTls,
+    RequestTracker, SendTimeouts, TlsConfig, listen,
 };
-use kvstore_service::{Budget, Reason};
+use kvstore_service::{Budget, RejectionReason};
 use kvstore_types::limits;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    app::App,
+    app::HttpApp,
     fast_path::{self, FastPath, FastPathExit, IdleTimeout},
     hyper_fallback::{HyperExit, HyperFallback},
     limits::{
@@ -31,7 +31,7 @@ use crate::{
         SEND_TIMEOUT_MS_DEFAULT,
     },
     peer_upgrade::PeerUpgrade,
-    problem::Problem,
+    problem::ApiProblem,
     request_log,
 };
 
@@ -76,17 +76,19 @@ impl Default for ServeOptions {
 // including all handlers that it can reach.
 pub fn serve(
     listener: TcpListener,
-    app: App,
+    app: HttpApp,
     options: ServeOptions,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, io::Result<usize>> {
     // The TLS handshake has the same timeout as the request headers.
-    let tls =
-        options.tls.clone().map(|config| Tls { config, handshake_timeout: options.header_timeout });
-    let limits =
+    let tls = options
+        .tls
+        .clone()
+        .map(|config| ListenerTls { config, handshake_timeout: options.header_timeout });
+    let listener_options =
         ListenerOptions { connections: options.connections.clone(), drain: options.drain, tls };
     Box::pin(async move {
-        Ok(listen(listener, HttpProtocol::new(app, &options), limits, shutdown).await)
+        Ok(listen(listener, HttpProtocol::new(app, &options), listener_options, shutdown).await)
     })
 }
 
@@ -97,13 +99,13 @@ struct HttpProtocol {
     http_once: http1::Builder,
     /// The memory budget for connection buffers.
     buffers: Budget,
-    app: App,
+    app: HttpApp,
     timeouts: SendTimeouts,
     idle_timeout: Duration,
 }
 
 impl HttpProtocol {
-    fn new(app: App, options: &ServeOptions) -> Self {
+    fn new(app: HttpApp, options: &ServeOptions) -> Self {
         let mut http = http1::Builder::new();
         // The middleware checks the number of headers, because hyper's setting for it costs an
         // allocation per request.
@@ -128,10 +130,10 @@ impl HttpProtocol {
     }
 }
 
-impl Protocol for HttpProtocol {
+impl ListenerProtocol for HttpProtocol {
     async fn serve(
         &self,
-        stream: Stream,
+        stream: ClientStream,
         permit: ConnectionPermit,
         allowed_requests: AllowedRequests,
         closer: &ConnectionCloser,
@@ -198,7 +200,7 @@ impl Protocol for HttpProtocol {
     }
 
     fn overload_response(&self) -> Vec<u8> {
-        Problem::from(Reason::TooManyConnections).into_bytes()
+        ApiProblem::from(RejectionReason::TooManyConnections).into_bytes()
     }
 
     fn tls_required_response(&self) -> Vec<u8> {

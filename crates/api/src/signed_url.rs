@@ -127,12 +127,12 @@ fn disposition(filename: &str) -> Option<HeaderValue> {
         |character: char| !character.is_ascii() || matches!(character, '"' | '%' | ';'),
         "_",
     );
-    let exact = if ascii == name {
+    let utf8_parameter = if ascii == name {
         String::new()
     } else {
         format!("; filename*=UTF-8''{}", utf8_percent_encode(&name, ENCODED))
     };
-    HeaderValue::try_from(format!("inline; filename=\"{ascii}\"{exact}")).ok()
+    HeaderValue::try_from(format!("inline; filename=\"{ascii}\"{utf8_parameter}")).ok()
 }
 
 #[cfg(test)]

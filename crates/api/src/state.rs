@@ -8,7 +8,7 @@ use kvstore_service::{Service, Session};
 
 use crate::{
     allowed_hosts::AllowedHosts, metrics::RequestMetrics, options::ApiOptions,
-    origins::AllowedOrigins, readiness::Readiness,
+    origins::AllowedOrigins, readiness::ReadinessTracker,
 };
 
 /// The OpenAPI document as JSON and YAML. Each is built on first use.
@@ -19,7 +19,7 @@ pub(crate) struct OpenApiDocument {
 
 /// The context of one request.
 pub(crate) struct RequestContext<'a> {
-    pub(crate) service: Session<'a>,
+    pub(crate) session: Session<'a>,
     shared: &'a ApiState,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct ApiState {
     pub(crate) hosts: AllowedHosts,
     pub(crate) origins: AllowedOrigins,
     pub(crate) metrics: RequestMetrics,
-    pub(crate) readiness: Readiness,
+    pub(crate) readiness: ReadinessTracker,
     pub(crate) document: OpenApiDocument,
     /// Whether the server has a root token and therefore requires authentication.
     pub(crate) needs_token: bool,
@@ -48,7 +48,7 @@ pub(crate) struct ApiState {
 impl ApiState {
     /// Creates the context for an admitted request.
     pub(crate) const fn with_session<'a>(&'a self, session: Session<'a>) -> RequestContext<'a> {
-        RequestContext { service: session, shared: self }
+        RequestContext { session, shared: self }
     }
 
     pub(crate) fn new(service: Service, options: ApiOptions, document: OpenApiDocument) -> Self {
@@ -59,7 +59,7 @@ impl ApiState {
             origins: AllowedOrigins::new(&options.cors_origins),
             options,
             metrics: RequestMetrics::new(),
-            readiness: Readiness::new(),
+            readiness: ReadinessTracker::new(),
             document,
             needs_token,
         }

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
 use crate::{
-    problem::{Kind, Problem},
-    request::conditions::{self, Precondition},
+    problem::{ApiProblem, ProblemKind},
+    request::conditions::{self, PreconditionOutcome},
     response::Response,
 };
 
@@ -136,16 +136,16 @@ pub(crate) fn find(name: &str) -> Option<&'static Asset> {
 pub(crate) fn asset_response(
     asset: &'static Asset,
     headers: &HeaderMap,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let etag = asset.etag.get_or_init(|| content_etag(asset.bytes));
     let precondition = conditions::evaluate_read(headers, || etag.clone(), None);
-    if precondition == Precondition::Failed {
-        return Err(Problem::new(
-            Kind::PreconditionFailed,
+    if precondition == PreconditionOutcome::Failed {
+        return Err(ApiProblem::new(
+            ProblemKind::PreconditionFailed,
             "The precondition failed: the file has a different ETag.",
         ));
     }
-    let unchanged = precondition == Precondition::NotModified;
+    let unchanged = precondition == PreconditionOutcome::NotModified;
     let mut response = Response::new(if unchanged {
         Body::empty()
     } else {

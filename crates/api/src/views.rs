@@ -33,7 +33,7 @@ pub(crate) use self::{
 };
 use crate::{
     operation::{Operation, with_operations},
-    problem::{Kind, Problem},
+    problem::{ApiProblem, ProblemKind},
     response::Response,
     state::RequestContext,
 };
@@ -41,10 +41,10 @@ use crate::{
 macro_rules! define {
     ($($operation:ident $view:ident $class:ident $routes:tt $problems:tt)+) => {
         /// Calls the handler for `operation`.
-        pub(crate) async fn call(api: &RequestContext<'_>, operation: Operation, request: Request) -> Result<Response, Problem> {
+        pub(crate) async fn call(api: &RequestContext<'_>, operation: Operation, request: Request) -> Result<Response, ApiProblem> {
             match operation {
                 $(Operation::$operation => $view(api, request).await,)+
-                Operation::Unknown => Err(Problem::new(Kind::UnknownPath, "This path does not exist.")),
+                Operation::Unknown => Err(ApiProblem::new(ProblemKind::UnknownPath, "This path does not exist.")),
             }
         }
     };

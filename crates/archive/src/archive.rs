@@ -1,6 +1,6 @@
 //! Wraps an object store with the operations that the archive needs, and counts every request in a
-//! metric. Reads are retried here if `Archive::retrying` enables that. The archiver does not enable
-//! it, because it retries whole steps itself.
+//! metric. Reads are retried here if `ArchiveHandle::retrying` enables that. The archiver does not
+//! enable it, because it retries whole steps itself.
 
 use std::{
     collections::HashMap,
@@ -40,7 +40,7 @@ pub(crate) const REQUESTS_METRIC: &str = "kvstore_archive_requests_total";
 
 /// A handle to the archive at one location. It is cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Archive {
+pub struct ArchiveHandle {
     objects: Arc<dyn ObjectStore>,
     location: Arc<str>,
     /// Returns whether a read that failed with this error should be retried.
@@ -99,7 +99,7 @@ pub fn is_archive(dir: &std::path::Path) -> bool {
     names(dir).any(has_objects) || names(&dir.join(FILES)).any(|name| is_hash(&name))
 }
 
-impl Archive {
+impl ArchiveHandle {
     /// Creates a handle. `location` identifies the archive in messages, and is stored so that later
     /// startups can recognize it.
     #[must_use]
@@ -117,7 +117,7 @@ impl Archive {
     /// error instead of starting a new archive, because the directory may be a mount point whose
     /// disk is not mounted.
     #[must_use]
-    pub fn in_directory(self) -> Self {
+    pub fn as_local_directory(self) -> Self {
         Self { is_directory: true, ..self }
     }
 
@@ -154,13 +154,13 @@ impl Archive {
 
     /// Lists all objects except those in `files/`. Skips prefixes that do not belong to a store.
     pub(crate) async fn list(&self) -> Result<Vec<ArchiveObject>, ArchiveError> {
-        self.read("list", || self.list_once(Vec::push)).await
+        self.read_with_retries("list", || self.list_once(Vec::push)).await
     }
 
     /// Like [`list`](Self::list), but merges consecutive log objects so that a large archive needs
     /// little memory.
     pub(crate) async fn list_merged(&self) -> Result<Vec<ArchiveObject>, ArchiveError> {
-        self.read("list", || self.list_once(push_merging)).await
+        self.read_with_retries("list", || self.list_once(push_merging)).await
     }
 
     /// Lists the first page of a store's log objects that start at `first_record` or later.
@@ -208,7 +208,7 @@ impl Archive {
     }
 
     pub(crate) async fn list_files(&self) -> Result<StoredFiles, ArchiveError> {
-        self.read("list", || self.list_files_once()).await
+        self.read_with_retries("list", || self.list_files_once()).await
     }
 
     async fn list_once(
@@ -352,14 +352,14 @@ impl Archive {
                         .get_range(&path, range.clone())
                         .map_err(|error| map_not_found(error, file.label()))
                 };
-                archive.read("get", get).await
+                archive.read_with_retries("get", get).await
             }
         }))
     }
 
     pub(crate) async fn get(&self, path: &str) -> Result<Bytes, ArchiveError> {
         let path = path.into();
-        self.read("get", || {
+        self.read_with_retries("get", || {
             self.objects
                 .get(&path)
                 .and_then(GetResult::bytes)
@@ -368,7 +368,7 @@ impl Archive {
         .await
     }
 
-    async fn read<T, F>(
+    async fn read_with_retries<T, F>(
         &self,
         operation: &'static str,
         request: impl Fn() -> F,
@@ -431,7 +431,7 @@ fn parse(
         ParsedPath::Object(object) => {
             Ok(Some(ArchiveObject { written: last_modified(meta), bytes: meta.size, ..object }))
         }
-        ParsedPath::Unknown => Err(ArchiveError::Newer(meta.location.to_string())),
+        ParsedPath::Unparsable => Err(ArchiveError::Newer(meta.location.to_string())),
         ParsedPath::Foreign => Ok(None),
     }
 }

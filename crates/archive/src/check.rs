@@ -8,16 +8,16 @@ use std::{
 };
 
 use futures_util::StreamExt as _;
-use kvstore_storage::{CheckObserver, CheckProgress, Finding};
+use kvstore_storage::{CheckFinding, CheckObserver, CheckProgress};
 
 use crate::{
-    archive::Archive,
+    archive::ArchiveHandle,
     error::ArchiveError,
-    history::{History, histories},
+    history::{ArchivedHistory, histories},
     manifest::ManifestFile,
     object::ArchiveObject,
     restorable_range::{RestorableRange, restorable_ranges},
-    restore::receive,
+    restore::receive_and_verify_file,
 };
 
 /// The advice for a corrupt file. It must be deleted, because a server assumes that a file with the
@@ -47,7 +47,7 @@ struct ObjectError {
 }
 
 struct ArchiveChecker<'a> {
-    archive: &'a Archive,
+    archive: &'a ArchiveHandle,
     observer: &'a mut dyn CheckObserver,
     read: CheckProgress,
     errors: Vec<ObjectError>,
@@ -60,7 +60,7 @@ struct ArchiveChecker<'a> {
 /// Returns an error if the object store fails, or if the location contains no archive that this
 /// version can read.
 pub async fn check(
-    archive: &Archive,
+    archive: &ArchiveHandle,
     observer: &mut dyn CheckObserver,
 ) -> Result<CheckedArchive, ArchiveError> {
     let objects = archive.list().await?;
@@ -91,7 +91,7 @@ pub async fn check(
         .iter()
         .flat_map(|history| restorable_ranges(&history.filtered(is_intact)))
         .collect();
-    let reaches_end = |newest: &History<'_>| {
+    let reaches_end = |newest: &ArchivedHistory<'_>| {
         ranges.iter().any(|range| {
             range.history == newest.id() && range.to.revision == newest.end.position.revision
         })
@@ -107,7 +107,7 @@ pub async fn check(
         } else {
             format!("{description}. {advice}")
         };
-        observer.finding(Finding { location: "the archive".into(), key: None, description });
+        observer.finding(CheckFinding { location: "the archive".into(), key: None, description });
     }
     notes(&histories_before).into_iter().for_each(|note| observer.note(note));
     Ok(CheckedArchive { read, ranges })
@@ -144,7 +144,8 @@ impl ArchiveChecker<'_> {
         let mut downloads =
             pin!(self.archive.read_files(present.iter().map(|(file, _)| file.clone()).collect()));
         for (file, manifests) in present {
-            let received = receive(&file, downloads.as_mut(), &mut |_| Ok(())).await;
+            let received =
+                receive_and_verify_file(&file, downloads.as_mut(), &mut |_| Ok(())).await;
             let with_remedy = received.map_err(|error| match error {
                 ArchiveError::Corrupt { object, reason } => {
                     ArchiveError::Corrupt { object, reason: format!("{reason}. {FILE_REMEDY}") }
@@ -190,8 +191,8 @@ impl ArchiveChecker<'_> {
 }
 
 /// Describes the missing log records that no gap marker explains.
-fn losses(histories: &[History<'_>]) -> Vec<String> {
-    let mut losses: Vec<_> = histories.iter().flat_map(History::losses).collect();
+fn losses(histories: &[ArchivedHistory<'_>]) -> Vec<String> {
+    let mut losses: Vec<_> = histories.iter().flat_map(ArchivedHistory::losses).collect();
     if histories
         .first()
         .is_some_and(|newest| newest.bases_of(newest.end.last.number).next().is_none())
@@ -206,7 +207,7 @@ fn losses(histories: &[History<'_>]) -> Vec<String> {
     losses
 }
 
-fn notes(histories: &[History<'_>]) -> Vec<String> {
+fn notes(histories: &[ArchivedHistory<'_>]) -> Vec<String> {
     let mut notes = Vec::new();
     for (at, history) in histories.iter().enumerate() {
         let (id, marked) =

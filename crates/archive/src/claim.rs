@@ -9,14 +9,14 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    archive::Archive,
+    archive::ArchiveHandle,
     error::ArchiveError,
     manifest::{CLAIM_SUFFIX, FILES},
 };
 
 /// Stores a claim on these files and returns its path, or `None` if there are no files.
 pub(crate) async fn write(
-    archive: &Archive,
+    archive: &ArchiveHandle,
     hashes: &BTreeSet<String>,
 ) -> Result<Option<String>, ArchiveError> {
     if hashes.is_empty() {
@@ -31,7 +31,7 @@ pub(crate) async fn write(
 /// Returns the hashes in a claim, or `None` if the object no longer exists or is not an intact
 /// claim.
 pub(crate) async fn read(
-    archive: &Archive,
+    archive: &ArchiveHandle,
     path: &str,
 ) -> Result<Option<Vec<String>>, ArchiveError> {
     match archive.get(path).await {

@@ -6,10 +6,10 @@ use std::{cmp::Reverse, collections::HashSet, ptr};
 use kvstore_types::{Revision, Timestamp};
 
 use crate::{
-    archive::Archive,
+    archive::ArchiveHandle,
     divergence::Ancestry,
     error::ArchiveError,
-    history::{History, HistoryId, histories},
+    history::{ArchivedHistory, HistoryId, histories},
     log_object,
     object::ArchiveObject,
     scan::ArchiveScan,
@@ -40,7 +40,7 @@ impl DiscardPlan {
     /// # Errors
     /// Returns an error if the object store fails, the history does not exist, or no other history
     /// can be restored.
-    pub async fn plan(archive: &Archive, id: HistoryId) -> Result<Self, ArchiveError> {
+    pub async fn plan(archive: &ArchiveHandle, id: HistoryId) -> Result<Self, ArchiveError> {
         Self::from_scan(archive, &ArchiveScan::read(archive, archive.list().await?).await?, id)
             .await
     }
@@ -50,7 +50,7 @@ impl DiscardPlan {
     /// # Errors
     /// Returns an error if the object store fails, or if the history has changed since it was
     /// planned.
-    pub async fn apply(self, archive: &Archive) -> Result<usize, ArchiveError> {
+    pub async fn apply(self, archive: &ArchiveHandle) -> Result<usize, ArchiveError> {
         let scan = ArchiveScan::read(archive, archive.list().await?).await?;
         let current = Self::from_scan(archive, &scan, self.history).await?;
         if (&current.exclusive, &current.shared) != (&self.exclusive, &self.shared) {
@@ -62,7 +62,7 @@ impl DiscardPlan {
             return Err(ArchiveError::Rejected(reason));
         }
         for (object, last) in &self.shared {
-            store_prefix(archive, object, *last).await?;
+            upload_truncated_log_object(archive, object, *last).await?;
         }
         // Deleting the newest records first leaves a shorter history, not a broken one, if the
         // command is interrupted.
@@ -73,12 +73,12 @@ impl DiscardPlan {
     }
 
     async fn from_scan(
-        archive: &Archive,
+        archive: &ArchiveHandle,
         scan: &ArchiveScan,
         id: HistoryId,
     ) -> Result<Self, ArchiveError> {
         let (histories, location) = (histories(&scan.objects), archive.location());
-        let (target, others): (Vec<&History<'_>>, Vec<_>) =
+        let (target, others): (Vec<&ArchivedHistory<'_>>, Vec<_>) =
             histories.iter().partition(|history| history.id() == id);
         let Some(target) = target.first() else {
             return Err(ArchiveError::Rejected(format!(
@@ -126,8 +126,8 @@ impl DiscardPlan {
 }
 
 /// Stores the records of a log object up to `last` as a new object.
-async fn store_prefix(
-    archive: &Archive,
+async fn upload_truncated_log_object(
+    archive: &ArchiveHandle,
     object: &ArchiveObject,
     last: u64,
 ) -> Result<(), ArchiveError> {

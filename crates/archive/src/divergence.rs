@@ -10,9 +10,9 @@ use kvstore_storage::{RecordId, RestorePoint};
 use kvstore_types::Revision;
 
 use crate::{
-    archive::Archive,
+    archive::ArchiveHandle,
     error::ArchiveError,
-    history::{History, HistoryId, histories},
+    history::{ArchivedHistory, HistoryId, histories},
     object::ArchiveObject,
 };
 
@@ -34,7 +34,7 @@ impl fmt::Display for MissingWrites {
 /// The part of an archive that a store contains.
 pub(crate) struct Ancestry<'a> {
     /// A history that contains the store's last archived record. It may continue past that record.
-    pub(crate) history: Option<&'a History<'a>>,
+    pub(crate) history: Option<&'a ArchivedHistory<'a>>,
     /// The number of that record.
     pub(crate) record: u64,
     /// The last records of the histories that point-in-time restores deliberately abandoned.
@@ -46,8 +46,8 @@ impl Ancestry<'_> {
     /// abandoned them.
     pub(crate) async fn missing_writes(
         &self,
-        archive: &Archive,
-        other: &History<'_>,
+        archive: &ArchiveHandle,
+        other: &ArchivedHistory<'_>,
     ) -> Result<Option<MissingWrites>, ArchiveError> {
         // If a history received uploads after it was abandoned, a server is still writing to it, so
         // report it.
@@ -67,8 +67,8 @@ impl Ancestry<'_> {
 
     async fn last_shared_revision(
         &self,
-        archive: &Archive,
-        other: &History<'_>,
+        archive: &ArchiveHandle,
+        other: &ArchivedHistory<'_>,
     ) -> Result<Revision, ArchiveError> {
         let shared_until = |object: &ArchiveObject| {
             Some(
@@ -113,7 +113,7 @@ impl Ancestry<'_> {
 /// # Errors
 /// Returns an error if the archive cannot be listed.
 pub async fn writes_after(
-    archive: &Archive,
+    archive: &ArchiveHandle,
     store: &str,
     end: (RecordId, Revision),
     restored: Option<RestorePoint>,
@@ -127,11 +127,11 @@ pub async fn writes_after(
             None => end,
         };
     // Retention may already have deleted the record itself.
-    let begins_later = |history: &History<'_>| {
+    let begins_later = |history: &ArchivedHistory<'_>| {
         history
             .objects()
             .next()
-            .is_some_and(|first| *first.store == *store && first.after() > record.number)
+            .is_some_and(|first| *first.store == *store && first.starts_after() > record.number)
     };
     let successor = histories
         .iter()

@@ -44,7 +44,7 @@ impl FromStr for HistoryId {
 }
 
 #[derive(Debug)]
-pub(crate) struct History<'a> {
+pub(crate) struct ArchivedHistory<'a> {
     /// The object that contains the history's last record.
     pub(crate) end: &'a ArchiveObject,
     /// The time of the last upload of its last incarnation, according to the object store's clock.
@@ -69,19 +69,19 @@ pub(crate) struct ContiguousRange<'a> {
 }
 
 /// The objects of one writer incarnation.
-struct Incarnation<'a> {
+struct WriterIncarnation<'a> {
     objects: Vec<&'a ArchiveObject>,
     /// The object with the highest record number.
     end: &'a ArchiveObject,
 }
 
 /// Returns all histories, starting with the most recently written one.
-pub(crate) fn histories(objects: &[ArchiveObject]) -> Vec<History<'_>> {
-    let mut incarnations: BTreeMap<u64, Incarnation<'_>> = BTreeMap::new();
+pub(crate) fn histories(objects: &[ArchiveObject]) -> Vec<ArchivedHistory<'_>> {
+    let mut incarnations: BTreeMap<u64, WriterIncarnation<'_>> = BTreeMap::new();
     for object in objects {
         let incarnation = incarnations
             .entry(object.last.incarnation)
-            .or_insert(Incarnation { objects: Vec::new(), end: object });
+            .or_insert(WriterIncarnation { objects: Vec::new(), end: object });
         incarnation.objects.push(object);
         if object.last.number > incarnation.end.last.number {
             incarnation.end = object;
@@ -100,13 +100,13 @@ pub(crate) fn histories(objects: &[ArchiveObject]) -> Vec<History<'_>> {
         parents.values().filter(reaches_end).map(|parent| parent.incarnation).collect();
     let ends = incarnations.iter().filter(|(id, _)| !continued.contains(id));
     let mut histories: Vec<_> = ends
-        .map(|(_, incarnation)| History::ending_with(incarnation, &incarnations, &parents))
+        .map(|(_, incarnation)| ArchivedHistory::ending_with(incarnation, &incarnations, &parents))
         .collect();
     histories.sort_by_key(|history| std::cmp::Reverse((history.written, history.time)));
     histories
 }
 
-impl Incarnation<'_> {
+impl WriterIncarnation<'_> {
     /// Returns the record that this incarnation continues from, if the archive contains the
     /// incarnation that wrote it.
     fn parent(&self, incarnations: &BTreeMap<u64, Self>) -> Option<RecordId> {
@@ -123,12 +123,12 @@ impl Incarnation<'_> {
                 None => {
                     // The object that named the predecessor is lost. Assume that the same store's
                     // earlier objects precede this incarnation, so that the loss is detected.
-                    let first = self.objects.iter().min_by_key(|object| object.after())?;
+                    let first = self.objects.iter().min_by_key(|object| object.starts_after())?;
                     let written = self.objects.iter().map(|object| object.written).min()?;
                     let ends = incarnations.values().map(|incarnation| incarnation.end);
                     let earlier = ends.filter(|end| {
                         end.store == self.end.store
-                            && end.last.number < first.after()
+                            && end.last.number < first.starts_after()
                             && end.written <= written
                     });
                     (*first, earlier.map(|end| end.last).max_by_key(|last| last.number)?)
@@ -153,10 +153,10 @@ impl Incarnation<'_> {
     }
 }
 
-impl<'a> History<'a> {
+impl<'a> ArchivedHistory<'a> {
     fn ending_with(
-        last: &Incarnation<'a>,
-        incarnations: &BTreeMap<u64, Incarnation<'a>>,
+        last: &WriterIncarnation<'a>,
+        incarnations: &BTreeMap<u64, WriterIncarnation<'a>>,
         parents: &BTreeMap<u64, RecordId>,
     ) -> Self {
         let ancestors = std::iter::successors(Some(last.end.last), |id| {
@@ -177,7 +177,7 @@ impl<'a> History<'a> {
             .flat_map(|incarnation| incarnation.objects.iter().copied());
         let mut objects: Vec<_> =
             candidates.filter(|object| history.last_of(object).number >= object.first()).collect();
-        objects.sort_by_key(|object| (object.after(), object.last.number, object.taken()));
+        objects.sort_by_key(|object| (object.starts_after(), object.last.number, object.taken()));
         history.ranges = history.build_ranges(objects.into_iter());
         history
     }
@@ -199,12 +199,12 @@ impl<'a> History<'a> {
         for object in in_order {
             let last = self.last_of(object).number;
             match ranges.last_mut() {
-                Some(range) if object.after() <= range.last => {
+                Some(range) if object.starts_after() <= range.last => {
                     range.last = range.last.max(last);
                     range.objects.push(object);
                 }
                 _ => ranges.push(ContiguousRange {
-                    after: object.after(),
+                    after: object.starts_after(),
                     last,
                     objects: vec![object],
                 }),
@@ -229,8 +229,8 @@ impl<'a> History<'a> {
             .any(|(incarnation, limit)| *limit > 0 && other.last_records.contains_key(incarnation))
     }
 
-    /// Returns the last record of an object that belongs to this history. A history can branch off
-    /// in the middle of an object.
+    /// Returns the last of an object's records that belongs to this history. A history can branch
+    /// off in the middle of an object.
     pub(crate) fn last_of(&self, object: &ArchiveObject) -> RecordId {
         let limit = self.last_records.get(&object.last.incarnation).copied().unwrap_or_default();
         RecordId { number: object.last.number.min(limit), ..object.last }

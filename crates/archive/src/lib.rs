@@ -10,6 +10,10 @@
 //! <store>/gaps/...        empty marker for records that were never archived
 //! ```
 //!
+//! A writer *incarnation* is one run of the log writer (`RecordId::incarnation`). In a cluster, it
+//! consists of the cluster's number and the Raft term. A *history* is one timeline of revisions
+//! (`history.rs`).
+//!
 //! The archive maintains these invariants:
 //!
 //! 1. An object's name determines its content (`object.rs`). Writing an object twice is therefore
@@ -30,22 +34,24 @@
 //! # Design decisions
 //!
 //! - The archive uses no lock, lease or conditional write. Some object stores do not support them,
-//!   and a test copy that started first could lock production out. Two writers create two histories
-//!   instead (`divergence.rs`).
+//!   and a test copy of a store that started first could lock the production store out. Two writers
+//!   create two histories instead (`divergence.rs`).
 //! - Log objects are not segments of the write-ahead log, because a cluster has no such segments
 //!   and a restore would have to rewrite all of their headers anyway.
 //! - A restored store is a branch of its origin, and record IDs are valid across stores. Its writes
-//!   can therefore be restored before its first snapshot, which takes minutes for a large store. In
-//!   a cluster, the incarnation consists of the cluster's number and the Raft term.
+//!   can therefore be restored from a snapshot of its origin until it has its own first snapshot,
+//!   which takes minutes for a large store.
 //! - A gap marker is a separate object instead of a field in the next manifest, so it survives a
-//!   restart or a leader change before that snapshot. `check` can thus always distinguish a gap
-//!   from lost objects.
-//! - A manifest waits for the log because losing the machine would otherwise leave missing records
-//!   before a complete snapshot.
+//!   restart or a leader change that happens before the next snapshot. `check` can thus always
+//!   distinguish a gap from lost objects.
+//! - A manifest is only written once the log up to its snapshot has been uploaded. Otherwise,
+//!   losing the machine could leave the archive with a complete snapshot but without the records
+//!   that precede it.
 //! - A restore never silently returns less than was requested. After a gap or a corrupt object, it
 //!   uses an older snapshot, or it fails and reports what `--at` can restore. It warns if the
-//!   requested time is after the end of the archive. `behind_seconds` includes the wait for a
-//!   snapshot, so 0 means that a restore would contain every write.
+//!   requested time is after the end of the archive. The reported lag (`behind_seconds`) includes
+//!   the time spent waiting for a usable snapshot, so 0 means that a restore would contain every
+//!   write.
 //! - A history only counts as the newest if the object store's dates and the store clock agree,
 //!   because either may be wrong. For example, the objects in a copied archive have new dates.
 //! - An emptied bucket receives a new snapshot, but a completely empty directory does not, because
@@ -84,7 +90,7 @@ mod shell;
 #[cfg(test)]
 mod tests;
 
-pub use archive::{Archive, is_archive};
+pub use archive::{ArchiveHandle, is_archive};
 pub use archiver::{Archiver, ArchiverOptions, validate_location};
 pub use check::{CheckedArchive, check};
 pub use discard::DiscardPlan;
@@ -93,6 +99,6 @@ pub use error::ArchiveError;
 pub use history::HistoryId;
 pub use overview::{HistoryOverview, overview};
 pub use restorable_range::{RestorableRange, format_time};
-pub use restore::{RestoreOutcome, RestoreProgress, restore};
+pub use restore::{ArchiveRestoreOutcome, RestoreProgress, restore};
 pub use selection::{PointInTime, RestoreRequest};
 pub use shell::shell_quote;

@@ -28,7 +28,8 @@ pub(crate) const FILE_ATTEMPTS_MAX: u32 = 5;
 /// The maximum number of times that a restore is planned again because objects are missing or
 /// corrupt.
 pub(crate) const RESTORE_ATTEMPTS_MAX: usize = 32;
-/// An upper bound on the number of revisions that the writes of one sync can use.
+/// An upper bound on the number of revisions that the writes covered by one fsync of the log can
+/// use.
 pub(crate) const REVISIONS_PER_SYNC_MAX: i128 = 1_000_000;
 /// A snapshot is due once the log after the previous snapshot is this many times as large as that
 /// snapshot.
@@ -40,8 +41,8 @@ pub(crate) const SNAPSHOT_LOG_BYTES_MAX: u64 = 32 << 30;
 /// Below `SNAPSHOT_LOG_BYTES_MAX`, the size of the log triggers at most one snapshot in this
 /// interval. This limits the number of manifests, all of which every scan must read.
 pub(crate) const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(3_600);
-/// The age at which a store with writes takes a new snapshot, and at which the files of an
-/// unfinished snapshot are deleted.
+/// A store with new writes takes a snapshot once its newest snapshot is this old. The files of an
+/// unfinished snapshot are also deleted at this age.
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
 /// Retention trusts the clock only after this long, which gives the operator time to correct a
 /// wrong clock.

@@ -59,7 +59,7 @@ pub(crate) enum ParsedPath {
     Object(ArchiveObject),
     /// The name starts like an object name but cannot be parsed. Skipping it could hide the newest
     /// writes.
-    Unknown,
+    Unparsable,
     Foreign,
 }
 
@@ -91,7 +91,7 @@ impl ArchiveObject {
                 ParsedPath::Object(object)
             }
             _ if name.bytes().take_while(u8::is_ascii_digit).count() == RECORD_NUMBER_DIGITS => {
-                ParsedPath::Unknown
+                ParsedPath::Unparsable
             }
             _ => ParsedPath::Foreign,
         }
@@ -112,7 +112,7 @@ impl ArchiveObject {
 
     /// Returns the record number after which this object's contiguous range starts. Snapshots and
     /// gap markers contain no log records, so for them this is the number in `last`.
-    pub(crate) const fn after(&self) -> u64 {
+    pub(crate) const fn starts_after(&self) -> u64 {
         match self.kind {
             ObjectKind::Log { before, .. } => before.number,
             ObjectKind::Gap { .. } | ObjectKind::Snapshot { .. } => self.last.number,
@@ -121,7 +121,7 @@ impl ArchiveObject {
 
     /// Returns the number of the first record that this object covers.
     pub(crate) const fn first(&self) -> u64 {
-        if self.is_log() { self.after() + 1 } else { self.last.number }
+        if self.is_log() { self.starts_after() + 1 } else { self.last.number }
     }
 
     /// Returns the object's first revision and earliest timestamp.
@@ -265,7 +265,7 @@ mod tests {
                 format!("new{path}"),
             ] {
                 assert!(
-                    matches!(ArchiveObject::parse(&store, &other), ParsedPath::Unknown),
+                    matches!(ArchiveObject::parse(&store, &other), ParsedPath::Unparsable),
                     "{other}"
                 );
             }

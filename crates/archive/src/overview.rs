@@ -4,7 +4,7 @@
 use kvstore_types::Timestamp;
 
 use crate::{
-    archive::Archive,
+    archive::ArchiveHandle,
     error::ArchiveError,
     history::{HistoryId, histories},
     restorable_range::RestorableRange,
@@ -37,7 +37,7 @@ pub struct HistoryOverview {
 /// # Errors
 /// Returns an error if the object store fails, or if the location contains no archive that this
 /// version can read.
-pub async fn overview(archive: &Archive) -> Result<Vec<HistoryOverview>, ArchiveError> {
+pub async fn overview(archive: &ArchiveHandle) -> Result<Vec<HistoryOverview>, ArchiveError> {
     let scan = ArchiveScan::read(archive, archive.list().await?).await?;
     let histories = histories(&scan.objects);
     let (newest, others) = histories

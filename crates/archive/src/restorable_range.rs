@@ -6,7 +6,7 @@ use std::fmt;
 use kvstore_storage::Position;
 use kvstore_types::Timestamp;
 
-use crate::history::{History, HistoryId};
+use crate::history::{ArchivedHistory, HistoryId};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestorableRange {
@@ -29,7 +29,7 @@ impl fmt::Display for RestorableRange {
 
 /// Returns the restorable ranges of a history, oldest first, based only on the names of its
 /// objects.
-pub(crate) fn restorable_ranges(history: &History<'_>) -> Vec<RestorableRange> {
+pub(crate) fn restorable_ranges(history: &ArchivedHistory<'_>) -> Vec<RestorableRange> {
     let restorable_ranges = history.ranges.iter().filter_map(|range| {
         let from = history.bases_of(range.last).next()?;
         let contained = range.objects.iter().filter(|object| history.contains(object.last));

@@ -16,24 +16,24 @@ use kvstore_storage::{RestorePoint, RestoreSink};
 use kvstore_types::Timestamp;
 
 use crate::{
-    archive::{Archive, parts},
+    archive::{ArchiveHandle, parts},
     divergence::{Ancestry, MissingWrites},
     error::ArchiveError,
-    history::{History, HistoryId, histories, minus},
+    history::{ArchivedHistory, HistoryId, histories, minus},
     limits::{DAY, RESTORE_ATTEMPTS_MAX},
     manifest::ManifestFile,
     object::{ArchiveObject, ObjectKind},
     restorable_range::{format_time, restorable_ranges},
     scan::ArchiveScan,
     selection::{
-        PointInTime, Positions, RestorePlan, RestoreRequest, RestoreTarget, SelectionError,
-        plan_restore, select,
+        LogObjectPositions, PointInTime, RestoreEndRecord, RestorePlan, RestoreRequest,
+        SelectionError, plan_restore, select,
     },
 };
 
 /// The result of a successful restore.
 #[derive(Debug)]
-pub struct RestoreOutcome<S> {
+pub struct ArchiveRestoreOutcome<S> {
     pub sink: S,
     pub history: HistoryId,
     pub point: RestorePoint,
@@ -64,11 +64,11 @@ type DownloadFailure = (ArchiveError, ArchiveObject);
 /// # Errors
 /// See [`ArchiveError`]. An error from `open` is propagated.
 pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
-    archive: &Archive,
+    archive: &ArchiveHandle,
     (request, now): (RestoreRequest, Timestamp),
     mut open: impl FnMut() -> Result<S, E>,
     progress: &mut dyn FnMut(RestoreProgress),
-) -> Result<RestoreOutcome<S>, E> {
+) -> Result<ArchiveRestoreOutcome<S>, E> {
     let (mut avoided, mut errors, mut sink) = (HashSet::new(), Vec::new(), None);
     let (mut has_relisted, mut first_target) = (false, None);
     let mut advice = String::new();
@@ -99,7 +99,7 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
             Ok((files, bytes)) => {
                 let (history, point) = (target.history.id(), restore_point(&target, &objects));
                 let records = target.record.number - plan.snapshot.last.number;
-                return Ok(RestoreOutcome {
+                return Ok(ArchiveRestoreOutcome {
                     sink: opened,
                     history,
                     point,
@@ -136,7 +136,7 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
     .into())
 }
 
-fn restore_point(target: &RestoreTarget<'_>, objects: &[ArchiveObject]) -> RestorePoint {
+fn restore_point(target: &RestoreEndRecord<'_>, objects: &[ArchiveObject]) -> RestorePoint {
     let mut point = RestorePoint::default();
     (point.store, point.record, point.position) =
         (target.object.store.to_string(), target.record, target.position);
@@ -147,10 +147,10 @@ fn restore_point(target: &RestoreTarget<'_>, objects: &[ArchiveObject]) -> Resto
 }
 
 async fn missing_writes(
-    archive: &Archive,
+    archive: &ArchiveHandle,
     objects: &[ArchiveObject],
-    histories: &[History<'_>],
-    restored: &History<'_>,
+    histories: &[ArchivedHistory<'_>],
+    restored: &ArchivedHistory<'_>,
 ) -> Result<Vec<MissingWrites>, ArchiveError> {
     let mut missing = Vec::new();
     if histories.len() > 1 {
@@ -172,11 +172,11 @@ fn messages(errors: &[ArchiveError]) -> Vec<String> {
 }
 
 async fn find_target<'a>(
-    archive: &Archive,
-    histories: &'a [History<'a>],
+    archive: &ArchiveHandle,
+    histories: &'a [ArchivedHistory<'a>],
     request: RestoreRequest,
     now: Timestamp,
-) -> Result<RestoreTarget<'a>, ArchiveError> {
+) -> Result<RestoreEndRecord<'a>, ArchiveError> {
     if histories.is_empty() {
         return Err(ArchiveError::Empty(archive.location().to_owned()));
     }
@@ -202,7 +202,7 @@ async fn find_target<'a>(
     {
         return Err(reject(&SelectionError::AmbiguousNewestHistory(newest.id(), other.id())));
     }
-    let mut positions = Positions::new();
+    let mut positions = LogObjectPositions::new();
     loop {
         match select(histories, request, &positions) {
             Ok(target)
@@ -228,7 +228,7 @@ async fn find_target<'a>(
 /// requested revision interpreted as a Unix time, if that is plausible.
 fn selection_error(
     location: &str,
-    histories: &[History<'_>],
+    histories: &[ArchivedHistory<'_>],
     (request, unix_time): (RestoreRequest, Option<Timestamp>),
     obstacle: &SelectionError<'_>,
 ) -> ArchiveError {
@@ -294,7 +294,7 @@ fn selection_error(
 /// Downloads a plan into the sink and returns the number of files and bytes. `errors` contains the
 /// errors of earlier attempts.
 async fn download(
-    archive: &Archive,
+    archive: &ArchiveHandle,
     RestorePlan { snapshot, log }: &RestorePlan<'_>,
     errors: &[ArchiveError],
     sink: &mut impl RestoreSink,
@@ -366,13 +366,13 @@ async fn write_file(
         advance(part.len() as u64);
         out.write_all(part).map_err(ArchiveError::unwritable)
     };
-    receive(file, downloads, &mut write).await?;
+    receive_and_verify_file(file, downloads, &mut write).await?;
     out.sync_all().map_err(ArchiveError::unwritable)
 }
 
 /// Consumes all parts of the next file from a download stream, even after an error, and verifies
 /// the file's BLAKE3 hash.
-pub(crate) async fn receive(
+pub(crate) async fn receive_and_verify_file(
     file: &ManifestFile,
     mut downloads: Pin<&mut impl Stream<Item = Result<Bytes, ArchiveError>>>,
     consume: &mut impl FnMut(&[u8]) -> Result<(), ArchiveError>,

@@ -12,7 +12,7 @@ use kvstore_storage::RecordId;
 use kvstore_types::Timestamp;
 
 use crate::{
-    history::{History, minus},
+    history::{ArchivedHistory, minus},
     limits::{DAY, SNAPSHOTS_KEPT_MIN},
     object::ArchiveObject,
 };
@@ -34,7 +34,7 @@ pub(crate) struct RetentionContext<'a> {
 /// before newer ones. The caller must have verified that the archive has no writes that this server
 /// lacks, because all other histories expire after the retention period.
 pub(crate) fn expired<'a>(
-    histories: &[History<'a>],
+    histories: &[ArchivedHistory<'a>],
     context: &RetentionContext<'_>,
 ) -> Vec<&'a ArchiveObject> {
     let Some(own) = histories.iter().find(|history| history.contains(context.record)) else {
@@ -91,14 +91,14 @@ pub(crate) fn expired<'a>(
     let mut seen = kept;
     let mut expired: Vec<_> = histories
         .iter()
-        .flat_map(History::objects)
+        .flat_map(ArchivedHistory::objects)
         .filter(|object| seen.insert(ptr::from_ref(*object)))
         .collect();
     expired.sort_by_key(|object| (!object.is_snapshot(), object.last.number));
     expired
 }
 
-fn is_needed(history: &History<'_>, object: &ArchiveObject, from: u64) -> bool {
+fn is_needed(history: &ArchivedHistory<'_>, object: &ArchiveObject, from: u64) -> bool {
     let last = history.last_of(object).number;
     if object.is_log() { last > from } else { last >= from }
 }

@@ -8,10 +8,10 @@ use kvstore_storage::RecordId;
 use kvstore_types::Timestamp;
 
 use crate::{
-    archive::{Archive, StoredFiles},
+    archive::{ArchiveHandle, StoredFiles},
     claim,
     error::ArchiveError,
-    history::History,
+    history::ArchivedHistory,
     manifest::{FILES, SnapshotManifest},
     object::ArchiveObject,
     restorable_range::{RestorableRange, restorable_ranges},
@@ -28,7 +28,7 @@ impl ArchiveScan {
     /// Reads the manifests and then lists the files. The files are listed last, because a
     /// snapshot's files are uploaded before its manifest.
     pub(crate) async fn read(
-        archive: &Archive,
+        archive: &ArchiveHandle,
         objects: Vec<ArchiveObject>,
     ) -> Result<Self, ArchiveError> {
         let mut manifests = HashMap::new();
@@ -60,7 +60,7 @@ impl ArchiveScan {
     }
 
     /// Describes the first object that is missing from a history.
-    pub(crate) fn loss(&self, history: &History<'_>) -> Option<String> {
+    pub(crate) fn loss(&self, history: &ArchivedHistory<'_>) -> Option<String> {
         history
             .losses()
             .next()
@@ -69,7 +69,7 @@ impl ArchiveScan {
 
     /// Returns the ranges of a history that can be restored from its usable snapshots, oldest
     /// first.
-    pub(crate) fn restorable(&self, history: &History<'_>) -> Vec<RestorableRange> {
+    pub(crate) fn restorable(&self, history: &ArchivedHistory<'_>) -> Vec<RestorableRange> {
         restorable_ranges(&history.filtered(|object| self.defect(object).is_none()))
     }
 
@@ -84,7 +84,7 @@ impl ArchiveScan {
     /// the number of deleted objects.
     pub(crate) async fn delete(
         &self,
-        archive: &Archive,
+        archive: &ArchiveHandle,
         objects: &[&ArchiveObject],
         claimed_before: Timestamp,
     ) -> Result<usize, ArchiveError> {

@@ -12,7 +12,7 @@ use kvstore_storage::{Position, RecordId};
 use kvstore_types::{Revision, Timestamp};
 
 use crate::{
-    history::{History, HistoryId, minus},
+    history::{ArchivedHistory, HistoryId, minus},
     limits::{DAY, REVISIONS_PER_SYNC_MAX},
     object::ArchiveObject,
     restorable_range::format_time,
@@ -50,8 +50,8 @@ impl PointInTime {
             .find(|time| minus(now, 365 * DAY) < *time && minus(*time, DAY) < now)
     }
 
-    /// Returns whether this is a revision that is further past `position` than the writes of one
-    /// sync can account for.
+    /// Returns whether this is a revision that is further past `position` than the writes covered
+    /// by one fsync of the log can account for.
     pub(crate) fn is_far_after(self, position: Position) -> bool {
         matches!(self, Self::Revision(_)) && self.distance(position) > REVISIONS_PER_SYNC_MAX
     }
@@ -91,12 +91,12 @@ pub struct RestoreRequest {
 }
 
 /// The positions of all records in each downloaded log object, by path.
-pub(crate) type Positions = HashMap<String, Vec<Position>>;
+pub(crate) type LogObjectPositions = HashMap<String, Vec<Position>>;
 
 /// The record that a restore ends with.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RestoreTarget<'a> {
-    pub(crate) history: &'a History<'a>,
+pub(crate) struct RestoreEndRecord<'a> {
+    pub(crate) history: &'a ArchivedHistory<'a>,
     /// An object that contains the record.
     pub(crate) object: &'a ArchiveObject,
     pub(crate) record: RecordId,
@@ -128,10 +128,10 @@ pub(crate) enum SelectionError<'a> {
 /// Selects the requested record, provided that it can be restored from a snapshot and the log.
 /// `histories` must be non-empty and sorted newest first.
 pub(crate) fn select<'a>(
-    histories: &'a [History<'a>],
+    histories: &'a [ArchivedHistory<'a>],
     request: RestoreRequest,
-    positions: &Positions,
-) -> Result<RestoreTarget<'a>, SelectionError<'a>> {
+    positions: &LogObjectPositions,
+) -> Result<RestoreEndRecord<'a>, SelectionError<'a>> {
     let histories: Vec<_> = histories
         .iter()
         .filter(|history| request.history.is_none_or(|id| history.id() == id))
@@ -141,8 +141,8 @@ pub(crate) fn select<'a>(
         if let Some(other) = others.iter().find(|other| newest.conflicts_with(other)) {
             return Err(SelectionError::AmbiguousNewestHistory(newest.id(), other.id()));
         }
-        return reachable(
-            RestoreTarget {
+        return require_reachable(
+            RestoreEndRecord {
                 history: newest,
                 object: newest.end,
                 record: newest.end.last,
@@ -161,7 +161,7 @@ pub(crate) fn select<'a>(
         .filter_map(|history| last_at(history, at, positions).transpose())
         .collect::<Result<_, _>>()?;
     let (target, others) = targets.split_first().ok_or(SelectionError::BeforeFirstSnapshot)?;
-    let has_other_writes = |other: &&RestoreTarget<'_>| {
+    let has_other_writes = |other: &&RestoreEndRecord<'_>| {
         !target.history.contains(other.record)
             && other.history.snapshots().any(|snapshot| snapshot.last.number <= other.record.number)
     };
@@ -182,11 +182,11 @@ pub(crate) fn select<'a>(
             ));
         }
     }
-    let target = reachable(*target, Some(at))?;
+    let target = require_reachable(*target, Some(at))?;
     // The requested point may be among the records that are missing from an older branch.
-    let ends_at_hole = |other: &&RestoreTarget<'_>| {
+    let ends_at_hole = |other: &&RestoreEndRecord<'_>| {
         matches!(
-            reachable(**other, Some(at)),
+            require_reachable(**other, Some(at)),
             Err(SelectionError::InGap | SelectionError::Lost(..))
         )
     };
@@ -200,11 +200,11 @@ pub(crate) fn select<'a>(
 
 /// Returns the last record of a history at or before a point in time.
 fn last_at<'a>(
-    history: &'a History<'a>,
+    history: &'a ArchivedHistory<'a>,
     at: PointInTime,
-    positions: &Positions,
-) -> Result<Option<RestoreTarget<'a>>, SelectionError<'a>> {
-    let mut found: Option<RestoreTarget<'a>> = None;
+    positions: &LogObjectPositions,
+) -> Result<Option<RestoreEndRecord<'a>>, SelectionError<'a>> {
+    let mut found: Option<RestoreEndRecord<'a>> = None;
     for object in history.objects().rev() {
         let last = history.last_of(object);
         if at.distance(object.lowest()) < 0
@@ -225,7 +225,7 @@ fn last_at<'a>(
         if let Some((number, position)) =
             within.filter(|(number, _)| found.is_none_or(|found| found.record.number < *number))
         {
-            found = Some(RestoreTarget {
+            found = Some(RestoreEndRecord {
                 history,
                 object,
                 record: RecordId { number, ..last },
@@ -238,10 +238,10 @@ fn last_at<'a>(
 
 /// Rejects a target that cannot be reached from a snapshot, and a requested point that may be among
 /// the missing records after the target.
-fn reachable<'a>(
-    target: RestoreTarget<'a>,
+fn require_reachable<'a>(
+    target: RestoreEndRecord<'a>,
     at: Option<PointInTime>,
-) -> Result<RestoreTarget<'a>, SelectionError<'a>> {
+) -> Result<RestoreEndRecord<'a>, SelectionError<'a>> {
     let (history, number) = (target.history, target.record.number);
     let holes = history.holes();
     let hole = if history.bases_of(number).next().is_some() {
@@ -249,7 +249,7 @@ fn reachable<'a>(
             *records.start() == number + 1 && at.is_some_and(|at| at.distance(target.position) > 0)
         })
     } else if let Some(object) = equivalent_before_gap(&target, at) {
-        return Ok(RestoreTarget {
+        return Ok(RestoreEndRecord {
             history,
             object,
             record: object.last,
@@ -273,7 +273,7 @@ fn reachable<'a>(
 /// Finds an earlier restorable object that represents the same state as the target, because the
 /// records in between contain no writes. This happens when a cluster is bootstrapped.
 fn equivalent_before_gap<'a>(
-    target: &RestoreTarget<'a>,
+    target: &RestoreEndRecord<'a>,
     at: Option<PointInTime>,
 ) -> Option<&'a ArchiveObject> {
     let history = target.history;
@@ -301,7 +301,7 @@ pub(crate) struct RestorePlan<'a> {
 
 /// Returns the shortest plan that reaches a target without using the objects in `avoided`.
 pub(crate) fn plan_restore<'a>(
-    target: &RestoreTarget<'a>,
+    target: &RestoreEndRecord<'a>,
     avoided: &HashSet<String>,
 ) -> Option<RestorePlan<'a>> {
     let (history, goal) = (target.history, target.record);

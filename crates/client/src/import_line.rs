@@ -94,16 +94,17 @@ impl<'a> ImportLine<'a> {
         let raw_key = parsed.key.ok_or_else(|| invalid_item("missing field `key`".into()))?;
         let value = parsed.value.ok_or_else(|| invalid_item("missing field `value`".into()))?;
         let name: Cow<'_, str> =
-            string(raw_key).map_err(|reason| line_error(format!("the key: {reason}")))?;
+            parse_string(raw_key).map_err(|reason| line_error(format!("the key: {reason}")))?;
         let key = Key::new(&name).map_err(|error| line_error(error.to_string()))?;
         let encoding = parsed
             .encoding
-            .map(string)
+            .map(parse_string)
             .transpose()
             .map_err(|reason| line_error(format!("encoding: {reason}")))?;
         check_value(value, encoding.as_deref())
             .map_err(|reason| line_error(format!("the value: {reason}")))?;
-        let expires_at = parsed.expires_at.map(|raw| time("expires_at", raw)).transpose()?;
+        let expires_at =
+            parsed.expires_at.map(|raw| parse_timestamp("expires_at", raw)).transpose()?;
         match lines {
             Lines::Puts(now) => {
                 let mut seconds = ttl.map(|raw| parse_integer("ttl", raw)).transpose()?;
@@ -195,13 +196,13 @@ fn check_metadata(entry: &WireEntry<'_>) -> Result<(), ImportLineError> {
             .map_err(|_| line_error(format!("{name} must be an integer; got {text}")))?;
     }
     for (name, raw) in [("created_at", entry.created_at), ("updated_at", entry.updated_at)] {
-        time(name, raw.ok_or_else(|| missing(name))?)?;
+        parse_timestamp(name, raw.ok_or_else(|| missing(name))?)?;
     }
     Ok(())
 }
 
 /// Returns the contents of a JSON string, borrowed if it has no escapes.
-fn string(raw: &RawValue) -> Result<Cow<'_, str>, String> {
+fn parse_string(raw: &RawValue) -> Result<Cow<'_, str>, String> {
     let text = raw.get();
     match text.strip_prefix('"').and_then(|text| text.strip_suffix('"')) {
         None => Err("it must be a string".into()),
@@ -221,7 +222,7 @@ fn check_value(value: &RawValue, encoding: Option<&str>) -> Result<(), String> {
             Value::json(value.get()).map(drop)
         };
     }
-    let text = string(value)?;
+    let text = parse_string(value)?;
     if encoding.is_some() { decode_value(text.into_owned(), encoding).map(drop) } else { Ok(()) }
 }
 
@@ -253,8 +254,8 @@ fn describe_json_error(error: &serde_json::Error) -> String {
     }
 }
 
-fn time(name: &str, raw: &RawValue) -> Result<Timestamp, ImportLineError> {
-    let text = string(raw).map_err(|reason| line_error(format!("{name}: {reason}")))?;
+fn parse_timestamp(name: &str, raw: &RawValue) -> Result<Timestamp, ImportLineError> {
+    let text = parse_string(raw).map_err(|reason| line_error(format!("{name}: {reason}")))?;
     let parsed: jiff::Timestamp = text.parse().map_err(|_| {
         line_error(format!("{name} must be a timestamp such as 2026-11-22T21:00:00.000000Z"))
     })?;
@@ -358,12 +359,15 @@ mod tests {
 
     #[test]
     fn unknown_fields_are_ignored_only_in_lines_with_a_revision() {
-        let today = r#"{"key":"k","value":null,"version":1,"revision":2,"created_at":"2026-11-22T21:00:00Z","updated_at":"2026-11-22T21:00:00Z"}"#;
-        let tomorrow = today.replace(r#""version""#, r#""owner":{"revision":[1]},"version""#);
+        let current_line = r#"{"key":"k","value":null,"version":1,"revision":2,"created_at":"2026-11-22T21:00:00Z","updated_at":"2026-11-22T21:00:00Z"}"#;
+        let line_from_newer_version =
+            current_line.replace(r#""version""#, r#""owner":{"revision":[1]},"version""#);
         for (lines, expected) in
-            [(Lines::Entries, today), (Lines::Puts(NOW), r#"{"key":"k","value":null}"#)]
+            [(Lines::Entries, current_line), (Lines::Puts(NOW), r#"{"key":"k","value":null}"#)]
         {
-            for (line, has_later_members) in [(today, false), (&tomorrow, true)] {
+            for (line, has_later_members) in
+                [(current_line, false), (&line_from_newer_version, true)]
+            {
                 let (parsed, mut out) =
                     (ImportLine::parse(line.as_bytes(), lines).expect(line), Vec::new());
                 parsed.write_to(&mut out);
@@ -374,7 +378,7 @@ mod tests {
             }
         }
         for replacement in ["", r#""revision":null,"#] {
-            let error = item(&tomorrow.replace(r#""revision":2,"#, replacement))
+            let error = item(&line_from_newer_version.replace(r#""revision":2,"#, replacement))
                 .expect_err("a line without a revision");
             assert!(error.to_string().contains("unknown field `owner`"), "{error}");
         }

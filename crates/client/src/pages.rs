@@ -50,7 +50,10 @@ pub(crate) enum NextPage {
 }
 
 impl NextPage {
-    pub(crate) fn after(has_more: bool, cursor: Option<String>) -> Result<Self, ClientError> {
+    pub(crate) fn from_response(
+        has_more: bool,
+        cursor: Option<String>,
+    ) -> Result<Self, ClientError> {
         match (has_more, cursor) {
             (false, None) => Ok(Self::End),
             (true, Some(cursor)) => Ok(Self::After(cursor)),
@@ -62,7 +65,7 @@ impl NextPage {
 }
 
 #[derive(Deserialize)]
-struct WirePage {
+struct PageResponse {
     count: usize,
     results: Vec<ResponseEntry>,
     has_more: bool,
@@ -93,7 +96,7 @@ impl Pages {
             .client
             .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(&url))
             .await?;
-        let page: WirePage = response.json()?;
+        let page: PageResponse = response.json()?;
         if page.count != page.results.len() {
             return Err(ClientError::BadAnswer(format!(
                 "a page has count {} but contains {} entries",
@@ -101,7 +104,7 @@ impl Pages {
                 page.results.len()
             )));
         }
-        self.next = NextPage::after(page.has_more, page.next_cursor)?;
+        self.next = NextPage::from_response(page.has_more, page.next_cursor)?;
         Ok(Some(page.results.into_iter().map(|entry| entry.0).collect()))
     }
 

@@ -74,7 +74,7 @@ impl Prefix {
     }
 
     fn advance(&mut self, response: WireCount) -> Result<Option<u64>, ClientError> {
-        self.next = NextPage::after(response.has_more, response.next_cursor)?;
+        self.next = NextPage::from_response(response.has_more, response.next_cursor)?;
         Ok(Some(response.count))
     }
 }

@@ -50,7 +50,7 @@ pub struct PageValue<'a> {
 
 #[derive(Deserialize)]
 #[serde(bound(deserialize = "E: Deserialize<'de>"))]
-struct WirePage<'a, E> {
+struct RawPageResponse<'a, E> {
     count: usize,
     results: Vec<E>,
     has_more: bool,
@@ -92,11 +92,11 @@ impl Pages {
             .map(|rest| format!("{{{rest}"));
         let next = match tail.as_deref().map(serde_json::from_str::<WireTail<'_>>) {
             Some(Ok(tail)) => {
-                NextPage::after(tail.has_more, tail.next_cursor.map(Cow::into_owned))?
+                NextPage::from_response(tail.has_more, tail.next_cursor.map(Cow::into_owned))?
             }
             _ => {
-                let page: WirePage<'_, IgnoredAny> = parse(text)?;
-                NextPage::after(page.has_more, page.next_cursor.map(Cow::into_owned))?
+                let page: RawPageResponse<'_, IgnoredAny> = parse(text)?;
+                NextPage::from_response(page.has_more, page.next_cursor.map(Cow::into_owned))?
             }
         };
         let has_more = !matches!(next, NextPage::End);
@@ -140,7 +140,7 @@ impl RawPage {
 
     /// Parses all entries as type `E` in one pass.
     fn parse<'a, E: Deserialize<'a>>(&'a self) -> Result<Vec<E>, ClientError> {
-        let page: WirePage<'a, E> = parse(utf8(&self.body)?)?;
+        let page: RawPageResponse<'a, E> = parse(utf8(&self.body)?)?;
         if page.count != page.results.len() || page.has_more != self.has_more {
             return Err(ClientError::BadAnswer(format!(
                 "a page has count {} but contains {} entries",

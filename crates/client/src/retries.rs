@@ -70,7 +70,7 @@ impl RetrySafety {
 }
 
 /// The retry state of one call.
-pub(crate) struct Attempts {
+pub(crate) struct RetryState {
     retries: Retries,
     safety: RetrySafety,
     started: Instant,
@@ -79,7 +79,7 @@ pub(crate) struct Attempts {
     backoff: Backoff,
 }
 
-impl Attempts {
+impl RetryState {
     pub(crate) fn new(retries: Retries, safety: RetrySafety, timeout: Duration) -> Self {
         Self {
             retries,

@@ -12,7 +12,7 @@ pub(crate) use crate::retries::RetrySafety;
 use crate::{
     Client, ClientError, Problem, WriteOutcome, address,
     limits::{CLIENT_PROBE_BYTES_MAX, CLIENT_RETRY_AFTER_SECONDS_MAX},
-    retries::Attempts,
+    retries::RetryState,
 };
 
 /// A response whose body has been read completely.
@@ -94,7 +94,7 @@ impl Client {
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        let mut attempts = Attempts::new(self.retries, safety, self.timeout);
+        let mut attempts = RetryState::new(self.retries, safety, self.timeout);
         let mut unknown_outcome_error = None;
         loop {
             let error = match attempt().await {
@@ -104,12 +104,13 @@ impl Client {
             let Some(pause) =
                 attempts.next_delay(&error, self.has_responded.load(Ordering::Relaxed))
             else {
-                // If an earlier attempt may have been applied, return its error, even if the last
-                // attempt was not applied.
-                let is_undecided =
+                // If an earlier attempt may have been applied, and the last attempt was not applied
+                // and got no conclusive response, return the earlier error, so that the outcome is
+                // reported as unknown.
+                let is_inconclusive =
                     error.is_retryable() || matches!(error, ClientError::Untrusted { .. });
                 return Err(unknown_outcome_error
-                    .filter(|_| is_undecided && error.outcome() == WriteOutcome::NotApplied)
+                    .filter(|_| is_inconclusive && error.outcome() == WriteOutcome::NotApplied)
                     .unwrap_or(error));
             };
             if safety == RetrySafety::Idempotent && error.outcome() == WriteOutcome::Unknown {

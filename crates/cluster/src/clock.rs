@@ -1,5 +1,5 @@
-//! Defines `ClusterClock`, which determines when entries expire in a cluster. Each node advances it
-//! with its monotonic clock and corrects it after every poll.
+//! Defines `ClusterClock`, which determines when keys expire in a cluster. Each node advances it
+//! with its monotonic clock and corrects it every time it has polled the other members.
 //!
 //! The clock is corrected only if the system clocks of a majority of the voters are all ahead of it
 //! or all behind it. It therefore follows their median, and one wrong clock has no effect. It jumps

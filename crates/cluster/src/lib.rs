@@ -41,9 +41,9 @@ pub use self::{
         ELECTION_TIMEOUT_MS_DEFAULT, bootstrap_cluster, check_log, open_cluster,
         open_cluster_with_timeout, recover_cluster,
     },
-    store::{Accept, MembershipSettings},
+    store::{MembershipSettings, PeerAcceptor},
     transport::{
-        peer_connection::{BoxStream, Stream},
-        peers::Connect,
+        peer_connection::{BoxStream, PeerStream},
+        peers::PeerConnector,
     },
 };

@@ -1,14 +1,14 @@
-//! Defines `Member`, a cluster node. It applies committed entries and forwards its clients' writes
-//! to the leader. While it is the leader, it orders the writes of all nodes.
+//! Defines `LocalMember`, a cluster node. It applies committed entries and forwards its clients'
+//! writes to the leader. While it is the leader, it orders the writes of all nodes.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kvstore_embedded::{
     ChangeRetention,
-    replication::{EngineReader, Replica, Writer, mutant},
+    replication::{EngineReader, EngineWriter, Replica, mutant},
 };
-use kvstore_storage::{Budget, DiskShortage, Reason, StoreError};
+use kvstore_storage::{Budget, DiskShortage, RejectionReason, StoreError};
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 use openraft::{Instant as _, async_runtime::WatchReceiver as _};
 use parking_lot::Mutex;
@@ -20,18 +20,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     clock::ClusterClock,
-    health::contacts::Contacts,
-    membership::{exclusion::Exclusion, log_ends::LogEnds},
+    health::contacts::MemberContacts,
+    membership::{exclusion::ExclusionState, log_ends::LogEnds},
     raft::{
-        leader::Leader,
+        leader::KnownLeader,
         quorum_log::QuorumLog,
-        raft_types::{StoredMembership, Vote},
+        raft_types::{RaftVote, StoredMembership},
         read_rounds::ReadRounds,
         replication_receiver::ReplicationReceiver,
         state_machine::{Raft, StateMachine},
-        timing::{RETRY_PAUSE, Timing},
+        timing::{RETRY_PAUSE, RaftTiming},
     },
-    snapshot::Snapshots,
+    snapshot::SnapshotManager,
     transport::{
         batch_codec::{WireOutcome, WriteReply, decode_write_reply, encode_batch, encode_restore},
         messages::{RESTORE, WRITE},
@@ -48,7 +48,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 /// can.
 pub type ListenerProblem = Arc<dyn Fn() -> Option<String> + Send + Sync>;
 
-pub(crate) struct Member<E: Replica> {
+pub(crate) struct LocalMember<E: Replica> {
     pub(crate) id: u64,
     pub(crate) engine: Arc<E>,
     pub(crate) reads: EngineReader<E>,
@@ -56,13 +56,13 @@ pub(crate) struct Member<E: Replica> {
     pub(crate) log: Arc<QuorumLog>,
     pub(crate) state: StateMachine,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) snapshots: Snapshots,
+    pub(crate) snapshots: SnapshotManager,
     pub(crate) receiver: ReplicationReceiver,
-    pub(crate) contacts: Contacts,
-    pub(crate) exclusion: Exclusion,
+    pub(crate) contacts: MemberContacts,
+    pub(crate) exclusion: ExclusionState,
     pub(crate) log_ends: Arc<LogEnds>,
     pub(crate) read_rounds: ReadRounds,
-    pub(crate) timing: Timing,
+    pub(crate) timing: RaftTiming,
     pub(crate) change_retention: ChangeRetention,
     pub(crate) clock: ClusterClock,
     /// The reason why the cluster cannot be bootstrapped yet.
@@ -70,21 +70,21 @@ pub(crate) struct Member<E: Replica> {
     /// Held while this node changes the voters.
     pub(crate) changing_voters: tokio::sync::Mutex<()>,
     /// The last leader whose log was checked for a fork (`divergence.rs`).
-    pub(crate) checked_leader: Mutex<Option<Vote>>,
+    pub(crate) checked_leader: Mutex<Option<RaftVote>>,
     /// Set while no responding majority has enough disk space. Only deletes are accepted then.
     pub(crate) quorum_shortage: Mutex<Option<DiskShortage>>,
     /// The memory budget for in-flight data.
     pub(crate) budget: Budget,
-    pub(crate) leader: watch::Sender<Leader>,
+    pub(crate) leader: watch::Sender<KnownLeader>,
     /// The writer, which exists only while this node is the leader.
-    pub(crate) writer: watch::Sender<Option<Arc<Writer<E>>>>,
+    pub(crate) writer: watch::Sender<Option<Arc<EngineWriter<E>>>>,
     pub(crate) stopping: CancellationToken,
     /// The node URLs that this node was configured with at startup.
-    pub(crate) nodes: Vec<String>,
+    pub(crate) configured_urls: Vec<String>,
     pub(crate) listener_problem: Option<ListenerProblem>,
 }
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     /// Submits a batch to the leader, which may be this node or another one.
     pub(crate) async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
         let forward = |leader| self.forward(leader, WRITE, batch.weight(), || encode_batch(&batch));
@@ -124,7 +124,7 @@ impl<E: Replica> Member<E> {
     async fn with_writer<T, F>(
         &self,
         only_deletes: bool,
-        write: impl FnOnce(Arc<Writer<E>>) -> F,
+        write: impl FnOnce(Arc<EngineWriter<E>>) -> F,
     ) -> WriteReply<T>
     where
         F: Future<Output = Result<T, StoreError>>,
@@ -136,7 +136,12 @@ impl<E: Replica> Member<E> {
         // If a writer rejects a write because it is stopping, the write was not applied and can be
         // sent to the next leader.
         let is_stopping = |reason| {
-            matches!(reason, Reason::NoLeader | Reason::StoreFailed | Reason::ShuttingDown)
+            matches!(
+                reason,
+                RejectionReason::NoLeader
+                    | RejectionReason::StoreFailed
+                    | RejectionReason::ShuttingDown
+            )
         };
         match write(writer).await {
             Err(error) if error.rejection_reason().is_some_and(is_stopping) => {
@@ -168,11 +173,11 @@ impl<E: Replica> Member<E> {
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        matches!(*self.leader.borrow(), Leader::Local(_))
+        matches!(*self.leader.borrow(), KnownLeader::Local(_))
     }
 
     /// Returns this node's writer if this node is the leader and is allowed to serve.
-    pub(crate) fn local_writer(&self) -> Option<Arc<Writer<E>>> {
+    pub(crate) fn local_writer(&self) -> Option<Arc<EngineWriter<E>>> {
         let writer = self.writer.borrow().clone()?;
         (self.is_leader() && self.exclusion.rejection_reason().is_none()).then_some(writer)
     }
@@ -183,12 +188,13 @@ impl<E: Replica> Member<E> {
         let acknowledged = self.raft.metrics().borrow_watched().last_quorum_acked;
         match error.rejection_reason() {
             _ if acknowledged.is_some_and(|at| at.elapsed() < self.timing.request() / 2) => error,
-            Some(Reason::WriteQueueFull | Reason::WriteQueueTimeout | Reason::WriteStalled) => {
-                Reason::NoMajority.into()
-            }
-            None if !error.is_not_applied() => {
-                Reason::NoMajority.outcome_unknown("the write was proposed but not confirmed")
-            }
+            Some(
+                RejectionReason::WriteQueueFull
+                | RejectionReason::WriteQueueTimeout
+                | RejectionReason::WriteStalled,
+            ) => RejectionReason::NoMajority.into(),
+            None if !error.is_not_applied() => RejectionReason::NoMajority
+                .outcome_unknown("the write was proposed but not confirmed"),
             _ => error,
         }
     }
@@ -211,7 +217,7 @@ impl<E: Replica> Member<E> {
                 return Err(uncertain.unwrap_or_else(|| reason.into()));
             }
             let leader = self.leader.borrow().clone();
-            let reply = if let Leader::Remote { id, url, .. } = leader {
+            let reply = if let KnownLeader::Remote { id, url, .. } = leader {
                 forward((id, url)).await
             } else {
                 local().await
@@ -240,13 +246,13 @@ impl<E: Replica> Member<E> {
         encode: impl FnOnce() -> Bytes,
     ) -> WriteReply<T> {
         let Some(_reservation) = self.budget.reserve(bytes as u64) else {
-            return WriteReply::Done(Err(Reason::MemoryFull.into()));
+            return WriteReply::Done(Err(RejectionReason::MemoryFull.into()));
         };
         match self.peers.call(id, &url, ConnectionPurpose::Writes, kind, encode()).await {
             // The leader could not decode the request and did nothing, because it runs an older
             // version that does not support this kind of write.
             Err(CallError::Rejected(reason)) => {
-                WriteReply::Done(Err(Reason::LeaderOutdated.caused_by(reason)))
+                WriteReply::Done(Err(RejectionReason::LeaderOutdated.caused_by(reason)))
             }
             Ok(reply) => {
                 match decode_write_reply(&reply) {
@@ -265,7 +271,7 @@ impl<E: Replica> Member<E> {
                             reply
                         }
                     }
-                    Err(error) => WriteReply::Done(Err(Reason::LeaderUnreachable
+                    Err(error) => WriteReply::Done(Err(RejectionReason::LeaderUnreachable
                         .outcome_unknown(format!("invalid reply: {error}")))),
                 }
             }
@@ -274,7 +280,7 @@ impl<E: Replica> Member<E> {
                 WriteReply::NotLeader
             }
             Err(error @ CallError::Lost) => {
-                WriteReply::Done(Err(Reason::LeaderUnreachable.outcome_unknown(error)))
+                WriteReply::Done(Err(RejectionReason::LeaderUnreachable.outcome_unknown(error)))
             }
         }
     }

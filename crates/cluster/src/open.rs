@@ -23,9 +23,9 @@ use crate::{
         raft_log::{RaftLog, check},
         raft_types::entry_id,
         state_machine::StateMachine,
-        timing::Timing,
+        timing::RaftTiming,
     },
-    store::{Accept, ClusterStore, MembershipSettings},
+    store::{ClusterStore, MembershipSettings, PeerAcceptor},
 };
 
 /// The default election timeout of a cluster.
@@ -40,7 +40,7 @@ pub fn open_cluster(
     config: &EmbeddedConfig,
     clock: Arc<dyn Clock>,
     membership: MembershipSettings,
-) -> Result<(Arc<dyn Store>, Accept), OpenError> {
+) -> Result<(Arc<dyn Store>, PeerAcceptor), OpenError> {
     open_cluster_with_timeout(
         config,
         clock,
@@ -58,7 +58,7 @@ pub fn open_cluster_with_timeout(
     clock: Arc<dyn Clock>,
     membership: MembershipSettings,
     election_timeout: Duration,
-) -> Result<(Arc<dyn Store>, Accept), OpenError> {
+) -> Result<(Arc<dyn Store>, PeerAcceptor), OpenError> {
     if config.data_dir.join(ACCEPT_LOSS_FILE).exists() {
         tracing::warn!(
             "ignoring ACCEPT_LOSS, which applies only to standalone nodes. A cluster node that \
@@ -85,7 +85,7 @@ pub fn open_cluster_with_timeout(
         config,
         membership,
         clock,
-        Timing { election: election_timeout },
+        RaftTiming { election: election_timeout },
     );
     let (store, accept) = started.map_err(|error| {
         error.downcast().unwrap_or_else(|error| OpenError::Other(error.to_string()))

@@ -26,9 +26,9 @@ use kvstore_storage::create_private_dir;
 use kvstore_types::encoding::Writer as _;
 use openraft::type_config::alias::SnapshotOf;
 
-pub(crate) use self::send::Recipient;
+pub(crate) use self::send::SnapshotRecipient;
 use self::{
-    inbox::Inbox,
+    inbox::SnapshotInbox,
     snapshot_dir::{SnapshotDir, invalid_data},
 };
 use crate::{
@@ -38,35 +38,39 @@ use crate::{
             put_log_id, put_vote, take_log_id, take_required_vote,
         },
         raft_log::RaftLog,
-        raft_types::{LogId, SnapshotMeta, Types, Vote, entry_id},
+        raft_types::{LogId, RaftVote, SnapshotMeta, Types, entry_id},
     },
     transport::messages::{SNAPSHOT_END, SNAPSHOT_OFFER},
 };
 
-pub(crate) type Snapshot = SnapshotOf<Types, SnapshotData>;
+pub(crate) type RaftSnapshot = SnapshotOf<Types, SnapshotData>;
 
 /// The source of a snapshot's data.
 #[derive(Clone)]
 pub(crate) enum SnapshotData {
     /// The live data of the local node. The checkpoint is only created when it is needed.
-    Live(Snapshots),
+    Live(SnapshotManager),
     /// Files received from another node.
     Received(Arc<SnapshotDir>),
 }
 
 /// Creates and sends this node's snapshots, and receives snapshots from other nodes.
 #[derive(Clone)]
-pub(crate) struct Snapshots {
+pub(crate) struct SnapshotManager {
     replica: Arc<dyn Replica>,
     /// The directory that holds snapshots until they are sent or installed.
     dir: PathBuf,
-    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) inbox: Arc<SnapshotInbox>,
 }
 
-impl Snapshots {
+impl SnapshotManager {
     pub(crate) fn new(replica: Arc<dyn Replica>) -> Self {
         let dir = replica.checkpoint_dir().unwrap_or_default();
-        Self { inbox: Arc::new(Inbox::new(Arc::clone(&replica), dir.clone())), replica, dir }
+        Self {
+            inbox: Arc::new(SnapshotInbox::new(Arc::clone(&replica), dir.clone())),
+            replica,
+            dir,
+        }
     }
 
     /// Creates a checkpoint of this node's data. Blocks.
@@ -86,11 +90,11 @@ impl Snapshots {
     /// is retained from there.
     pub(crate) async fn send(
         &self,
-        vote: Vote,
+        vote: RaftVote,
         announced: Option<LogId>,
         log: &RaftLog,
-        mut recipient: Recipient<'_>,
-    ) -> io::Result<Vote> {
+        mut recipient: SnapshotRecipient<'_>,
+    ) -> io::Result<RaftVote> {
         // A checkpoint flushes the write buffers, so first check that the node is reachable and has
         // enough disk space.
         recipient.ping().await?;
@@ -124,10 +128,10 @@ impl Snapshots {
 
     async fn transfer(
         &self,
-        vote: Vote,
+        vote: RaftVote,
         bytes: u64,
-        recipient: &Recipient<'_>,
-    ) -> io::Result<Vote> {
+        recipient: &SnapshotRecipient<'_>,
+    ) -> io::Result<RaftVote> {
         if let Some(corruption) = self.replica.corruption() {
             return Err(io::Error::other(format!(
                 "this node cannot send a snapshot because its data is corrupt ({corruption})"
@@ -177,7 +181,7 @@ impl Snapshots {
 
     /// Completes a transfer by syncing and verifying the received files. Returns the sender's vote
     /// and the snapshot.
-    pub(crate) async fn finish(&self, body: &Bytes) -> io::Result<(Vote, Snapshot)> {
+    pub(crate) async fn finish(&self, body: &Bytes) -> io::Result<(RaftVote, RaftSnapshot)> {
         let rest = &mut &body[..];
         let checkpoint = Arc::new(tokio::task::block_in_place(|| self.inbox.take_snapshot(rest))?);
         let vote = take_required_vote(rest).map_err(invalid_data)?;
@@ -190,7 +194,7 @@ impl Snapshots {
         }
         Ok((
             vote,
-            Snapshot {
+            RaftSnapshot {
                 meta: SnapshotMeta { last_log_id, last_membership },
                 snapshot: SnapshotData::Received(checkpoint),
             },

@@ -8,8 +8,8 @@ use kvstore_embedded::{
     replication::{CLOSE_MS_MAX, EngineReader, Replica},
 };
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Capabilities, Checkpoint, Clock, MembershipChange, Reason,
-    Reserved, Status, Store, StoreError,
+    ArchiveRole, ArchiveSource, Checkpoint, Clock, MembershipChange, RejectionReason, ReservedRead,
+    Store, StoreCapabilities, StoreError, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -22,21 +22,21 @@ use crate::{
     bootstrap::catch_up,
     clock::ClusterClock,
     health::monitor::describe_metrics,
-    member::{ListenerProblem, Member},
-    membership::{exclusion::Exclusion, log_ends::LogEnds},
+    member::{ListenerProblem, LocalMember},
+    membership::{exclusion::ExclusionState, log_ends::LogEnds},
     raft::{
-        leader::Leader,
+        leader::KnownLeader,
         quorum_log::QuorumLog,
         replication_receiver::ReplicationReceiver,
         state_machine::{Raft, StateMachine},
-        timing::Timing,
+        timing::RaftTiming,
     },
-    snapshot::Snapshots,
+    snapshot::SnapshotManager,
     transport::{
-        handshake::Secrets,
-        network::Network,
+        handshake::HandshakeSecrets,
+        network::PeerNetwork,
         peer_connection::BoxStream,
-        peers::{Connect, Peers},
+        peers::{PeerConnector, Peers},
     },
 };
 
@@ -44,7 +44,7 @@ use crate::{
 const REPLY_DRAIN_DELAY: Duration = Duration::from_millis(100);
 
 /// Accepts connections from other nodes.
-pub type Accept = Arc<dyn Fn(BoxStream) + Send + Sync>;
+pub type PeerAcceptor = Arc<dyn Fn(BoxStream) + Send + Sync>;
 
 /// The settings that a node needs to bootstrap or join a cluster.
 #[derive(Clone)]
@@ -62,11 +62,11 @@ pub struct MembershipSettings {
     /// these, because their existing connections keep working.
     pub listener_problem: Option<ListenerProblem>,
     /// Opens a connection to another node.
-    pub connect: Connect,
+    pub connect: PeerConnector,
 }
 
 pub(crate) struct ClusterStore<E: Replica> {
-    member: Arc<Member<E>>,
+    member: Arc<LocalMember<E>>,
     /// A dedicated runtime for Raft and its connections, so that client requests cannot delay
     /// heartbeats.
     runtime: Option<Runtime>,
@@ -80,8 +80,8 @@ impl<E: Replica> ClusterStore<E> {
         config: &EmbeddedConfig,
         membership: MembershipSettings,
         clock: Arc<dyn Clock>,
-        timing: Timing,
-    ) -> io::Result<(Arc<Self>, Accept)> {
+        timing: RaftTiming,
+    ) -> io::Result<(Arc<Self>, PeerAcceptor)> {
         let (raft_log, log_ends) =
             (log.raft_log.clone(), Arc::new(LogEnds::open(&config.data_dir)));
         let MembershipSettings {
@@ -99,7 +99,7 @@ impl<E: Replica> ClusterStore<E> {
             .build()?;
         let peers = Arc::new(Peers::new(
             id,
-            Secrets::new(&secret, secondary_secret.as_deref()),
+            HandshakeSecrets::new(&secret, secondary_secret.as_deref()),
             connect,
             timing.connect(),
         ));
@@ -113,8 +113,8 @@ impl<E: Replica> ClusterStore<E> {
         // regardless of their size.
         catch_up(&*engine, &raft_log, &state, raft_log.committed_end())
             .map_err(io::Error::other)?;
-        let snapshots = Snapshots::new(Arc::clone(&engine) as _);
-        let network = Network {
+        let snapshots = SnapshotManager::new(Arc::clone(&engine) as _);
+        let network = PeerNetwork {
             peers: Arc::clone(&peers),
             snapshots: snapshots.clone(),
             log: raft_log.clone(),
@@ -133,7 +133,7 @@ impl<E: Replica> ClusterStore<E> {
         let raft =
             raft.map_err(|_| io::Error::other("Raft panicked"))?.map_err(io::Error::other)?;
         log.connect(raft.clone(), runtime.handle().clone());
-        let member = Arc::new(Member {
+        let member = Arc::new(LocalMember {
             id,
             reads: EngineReader::start(Arc::clone(&engine))?,
             receiver: ReplicationReceiver::new(raft.clone(), log.raft_log.clone(), state.applied()),
@@ -144,7 +144,7 @@ impl<E: Replica> ClusterStore<E> {
             peers,
             snapshots,
             contacts: Default::default(),
-            exclusion: Exclusion::open(&config.data_dir, id),
+            exclusion: ExclusionState::open(&config.data_dir, id),
             log_ends,
             read_rounds: Default::default(),
             timing,
@@ -155,10 +155,10 @@ impl<E: Replica> ClusterStore<E> {
             clock: ClusterClock::new(clock),
             budget: config.budget.clone(),
             change_retention: config.change_retention,
-            leader: watch::Sender::new(Leader::None),
+            leader: watch::Sender::new(KnownLeader::None),
             writer: watch::Sender::new(None),
             stopping: CancellationToken::new(),
-            nodes,
+            configured_urls: nodes,
             listener_problem,
         });
         member.peers.endpoint.handler.get_or_init(|| Arc::downgrade(&member) as _);
@@ -167,17 +167,17 @@ impl<E: Replica> ClusterStore<E> {
         let _enter = handle.enter();
         // This task is not canceled at shutdown, because it has to stop its writer first.
         tokio::spawn(Arc::clone(&member).run_writer_while_leader(config.reclaim_interval));
-        member.spawn(Member::track_leader);
-        member.spawn(Member::run_election_timer);
-        member.spawn(Member::transfer_when_impaired);
+        member.spawn(LocalMember::track_leader);
+        member.spawn(LocalMember::run_election_timer);
+        member.spawn(LocalMember::transfer_when_impaired);
         member.spawn(|member| member.form_cluster(bootstrap_blocker));
-        member.spawn(Member::add_configured_nodes);
-        member.spawn(Member::watch_members);
-        member.spawn(Member::maintain_connections);
-        member.spawn(Member::run_maintenance);
-        member.spawn(Member::run_read_rounds);
+        member.spawn(LocalMember::add_configured_nodes);
+        member.spawn(LocalMember::watch_members);
+        member.spawn(LocalMember::maintain_connections);
+        member.spawn(LocalMember::run_maintenance);
+        member.spawn(LocalMember::run_read_rounds);
         let (peers, handle) = (Arc::clone(&member.peers), handle.clone());
-        let accept: Accept =
+        let accept: PeerAcceptor =
             Arc::new(move |stream| drop(handle.spawn(Arc::clone(&peers).accept(stream))));
         Ok((Arc::new(Self { member, runtime: Some(runtime) }), accept))
     }
@@ -192,21 +192,20 @@ impl<E: Replica> ClusterStore<E> {
         if consistency != Consistency::Stale {
             self.member.wait_for_read_barrier().await?;
         } else if self.member.exclusion.has_diverged() {
-            return Err(Reason::NodeDiverged.into());
+            return Err(RejectionReason::NodeDiverged.into());
         }
         Ok(self.now())
     }
 }
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     fn archive_role(&self) -> ArchiveRole {
         // A former leader whose disk has stalled only learns about its successor by polling the
-        // other members. Only a leader reports a `time` in its status.
-        let has_successor =
-            self.contacts.last_round().iter().any(|other| {
-                other.node.time.is_some() && other.node.term >= self.log.raft_log.term()
-            });
-        let follows = has_successor || matches!(*self.leader.borrow(), Leader::Remote { .. });
+        // other members. Only a leader includes the cluster time in its status.
+        let has_successor = self.contacts.last_round().iter().any(|other| {
+            other.node.cluster_time.is_some() && other.node.term >= self.log.raft_log.term()
+        });
+        let follows = has_successor || matches!(*self.leader.borrow(), KnownLeader::Remote { .. });
         match self.local_writer() {
             Some(_) => ArchiveRole::Leader,
             None if self.exclusion.rejection_reason().is_some()
@@ -227,8 +226,8 @@ impl<E: Replica> Store for ClusterStore<E> {
         projection: Projection,
         consistency: Consistency,
     ) -> Result<Option<Entry>, StoreError> {
-        // The access document stays readable, because a diverged node needs the tokens to serve the
-        // metrics that report its alarm.
+        // The access document, which lists the authentication tokens, stays readable. A diverged
+        // node needs it to authenticate requests for the metrics that report its alarm.
         let is_exempt = consistency == Consistency::Stale && key.is_of_access_document();
         let now = if is_exempt { self.now() } else { self.prepare_read(consistency).await? };
         self.member.reads.read(key, projection, now).await
@@ -238,7 +237,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         &self,
         keys: &[Key],
         consistency: Consistency,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         let now = self.prepare_read(consistency).await?;
         self.member.reads.read_many(keys, now).await
     }
@@ -267,7 +266,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<Reserved<Page>, StoreError> {
+    ) -> Result<ReservedRead<Page>, StoreError> {
         let now = self.prepare_read(consistency).await?;
         self.member.reads.read_range(scan, now).await
     }
@@ -302,7 +301,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         self.member
             .exclusion
             .rejection_reason()
-            .or((end.store == 0).then_some(Reason::NoLeader))
+            .or((end.store == 0).then_some(RejectionReason::NoLeader))
             .map_or(Ok(end), |reason| Err(reason.into()))
     }
 
@@ -310,7 +309,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         &self,
         query: FeedQuery,
         wait: Duration,
-    ) -> Result<Reserved<FeedPage>, StoreError> {
+    ) -> Result<ReservedRead<FeedPage>, StoreError> {
         // The cursor may come from a node that is ahead of this one.
         if query.after.record > self.member.log.feed.end().record {
             self.member.wait_for_read_barrier().await?;
@@ -330,14 +329,14 @@ impl<E: Replica> Store for ClusterStore<E> {
         self.member.engine.identity()
     }
 
-    fn capabilities(&self) -> Capabilities {
-        Capabilities { store_wide_order: true, common_snapshot: true }
+    fn capabilities(&self) -> StoreCapabilities {
+        StoreCapabilities { store_wide_order: true, common_snapshot: true }
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> StoreStatus {
         let (engine, (state, problem)) = (&self.member.engine, self.member.health());
         let disk = engine.disk_usage();
-        Status {
+        StoreStatus {
             backend: engine.name(),
             state,
             problem,
@@ -380,9 +379,11 @@ impl<E: Replica> Store for ClusterStore<E> {
             member.engine.flush()
         });
         match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
-            Ok(Ok(flushed)) => flushed.map_err(|error| Reason::StoreFailed.caused_by(error)),
-            Ok(Err(panicked)) => Err(Reason::StoreFailed.caused_by(panicked)),
-            Err(_) => Err(Reason::StoreFailed.caused_by("the final flush timed out")),
+            Ok(Ok(flushed)) => {
+                flushed.map_err(|error| RejectionReason::StoreFailed.caused_by(error))
+            }
+            Ok(Err(panicked)) => Err(RejectionReason::StoreFailed.caused_by(panicked)),
+            Err(_) => Err(RejectionReason::StoreFailed.caused_by("the final flush timed out")),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Creates engine checkpoints for backups and archives.
 
-use kvstore_storage::{Checkpoint, EngineError, Reason, StoreError};
+use kvstore_storage::{Checkpoint, EngineError, RejectionReason, StoreError};
 
 use crate::{
     disk::file_system::supports_hard_links,
@@ -18,7 +18,7 @@ pub(crate) fn check_disk_space(engine: &impl Engine) -> Result<(), StoreError> {
         WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
             Err(shortage.into())
         }
-        WriteAvailability::Corrupt => Err(Reason::DataDamaged.into()),
+        WriteAvailability::Corrupt => Err(RejectionReason::DataDamaged.into()),
     }
 }
 

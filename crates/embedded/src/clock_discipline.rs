@@ -31,8 +31,8 @@ const PROBATION_MICROS: i64 = CLOCK_PROBATION_SECONDS as i64 * MICROS_PER_SECOND
 /// The clock state that is persisted alongside the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ClockRecord {
-    /// A lower bound on the real time that does not rely on the system clock on probation: the time
-    /// of the last trusted write plus the uptime since then. Set only during probation.
+    /// A lower bound on the real time, computed without the system clock: the time of the last
+    /// trusted write plus the uptime since then. Set only during probation.
     pub(crate) confirmed: Option<Timestamp>,
     /// The latest timestamp that was assigned before the store clock moved back.
     pub(crate) latest: Timestamp,
@@ -72,7 +72,7 @@ pub(crate) enum ClockVerdict {
 
 pub struct ClockDiscipline {
     clock: Arc<dyn Clock>,
-    probation: Option<Probation>,
+    probation: Option<ClockProbation>,
     /// See [`ClockRecord::latest`].
     latest: Timestamp,
     /// The store clock's time at the previous check.
@@ -80,7 +80,7 @@ pub struct ClockDiscipline {
     jump_was_logged: bool,
 }
 
-struct Probation {
+struct ClockProbation {
     /// See [`ClockRecord::confirmed`].
     confirmed: Timestamp,
     /// Microseconds until the system clock is trusted.
@@ -115,7 +115,7 @@ impl ClockDiscipline {
         let unverified_micros = micros_between(confirmed, time);
         let is_on_probation =
             last.stamp != Timestamp::ZERO && unverified_micros > JUMP_THRESHOLD_MICROS;
-        let probation = is_on_probation.then_some(Probation {
+        let probation = is_on_probation.then_some(ClockProbation {
             confirmed,
             remaining_micros: PROBATION_MICROS,
             startup_revision: last.revision,

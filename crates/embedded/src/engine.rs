@@ -12,7 +12,9 @@ use std::{
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use kvstore_storage::{ArchiveRole, ArchiveSource, DiskShortage, EngineError, Position, Reserved};
+use kvstore_storage::{
+    ArchiveRole, ArchiveSource, DiskShortage, EngineError, Position, ReservedRead,
+};
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
     Revision, Timestamp, Value, WriteBatch,
@@ -23,7 +25,7 @@ pub use crate::read_tier::ReadTier;
 
 /// A write batch that is submitted to an engine.
 #[derive(Debug, Clone)]
-pub struct Proposal {
+pub struct WriteProposal {
     pub batch: Arc<WriteBatch>,
     /// Headers that were read before the batch was queued, so that the committer does not have to
     /// wait for the disk.
@@ -45,7 +47,7 @@ pub struct PrefetchedHeaders {
     pub values: HashMap<Key, Value>,
 }
 
-impl Proposal {
+impl WriteProposal {
     /// Returns the approximate size of the batch in a commit group. A patched value counts in full
     /// because it is rewritten.
     pub(crate) fn weight(&self) -> usize {
@@ -110,7 +112,7 @@ pub trait Engine: Send + Sync + 'static {
     /// was written. An inner error affects only its batch, which was not applied.
     fn apply(
         &self,
-        group: &[Proposal],
+        group: &[WriteProposal],
         proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError>;
 
@@ -187,7 +189,7 @@ pub trait Engine: Send + Sync + 'static {
         &self,
         keys: &[Key],
         now: Timestamp,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError>;
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError>;
 
     /// Like [`Self::get_many`], but reads only from the given tier.
     ///
@@ -198,7 +200,7 @@ pub trait Engine: Send + Sync + 'static {
         _keys: &[Key],
         _now: Timestamp,
         _tier: ReadTier,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
         Err(EngineError::WouldBlock)
     }
 
@@ -212,7 +214,7 @@ pub trait Engine: Send + Sync + 'static {
         scan: &RangeQuery,
         now: Timestamp,
         tier: ReadTier,
-    ) -> Result<Reserved<Page>, EngineError>;
+    ) -> Result<ReservedRead<Page>, EngineError>;
 
     /// Returns the position after the last applied group.
     fn position(&self) -> Position;

@@ -170,14 +170,16 @@ impl<E: Engine> SweeperThread<E> {
             time.advance_to(engine.position().stamp);
             Ok(reclaimed)
         })?;
-        Some(reclaimed.map(|ReclaimCounts { entries, idempotency_records: requests }| {
-            metrics::record_reclaimed(entries);
-            if is_end && requests < RECLAIM_ITEMS_MAX {
-                SweepProgress::Finished
-            } else {
-                SweepProgress::More
-            }
-        }))
+        Some(reclaimed.map(
+            |ReclaimCounts { entries, idempotency_records: idempotency_record_count }| {
+                metrics::record_reclaimed(entries);
+                if is_end && idempotency_record_count < RECLAIM_ITEMS_MAX {
+                    SweepProgress::Finished
+                } else {
+                    SweepProgress::More
+                }
+            },
+        ))
     }
 
     /// Corrects the store clock and persists the clock state for the next startup.

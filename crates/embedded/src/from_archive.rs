@@ -21,7 +21,8 @@ use kvstore_types::Revision;
 use crate::{
     config::{ChangeRetention, EmbeddedConfig},
     data_dir::{
-        RestoreTarget, RestoredStore, TokenPolicy, identity::Lineage, open_errors::startup_error,
+        RestoreDestination, RestoredStore, TokenPolicy, identity::Lineage,
+        open_errors::startup_error,
     },
     durable::{
         DurableEngine,
@@ -36,9 +37,9 @@ use crate::{
     },
     storage_engine::{
         StorageEngine, Table,
-        layout::{POSITION_KEY, Tip},
+        layout::{AppliedLogTip, POSITION_KEY},
     },
-    write_back::{entry_cache::KeyState, write_set::WriteSet},
+    write_back::{entry_cache::CachedKeyState, write_set::WriteSet},
 };
 
 /// Records are collected in memory up to this size before they are written to the storage engine.
@@ -49,14 +50,18 @@ const BATCH_BYTES: usize = 16 << 20;
 pub struct ArchiveRestore<T> {
     /// Declared before the target, so that the storage engine is closed before its files are
     /// removed.
-    replay: Option<Replay<T>>,
-    target: RestoreTarget,
+    replay: Option<ArchiveReplay<T>>,
+    target: RestoreDestination,
     root: PathBuf,
 }
 
 impl<T: StorageEngine> ArchiveRestore<T> {
     pub(crate) fn new(root: &Path) -> Result<Self, OpenError> {
-        Ok(Self { replay: None, target: RestoreTarget::begin::<T>(root)?, root: root.to_owned() })
+        Ok(Self {
+            replay: None,
+            target: RestoreDestination::begin::<T>(root)?,
+            root: root.to_owned(),
+        })
     }
 
     /// Gives the directory a new identity and opens the store once, which fails if the data ends
@@ -71,7 +76,7 @@ impl<T: StorageEngine> ArchiveRestore<T> {
     ) -> Result<RestoredStore, BackupError> {
         let Self { replay, target, root } = self;
         let unwritable = |source| BackupError::Write { path: root.clone(), source };
-        replay.map_or(Ok(()), Replay::finish).map_err(startup_error)?;
+        replay.map_or(Ok(()), ArchiveReplay::finish).map_err(startup_error)?;
         let access_document = read_only::access_document::<T>(&target.database())?;
         // Another store may have been restored from the same archive and run without archiving, so
         // the archive does not know which revisions it used. The random offset keeps the revisions
@@ -119,7 +124,7 @@ impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
                 );
                 let storage = storage.map_err(io::Error::other)?;
                 let tip = stored_tip(&storage).map_err(io::Error::other)?;
-                self.replay.insert(Replay { storage, tip, batch: WriteSet::default() })
+                self.replay.insert(ArchiveReplay { storage, tip, batch: WriteSet::default() })
             }
         };
         if record.id.number != replay.tip.record.number + 1 {
@@ -133,13 +138,13 @@ impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
 }
 
 /// The open storage engine and the records that have not been written to it yet.
-struct Replay<T> {
+struct ArchiveReplay<T> {
     storage: T,
-    tip: Tip,
+    tip: AppliedLogTip,
     batch: WriteSet,
 }
 
-impl<T: StorageEngine> Replay<T> {
+impl<T: StorageEngine> ArchiveReplay<T> {
     fn apply(
         &mut self,
         LogRecord { id, headers, values, .. }: &LogRecord,
@@ -153,7 +158,7 @@ impl<T: StorageEngine> Replay<T> {
         } else {
             CommitRecord::decode(headers, values.clone())?
         };
-        self.tip = Tip {
+        self.tip = AppliedLogTip {
             position: record.position,
             record: *id,
             idempotency_bytes: record.idempotency_bytes,
@@ -165,7 +170,7 @@ impl<T: StorageEngine> Replay<T> {
             } else {
                 None
             };
-            self.batch.add_key(change, Arc::new(KeyState::uncached(entry)));
+            self.batch.add_key(change, Arc::new(CachedKeyState::uncached(entry)));
         }
         if self.batch.bytes() >= BATCH_BYTES { self.write_batch() } else { Ok(()) }
     }

@@ -42,8 +42,8 @@ mod writer;
 pub use config::{ChangeRetention, EmbeddedConfig};
 pub use data_dir::{RestoredStore, TokenPolicy, data_directory::DataDirectory};
 pub use engine::{
-    ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal,
-    ReadTier, ReclaimCounts, WriteAvailability,
+    ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, ReadTier,
+    ReclaimCounts, WriteAvailability, WriteProposal,
 };
 pub use from_archive::ArchiveRestore;
 pub use limits::CHECK_MEMORY_MB;
@@ -56,5 +56,5 @@ pub use open::{
     open_embedded_on, open_engine, open_memory, open_memory_engine, open_memory_with_budget,
     read_position, restore_embedded, restore_point, trims_synchronously,
 };
-pub use storage_engine::{ReadMode, Span, StorageEngine, Table};
+pub use storage_engine::{ReadMode, ScanRange, StorageEngine, Table};
 pub use write_back::write_set::WriteSet;

@@ -22,8 +22,9 @@ pub(crate) const RECLAIM_PASS_ITEMS_MIN: usize = 1_000;
 /// How many expired entries the sweeper may delete per item written since its previous pass, so
 /// that it keeps up with the write rate.
 pub(crate) const RECLAIM_ITEMS_PER_WRITTEN: usize = 2;
-/// The revisions that a store skips when it is first opened after a restore. This is more than the
-/// original store would use in half a year at 50,000 batches per second.
+/// The number of revisions that a store skips when it is first opened after a restore, or after the
+/// operator has accepted data loss. This is more than the original store would use in half a year
+/// at 50,000 batches per second.
 pub const RESTORED_REVISIONS_SKIPPED: u64 = 1_000_000_000_000;
 /// A restore from an archive also skips a random number of revisions below this limit.
 pub(crate) const RESTORED_REVISIONS_RANDOM_MAX: u64 = 100_000_000_000;

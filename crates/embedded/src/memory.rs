@@ -9,7 +9,7 @@ mod tests;
 use bytes::Bytes;
 use foldhash::HashMap;
 use kvstore_storage::{
-    Budget, EngineError, Position, Reserved, ResponseReservation, ValueReservation,
+    Budget, EngineError, Position, ReservedRead, ResponseReservation, ValueReservation,
 };
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -19,7 +19,7 @@ use parking_lot::RwLock;
 
 use self::contents::{MemoryContents, value_len};
 use crate::engine::{
-    Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts,
+    Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, ReadTier, ReclaimCounts, WriteProposal,
 };
 
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ impl Engine for MemoryEngine {
 
     fn apply(
         &self,
-        group: &[Proposal],
+        group: &[WriteProposal],
         proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let mut contents = self.contents.write();
@@ -70,11 +70,11 @@ impl Engine for MemoryEngine {
                 entries += 1;
             }
         }
-        let requests = contents.records.remove_expired(confirmed);
-        if entries + requests > 0 {
+        let idempotency_records = contents.records.remove_expired(confirmed);
+        if entries + idempotency_records > 0 {
             contents.position.stamp = stamp;
         }
-        Ok(ReclaimCounts { entries, idempotency_records: requests })
+        Ok(ReclaimCounts { entries, idempotency_records })
     }
 
     fn restore(
@@ -156,7 +156,7 @@ impl Engine for MemoryEngine {
         &self,
         keys: &[Key],
         now: Timestamp,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
         let (contents, mut reservation) =
             (self.contents.read(), ResponseReservation::new(&self.budget));
         let now = now.max(contents.position.stamp);
@@ -174,7 +174,7 @@ impl Engine for MemoryEngine {
         scan: &RangeQuery,
         now: Timestamp,
         _tier: ReadTier,
-    ) -> Result<Reserved<Page>, EngineError> {
+    ) -> Result<ReservedRead<Page>, EngineError> {
         let (contents, mut reservation) =
             (self.contents.read(), ResponseReservation::new(&self.budget));
         let page = contents.read_range(scan, now.max(contents.position.stamp), &mut reservation)?;

@@ -107,7 +107,7 @@ pub fn restore_embedded(
     tokens: TokenPolicy,
     progress: &mut dyn FnMut(u64),
 ) -> Result<RestoredStore, BackupError> {
-    let target = data_dir::RestoreTarget::begin::<RocksStorage>(data_dir)?;
+    let target = data_dir::RestoreDestination::begin::<RocksStorage>(data_dir)?;
     let end = read_only::applied_position::<RocksStorage>(&backup.data_dir())
         .map_err(corrupt_backup_error)?;
     let position = end.position;

@@ -17,7 +17,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::{
-    EngineError, Reason, StoreError,
+    EngineError, RejectionReason, StoreError,
     limits::{READ_QUEUE_MAX, READ_WAIT_MS_MAX},
 };
 use parking_lot::{Condvar, Mutex};
@@ -26,7 +26,7 @@ use tokio::{sync::oneshot, time::timeout};
 use crate::fifo::Fifo;
 
 /// A read job. It returns the number of bytes that it loaded.
-type Job = Box<dyn FnOnce() -> u64 + Send>;
+type ReadJob = Box<dyn FnOnce() -> u64 + Send>;
 
 /// A thread is replaced after reading more than this. A page of small entries is below the limit,
 /// so a scan stays on one thread.
@@ -42,12 +42,12 @@ pub(crate) struct ReaderThreads(Arc<PoolState>);
 
 #[derive(Default)]
 struct PoolState {
-    state: Mutex<ReadQueue>,
+    state: Mutex<ReaderThreadQueue>,
 }
 
 #[derive(Default)]
-struct ReadQueue {
-    jobs: Fifo<Job>,
+struct ReaderThreadQueue {
+    jobs: Fifo<ReadJob>,
     /// The idle threads, with the most recently idle one last. Waking a thread removes it from this
     /// list.
     asleep: Vec<Arc<Condvar>>,
@@ -86,7 +86,8 @@ impl ReaderThreads {
             let _ = reply.send(outcome);
             bytes
         };
-        let mut slot = QueueSlot { shared: &self.0, number: Some(self.0.enqueue(Box::new(job))?) };
+        let mut slot =
+            QueuedReadHandle { shared: &self.0, number: Some(self.0.enqueue(Box::new(job))?) };
         let received = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
         if received.is_ok() {
             slot.number = None;
@@ -94,19 +95,19 @@ impl ReaderThreads {
         match received {
             Ok(Ok(outcome)) => outcome.map_err(StoreError::from),
             Ok(Err(_)) => Err(StoreError::Read("the read was interrupted".into())),
-            Err(_) => Err(Reason::ReadTimeout.into()),
+            Err(_) => Err(RejectionReason::ReadTimeout.into()),
         }
     }
 }
 
 /// A handle to a queued read. Dropping it removes the read from the queue.
-struct QueueSlot<'a> {
+struct QueuedReadHandle<'a> {
     shared: &'a PoolState,
     /// `None` once the read has completed.
     number: Option<u64>,
 }
 
-impl Drop for QueueSlot<'_> {
+impl Drop for QueuedReadHandle<'_> {
     fn drop(&mut self) {
         // The read is dropped after the lock is released.
         let _read = self.number.and_then(|number| self.shared.state.lock().abandon(number));
@@ -125,15 +126,15 @@ impl Drop for ReaderThreads {
     }
 }
 
-impl ReadQueue {
+impl ReaderThreadQueue {
     /// Removes a read whose caller has stopped waiting, unless it has already started.
-    fn abandon(&mut self, number: u64) -> Option<Job> {
+    fn abandon(&mut self, number: u64) -> Option<ReadJob> {
         let job = self.jobs.remove(number);
         self.lifo_reads = (self.lifo_reads + LIFO_READS_PER_ABANDONED).min(self.jobs.len());
         job
     }
 
-    fn next(&mut self) -> Option<Job> {
+    fn next(&mut self) -> Option<ReadJob> {
         self.dequeue_count = (self.dequeue_count + 1) % FIFO_INTERVAL;
         let is_lifo = self.lifo_reads > 0 && self.dequeue_count > 0;
         self.lifo_reads = self.lifo_reads.saturating_sub(1);
@@ -153,10 +154,10 @@ impl ReadQueue {
 }
 
 impl PoolState {
-    fn enqueue(&self, job: Job) -> Result<u64, StoreError> {
+    fn enqueue(&self, job: ReadJob) -> Result<u64, StoreError> {
         let mut state = self.state.lock();
         if state.jobs.len() >= READ_QUEUE_MAX {
-            return Err(Reason::ReadQueueFull.into());
+            return Err(RejectionReason::ReadQueueFull.into());
         }
         let ticket = state.jobs.push(job);
         let sleeper = state.wake();
@@ -259,8 +260,9 @@ mod tests {
     /// after a response, or after `patience` ticks without one. The first client never times out.
     fn simulate(clients: usize, patience: usize) -> (f64, usize) {
         const TICKS: usize = 6_000;
-        let (mut queue, mut at_disk) = (ReadQueue::default(), std::collections::VecDeque::new());
-        let submit = |queue: &mut ReadQueue, client: usize, now: usize| {
+        let (mut queue, mut at_disk) =
+            (ReaderThreadQueue::default(), std::collections::VecDeque::new());
+        let submit = |queue: &mut ReaderThreadQueue, client: usize, now: usize| {
             (queue.jobs.push(Box::new(move || client as u64)), now)
         };
         let age = |client| (clients - client) * clients.min(patience) / clients;
@@ -335,7 +337,7 @@ mod tests {
         }
         let rejected = readers.run(|_| 0, || Ok(())).await;
         assert!(
-            matches!(&rejected, Err(error) if error.rejection_reason() == Some(Reason::ReadQueueFull)),
+            matches!(&rejected, Err(error) if error.rejection_reason() == Some(RejectionReason::ReadQueueFull)),
             "{rejected:?}"
         );
         // Cancel all waiting callers. Their reads must be dropped immediately and never run.

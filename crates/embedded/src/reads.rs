@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_storage::{Checkpoint, EngineError, NO_CHANGE_FEED, Reserved, StoreError};
+use kvstore_storage::{Checkpoint, EngineError, NO_CHANGE_FEED, ReservedRead, StoreError};
 use kvstore_types::{
     Entry, FeedCursor, FeedPage, FeedQuery, Key, Page, Projection, RangeQuery, Timestamp,
     WriteBatch,
@@ -22,7 +22,7 @@ use crate::{
     limits::{
         CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, INLINE_READ_ENTRIES_MAX, READ_THREADS, SCAN_THREADS,
     },
-    log::change_feed::{MatchingRecords, Wakeup},
+    log::change_feed::{MatchingRecords, WatcherWakeup},
     memory_hit_rate::MemoryHitRate,
     reader_threads::ReaderThreads,
 };
@@ -144,7 +144,7 @@ impl<E: Engine> EngineReader<E> {
         &self,
         keys: &[Key],
         now: Timestamp,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         if keys.len() <= INLINE_READ_ENTRIES_MAX {
             let from_memory = match self.engine.get_many_from_memory(keys, now, ReadTier::Cache) {
                 Err(EngineError::WouldBlock) => try_memory(&self.many_hits, || {
@@ -165,7 +165,7 @@ impl<E: Engine> EngineReader<E> {
         &self,
         scan: &RangeQuery,
         now: Timestamp,
-    ) -> Result<Reserved<Page>, StoreError> {
+    ) -> Result<ReservedRead<Page>, StoreError> {
         let from_memory = if scan.limit <= INLINE_READ_ENTRIES_MAX {
             try_memory(&self.scan_hits, || self.engine.read_range(scan, now, ReadTier::Memory))
         } else {
@@ -195,7 +195,7 @@ impl<E: Engine> EngineReader<E> {
         &self,
         mut query: FeedQuery,
         wait: Duration,
-    ) -> Result<Reserved<FeedPage>, StoreError> {
+    ) -> Result<ReservedRead<FeedPage>, StoreError> {
         let changes = self.engine.change_feed().ok_or(NO_CHANGE_FEED)?;
         let deadline = tokio::time::Instant::now() + wait;
         let search = SearchLimits {
@@ -219,9 +219,9 @@ impl<E: Engine> EngineReader<E> {
                 return Ok(page);
             }
             query.after = page.value.next;
-            let Some(mut waiting) = changes.wait(&query) else { continue };
+            let Some(mut waiting) = changes.register_watcher(&query) else { continue };
             match waiting.wait_until(deadline).await {
-                Ok(Wakeup { after, read_at }) => {
+                Ok(WatcherWakeup { after, read_at }) => {
                     query.after = after;
                     if read_at > Instant::now() {
                         tokio::time::sleep_until(read_at.into()).await;
@@ -276,7 +276,7 @@ fn prefetched_bytes(read: &PrefetchedHeaders) -> u64 {
     read.values.values().map(|value| value.len() as u64 * 3).sum()
 }
 
-fn reserved_bytes<T>(read: &Reserved<T>) -> u64 {
+fn reserved_bytes<T>(read: &ReservedRead<T>) -> u64 {
     read.reservation.bytes()
 }
 

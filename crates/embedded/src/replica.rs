@@ -1,4 +1,4 @@
-//! The operations that a storage engine must provide to act as a Raft replica.
+//! The operations that an [`Engine`] must provide to act as a Raft replica.
 
 use std::path::Path;
 

@@ -4,7 +4,7 @@
 //! replicated one:
 //!
 //! 1. The node opens a [`RocksEngine`] with `open_cluster_node` and supplies its own [`CommitLog`].
-//! 2. On the leader, a [`Writer`] evaluates each group of writes and passes the resulting
+//! 2. On the leader, a [`EngineWriter`] evaluates each group of writes and passes the resulting
 //!    [`CommitRecord`] to that log.
 //! 3. Every node applies committed records through [`Replica`] and serves clients through
 //!    [`EngineReader`].
@@ -15,9 +15,9 @@ pub use crate::{
     reads::EngineReader,
     replica::{Replica, SnapshotOrigin},
     rocksdb::RocksEngine,
-    state::State,
+    state::AppliedState,
     store_clock::StoreClock,
-    writer::Writer,
+    writer::EngineWriter,
 };
 
 // The commit log that the cluster implements, its records, and how the change feed and the archive
@@ -27,14 +27,15 @@ pub use crate::log::{
     archive_retention::RetainedLog,
     change_feed::{
         MatchingRecords,
-        history::{History, HistoryReader},
+        history::{HistoryReader, ReadableLog},
     },
     commit_record::{CommitRecord, KeyChange, NewState},
 };
 
 // The write-ahead log. The Raft log is stored in the same file format.
 pub use crate::log::wal::{
-    AppendError, ClosedSegment, LogOffset, LogReader, LogStats, Record, Recovery, WriteAheadLog,
+    AppendError, ClosedSegment, LogOffset, LogReader, LogStats, RawWalRecord, WalRecovery,
+    WriteAheadLog,
     mark::{ACCEPT_LOSS_FILE, AppliedPosition, HighWaterMark, StoredHighWaterMark},
 };
 

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kvstore_storage::{EngineError, Position, Reserved};
+use kvstore_storage::{EngineError, Position, ReservedRead};
 use kvstore_types::{
     Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
     WriteBatch,
@@ -16,7 +16,8 @@ use tokio::{
 
 use crate::{
     engine::{
-        Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal, ReadTier, ReclaimCounts,
+        Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, ReadTier, ReclaimCounts,
+        WriteProposal,
     },
     memory::MemoryEngine,
 };
@@ -63,7 +64,7 @@ pub(crate) async fn wait_for_group_start(groups: &Semaphore) {
 #[rustfmt::skip]
 impl Engine for SlowDisk {
     fn name(&self) -> &'static str { "slow disk" }
-    fn apply(&self, group: &[Proposal], proposed_stamp: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+    fn apply(&self, group: &[WriteProposal], proposed_stamp: Timestamp) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         self.started.add_permits(1);
         let _disk = self.disk.blocking_lock();
         self.inner.apply(group, proposed_stamp)
@@ -74,8 +75,8 @@ impl Engine for SlowDisk {
     fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> { self.inner.set_stamp(stamp, meta) }
     fn get(&self, key: &Key, projection: Projection, now: Timestamp, tier: ReadTier) -> Result<Option<Entry>, EngineError> { self.inner.get(key, projection, now, tier) }
     fn prefetch(&self, batch: &WriteBatch, tier: ReadTier) -> Result<PrefetchedHeaders, EngineError> { self.inner.prefetch(batch, tier) }
-    fn get_many(&self, keys: &[Key], now: Timestamp) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> { self.inner.get_many(keys, now) }
-    fn read_range(&self, scan: &RangeQuery, now: Timestamp, tier: ReadTier) -> Result<Reserved<Page>, EngineError> { self.inner.read_range(scan, now, tier) }
+    fn get_many(&self, keys: &[Key], now: Timestamp) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> { self.inner.get_many(keys, now) }
+    fn read_range(&self, scan: &RangeQuery, now: Timestamp, tier: ReadTier) -> Result<ReservedRead<Page>, EngineError> { self.inner.read_range(scan, now, tier) }
     fn position(&self) -> Position { self.inner.position() }
     fn meta(&self, key: &str) -> Result<Option<Bytes>, EngineError> { self.inner.meta(key) }
     fn flush(&self) -> Result<(), EngineError> { self.inner.flush() }

@@ -1,8 +1,8 @@
-//! The [`State`] trait, which is the commit log's view of the stored data. Group evaluation reads
-//! the state, and commit records are applied to it.
+//! The [`AppliedState`] trait, which is the commit log's view of the stored data. Group evaluation
+//! reads the state, and commit records are applied to it.
 //!
-//! New writes and records replayed at startup both go through `apply`. A state must not depend on
-//! which commit log orders the records.
+//! Both the local log and the Raft log apply committed records through `apply`. A state must not
+//! depend on which commit log orders the records.
 
 use kvstore_storage::{EngineError, Position};
 use kvstore_types::{Header, IdempotencyKey, IdempotencyRecord, Key, Value};
@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The state to which commit records are applied in order.
-pub trait State: Send + Sync {
+pub trait AppliedState: Send + Sync {
     /// Returns the generation number, which changes when the contents are replaced.
     fn generation(&self) -> u64;
 

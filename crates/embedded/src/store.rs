@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Capabilities, Checkpoint, Clock, NO_CHANGE_FEED, Reason, Reserved,
-    Status, Store, StoreError,
+    ArchiveRole, ArchiveSource, Checkpoint, Clock, NO_CHANGE_FEED, RejectionReason, ReservedRead,
+    Store, StoreCapabilities, StoreError, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -20,13 +20,13 @@ use crate::{
     reads::EngineReader,
     store_clock::StoreClock,
     write_state::{WriteState, write_state},
-    writer::Writer,
+    writer::EngineWriter,
 };
 
 pub(crate) struct EmbeddedStore<E: Engine> {
     engine: Arc<E>,
     reads: EngineReader<E>,
-    writer: Writer<E>,
+    writer: EngineWriter<E>,
 }
 
 impl<E: Engine> EmbeddedStore<E> {
@@ -39,7 +39,7 @@ impl<E: Engine> EmbeddedStore<E> {
         let engine = Arc::new(engine);
         let (time, discipline) =
             StoreClock::start(&*engine, clock).map_err(std::io::Error::other)?;
-        let writer = Writer::start(&engine, time, Some(discipline), reclaim_interval)?;
+        let writer = EngineWriter::start(&engine, time, Some(discipline), reclaim_interval)?;
         Ok(Arc::new(Self { reads: EngineReader::start(Arc::clone(&engine))?, engine, writer }))
     }
 }
@@ -59,7 +59,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         &self,
         keys: &[Key],
         _: Consistency,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         self.reads.read_many(keys, self.writer.time.now()).await
     }
 
@@ -80,7 +80,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         &self,
         scan: &RangeQuery,
         _: Consistency,
-    ) -> Result<Reserved<Page>, StoreError> {
+    ) -> Result<ReservedRead<Page>, StoreError> {
         self.reads.read_range(scan, self.writer.time.now()).await
     }
 
@@ -108,7 +108,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         &self,
         query: FeedQuery,
         wait: Duration,
-    ) -> Result<Reserved<FeedPage>, StoreError> {
+    ) -> Result<ReservedRead<FeedPage>, StoreError> {
         self.reads.changes(query, wait).await
     }
 
@@ -120,14 +120,14 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         self.engine.identity()
     }
 
-    fn capabilities(&self) -> Capabilities {
-        Capabilities { store_wide_order: true, common_snapshot: true }
+    fn capabilities(&self) -> StoreCapabilities {
+        StoreCapabilities { store_wide_order: true, common_snapshot: true }
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> StoreStatus {
         let WriteState { state, problem } = write_state(&*self.engine, &self.writer.committer);
         let disk = self.engine.disk_usage();
-        Status {
+        StoreStatus {
             backend: self.engine.name(),
             state,
             problem,
@@ -141,7 +141,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
 
     async fn probe(&self) -> Result<Duration, StoreError> {
         if let Some(reason) = self.writer.committer.failure() {
-            return Err(Reason::StoreFailed.caused_by(reason));
+            return Err(RejectionReason::StoreFailed.caused_by(reason));
         }
         self.reads.probe().await
     }
@@ -155,9 +155,14 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         let engine = Arc::clone(&self.engine);
         let flush = tokio::task::spawn_blocking(move || engine.flush());
         match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
-            Ok(Ok(flushed)) => flushed.map_err(|error| Reason::StoreFailed.caused_by(error)),
-            Ok(Err(panicked)) => Err(Reason::StoreFailed.caused_by(panicked)),
-            Err(_) => Err(Reason::StoreFailed.caused_by("the final flush did not finish in time")),
+            Ok(Ok(flushed)) => {
+                flushed.map_err(|error| RejectionReason::StoreFailed.caused_by(error))
+            }
+            Ok(Err(panicked)) => Err(RejectionReason::StoreFailed.caused_by(panicked)),
+            Err(_) => {
+                Err(RejectionReason::StoreFailed
+                    .caused_by("the final flush did not finish in time"))
+            }
         }
     }
 

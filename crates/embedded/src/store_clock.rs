@@ -71,8 +71,8 @@ impl StoreClock {
 
     /// Moves the clock back to the correct time. Must run on the committer thread, between groups.
     pub(crate) fn rewind(&self, to: Timestamp) {
-        // Correct the underlying clock first, so that a reader who sees the new time cannot advance
-        // it from the old clock.
+        // Correct the underlying clock first. Otherwise, a reader could see the rewound state, read
+        // the uncorrected clock, and move the time forward again.
         self.clock.correct(to.as_micros().saturating_sub(self.clock.now().as_micros()));
         self.state.store(packed(to), Ordering::Release);
     }
@@ -116,7 +116,7 @@ impl StoreClock {
     }
 
     /// Returns the time of the underlying clock, regardless of assigned timestamps.
-    pub fn clock(&self) -> Timestamp {
+    pub fn underlying_time(&self) -> Timestamp {
         self.clock.now()
     }
 

@@ -26,7 +26,7 @@ pub(crate) fn write_state<E: Engine>(engine: &E, committer: &Committer) -> Write
     if committer.progress().is_stalled() {
         let problem = format!(
             "a write has been in progress for more than {WRITE_STALL_SECONDS} seconds; check the \
-             disk"
+             disk, and in a cluster also the other nodes"
         );
         return rejecting(StoreState::Stalled, problem);
     }

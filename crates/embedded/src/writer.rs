@@ -4,20 +4,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::{Reason, StoreError};
+use kvstore_storage::{RejectionReason, StoreError};
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 
 use crate::{
     clock_discipline::ClockDiscipline,
     commit::committer::Committer,
-    engine::{Engine, Proposal, WriteAvailability},
+    engine::{Engine, WriteAvailability, WriteProposal},
     expiry_sweeper::ExpirySweeper,
     reads::EngineReader,
     store_clock::StoreClock,
     watchdog::Watchdog,
 };
 
-pub struct Writer<E: Engine> {
+pub struct EngineWriter<E: Engine> {
     engine: Arc<E>,
     pub committer: Arc<Committer>,
     pub time: Arc<StoreClock>,
@@ -25,7 +25,7 @@ pub struct Writer<E: Engine> {
     watchdog: Watchdog,
 }
 
-impl<E: Engine> Writer<E> {
+impl<E: Engine> EngineWriter<E> {
     /// Starts the committer and, if `reclaim_interval` is set, the expiry sweeper. A cluster passes
     /// no `discipline`, because it corrects its clock separately.
     pub fn start(
@@ -49,7 +49,7 @@ impl<E: Engine> Writer<E> {
     ) -> Result<Outcome, StoreError> {
         self.check_writable(batch.only_deletes())?;
         let headers = Some(reads.prefetch(&batch).await?);
-        self.committer.submit(Proposal { batch, headers }).await
+        self.committer.submit(WriteProposal { batch, headers }).await
     }
 
     pub async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
@@ -59,7 +59,7 @@ impl<E: Engine> Writer<E> {
 
     fn check_writable(&self, only_deletes: bool) -> Result<(), StoreError> {
         if self.committer.progress().is_stalled() {
-            return Err(Reason::WriteStalled.into());
+            return Err(RejectionReason::WriteStalled.into());
         }
         match self.engine.write_availability() {
             WriteAvailability::Available => Ok(()),
@@ -67,7 +67,7 @@ impl<E: Engine> Writer<E> {
             WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
                 Err(shortage.into())
             }
-            WriteAvailability::Corrupt => Err(Reason::DataDamaged.into()),
+            WriteAvailability::Corrupt => Err(RejectionReason::DataDamaged.into()),
         }
     }
 
@@ -83,7 +83,7 @@ impl<E: Engine> Writer<E> {
     }
 }
 
-impl<E: Engine> Drop for Writer<E> {
+impl<E: Engine> Drop for EngineWriter<E> {
     fn drop(&mut self) {
         if self.committer.join() {
             self.expiry_sweeper.stop();

@@ -2,9 +2,10 @@
 //! quickly it returns freed memory to the OS.
 //!
 //! Large blocks are usually freed by a different thread than the one that allocated them. For
-//! example, a flush frees the memory that the committer allocated. Version 2 of mimalloc defers
-//! such a free to the owning thread, which only processes deferred frees on every hundredth page
-//! allocation. That is too late for blocks of several megabytes. Version 3 frees them immediately.
+//! example, a RocksDB flush frees the memory that the commit thread allocated. Version 2 of
+//! mimalloc defers such a free to the owning thread, which only processes deferred frees on every
+//! hundredth page allocation. That is too late for blocks of several megabytes. Version 3 frees
+//! them immediately.
 
 use std::ffi::{c_int, c_long};
 

@@ -1,5 +1,5 @@
-//! The errors of the command line and how they are printed, as text or as JSON. `CliError`
-//! describes a failed request, and `Fatal` is any other error with a specific exit code.
+//! The errors of the command line and how they are printed, as text or as JSON. `RequestError`
+//! describes a failed request, and `FatalError` is any other error with a specific exit code.
 
 use std::io::{ErrorKind, Write};
 
@@ -84,13 +84,13 @@ impl ErrorFields {
 /// A failed request, with a message for the user.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
-pub(crate) struct CliError {
+pub(crate) struct RequestError {
     text: String,
     fields: ErrorFields,
     exit: Exit,
 }
 
-impl CliError {
+impl RequestError {
     /// Wraps a client error with the given message.
     pub(crate) fn from_client_error(error: &ClientError, text: String) -> anyhow::Error {
         let exit = match error {
@@ -103,12 +103,12 @@ impl CliError {
         Self { text, fields: ErrorFields::from_client_error(error), exit }.into()
     }
 
-    /// Replaces the message of an error. If it is a `CliError`, its fields and exit code are
+    /// Replaces the message of an error. If it is a `RequestError`, its fields and exit code are
     /// preserved.
     pub(crate) fn with_message(error: &anyhow::Error, text: String) -> anyhow::Error {
         match error.downcast_ref::<Self>() {
-            Some(cli_error) => {
-                Self { text, fields: cli_error.fields.clone(), exit: cli_error.exit }.into()
+            Some(request_error) => {
+                Self { text, fields: request_error.fields.clone(), exit: request_error.exit }.into()
             }
             None => anyhow::Error::msg(text),
         }
@@ -116,8 +116,11 @@ impl CliError {
 }
 
 fn exit_code(error: &anyhow::Error) -> Exit {
-    let cli_error = error.downcast_ref::<CliError>().map(|cli_error| cli_error.exit);
-    cli_error.or_else(|| error.downcast_ref::<Fatal>().map(Fatal::exit)).unwrap_or(Exit::Error)
+    let request_error =
+        error.downcast_ref::<RequestError>().map(|request_error| request_error.exit);
+    request_error
+        .or_else(|| error.downcast_ref::<FatalError>().map(FatalError::exit))
+        .unwrap_or(Exit::Error)
 }
 
 /// The JSON representation of an error, including its exit code.
@@ -132,9 +135,10 @@ pub(crate) struct ErrorDocument {
 
 impl ErrorDocument {
     pub(crate) fn new(error: &anyhow::Error, exit: Exit) -> Self {
-        let cli_error = error.downcast_ref::<CliError>().map(|cli_error| cli_error.fields.clone());
-        let fields = cli_error.or_else(|| {
-            error.downcast_ref::<Fatal>().map(|fatal| ErrorFields::from_exit(fatal.exit()))
+        let request_error =
+            error.downcast_ref::<RequestError>().map(|request_error| request_error.fields.clone());
+        let fields = request_error.or_else(|| {
+            error.downcast_ref::<FatalError>().map(|fatal| ErrorFields::from_exit(fatal.exit()))
         });
         Self {
             event: "error",
@@ -148,12 +152,12 @@ impl ErrorDocument {
 /// An error with a specific exit code.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct Fatal {
+pub(crate) struct FatalError {
     exit: Exit,
     message: String,
 }
 
-impl Fatal {
+impl FatalError {
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self { exit, message: message.into() }
     }
@@ -163,7 +167,7 @@ impl Fatal {
     }
 }
 
-impl From<OpenError> for Fatal {
+impl From<OpenError> for FatalError {
     fn from(error: OpenError) -> Self {
         let exit = match &error {
             OpenError::InUse(_)
@@ -188,7 +192,7 @@ impl From<OpenError> for Fatal {
     }
 }
 
-impl From<BackupError> for Fatal {
+impl From<BackupError> for FatalError {
     fn from(error: BackupError) -> Self {
         match error {
             BackupError::Open(error) => error.into(),
@@ -201,7 +205,7 @@ impl From<BackupError> for Fatal {
     }
 }
 
-impl From<ArchiveError> for Fatal {
+impl From<ArchiveError> for FatalError {
     fn from(error: ArchiveError) -> Self {
         let exit = match &error {
             ArchiveError::Storage(error) => match kvstore_objects::error_kind(error) {
@@ -284,7 +288,8 @@ mod tests {
     fn read_only_data_dir_error_suggests_read_write_paths() {
         let message_for = |code| {
             let reason = std::io::Error::from_raw_os_error(code).to_string();
-            Fatal::from(OpenError::Unusable { path: "/srv/kvstore".into(), reason }).to_string()
+            FatalError::from(OpenError::Unusable { path: "/srv/kvstore".into(), reason })
+                .to_string()
         };
         let (read_only, is_a_directory) = (message_for(30), message_for(21));
         assert!(

@@ -29,7 +29,7 @@ pub(crate) use self::{
         find_unknown_variables, https_proxy, journal_stream, notify_socket,
         without_ignored_variable,
     },
-    flags::Settings,
+    flags::ServerSettings,
     origin::{EffectiveSetting, explain},
     token::read_token,
 };
@@ -39,7 +39,7 @@ use crate::limits::MEMORY_MB_MIN;
 /// compile error in every `match` on it.
 #[derive(Debug, Clone, Copy, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Storage {
+pub(crate) enum StorageBackend {
     Embedded,
     Postgres,
 }
@@ -47,12 +47,12 @@ pub(crate) enum Storage {
 /// Whether the server migrates the PostgreSQL schema at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Migrate {
+pub(crate) enum MigrateSetting {
     Run,
     Check,
 }
 
-impl Settings {
+impl ServerSettings {
     /// Returns the Redis cache configuration, if there is one. An empty URL disables the cache,
     /// because that is a common way to unset a variable.
     pub(crate) fn cache(&self) -> Option<CacheConfig> {
@@ -82,7 +82,7 @@ impl Settings {
         self.check_database()?;
         self.check_tls()?;
         self.other_nodes()?;
-        self.cluster()?;
+        self.cluster_node_urls()?;
         self.check_backups()?;
         self.check_archive()?;
         let minimum = MEMORY_MB_MIN;
@@ -162,7 +162,7 @@ fn parse_mib(text: &str) -> Result<u64, String> {
 }
 
 #[cfg(test)]
-impl Default for Settings {
+impl Default for ServerSettings {
     fn default() -> Self {
         let matches = <Self as clap::Args>::augment_args(clap::Command::new("settings"))
             .get_matches_from([""]);

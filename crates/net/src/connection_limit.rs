@@ -19,9 +19,9 @@ use std::{
 
 use tokio::sync::Notify;
 
-/// The maximum number of connections that were asked to close and have not closed yet. It is also
-/// the maximum number of extra connections that stay open because a request arrived after they were
-/// asked to close. Both kinds are allowed on top of the connection limit.
+/// Bounds two kinds of connections that are allowed in addition to the connection limit. The first
+/// kind was asked to close and has not closed yet. The second kind stays open because a request
+/// arrived after it was asked to close. The bound applies to each kind separately.
 const OVERFLOW_MAX: usize = 128;
 /// How long a new connection waits for evicted connections to close.
 const CLOSE_WAIT: Duration = Duration::from_millis(10);
@@ -291,11 +291,11 @@ impl SlotTable {
         if self.closing >= OVERFLOW_MAX {
             return false;
         }
-        let is_recent = self.scanned_at.is_some_and(|at| at.elapsed() < SCAN_INTERVAL);
-        if self.evict_next(is_recent) {
+        let is_scan_recent = self.scanned_at.is_some_and(|at| at.elapsed() < SCAN_INTERVAL);
+        if self.evict_next(is_scan_recent) {
             return true;
         }
-        if is_recent && self.last_scan_was_empty {
+        if is_scan_recent && self.last_scan_was_empty {
             return false;
         }
         self.candidates.clear();
@@ -311,9 +311,9 @@ impl SlotTable {
     /// Evicts the next candidate from the last scan that has not been active since. `Idle`
     /// candidates stay valid indefinitely, because no other connection can have been idle for
     /// longer. The other candidates are only used while the scan is recent.
-    fn evict_next(&mut self, is_recent: bool) -> bool {
+    fn evict_next(&mut self, is_scan_recent: bool) -> bool {
         while let Some((_, since, id)) =
-            self.candidates.pop_if(|(reason, ..)| is_recent || *reason == EvictionReason::Idle)
+            self.candidates.pop_if(|(reason, ..)| is_scan_recent || *reason == EvictionReason::Idle)
         {
             if self
                 .by_id

@@ -1,8 +1,8 @@
 //! Protocol-independent connection handling: a listener with a connection limit, TLS, sockets with
 //! timeouts, and graceful shutdown.
 //!
-//! A protocol implements the `Protocol` trait, which also supplies the response for clients that
-//! are rejected at the connection limit.
+//! A protocol implements the `ListenerProtocol` trait, which also supplies the response for clients
+//! that are rejected at the connection limit.
 
 mod closer;
 mod connection_limit;
@@ -17,7 +17,7 @@ mod tls;
 pub use closer::{CloseReason, ConnectionCloser};
 pub use connection_limit::{ConnectionLimit, ConnectionPermit, ConnectionState};
 pub use guarded_socket::{BUFFER_BYTES_MAX, GuardedIo, SendTimeouts};
-pub use listener::{AllowedRequests, ListenerOptions, Protocol, listen};
+pub use listener::{AllowedRequests, ListenerOptions, ListenerProtocol, listen};
 pub use request_tracker::RequestTracker;
-pub use stream::Stream;
-pub use tls::{Tls, TlsConfig};
+pub use stream::ClientStream;
+pub use tls::{ListenerTls, TlsConfig};

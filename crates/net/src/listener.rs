@@ -1,7 +1,7 @@
 //! Accepts connections, acquires a connection permit for each one, and drains the connections at
 //! shutdown.
 //!
-//! Everything that is specific to a protocol is behind the `Protocol` trait.
+//! Everything that is specific to a protocol is behind the `ListenerProtocol` trait.
 
 use std::{future::Future, io, sync::Arc, time::Duration};
 
@@ -12,8 +12,8 @@ use crate::{
     closer::ConnectionCloser,
     connection_limit::{ConnectionLimit, ConnectionPermit, ConnectionSlots, SWEEP_INTERVAL},
     metrics::ConnectionMetrics,
-    stream::Stream,
-    tls::{Handshake, Tls},
+    stream::ClientStream,
+    tls::{HandshakeOutcome, ListenerTls},
 };
 
 /// The number of extra connections beyond the limit that may only send health probes. They keep a
@@ -30,7 +30,7 @@ pub struct ListenerOptions {
     /// How long shutdown waits for requests in flight.
     pub drain: Duration,
     /// The TLS settings, or `None` for plaintext connections.
-    pub tls: Option<Tls>,
+    pub tls: Option<ListenerTls>,
 }
 
 /// The requests that a connection is allowed to send.
@@ -42,12 +42,12 @@ pub enum AllowedRequests {
 }
 
 /// The protocol that a listener serves on its connections.
-pub trait Protocol: Send + Sync + 'static {
+pub trait ListenerProtocol: Send + Sync + 'static {
     /// Serves a connection until it ends, using `ConnectionCloser::drive`. Dropping `permit` frees
     /// the slot for another connection.
     fn serve(
         &self,
-        stream: Stream,
+        stream: ClientStream,
         permit: ConnectionPermit,
         allowed: AllowedRequests,
         closer: &ConnectionCloser,
@@ -67,14 +67,14 @@ pub trait Protocol: Send + Sync + 'static {
 /// The state shared by a listener's connections.
 struct ListenerState<P> {
     protocol: P,
-    tls: Option<Tls>,
+    tls: Option<ListenerTls>,
     closer: ConnectionCloser,
     metrics: ConnectionMetrics,
 }
 
 /// Serves connections until `shutdown` is canceled, and then drains them within the configured time
 /// limit. Returns the number of connections that were closed forcibly.
-pub async fn listen<P: Protocol>(
+pub async fn listen<P: ListenerProtocol>(
     listener: TcpListener,
     protocol: P,
     options: ListenerOptions,
@@ -155,7 +155,7 @@ fn is_per_connection_error(error: &io::Error) -> bool {
     clippy::manual_async_fn,
     reason = "an `async fn` would store its arguments twice for the lifetime of the connection"
 )]
-fn serve_connection<P: Protocol>(
+fn serve_connection<P: ListenerProtocol>(
     shared: Arc<ListenerState<P>>,
     stream: TcpStream,
     permit: ConnectionPermit,
@@ -180,7 +180,7 @@ fn serve_connection<P: Protocol>(
                     Some(encrypted) => encrypted,
                     None => break 'served,
                 },
-                None => (Stream::Plain(stream), permit),
+                None => (ClientStream::Plain(stream), permit),
             };
             start_protocol(&shared, stream, permit, allowed).await;
         }
@@ -188,9 +188,9 @@ fn serve_connection<P: Protocol>(
     }
 }
 
-fn start_protocol<P: Protocol>(
+fn start_protocol<P: ListenerProtocol>(
     shared: &ListenerState<P>,
-    stream: Stream,
+    stream: ClientStream,
     permit: ConnectionPermit,
     allowed: AllowedRequests,
 ) -> impl Future<Output = ()> + Send {
@@ -199,23 +199,23 @@ fn start_protocol<P: Protocol>(
 }
 
 /// Performs the TLS handshake. Returns `None` if it did not produce a usable connection.
-async fn handshake<P: Protocol>(
+async fn handshake<P: ListenerProtocol>(
     shared: &ListenerState<P>,
-    tls: &Tls,
+    tls: &ListenerTls,
     stream: TcpStream,
     permit: ConnectionPermit,
-) -> Option<(Stream, ConnectionPermit)> {
+) -> Option<(ClientStream, ConnectionPermit)> {
     match tls.accept(stream, &permit, &shared.closer).await {
-        Handshake::Done(stream) => return Some((stream, permit)),
-        Handshake::Plain(stream) => {
+        HandshakeOutcome::Done(stream) => return Some((stream, permit)),
+        HandshakeOutcome::Plain(stream) => {
             drop(permit);
             shared.closer.reject(stream, &shared.protocol.tls_required_response()).await;
         }
-        Handshake::Failed(error) => {
+        HandshakeOutcome::Failed(error) => {
             shared.metrics.failed_handshakes.increment(1);
             tracing::debug!(%error, "TLS handshake failed");
         }
-        Handshake::Closed => {}
+        HandshakeOutcome::Closed => {}
     }
     None
 }

@@ -16,13 +16,13 @@ use tokio_rustls::server::TlsStream;
 /// A client connection. Plaintext and TLS connections share one type, so that each protocol is only
 /// compiled once.
 #[derive(Debug)]
-pub enum Stream {
+pub enum ClientStream {
     Plain(TcpStream),
     /// TLS over TCP.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-impl Stream {
+impl ClientStream {
     /// Returns the address of the peer.
     ///
     /// # Errors
@@ -48,7 +48,7 @@ impl Stream {
     }
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for ClientStream {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -61,7 +61,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for ClientStream {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -106,7 +106,7 @@ impl AsyncWrite for Stream {
     }
 }
 
-impl Drop for Stream {
+impl Drop for ClientStream {
     /// Sends `close_notify` if that is possible without blocking. Without it, a client treats the
     /// close as a possible truncation attack (RFC 8446, section 6.1).
     fn drop(&mut self) {

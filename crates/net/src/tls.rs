@@ -12,7 +12,7 @@ use crate::{
     closer::{CloseReason, ConnectionCloser},
     connection_limit::ConnectionPermit,
     request_tracker::RequestTracker,
-    stream::Stream,
+    stream::ClientStream,
 };
 
 /// The first byte that a TLS client sends (RFC 8446, section 5.1).
@@ -24,15 +24,15 @@ pub type TlsConfig = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
 
 /// The TLS settings of a listener.
 #[derive(Clone)]
-pub struct Tls {
+pub struct ListenerTls {
     /// Supplies the certificate and private key.
     pub config: TlsConfig,
     pub handshake_timeout: Duration,
 }
 
 /// The outcome of a handshake.
-pub(crate) enum Handshake {
-    Done(Stream),
+pub(crate) enum HandshakeOutcome {
+    Done(ClientStream),
     /// The client is not using TLS.
     Plain(TcpStream),
     /// The client disconnected before sending anything, or the server closed the connection.
@@ -40,7 +40,7 @@ pub(crate) enum Handshake {
     Failed(io::Error),
 }
 
-impl Tls {
+impl ListenerTls {
     /// Performs the handshake with a client. The connection counts as idle during the handshake, so
     /// it can be evicted.
     pub(crate) async fn accept(
@@ -48,30 +48,30 @@ impl Tls {
         stream: TcpStream,
         permit: &ConnectionPermit,
         closer: &ConnectionCloser,
-    ) -> Handshake {
+    ) -> HandshakeOutcome {
         let mut handshake = pin!(async {
             tokio::select! {
                 biased;
-                done = self.perform_handshake(stream) => done.unwrap_or_else(Handshake::Failed),
-                () = tokio::time::sleep(self.handshake_timeout) => Handshake::Failed(io::ErrorKind::TimedOut.into()),
-                () = closer.drain.token.cancelled() => Handshake::Closed,
+                done = self.perform_handshake(stream) => done.unwrap_or_else(HandshakeOutcome::Failed),
+                () = tokio::time::sleep(self.handshake_timeout) => HandshakeOutcome::Failed(io::ErrorKind::TimedOut.into()),
+                () = closer.drain.token.cancelled() => HandshakeOutcome::Closed,
             }
         });
         match closer.drive(permit, &RequestTracker::new(permit), &mut handshake, |_| ()).await {
             CloseReason::Protocol(outcome) => outcome,
-            CloseReason::Evicted | CloseReason::Aborted => Handshake::Closed,
+            CloseReason::Evicted | CloseReason::Aborted => HandshakeOutcome::Closed,
         }
     }
 
-    async fn perform_handshake(&self, stream: TcpStream) -> io::Result<Handshake> {
+    async fn perform_handshake(&self, stream: TcpStream) -> io::Result<HandshakeOutcome> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
-            return Ok(Handshake::Closed);
+            return Ok(HandshakeOutcome::Closed);
         }
         if first != [HANDSHAKE_RECORD] {
-            return Ok(Handshake::Plain(stream));
+            return Ok(HandshakeOutcome::Plain(stream));
         }
         let stream = TlsAcceptor::from((self.config)()).accept(stream).await?;
-        Ok(Handshake::Done(Stream::Tls(Box::new(stream))))
+        Ok(HandshakeOutcome::Done(ClientStream::Tls(Box::new(stream))))
     }
 }

@@ -89,7 +89,7 @@ impl AwsSettings {
 /// Shows only the variable names, because even a URL can contain a password.
 impl fmt::Debug for AwsSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Access").field(&self.0.keys()).finish()
+        f.debug_tuple("AwsSettings").field(&self.0.keys()).finish()
     }
 }
 

@@ -13,10 +13,11 @@ mod queued_write;
 mod redis_cache;
 
 pub use database::{
-    DatabaseFacts, DatabaseParts, DistributeOutcome, Migrate, Pooling, PoolingError, PostgresConfig,
+    DatabaseFacts, DatabaseParts, DistributeOutcome, MigrationPolicy, PoolingError, PoolingMode,
+    PostgresConfig,
 };
 pub use open::{
     distribute_postgres, examine_postgres, examine_redis, migrate_postgres, open_cached,
-    open_postgres, open_postgres_at,
+    open_postgres, open_postgres_with_clock,
 };
 pub use redis_cache::{CacheConfig, CacheTimes, RedisFacts};

@@ -28,7 +28,7 @@ pub fn open_postgres(
 
 /// Like [`open_postgres`], but uses `clock` instead of the database's clock, for tests that control
 /// time.
-pub fn open_postgres_at(
+pub fn open_postgres_with_clock(
     config: PostgresConfig,
     clock: Arc<dyn Clock>,
 ) -> BoxFuture<'static, Result<Arc<dyn BackingStore>, OpenError>> {

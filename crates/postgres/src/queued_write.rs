@@ -10,13 +10,13 @@ use std::sync::{
 use kvstore_storage::metrics::CommitterMetrics;
 
 #[derive(Default)]
-pub(crate) struct Claim(AtomicU8);
+pub(crate) struct WriteClaim(AtomicU8);
 
 const QUEUED: u8 = 0;
 const TAKEN: u8 = 1;
 const WITHDRAWN: u8 = 2;
 
-impl Claim {
+impl WriteClaim {
     /// Takes the batch for writing. Returns `false` if it has been withdrawn.
     pub(crate) fn take(&self) -> bool {
         self.change_to(TAKEN)
@@ -42,7 +42,7 @@ impl Claim {
 
 /// Withdraws a batch if its caller stops waiting while it is still queued.
 pub(crate) struct WithdrawOnDrop<'a> {
-    pub(crate) claim: Arc<Claim>,
+    pub(crate) claim: Arc<WriteClaim>,
     pub(crate) metrics: &'a CommitterMetrics,
 }
 

@@ -8,11 +8,11 @@ use kvstore_types::{
 };
 
 use crate::{
-    command::{Call, CommandResult},
+    command::{CommandCall, CommandResult},
     commands::flushed_databases,
-    databases::Database,
+    databases::DatabaseNumber,
     error::CommandError,
-    listing::Listing,
+    listing::KeyListing,
     reply::Reply,
 };
 
@@ -20,12 +20,12 @@ use crate::{
 pub(crate) async fn flush(
     session: &Session<'_>,
     caller: &Caller,
-    selected: Database,
-    call: &Call,
+    selected: DatabaseNumber,
+    call: &CommandCall,
 ) -> CommandResult {
     let mut deleted = 0;
     for database in flushed_databases(call.spec.name, &call.arguments, selected)? {
-        let mut listing = Listing::new(caller, Permission::Write, database, "", None)?;
+        let mut listing = KeyListing::new(caller, Permission::Write, database, "", None)?;
         while let Some(query) = listing.query(BATCH_ITEMS_MAX, Projection::Header) {
             let page = session.read_range(&query, Consistency::Linearizable).await?;
             deleted += delete_batch(
@@ -54,8 +54,8 @@ pub(crate) async fn flush(
 pub(crate) async fn delete_all(
     session: &Session<'_>,
     caller: &Caller,
-    database: Database,
-    call: &Call,
+    database: DatabaseNumber,
+    call: &CommandCall,
 ) -> CommandResult {
     let keys =
         call.arguments.iter().map(|name| database.key(name)).collect::<Result<Vec<_>, _>>()?;

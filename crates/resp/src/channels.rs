@@ -22,7 +22,7 @@ use crate::{
     error::CommandError,
     escape,
     glob::Glob,
-    mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, Message},
+    mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, PubSubMessage},
 };
 
 /// The maximum time that one read of the change feed waits for changes. When a connection needs the
@@ -36,7 +36,7 @@ const MEMORY_WAIT: Duration = Duration::from_secs(2);
 /// without the registry lock and outside the async workers.
 const INLINE_MATCH_STEPS_MAX: usize = 4 << 20;
 
-pub(crate) fn channel(name: &[u8]) -> Result<Channel, CommandError> {
+pub(crate) fn parse_channel(name: &[u8]) -> Result<Channel, CommandError> {
     let channel = (name.len() <= Channel::NAME_CHARS_MAX * 4)
         .then(|| Channel::new(&escape::to_text(name)))
         .flatten();
@@ -73,11 +73,11 @@ pub(crate) struct CountedReceivers(HashMap<u64, TaskTrackerToken>);
 
 /// The subscribers of a node.
 pub(crate) struct Channels {
-    registry: Mutex<Registry>,
+    registry: Mutex<SubscriptionRegistry>,
     budget: Budget,
     last_id: AtomicU64,
-    /// The last log record whose messages are in the mailboxes. The next field, `awaited`, is the
-    /// last record that a connection is waiting for.
+    /// The number of the last log record whose messages have been put in the mailboxes. `awaited`
+    /// is the highest record number that any connection is waiting for `delivered` to reach.
     delivered: watch::Sender<u64>,
     awaited: watch::Sender<u64>,
 }
@@ -86,15 +86,15 @@ pub(crate) struct Channels {
 type Subscribers = HashMap<Bytes, HashMap<u64, Arc<Subscription>>>;
 
 #[derive(Default)]
-struct Registry {
+struct SubscriptionRegistry {
     channels: Subscribers,
     patterns: Subscribers,
     is_delivering: bool,
 }
 
-impl Registry {
-    const fn subscribers_mut(&mut self, topic: SubscriptionKind) -> &mut Subscribers {
-        match topic {
+impl SubscriptionRegistry {
+    const fn subscribers_mut(&mut self, kind: SubscriptionKind) -> &mut Subscribers {
+        match kind {
             SubscriptionKind::Channel => &mut self.channels,
             SubscriptionKind::Pattern => &mut self.patterns,
         }
@@ -116,7 +116,7 @@ impl Channels {
     pub(crate) fn subscribe(
         self: &Arc<Self>,
         (session, caller): (&Session<'_>, &Arc<Caller>),
-        (topic, name): (SubscriptionKind, Bytes),
+        (kind, name): (SubscriptionKind, Bytes),
         (connection, mailbox): (u64, &Arc<Mailbox>),
     ) -> Result<Arc<Subscription>, ServiceError> {
         let mut registry = self.registry.lock();
@@ -128,14 +128,14 @@ impl Channels {
             id: self.last_id.fetch_add(1, Ordering::Relaxed),
             mailbox: Arc::clone(mailbox),
             caller: Arc::clone(caller),
-            pattern: (topic == SubscriptionKind::Pattern).then(|| name.clone()),
+            pattern: (kind == SubscriptionKind::Pattern).then(|| name.clone()),
             since: session.applied_revision(),
             publishers: TaskTracker::new(),
             is_cancelled: AtomicBool::new(false),
         };
         Ok(Arc::clone(
             registry
-                .subscribers_mut(topic)
+                .subscribers_mut(kind)
                 .entry(name)
                 .or_default()
                 .entry(connection)
@@ -144,9 +144,9 @@ impl Channels {
     }
 
     /// Removes a subscription. After this call, it adds no more messages to its mailbox.
-    pub(crate) fn unsubscribe(&self, topic: SubscriptionKind, name: &Bytes, connection: u64) {
+    pub(crate) fn unsubscribe(&self, kind: SubscriptionKind, name: &Bytes, connection: u64) {
         let mut registry = self.registry.lock();
-        let subscribers = registry.subscribers_mut(topic);
+        let subscribers = registry.subscribers_mut(kind);
         let Some(by_connection) = subscribers.get_mut(name) else { return };
         if let Some(subscription) = by_connection.remove(&connection) {
             subscription.is_cancelled.store(true, Ordering::Relaxed);
@@ -156,12 +156,12 @@ impl Channels {
         }
     }
 
-    pub(crate) fn names(&self, topic: SubscriptionKind) -> Vec<Bytes> {
-        self.registry.lock().subscribers_mut(topic).keys().cloned().collect()
+    pub(crate) fn names(&self, kind: SubscriptionKind) -> Vec<Bytes> {
+        self.registry.lock().subscribers_mut(kind).keys().cloned().collect()
     }
 
-    pub(crate) fn name_count(&self, topic: SubscriptionKind) -> usize {
-        self.registry.lock().subscribers_mut(topic).len()
+    pub(crate) fn name_count(&self, kind: SubscriptionKind) -> usize {
+        self.registry.lock().subscribers_mut(kind).len()
     }
 
     pub(crate) fn subscribers(&self, channel: &Bytes) -> usize {
@@ -289,7 +289,7 @@ impl Channels {
         };
         // The payload is copied, because otherwise an unread message would keep its whole page of
         // changes in memory.
-        let message = Arc::new(Message {
+        let message = Arc::new(PubSubMessage {
             channel: name,
             payload: Bytes::copy_from_slice(payload),
             reservation,

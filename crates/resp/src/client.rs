@@ -4,17 +4,17 @@ use std::{net::SocketAddr, time::Instant};
 
 use kvstore_types::Consistency;
 
-use crate::{databases::Database, reply::Version};
+use crate::{databases::DatabaseNumber, reply::RespVersion};
 
 /// A connection's settings. They are copied on write, because `CLIENT LIST` shares them and a
 /// transaction may be retried.
 #[derive(Debug, Clone)]
-pub(crate) struct Client {
+pub(crate) struct ClientSettings {
     pub(crate) id: u64,
     pub(crate) peer: Option<SocketAddr>,
     pub(crate) connected_at: Instant,
-    pub(crate) database: Database,
-    pub(crate) version: Version,
+    pub(crate) database: DatabaseNumber,
+    pub(crate) version: RespVersion,
     pub(crate) consistency: Consistency,
     pub(crate) reply_mode: ReplyMode,
     /// Set by `CLIENT NO-EVICT`. The connection is not evicted while it is idle.
@@ -36,14 +36,14 @@ pub(crate) enum ReplyMode {
     Skip(u8),
 }
 
-impl Client {
+impl ClientSettings {
     pub(crate) fn new(id: u64, peer: Option<SocketAddr>, connected_at: Instant) -> Self {
         Self {
             id,
             peer,
             connected_at,
-            database: Database::default(),
-            version: Version::default(),
+            database: DatabaseNumber::default(),
+            version: RespVersion::default(),
             consistency: Consistency::default(),
             reply_mode: ReplyMode::On,
             no_evict: false,

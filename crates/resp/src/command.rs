@@ -9,26 +9,26 @@ use kvstore_types::Key;
 
 use crate::{
     channels::CountedReceivers,
-    client::Client,
-    databases::Database,
+    client::ClientSettings,
+    databases::DatabaseNumber,
     deadline::Deadline,
     error::{CommandError, NOT_INTEGER},
     hash_cache::HashCache,
     memory_meter::MemoryMeter,
-    node::Node,
+    node::RespNode,
     numbers::integer,
     reply::Reply,
 };
 
-/// Copying this many bytes counts as one step, the unit in which [`Call::steps`] estimates the cost
-/// of a command.
+/// Copying this many bytes counts as one step, the unit in which [`CommandCall::steps`] estimates
+/// the cost of a command.
 const STEP_BYTES: usize = 256;
 
 pub(crate) type CommandResult = Result<Reply, CommandError>;
 
 /// Runs a command with its arguments, which exclude the command name. A handler may be retried, so
 /// it must not modify anything but its context.
-pub(crate) type Handler = fn(&mut Context<'_>, &[Bytes]) -> CommandResult;
+pub(crate) type CommandHandler = fn(&mut CommandContext<'_>, &[Bytes]) -> CommandResult;
 
 /// Determines how a command is executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub(crate) enum CommandKind {
 
 /// Specifies which arguments of a command are keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Keys {
+pub(crate) enum KeyPositions {
     None,
     First,
     /// The argument after a subcommand.
@@ -79,9 +79,9 @@ pub(crate) struct CommandSpec {
     /// minimum.
     pub(crate) arity: i8,
     pub(crate) kind: CommandKind,
-    pub(crate) keys: Keys,
-    pub(crate) need: ReadRequirement,
-    pub(crate) handler: Handler,
+    pub(crate) keys: KeyPositions,
+    pub(crate) read_requirement: ReadRequirement,
+    pub(crate) handler: CommandHandler,
 }
 
 impl CommandSpec {
@@ -105,7 +105,7 @@ impl CommandSpec {
 
     /// Returns whether this is a hash command. Hash commands operate on the hash cache.
     pub(crate) fn is_hash_command(&self) -> bool {
-        self.keys == Keys::First && self.name.starts_with('h')
+        self.keys == KeyPositions::First && self.name.starts_with('h')
     }
 
     /// Returns whether the command only depends on the existence, type or TTL of its keys.
@@ -118,10 +118,10 @@ impl CommandSpec {
     /// command name.
     pub(crate) const fn keys_max(&self, arguments: usize) -> usize {
         match self.keys {
-            Keys::None | Keys::First | Keys::Second => 1,
-            Keys::FirstTwo => 2,
-            Keys::Pairs => arguments / 2,
-            Keys::All | Keys::Counted => arguments,
+            KeyPositions::None | KeyPositions::First | KeyPositions::Second => 1,
+            KeyPositions::FirstTwo => 2,
+            KeyPositions::Pairs => arguments / 2,
+            KeyPositions::All | KeyPositions::Counted => arguments,
         }
     }
 
@@ -133,13 +133,13 @@ impl CommandSpec {
             arguments.get(1).and_then(|count| usize::try_from(integer(count)?).ok()).unwrap_or(0)
         };
         let (skipped, step, count) = match self.keys {
-            Keys::None => (0, 1, 0),
-            Keys::First => (0, 1, 1),
-            Keys::Second => (1, 1, 1),
-            Keys::FirstTwo => (0, 1, 2),
-            Keys::All => (0, 1, usize::MAX),
-            Keys::Pairs => (0, 2, usize::MAX),
-            Keys::Counted => (2, 1, counted()),
+            KeyPositions::None => (0, 1, 0),
+            KeyPositions::First => (0, 1, 1),
+            KeyPositions::Second => (1, 1, 1),
+            KeyPositions::FirstTwo => (0, 1, 2),
+            KeyPositions::All => (0, 1, usize::MAX),
+            KeyPositions::Pairs => (0, 2, usize::MAX),
+            KeyPositions::Counted => (2, 1, counted()),
         };
         arguments.iter().skip(skipped).step_by(step).take(count)
     }
@@ -147,12 +147,12 @@ impl CommandSpec {
 
 /// A command with its arguments.
 #[derive(Debug)]
-pub(crate) struct Call {
+pub(crate) struct CommandCall {
     pub(crate) spec: &'static CommandSpec,
     pub(crate) arguments: Vec<Bytes>,
 }
 
-impl Call {
+impl CommandCall {
     /// Estimates the cost of the call in steps of work.
     pub(crate) fn steps(&self) -> usize {
         let bytes: usize = self.arguments.iter().map(Bytes::len).sum();
@@ -169,13 +169,16 @@ impl Call {
     }
 
     /// Returns the keys of the call. Invalid keys are skipped here and rejected by the handler.
-    pub(crate) fn keys(&self, database: Database) -> impl Iterator<Item = (Key, ReadRequirement)> {
+    pub(crate) fn keys(
+        &self,
+        database: DatabaseNumber,
+    ) -> impl Iterator<Item = (Key, ReadRequirement)> {
         let returns_value =
             || self.arguments.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"get"));
         let need = if self.spec.name == "set" && !returns_value() {
             ReadRequirement::Header
         } else {
-            self.spec.need
+            self.spec.read_requirement
         };
         self.spec
             .key_names(&self.arguments)
@@ -229,18 +232,18 @@ pub(crate) struct GroupState {
 }
 
 /// The context in which a command runs.
-pub(crate) struct Context<'a> {
-    pub(crate) node: &'a Node,
+pub(crate) struct CommandContext<'a> {
+    pub(crate) node: &'a RespNode,
     pub(crate) table: &'static CommandTable,
-    pub(crate) client: &'a mut Arc<Client>,
+    pub(crate) client: &'a mut Arc<ClientSettings>,
     pub(crate) view: &'a mut TransactionView,
     pub(crate) state: &'a mut GroupState,
     pub(crate) deadline: &'a Deadline,
 }
 
-impl Context<'_> {
+impl CommandContext<'_> {
     /// Returns the client's settings for modification.
-    pub(crate) fn settings_mut(&mut self) -> &mut Client {
+    pub(crate) fn settings_mut(&mut self) -> &mut ClientSettings {
         Arc::make_mut(self.client)
     }
 
@@ -269,10 +272,12 @@ impl Context<'_> {
     /// Runs `step` atomically, undoing its changes if it fails.
     pub(crate) fn atomically<T, E>(
         &mut self,
-        step: impl FnOnce(&mut Context<'_>) -> Result<T, E>,
+        step: impl FnOnce(&mut CommandContext<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
         let Self { node, table, client, view, state, deadline } = self;
-        view.atomically(|view| step(&mut Context { node, table, client, view, state, deadline }))
+        view.atomically(|view| {
+            step(&mut CommandContext { node, table, client, view, state, deadline })
+        })
     }
 
     /// Runs a command atomically.

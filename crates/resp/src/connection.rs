@@ -15,19 +15,19 @@ use kvstore_types::{Key, Revision};
 
 use crate::{
     channels::{Subscription, SubscriptionKind},
-    client::{Client, ReplyMode},
-    command::{Call, CommandResult, CommandSpec, Keys},
+    client::{ClientSettings, ReplyMode},
+    command::{CommandCall, CommandResult, CommandSpec, KeyPositions},
     error::{CommandError, display_bytes},
     mailbox::Mailbox,
     metrics::CommandMetrics,
-    node::Node,
+    node::RespNode,
     reply::Reply,
-    socket::Socket,
+    socket::RespSocket,
 };
 
 /// A command as it was received.
 #[derive(Clone, Copy)]
-pub(crate) struct Request<'a> {
+pub(crate) struct RespRequest<'a> {
     /// The command's specification. `table_index` is its index in the command table, or an index
     /// past the end if the command is unknown.
     pub(crate) spec: Option<&'static CommandSpec>,
@@ -37,7 +37,7 @@ pub(crate) struct Request<'a> {
     pub(crate) argument_ranges: &'a [Range<usize>],
 }
 
-impl<'a> Request<'a> {
+impl<'a> RespRequest<'a> {
     pub(crate) fn argument(&self, index: usize) -> &'a [u8] {
         self.argument_ranges
             .get(index)
@@ -54,8 +54,8 @@ impl<'a> Request<'a> {
         self.argument_ranges.iter().skip(1).map(|argument| self.bytes.slice(argument.clone()))
     }
 
-    pub(crate) fn call(&self) -> Option<Call> {
-        Some(Call { spec: self.valid_spec()?, arguments: self.arguments().collect() })
+    pub(crate) fn call(&self) -> Option<CommandCall> {
+        Some(CommandCall { spec: self.valid_spec()?, arguments: self.arguments().collect() })
     }
 
     /// Returns the error for an unknown command or a wrong number of arguments.
@@ -79,7 +79,7 @@ impl<'a> Request<'a> {
 
 /// The commands queued between `MULTI` and `EXEC`.
 pub(crate) struct TransactionQueue {
-    pub(crate) calls: Vec<Call>,
+    pub(crate) calls: Vec<CommandCall>,
     pub(crate) reservation: Reservation,
     /// Whether a command was rejected, in which case `EXEC` runs none of them.
     pub(crate) is_aborted: bool,
@@ -94,7 +94,8 @@ pub(crate) struct WatchedKeys {
     pub(crate) reservation: Reservation,
 }
 
-/// The subscriptions of a connection. Between commands, there is always at least one.
+/// The subscriptions of a connection. This value is dropped when the last subscription ends, so it
+/// is never empty between commands.
 pub(crate) struct Subscriptions {
     /// The caller that subscribed. The connection is closed if its permissions are revoked or
     /// expire.
@@ -103,11 +104,11 @@ pub(crate) struct Subscriptions {
     pub(crate) topics: HashMap<(SubscriptionKind, Bytes), Arc<Subscription>>,
 }
 
-pub(crate) struct Connection<'a> {
-    pub(crate) node: &'a Arc<Node>,
+pub(crate) struct RespConnection<'a> {
+    pub(crate) node: &'a Arc<RespNode>,
     pub(crate) metrics: &'a CommandMetrics,
-    pub(crate) socket: Socket,
-    pub(crate) client: Arc<Client>,
+    pub(crate) socket: RespSocket,
+    pub(crate) client: Arc<ClientSettings>,
     pub(crate) callers: CallerCache,
     pub(crate) queue: Option<Box<TransactionQueue>>,
     pub(crate) watched: Option<Box<WatchedKeys>>,
@@ -119,7 +120,7 @@ pub(crate) struct Connection<'a> {
     pub(crate) is_closing: bool,
 }
 
-impl Connection<'_> {
+impl RespConnection<'_> {
     /// Returns the caller, provided that the connection's token is still valid.
     pub(crate) fn caller(&mut self) -> Result<Arc<Caller>, CommandError> {
         Ok(Arc::clone(self.callers.caller(&self.node.service, self.client.token.as_deref())?))
@@ -139,10 +140,10 @@ impl Connection<'_> {
     /// Counts, logs and sends the reply to a command.
     pub(crate) async fn send_result(
         &mut self,
-        request: &Request<'_>,
-        send_result: CommandResult,
+        request: &RespRequest<'_>,
+        result: CommandResult,
     ) -> io::Result<()> {
-        let reply = send_result.unwrap_or_else(CommandError::into_reply);
+        let reply = result.unwrap_or_else(CommandError::into_reply);
         let error = if let Reply::Error(text) = &reply {
             text.split(|byte| *byte == b' ').next()
         } else {
@@ -160,7 +161,7 @@ impl Connection<'_> {
 
     /// Counts and logs a series of commands with the same name whose replies are already in the
     /// socket's buffer.
-    pub(crate) fn record_replies(&self, requests: &[Request<'_>]) {
+    pub(crate) fn record_replies(&self, requests: &[RespRequest<'_>]) {
         requests
             .first()
             .into_iter()
@@ -172,13 +173,13 @@ impl Connection<'_> {
 
     /// Writes to the request log. The log includes a command's first key, but never a value or a
     /// password.
-    fn log(&self, request: &Request<'_>, error: Option<&[u8]>) {
+    fn log(&self, request: &RespRequest<'_>, error: Option<&[u8]>) {
         tracing::debug!(
             target: "requests",
             peer = self.client.peer.map(tracing::field::display),
             token = Some(&*self.client.user).filter(|user| !user.is_empty()),
             command = request.spec.map_or("unknown", |spec| spec.name),
-            key = request.spec.filter(|spec| !matches!(spec.keys, Keys::None | Keys::Counted)).map(|_| tracing::field::debug(display_bytes(request.argument(1)))),
+            key = request.spec.filter(|spec| !matches!(spec.keys, KeyPositions::None | KeyPositions::Counted)).map(|_| tracing::field::debug(display_bytes(request.argument(1)))),
             error = error.map(|code| tracing::field::debug(display_bytes(code))),
             "answered"
         );
@@ -196,7 +197,7 @@ impl Connection<'_> {
     }
 }
 
-impl Drop for Connection<'_> {
+impl Drop for RespConnection<'_> {
     fn drop(&mut self) {
         self.unsubscribe_all();
         self.node.clients.lock().remove(&self.client.id);

@@ -19,11 +19,11 @@ const PREFIXES: [&str; DATABASES as usize] = [
 
 /// A Redis database number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Database(u8);
+pub(crate) struct DatabaseNumber(u8);
 
-impl Database {
-    pub(crate) fn parse(key_text: &[u8]) -> Result<Self, CommandError> {
-        let number = u8::try_from(integer(key_text).ok_or(NOT_INTEGER)?)
+impl DatabaseNumber {
+    pub(crate) fn parse(argument: &[u8]) -> Result<Self, CommandError> {
+        let number = u8::try_from(integer(argument).ok_or(NOT_INTEGER)?)
             .ok()
             .filter(|number| *number < DATABASES);
         number.map(Self).ok_or(CommandError::text("ERR DB index is out of range"))

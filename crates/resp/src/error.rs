@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use kvstore_service::{
-    Reason, Rejection, RejectionClass, ServiceError, Unauthenticated, ViewError,
+    AuthenticationFailure, Rejection, RejectionClass, RejectionReason, ServiceError, ViewError,
 };
 
 use crate::reply::Reply;
@@ -117,14 +117,14 @@ const fn error_code(rejection: &Rejection) -> &'static str {
     match (rejection.class, rejection.reason) {
         (RejectionClass::OutcomeUnknown, _) => "UNKNOWN",
         (RejectionClass::NoSpace, _) => "OOM",
-        (_, Reason::DatabaseReadOnly | Reason::DataDamaged) => "READONLY",
+        (_, RejectionReason::DatabaseReadOnly | RejectionReason::DataDamaged) => "READONLY",
         (
             _,
-            Reason::NoLeader
-            | Reason::NoMajority
-            | Reason::LeaderUnreachable
-            | Reason::NodeBehind
-            | Reason::NodeRemoved,
+            RejectionReason::NoLeader
+            | RejectionReason::NoMajority
+            | RejectionReason::LeaderUnreachable
+            | RejectionReason::NodeBehind
+            | RejectionReason::NodeRemoved,
         ) => "CLUSTERDOWN",
         // This node can no longer serve requests, so the client must use another one.
         _ if !rejection.is_retryable() => "CLUSTERDOWN",
@@ -155,18 +155,18 @@ impl From<ServiceError> for CommandError {
     }
 }
 
-impl From<Reason> for CommandError {
-    fn from(reason: Reason) -> Self {
+impl From<RejectionReason> for CommandError {
+    fn from(reason: RejectionReason) -> Self {
         ServiceError::from(reason).into()
     }
 }
 
-impl From<Unauthenticated> for CommandError {
-    fn from(error: Unauthenticated) -> Self {
+impl From<AuthenticationFailure> for CommandError {
+    fn from(error: AuthenticationFailure) -> Self {
         match error {
-            Unauthenticated::NoToken | Unauthenticated::Unknown => NO_AUTH,
-            Unauthenticated::Unreadable => Reason::TokensUnreadable.into(),
-            Unauthenticated::NotConfigured => format!("NOAUTH {error}").into(),
+            AuthenticationFailure::NoToken | AuthenticationFailure::Unknown => NO_AUTH,
+            AuthenticationFailure::Unreadable => RejectionReason::TokensUnreadable.into(),
+            AuthenticationFailure::NotConfigured => format!("NOAUTH {error}").into(),
         }
     }
 }

@@ -4,22 +4,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvstore_service::{Caller, Reason, Session, ViewError};
+use kvstore_service::{Caller, RejectionReason, Session, ViewError};
 use kvstore_types::{
     Consistency, Projection,
     limits::{BATCH_ITEMS_MAX, ITEM_OVERHEAD_BYTES},
 };
 
 use crate::{
-    command::{Call, CommandKind, CommandResult, Context},
-    connection::{Connection, TransactionQueue, WatchedKeys},
+    command::{CommandCall, CommandContext, CommandKind, CommandResult},
+    connection::{RespConnection, TransactionQueue, WatchedKeys},
     error::CommandError,
     limits::RETRIES_MAX,
     reply::Reply,
     writes::{CommandResults, TransactionPlan},
 };
 
-impl Connection<'_> {
+impl RespConnection<'_> {
     pub(crate) fn multi(&mut self) -> CommandResult {
         if self.queue.is_some() {
             return Err(CommandError::text("ERR MULTI calls can not be nested"));
@@ -39,7 +39,10 @@ impl Connection<'_> {
     }
 
     /// Queues a command for `EXEC`.
-    pub(crate) fn enqueue(&mut self, Call { spec, arguments }: Call) -> CommandResult {
+    pub(crate) fn enqueue(
+        &mut self,
+        CommandCall { spec, arguments }: CommandCall,
+    ) -> CommandResult {
         if spec.kind == CommandKind::Mode {
             return Err(CommandError::text("ERR Command not allowed inside a transaction"));
         }
@@ -55,10 +58,10 @@ impl Connection<'_> {
                 ));
             }
             if !queue.reservation.grow(bytes as u64) {
-                return Err(Reason::MemoryFull.into());
+                return Err(RejectionReason::MemoryFull.into());
             }
             // Copy the arguments, because a slice would keep its whole receive buffer alive.
-            queue.calls.push(Call {
+            queue.calls.push(CommandCall {
                 spec,
                 arguments: arguments
                     .iter()
@@ -105,7 +108,7 @@ impl Connection<'_> {
                 .await?
                 .entry;
             if !watched.reservation.grow((key.as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64) {
-                return Err(Reason::MemoryFull.into());
+                return Err(RejectionReason::MemoryFull.into());
             }
             watched.keys.push((key, entry.map(|entry| entry.header.revision)));
         }
@@ -139,7 +142,7 @@ impl Connection<'_> {
             .any(|call| matches!(call.spec.kind, CommandKind::Session | CommandKind::Plain));
         let keys = watched.iter().map(|(key, _)| key.clone()).collect();
         let plan = TransactionPlan { calls: calls.into(), watched: keys, retries: RETRIES_MAX };
-        let body = move |context: &mut Context<'_>, calls: &[Call]| {
+        let body = move |context: &mut CommandContext<'_>, calls: &[CommandCall]| {
             for (key, revision) in &watched {
                 if !context.view.is_unchanged(key, *revision)? {
                     return Ok(CommandResults::new(vec![Ok(Reply::NullArray)]));
@@ -156,7 +159,7 @@ impl Connection<'_> {
             Ok(CommandResults { results: vec![Ok(Reply::Array(replies))], meter })
         };
         let results =
-            self.transact(session, caller, plan, body).await?.ok_or(Reason::Contention)?;
+            self.transact(session, caller, plan, body).await?.ok_or(RejectionReason::Contention)?;
         if changes_client {
             self.register();
         }

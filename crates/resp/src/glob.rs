@@ -40,7 +40,8 @@ impl<'a> Glob<'a> {
     }
 
     /// Like [`Self::matches`], but checks a deadline. Use this for long names or many names,
-    /// because the matching time can be proportional to the product of the two lengths.
+    /// because the matching time can be proportional to the length of the pattern times the length
+    /// of the name.
     pub(crate) fn matches_with_deadline(
         self,
         name: &[u8],

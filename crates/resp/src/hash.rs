@@ -33,7 +33,7 @@ pub(crate) fn is_hash(content: &TransactionValue) -> bool {
 }
 
 #[derive(Default)]
-pub(crate) struct Hash {
+pub(crate) struct RedisHash {
     /// Maps field names to JSON-encoded values. Most of them are slices of the stored document. A
     /// deleted field keeps its position with an empty value, because removing it would shift all
     /// later fields.
@@ -44,7 +44,7 @@ pub(crate) struct Hash {
     pub(crate) is_changed: bool,
 }
 
-impl Hash {
+impl RedisHash {
     /// Parses a stored value. `reserve` is called with the memory that the hash needs so far.
     pub(crate) fn parse(
         content: &TransactionValue,
@@ -55,7 +55,7 @@ impl Hash {
             .flatten()
             .ok_or(WRONG_TYPE)?;
         let mut error = WRONG_TYPE;
-        let parser = Parser { document: &content.bytes, reserve, error: &mut error };
+        let parser = HashParser { document: &content.bytes, reserve, error: &mut error };
         let fields =
             serde_json::Deserializer::from_str(json).deserialize_map(parser).map_err(|_| error)?;
         Ok(Self { fields, ..Self::default() })
@@ -70,16 +70,16 @@ impl Hash {
         self.fields.len() * FIELD_BYTES + self.added_bytes
     }
 
-    pub(crate) fn get(&self, field: &[u8]) -> Option<Element<'_>> {
-        self.json(field).map(Element::Value)
+    pub(crate) fn get(&self, field: &[u8]) -> Option<HashElement<'_>> {
+        self.json(field).map(HashElement::Value)
     }
 
     /// Returns the names and values in insertion order.
-    pub(crate) fn pairs(&self) -> impl Iterator<Item = [Element<'_>; 2]> {
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = [HashElement<'_>; 2]> {
         self.fields
             .iter()
             .filter(|(_, json)| !json.is_empty())
-            .map(|(name, json)| [Element::Name(name), Element::Value(json)])
+            .map(|(name, json)| [HashElement::Name(name), HashElement::Value(json)])
     }
 
     /// Sets a field and returns whether it is new.
@@ -141,12 +141,12 @@ impl Hash {
 
 /// The name or the value of a field, in its stored form.
 #[derive(Clone, Copy)]
-pub(crate) enum Element<'a> {
+pub(crate) enum HashElement<'a> {
     Name(&'a Bytes),
     Value(&'a Bytes),
 }
 
-impl<'a> Element<'a> {
+impl<'a> HashElement<'a> {
     /// Returns the bytes that a client sees. They are borrowed unless they contain escapes.
     pub(crate) fn bytes(self) -> Cow<'a, [u8]> {
         let text = match self {
@@ -179,13 +179,13 @@ fn unquote(json: &[u8]) -> Option<Cow<'_, str>> {
     }
 }
 
-struct Parser<'a> {
+struct HashParser<'a> {
     document: &'a Bytes,
     reserve: &'a mut dyn FnMut(usize) -> Result<(), CommandError>,
     error: &'a mut CommandError,
 }
 
-impl<'de> Visitor<'de> for Parser<'_> {
+impl<'de> Visitor<'de> for HashParser<'_> {
     type Value = IndexMap<Bytes, Bytes>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {

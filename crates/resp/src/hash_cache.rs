@@ -1,16 +1,18 @@
 //! Caches the hashes that the commands of a transaction or pipeline have parsed. Without this
 //! cache, N commands on one hash would parse and serialize it N times.
 //!
-//! The view always knows whether a hash exists and when it expires, but the value in the view may
-//! be older than the cached one. The caller must write the changes back before any other command
-//! uses the value and before the commit.
+//! The `TransactionView` is always up to date on whether a hash exists and when it expires, but the
+//! value in the view may be older than the cached one. The caller must write the changes back to
+//! the view before any other command uses the value and before the commit.
 
 use std::collections::HashMap;
 
-use kvstore_service::{Budget, Permission, Reason, Reservation, TransactionValue, TransactionView};
+use kvstore_service::{
+    Budget, Permission, RejectionReason, Reservation, TransactionValue, TransactionView,
+};
 use kvstore_types::{Key, MediaType, Projection};
 
-use crate::{error::CommandError, hash::Hash};
+use crate::{error::CommandError, hash::RedisHash};
 
 /// Smaller hashes are parsed and written by each command, which is cheaper than caching them.
 const CACHED_BYTES_MIN: usize = 512;
@@ -21,7 +23,7 @@ pub(crate) struct HashCache(HashMap<Key, OpenHash>);
 /// A hash that was taken out of the cache for one command.
 #[derive(Default)]
 pub(crate) struct OpenHash {
-    pub(crate) hash: Hash,
+    pub(crate) hash: RedisHash,
     /// The length of the value in the view.
     pub(crate) stored_bytes: usize,
     /// An upper bound on the number of bytes that the unwritten changes add to `stored_bytes`.
@@ -69,7 +71,7 @@ impl HashCache {
         (view, budget): (&mut TransactionView, &Budget),
         key: Key,
         (growth_bytes, value_bytes_max): (usize, usize),
-        command: impl FnOnce(&mut Hash) -> Result<T, CommandError>,
+        command: impl FnOnce(&mut RedisHash) -> Result<T, CommandError>,
     ) -> Result<T, CommandError> {
         view.caller().check_key(Permission::Write, &key)?;
         let mut open = self.open(view, budget, &key)?;
@@ -124,7 +126,8 @@ impl HashCache {
 impl OpenHash {
     fn parse(content: &TransactionValue, budget: &Budget) -> Result<Self, CommandError> {
         let (mut reservation, stored_bytes) = (None, content.bytes.len());
-        let hash = Hash::parse(content, &mut |bytes| reserve(&mut reservation, budget, bytes))?;
+        let hash =
+            RedisHash::parse(content, &mut |bytes| reserve(&mut reservation, budget, bytes))?;
         if stored_bytes >= CACHED_BYTES_MIN {
             reserve(&mut reservation, budget, hash.memory_bytes())?;
         }
@@ -173,5 +176,5 @@ fn reserve(
     let is_reserved = reservation
         .get_or_insert_with(|| budget.empty_reservation())
         .resize((bytes as u64).min(budget.limit() / 3));
-    if is_reserved { Ok(()) } else { Err(Reason::MemoryFull.into()) }
+    if is_reserved { Ok(()) } else { Err(RejectionReason::MemoryFull.into()) }
 }

@@ -7,16 +7,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_service::{Caller, Demand, Permission, Service};
+use kvstore_service::{Caller, Permission, ResourceDemand, Service};
 use kvstore_types::{Consistency, Projection, limits::PAGE_ENTRIES_MAX};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::{
-    databases::Database,
+    databases::DatabaseNumber,
     error::CommandError,
     limits::{DATABASES, LISTING_TIME_MAX},
-    listing::Listing,
+    listing::KeyListing,
     lru_cache::LruCache,
 };
 
@@ -33,24 +33,24 @@ const REUSE_FACTOR: u32 = 20;
 
 /// The number of keys in one database.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Count {
+pub(crate) struct KeyCount {
     pub(crate) keys: usize,
     pub(crate) expiring: usize,
 }
 
-pub(crate) type Counts = [Count; DATABASES as usize];
+pub(crate) type DatabaseKeyCounts = [KeyCount; DATABASES as usize];
 
 #[derive(Default)]
-struct Estimate {
+struct KeyCountEstimate {
     /// Until the first count is complete, this contains the partial result.
-    counts: Counts,
+    counts: DatabaseKeyCounts,
     is_counting: bool,
     /// The time at which the next count is due, or `None` until the first count is complete.
     next_count: Option<Instant>,
     is_slow: bool,
 }
 
-pub(crate) struct Keyspace(Mutex<LruCache<Vec<String>, watch::Sender<Estimate>>>);
+pub(crate) struct Keyspace(Mutex<LruCache<Vec<String>, watch::Sender<KeyCountEstimate>>>);
 
 impl Default for Keyspace {
     fn default() -> Self {
@@ -60,7 +60,7 @@ impl Default for Keyspace {
 
 impl Keyspace {
     /// Returns the latest counts of the keys that the caller may read.
-    pub(crate) fn counts(&self, caller: &Caller) -> Counts {
+    pub(crate) fn counts(&self, caller: &Caller) -> DatabaseKeyCounts {
         self.estimate(caller).map(|estimate| estimate.borrow().counts).unwrap_or_default()
     }
 
@@ -84,7 +84,7 @@ impl Keyspace {
         .await;
     }
 
-    fn estimate(&self, caller: &Caller) -> Option<watch::Sender<Estimate>> {
+    fn estimate(&self, caller: &Caller) -> Option<watch::Sender<KeyCountEstimate>> {
         let prefixes: Vec<String> =
             caller.prefixes(Permission::Read).ok()?.into_iter().map(Into::into).collect();
         let mut estimates = self.0.lock();
@@ -96,7 +96,7 @@ impl Keyspace {
     }
 }
 
-async fn recount(service: Service, caller: Arc<Caller>, estimate: watch::Sender<Estimate>) {
+async fn recount(service: Service, caller: Arc<Caller>, estimate: watch::Sender<KeyCountEstimate>) {
     let started = Instant::now();
     let counts = count(&service, &caller, &estimate, started).await;
     let duration = started.elapsed();
@@ -117,19 +117,20 @@ async fn recount(service: Service, caller: Arc<Caller>, estimate: watch::Sender<
 async fn count(
     service: &Service,
     caller: &Caller,
-    estimate: &watch::Sender<Estimate>,
+    estimate: &watch::Sender<KeyCountEstimate>,
     started: Instant,
-) -> Result<Counts, CommandError> {
+) -> Result<DatabaseKeyCounts, CommandError> {
     // The count is not a command, so it does not count against the token's rate limit.
-    let (session, _) = service.enter_group(caller, 0, Demand::Control)?;
-    let (mut listing, mut counts) = (Listing::all_databases(caller)?, Counts::default());
+    let (session, _) = service.enter_group(caller, 0, ResourceDemand::Control)?;
+    let (mut listing, mut counts) =
+        (KeyListing::all_databases(caller)?, DatabaseKeyCounts::default());
     while let Some(query) = listing
         .query(PAGE_ENTRIES_MAX, Projection::Header)
         .filter(|_| started.elapsed() < LISTING_TIME_MAX)
     {
         let page = session.read_range(&query, Consistency::Stale).await?.page;
         for entry in &page.entries {
-            let database = Database::containing(entry.key.as_str());
+            let database = DatabaseNumber::containing(entry.key.as_str());
             if let Some(count) = counts
                 .get_mut(usize::from(database.number()))
                 .filter(|_| entry.key.as_str() != database.prefix())

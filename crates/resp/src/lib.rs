@@ -37,5 +37,5 @@ mod socket;
 mod subscriptions;
 mod writes;
 
-pub use kvstore_net::{ListenerOptions, Tls};
+pub use kvstore_net::{ListenerOptions, ListenerTls};
 pub use serve::serve;

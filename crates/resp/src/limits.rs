@@ -16,8 +16,8 @@ pub(crate) const ANONYMOUS_ARGUMENTS_MAX: usize = 10;
 pub(crate) const ANONYMOUS_COMMAND_BYTES_MAX: usize = 16 << 10;
 /// The maximum size of an inline command.
 pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
-/// The input that a connection processes in one iteration. The iteration ends with the command that
-/// exceeds this size.
+/// The number of input bytes that a connection processes in one iteration of its command loop. The
+/// iteration ends with the command that takes the total over this limit.
 pub(crate) const ITERATION_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of commands that a connection processes in one iteration.
 pub(crate) const ITERATION_COMMANDS_MAX: usize = 1_000;

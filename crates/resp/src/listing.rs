@@ -1,28 +1,28 @@
 //! Generates the range queries that page through a database's keys. The queries stay within the
-//! requested prefix and the caller's permitted prefixes, and they skip each other database with a
-//! single seek. The caller executes the queries.
+//! requested prefix and the caller's permitted prefixes. When they reach the keys of another
+//! database, they skip all of them with a single seek. The caller executes the queries.
 
 use kvstore_service::{Caller, Permission};
 use kvstore_types::{Key, KeyRange, Projection, RangeQuery, limits::KEY_CHARS_MAX};
 
-use crate::{databases::Database, error::CommandError, escape};
+use crate::{databases::DatabaseNumber, error::CommandError, escape};
 
-pub(crate) struct Listing {
+pub(crate) struct KeyListing {
     /// `None` lists the keys of all databases.
-    database: Option<Database>,
+    database: Option<DatabaseNumber>,
     /// The remaining prefixes in reverse order. They do not overlap.
     prefixes: Vec<String>,
     /// The last key that was examined.
     after: Option<Key>,
 }
 
-impl Listing {
+impl KeyListing {
     /// Lists the keys whose names start with `name_prefix` and for which the caller has
     /// `permission`.
     pub(crate) fn new(
         caller: &Caller,
         permission: Permission,
-        database: Database,
+        database: DatabaseNumber,
         name_prefix: &str,
         after: Option<Key>,
     ) -> Result<Self, CommandError> {
@@ -43,7 +43,7 @@ impl Listing {
     fn with_prefix(
         caller: &Caller,
         permission: Permission,
-        database: Option<Database>,
+        database: Option<DatabaseNumber>,
         wanted: &str,
         after: Option<Key>,
     ) -> Result<Self, CommandError> {
@@ -56,7 +56,7 @@ impl Listing {
         // Drop prefixes that belong to another database. They contain no visible keys, and skipping
         // that database would move the cursor out of their range.
         prefixes.retain(|prefix| {
-            database.is_none_or(|database| Database::containing(prefix) == database)
+            database.is_none_or(|database| DatabaseNumber::containing(prefix) == database)
         });
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, earlier| later.starts_with(&**earlier));
@@ -83,7 +83,8 @@ impl Listing {
     /// Returns whether a key from a page belongs to the listed database.
     pub(crate) fn includes(&self, key: &Key) -> bool {
         self.database.is_none_or(|database| {
-            Database::containing(key.as_str()) == database && key.as_str() != database.prefix()
+            DatabaseNumber::containing(key.as_str()) == database
+                && key.as_str() != database.prefix()
         })
     }
 
@@ -94,7 +95,7 @@ impl Listing {
             self.after = self.prefixes.pop().and_then(|prefix| last_key_with_prefix(&prefix));
             return Ok(());
         };
-        let owner = Database::containing(next.as_str());
+        let owner = DatabaseNumber::containing(next.as_str());
         let is_foreign = self.database.is_some_and(|database| database != owner);
         let after =
             is_foreign.then(|| last_key_with_prefix(owner.prefix())).flatten().unwrap_or(next);

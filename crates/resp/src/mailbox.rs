@@ -21,17 +21,17 @@ use crate::{limits::MAILBOX_BYTES_MAX, memory_meter::MemoryMeter, reply::Reply};
 pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 160;
 /// The memory charged for one queue entry. It is twice the entry's size, because the queue doubles
 /// when it grows.
-const ENTRY_BYTES: usize = 2 * size_of::<Entry>();
+const ENTRY_BYTES: usize = 2 * size_of::<MailboxEntry>();
 
 /// A message, shared by all of its receivers.
-pub(crate) struct Message {
+pub(crate) struct PubSubMessage {
     pub(crate) channel: Bytes,
     pub(crate) payload: Bytes,
     pub(crate) reservation: Reservation,
 }
 
 /// A message with the pattern that it matched.
-type Entry = (Option<Bytes>, Arc<Message>);
+type MailboxEntry = (Option<Bytes>, Arc<PubSubMessage>);
 
 /// Indicates that a subscriber has missed a message. The subscriber is disconnected so that it
 /// notices the loss.
@@ -40,24 +40,24 @@ pub(crate) struct MissedMessage;
 pub(crate) struct Mailbox {
     queue: Mutex<MessageQueue>,
     budget: Budget,
-    pub(crate) filled: Notify,
+    pub(crate) wakeup: Notify,
 }
 
 #[derive(Default)]
 struct MessageQueue {
-    entries: VecDeque<Entry>,
+    entries: VecDeque<MailboxEntry>,
     meter: MemoryMeter,
     bytes: u64,
     /// The size of the messages that have arrived since the connection last dequeued one.
     stalled_bytes: u64,
     /// The delivery round of the newest message.
     round: u64,
-    has_gap: bool,
+    has_missed_message: bool,
 }
 
 impl Mailbox {
     pub(crate) fn new(budget: Budget) -> Self {
-        Self { queue: Mutex::default(), budget, filled: Notify::new() }
+        Self { queue: Mutex::default(), budget, wakeup: Notify::new() }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -71,7 +71,7 @@ impl Mailbox {
     pub(crate) fn take(&self) -> Result<Option<Reply>, MissedMessage> {
         let mut queue = self.queue.lock();
         let Some((pattern, message)) = queue.entries.pop_front() else {
-            return if queue.has_gap { Err(MissedMessage) } else { Ok(None) };
+            return if queue.has_missed_message { Err(MissedMessage) } else { Ok(None) };
         };
         (queue.bytes, queue.stalled_bytes) = (queue.bytes - message.reservation.bytes(), 0);
         if queue.entries.is_empty() {
@@ -92,9 +92,9 @@ impl Mailbox {
     ///
     /// The connection cannot run while the messages of one delivery round are being added, so the
     /// limits are only checked at the start of a round.
-    pub(crate) fn put(&self, entry: Entry, round: u64, is_cancelled: &AtomicBool) {
+    pub(crate) fn put(&self, entry: MailboxEntry, round: u64, is_cancelled: &AtomicBool) {
         let mut queue = self.queue.lock();
-        if queue.has_gap || is_cancelled.load(Ordering::Relaxed) {
+        if queue.has_missed_message || is_cancelled.load(Ordering::Relaxed) {
             return;
         }
         let limit = MAILBOX_BYTES_MAX.min(self.budget.limit() / 2);
@@ -107,12 +107,12 @@ impl Mailbox {
         queue.bytes += entry.1.reservation.bytes();
         queue.stalled_bytes += entry.1.reservation.bytes();
         queue.entries.push_back(entry);
-        self.filled.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Drops all messages and makes the connection close.
     pub(crate) fn fail(&self) {
-        *self.queue.lock() = MessageQueue { has_gap: true, ..MessageQueue::default() };
-        self.filled.notify_one();
+        *self.queue.lock() = MessageQueue { has_missed_message: true, ..MessageQueue::default() };
+        self.wakeup.notify_one();
     }
 }

@@ -1,6 +1,6 @@
 //! Tracks the memory of replies while they are built, and reserves it from the memory budget.
 
-use kvstore_service::{Budget, Reason, Reservation};
+use kvstore_service::{Budget, RejectionReason, Reservation};
 
 use crate::{
     error::{CommandError, REPLY_TOO_LARGE},
@@ -32,7 +32,7 @@ impl MemoryMeter {
                 return Err(if wanted > budget.limit() / 2 {
                     REPLY_TOO_LARGE
                 } else {
-                    Reason::MemoryFull.into()
+                    RejectionReason::MemoryFull.into()
                 });
             }
         }

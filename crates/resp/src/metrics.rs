@@ -10,7 +10,7 @@ use crate::command::CommandTable;
 /// The metric handles of one command. They are created lazily, because most commands are never
 /// used.
 #[derive(Default)]
-struct Handles {
+struct CommandMetricHandles {
     name: &'static str,
     succeeded: OnceLock<Counter>,
     failed: OnceLock<Counter>,
@@ -19,7 +19,7 @@ struct Handles {
 
 /// The metric handles of each command, indexed like the command table. The last element is for
 /// unknown commands.
-pub(crate) struct CommandMetrics(Vec<Handles>);
+pub(crate) struct CommandMetrics(Vec<CommandMetricHandles>);
 
 impl CommandMetrics {
     pub(crate) fn new(table: &CommandTable) -> Self {
@@ -39,13 +39,16 @@ impl CommandMetrics {
                 .iter()
                 .map(|spec| spec.name)
                 .chain(["unknown"])
-                .map(|name| Handles { name, ..Handles::default() })
+                .map(|name| CommandMetricHandles { name, ..CommandMetricHandles::default() })
                 .collect(),
         )
     }
 
     pub(crate) fn count(&self, table_index: usize, has_failed: bool, commands: usize) {
-        let Some(Handles { name, succeeded, failed, .. }) = self.0.get(table_index) else { return };
+        let Some(CommandMetricHandles { name, succeeded, failed, .. }) = self.0.get(table_index)
+        else {
+            return;
+        };
         let (handle, result) = if has_failed { (failed, "error") } else { (succeeded, "ok") };
         handle
             .get_or_init(
@@ -55,7 +58,9 @@ impl CommandMetrics {
     }
 
     pub(crate) fn record_duration(&self, table_index: usize, elapsed: Duration) {
-        let Some(Handles { name, duration, .. }) = self.0.get(table_index) else { return };
+        let Some(CommandMetricHandles { name, duration, .. }) = self.0.get(table_index) else {
+            return;
+        };
         duration
             .get_or_init(|| histogram!("kvstore_redis_run_duration_seconds", "command" => *name))
             .record(elapsed.as_secs_f64());

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::{
     channels::Channels,
-    client::Client,
+    client::ClientSettings,
     keyspace::Keyspace,
     limits::{CURSORS_MAX, SCRIPTS_BYTES_MAX, SCRIPTS_MAX},
     lru_cache::LruCache,
@@ -21,7 +21,7 @@ use crate::{
 
 /// A compiled script.
 #[derive(Debug, Clone)]
-pub(crate) struct Script {
+pub(crate) struct CompiledScript {
     pub(crate) bytecode: Bytes,
     /// Whether the script's shebang line has the `no-writes` flag.
     pub(crate) is_read_only: bool,
@@ -29,7 +29,7 @@ pub(crate) struct Script {
 
 /// The counters reported by `INFO stats`. They count from the node's startup.
 #[derive(Default)]
-pub(crate) struct Stats {
+pub(crate) struct InfoStats {
     /// The total number of accepted connections, which is also the ID of the newest connection.
     pub(crate) connections: AtomicU64,
     pub(crate) rejected_connections: AtomicU64,
@@ -37,7 +37,7 @@ pub(crate) struct Stats {
     pub(crate) errors: AtomicU64,
 }
 
-pub(crate) struct Node {
+pub(crate) struct RespNode {
     pub(crate) service: Service,
     pub(crate) transactions: TransactionManager,
     pub(crate) channels: Arc<Channels>,
@@ -47,27 +47,27 @@ pub(crate) struct Node {
     /// The part of the memory budget for replies and parsed hashes. The rest stays available for
     /// writes even if clients do not read their replies.
     pub(crate) reply_budget: Budget,
-    pub(crate) stats: Stats,
+    pub(crate) stats: InfoStats,
     pub(crate) keyspace: Keyspace,
     pub(crate) port: u16,
     pub(crate) started_at: Instant,
     /// The settings of each connection, keyed by connection ID.
-    pub(crate) clients: Mutex<BTreeMap<u64, Arc<Client>>>,
+    pub(crate) clients: Mutex<BTreeMap<u64, Arc<ClientSettings>>>,
     /// The last key of each `SCAN` in progress. It is stored here because clients expect a cursor
     /// to be a number, which cannot hold a key.
     pub(crate) cursors: Mutex<LruCache<u64, Key>>,
     /// Compiled scripts, keyed by the SHA-1 digest of their source.
-    pub(crate) scripts: Mutex<LruCache<String, Script>>,
+    pub(crate) scripts: Mutex<LruCache<String, CompiledScript>>,
 }
 
-impl Node {
+impl RespNode {
     pub(crate) fn new(service: Service, port: u16) -> Self {
         let reply_budget = service.budget().sub_budget(service.budget().limit() / 4 * 3);
         Self {
             transactions: TransactionManager::new(service.clone()),
             channels: Arc::new(Channels::new(reply_budget.clone())),
             reply_budget,
-            stats: Stats::default(),
+            stats: InfoStats::default(),
             keyspace: Keyspace::default(),
             anonymous_budget: Budget::new(service.budget().limit() / 8),
             service,

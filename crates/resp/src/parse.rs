@@ -28,7 +28,7 @@ type ParseResult<T> = Result<Option<T>, ProtocolError>;
 
 /// The parser state of one connection.
 #[derive(Debug, Default)]
-pub(crate) struct Parser(Option<Box<PartialArray>>);
+pub(crate) struct RespParser(Option<Box<PartialArray>>);
 
 /// A partially received array. Its offsets are relative to its first byte.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ struct PartialArray {
     next: (usize, usize),
 }
 
-impl Parser {
+impl RespParser {
     /// Parses the command at `start`, appends its argument ranges to `arguments` and returns its
     /// end offset. Returns `None` if the command is incomplete. An empty command has no arguments.
     /// An inline command is unquoted in place.
@@ -269,7 +269,7 @@ mod tests {
     /// error, if any.
     fn parse(input: &[u8], chunk: usize) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
         let (mut parser, mut buffer, mut start, mut commands) =
-            (Parser::default(), Vec::new(), 0, Vec::new());
+            (RespParser::default(), Vec::new(), 0, Vec::new());
         for chunk in input.chunks(chunk) {
             buffer.extend_from_slice(chunk);
             loop {

@@ -8,28 +8,28 @@ use std::{
     time::Instant,
 };
 
-use kvstore_service::{Caller, Demand, Session};
+use kvstore_service::{Caller, ResourceDemand, Session};
 use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 
 use crate::{
     bulk_delete::{delete_all, flush},
     channels::SubscriptionKind,
-    client::{Client, ReplyMode},
-    command::{Call, CommandKind, CommandSpec},
+    client::{ClientSettings, ReplyMode},
+    command::{CommandCall, CommandKind, CommandSpec},
     commands::check_subcommand,
-    connection::{Connection, Request},
+    connection::{RespConnection, RespRequest},
     error::{ABANDONED, CommandError},
     limits::{GROUP_KEYS_MAX, OTHER_ARGUMENTS_MAX},
-    reply::{Reply, Version},
+    reply::{Reply, RespVersion},
     writes::CommandResults,
 };
 
 /// Returns the leading commands that can run as one group, and an upper bound on their number of
 /// keys.
 fn next_group<'a, 'b>(
-    requests: &'a [Request<'b>],
+    requests: &'a [RespRequest<'b>],
     belongs: impl Fn(CommandKind) -> bool,
-) -> (&'a [Request<'b>], usize) {
+) -> (&'a [RespRequest<'b>], usize) {
     let (mut count, mut keys) = (0, 0);
     for request in requests {
         let command_keys = request
@@ -46,10 +46,10 @@ fn next_group<'a, 'b>(
     (requests.get(..count.max(1)).unwrap_or_default(), keys)
 }
 
-impl Connection<'_> {
+impl RespConnection<'_> {
     pub(crate) async fn execute_pipeline(
         &mut self,
-        mut requests: &[Request<'_>],
+        mut requests: &[RespRequest<'_>],
     ) -> io::Result<()> {
         while let Some(first) = requests.first().filter(|_| !self.is_closing) {
             let started = Instant::now();
@@ -65,8 +65,8 @@ impl Connection<'_> {
     /// number of commands handled.
     async fn execute_group(
         &mut self,
-        first: &Request<'_>,
-        requests: &[Request<'_>],
+        first: &RespRequest<'_>,
+        requests: &[RespRequest<'_>],
     ) -> io::Result<usize> {
         let (spec, caller) = match self.check_command(first) {
             Ok(checked) => checked,
@@ -83,17 +83,17 @@ impl Connection<'_> {
             _ => next_group(requests, |_| false),
         };
         let demand = match spec.kind {
-            CommandKind::Plain | CommandKind::Session => Demand::Control,
+            CommandKind::Plain | CommandKind::Session => ResourceDemand::Control,
             _ if is_queued
                 || spec.name == "info"
                 || (spec.kind == CommandKind::Mode && !matches!(spec.name, "exec" | "watch")) =>
             {
-                Demand::Control
+                ResourceDemand::Control
             }
             CommandKind::Write if keys > 1 => {
-                Demand::Entries { bytes: (keys * ITEM_OVERHEAD_BYTES) as u64 }
+                ResourceDemand::Entries { bytes: (keys * ITEM_OVERHEAD_BYTES) as u64 }
             }
-            _ => Demand::Entries { bytes: 0 },
+            _ => ResourceDemand::Entries { bytes: 0 },
         };
         let node = self.node;
         let (session, group) = match node.service.enter_group(&caller, group.len(), demand) {
@@ -121,7 +121,7 @@ impl Connection<'_> {
     /// current state. Returns its specification and its caller.
     fn check_command(
         &mut self,
-        request: &Request<'_>,
+        request: &RespRequest<'_>,
     ) -> Result<(&'static CommandSpec, Arc<Caller>), CommandError> {
         let spec = request.valid_spec().ok_or_else(|| request.validation_error())?;
         if request.argument_ranges.len() > OTHER_ARGUMENTS_MAX
@@ -152,14 +152,14 @@ impl Connection<'_> {
     }
 
     fn is_resp2_subscriber(&self) -> bool {
-        self.subscriptions.is_some() && self.client.version == Version::Resp2
+        self.subscriptions.is_some() && self.client.version == RespVersion::Resp2
     }
 
     /// Sends the error for a rejected command. This aborts an open transaction, and a rejected
     /// `EXEC` also discards it.
     async fn reject(
         &mut self,
-        request: &Request<'_>,
+        request: &RespRequest<'_>,
         mut error: CommandError,
     ) -> io::Result<usize> {
         self.abort();
@@ -185,7 +185,7 @@ impl Connection<'_> {
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        group: &[Request<'_>],
+        group: &[RespRequest<'_>],
         is_queued: bool,
     ) -> io::Result<()> {
         let Some((first, call)) = group.first().and_then(|first| Some((first, first.call()?)))
@@ -257,10 +257,10 @@ impl Connection<'_> {
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        call: Call,
+        call: CommandCall,
     ) -> Result<CommandResults, CommandError> {
-        let Call { spec: CommandSpec { name, .. }, arguments } = call;
-        let topic = (
+        let CommandCall { spec: CommandSpec { name, .. }, arguments } = call;
+        let command_and_kind = (
             *name,
             if name.starts_with('p') {
                 SubscriptionKind::Pattern
@@ -271,7 +271,9 @@ impl Connection<'_> {
         let result = match *name {
             "exec" => return self.exec(session, caller).await,
             "subscribe" | "psubscribe" => {
-                return self.subscribe(session, caller, topic, &arguments).map(CommandResults::new);
+                return self
+                    .subscribe(session, caller, command_and_kind, &arguments)
+                    .map(CommandResults::new);
             }
             "multi" => self.multi(),
             "discard" => self.discard(),
@@ -279,7 +281,7 @@ impl Connection<'_> {
             "reset" => {
                 self.unsubscribe_all();
                 (self.queue, self.watched) = (None, None);
-                self.client = Arc::new(Client::new(
+                self.client = Arc::new(ClientSettings::new(
                     self.client.id,
                     self.client.peer,
                     self.client.connected_at,

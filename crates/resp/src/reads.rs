@@ -9,15 +9,15 @@ use kvstore_service::{Caller, ReadPool, Session, TransactionView};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    client::Client,
-    command::{Call, CommandKind, Context, GroupState},
+    client::ClientSettings,
+    command::{CommandCall, CommandContext, CommandKind, GroupState},
     commands::{COMMAND_TABLE, KeyCounts},
-    connection::{Connection, Request},
+    connection::{RespConnection, RespRequest},
     deadline::Deadline,
     error::{ABANDONED, CommandError},
     limits::{LISTING_TIME_MAX, READ_SLICE_TIME, SEND_BYTES},
     memory_meter::MemoryMeter,
-    node::Node,
+    node::RespNode,
     reply::{Reply, write_value},
     writes::CommandResults,
 };
@@ -27,13 +27,13 @@ const ARGUMENT_BYTES: usize = size_of::<Bytes>() + size_of::<std::ops::Range<usi
 /// A pattern longer than this can take a long time to match against a large hash.
 const SHORT_PATTERN_BYTES_MAX: usize = 64;
 
-impl Connection<'_> {
+impl RespConnection<'_> {
     /// Executes a group of `GET` commands, copying each value into the socket's buffer as it is
     /// found.
     pub(crate) async fn get_all(
         &mut self,
         session: &Session<'_>,
-        requests: &[Request<'_>],
+        requests: &[RespRequest<'_>],
     ) -> io::Result<()> {
         let (database, version, consistency) =
             (self.client.database, self.client.version, self.client.consistency);
@@ -89,11 +89,11 @@ impl Connection<'_> {
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        requests: &[Request<'_>],
+        requests: &[RespRequest<'_>],
     ) -> io::Result<()> {
         let mut groups = vec![requests];
         while let Some(group) = groups.pop() {
-            let calls: Arc<[Call]> = group.iter().filter_map(Request::call).collect();
+            let calls: Arc<[CommandCall]> = group.iter().filter_map(RespRequest::call).collect();
             let mut arguments_meter = MemoryMeter::default();
             let reserved = arguments_meter.add(
                 &self.node.reply_budget,
@@ -126,7 +126,7 @@ impl Connection<'_> {
         &self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        calls: &[Call],
+        calls: &[CommandCall],
     ) -> Result<TransactionView, CommandError> {
         if matches!(calls, [call] if call.spec.name == "info" && KeyCounts::from_arguments(&call.arguments) == KeyCounts::Estimated)
         {
@@ -147,8 +147,8 @@ impl Connection<'_> {
     async fn execute_reads(
         &mut self,
         session: &Session<'_>,
-        group: &[Request<'_>],
-        calls: &Arc<[Call]>,
+        group: &[RespRequest<'_>],
+        calls: &Arc<[CommandCall]>,
         mut view: TransactionView,
     ) -> io::Result<()> {
         let (pool, mut done) = (pool_for(calls, &view), 0);
@@ -200,7 +200,7 @@ impl Connection<'_> {
         session: &Session<'_>,
         pool: ReadPool,
         view: TransactionView,
-        (calls, done): (&Arc<[Call]>, usize),
+        (calls, done): (&Arc<[CommandCall]>, usize),
     ) -> Option<Result<(CommandResults, TransactionView), CommandError>> {
         let (node, mut client, calls, abandoned) = (
             Arc::clone(self.node),
@@ -231,8 +231,8 @@ impl Connection<'_> {
 
 /// Returns the thread pool that the commands need, or `None` if they are fast enough for an async
 /// worker.
-fn pool_for(calls: &[Call], view: &TransactionView) -> Option<ReadPool> {
-    let can_be_slow = |call: &Call| match call.spec.name {
+fn pool_for(calls: &[CommandCall], view: &TransactionView) -> Option<ReadPool> {
+    let can_be_slow = |call: &CommandCall| match call.spec.name {
         "info" => KeyCounts::from_arguments(&call.arguments) == KeyCounts::Exact,
         "hscan" => {
             call.arguments.iter().skip(2).any(|pattern| pattern.len() > SHORT_PATTERN_BYTES_MAX)
@@ -247,22 +247,22 @@ fn pool_for(calls: &[Call], view: &TransactionView) -> Option<ReadPool> {
         return Some(ReadPool::Listing);
     }
     let steps: usize =
-        calls.iter().filter(|call| call.spec.is_hash_command()).map(Call::steps).sum();
+        calls.iter().filter(|call| call.spec.is_hash_command()).map(CommandCall::steps).sum();
     (steps > 0 && view.is_heavy(steps)).then_some(ReadPool::Heavy)
 }
 
 /// Runs at least one command, and more until the replies fill a socket buffer or the time slice is
 /// over.
 fn run_slice(
-    node: &Node,
-    client: &mut Arc<Client>,
+    node: &RespNode,
+    client: &mut Arc<ClientSettings>,
     view: &mut TransactionView,
-    calls: &[Call],
+    calls: &[CommandCall],
     abandoned: Option<CancellationToken>,
 ) -> CommandResults {
     let (mut state, deadline) =
         (GroupState::default(), Deadline { at: Instant::now() + LISTING_TIME_MAX, abandoned });
-    let mut context = Context {
+    let mut context = CommandContext {
         node,
         table: &COMMAND_TABLE,
         client,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 /// The protocol version that a connection uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Version {
+pub(crate) enum RespVersion {
     #[default]
     Resp2 = 2,
     Resp3 = 3,
@@ -81,8 +81,8 @@ impl Reply {
 
     /// Appends the reply's header and returns its body. The caller writes the body, so that it can
     /// flush in between.
-    pub(crate) fn write_header(self, out: &mut Vec<u8>, version: Version) -> ReplyBody {
-        let is_resp3 = version == Version::Resp3;
+    pub(crate) fn write_header(self, out: &mut Vec<u8>, version: RespVersion) -> ReplyBody {
+        let is_resp3 = version == RespVersion::Resp3;
         let (kind, count, elements) = match self {
             Self::Status(text) => return write_line(out, b'+', &text),
             Self::Error(text) => return write_line(out, b'-', &text),
@@ -134,7 +134,7 @@ impl From<Option<Bytes>> for Reply {
 }
 
 /// Appends a bulk string or a null without constructing a `Reply`.
-pub(crate) fn write_value(out: &mut Vec<u8>, value: Option<&Bytes>, version: Version) {
+pub(crate) fn write_value(out: &mut Vec<u8>, value: Option<&Bytes>, version: RespVersion) {
     let Some(value) = value else {
         Reply::Null.write_header(out, version);
         return;

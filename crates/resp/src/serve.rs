@@ -14,26 +14,26 @@ use std::{
 
 use futures_util::future::{BoxFuture, Either};
 use kvstore_net::{
-    AllowedRequests, CloseReason, ConnectionCloser, ConnectionPermit, ListenerOptions, Protocol,
-    RequestTracker, Stream, listen,
+    AllowedRequests, ClientStream, CloseReason, ConnectionCloser, ConnectionPermit,
+    ListenerOptions, ListenerProtocol, RequestTracker, listen,
 };
-use kvstore_service::{CallerCache, Reason, Service};
+use kvstore_service::{CallerCache, RejectionReason, Service};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    client::Client,
+    client::ClientSettings,
     commands::COMMAND_TABLE,
-    connection::{Connection, Request},
+    connection::{RespConnection, RespRequest},
     error::CommandError,
     limits::{
         ANONYMOUS_ARGUMENTS_MAX, ANONYMOUS_COMMAND_BYTES_MAX, ARGUMENTS_MAX, COMMAND_TIMEOUT,
         ITERATION_BYTES_MAX, ITERATION_COMMANDS_MAX,
     },
     metrics::CommandMetrics,
-    node::Node,
-    parse::{CommandLimits, Parser, ProtocolError},
-    socket::Socket,
+    node::RespNode,
+    parse::{CommandLimits, ProtocolError, RespParser},
+    socket::RespSocket,
 };
 
 /// Serves connections until `shutdown` is canceled, and then drains them within the configured time
@@ -47,25 +47,33 @@ pub fn serve(
 ) -> BoxFuture<'static, usize> {
     let port = listener.local_addr().map_or(0, |address| address.port());
     let protocol = RespProtocol {
-        node: Arc::new(Node::new(service, port)),
+        node: Arc::new(RespNode::new(service, port)),
         metrics: CommandMetrics::new(&COMMAND_TABLE),
     };
     Box::pin(listen(listener, protocol, options, shutdown))
 }
 
 struct RespProtocol {
-    node: Arc<Node>,
+    node: Arc<RespNode>,
     metrics: CommandMetrics,
 }
 
 impl RespProtocol {
-    fn connection(&self, stream: Stream, tracker: &RequestTracker) -> Box<Connection<'_>> {
+    fn connection(
+        &self,
+        stream: ClientStream,
+        tracker: &RequestTracker,
+    ) -> Box<RespConnection<'_>> {
         let id = self.node.stats.connections.fetch_add(1, Ordering::Relaxed) + 1;
-        let connection = Box::new(Connection {
+        let connection = Box::new(RespConnection {
             node: &self.node,
             metrics: &self.metrics,
-            client: Arc::new(Client::new(id, stream.peer_addr().ok(), Instant::now())),
-            socket: Socket::new(stream, Arc::clone(&tracker.state), &self.node.anonymous_budget),
+            client: Arc::new(ClientSettings::new(id, stream.peer_addr().ok(), Instant::now())),
+            socket: RespSocket::new(
+                stream,
+                Arc::clone(&tracker.state),
+                &self.node.anonymous_budget,
+            ),
             callers: CallerCache::default(),
             queue: None,
             watched: None,
@@ -78,37 +86,37 @@ impl RespProtocol {
     }
 }
 
-impl Protocol for RespProtocol {
+impl ListenerProtocol for RespProtocol {
     // The memory of an idle connection is its task and this future. Tasks have a large alignment,
     // so boxing the future separately lets both fit into smaller allocator blocks.
     fn serve(
         &self,
-        stream: Stream,
+        stream: ClientStream,
         permit: ConnectionPermit,
         allowed_requests: AllowedRequests,
-        closing: &ConnectionCloser,
+        closer: &ConnectionCloser,
     ) -> impl Future<Output = ()> + Send {
         if allowed_requests == AllowedRequests::Probes {
             return Either::Left(Box::pin(async move {
                 let _permit = permit;
-                closing.reject(stream, &self.overload_response()).await;
+                closer.reject(stream, &self.overload_response()).await;
             }));
         }
         let tracker = RequestTracker::new(&permit);
         let mut connection = self.connection(stream, &tracker);
         Either::Right(Box::pin(async move {
-            let CloseReason::Protocol(Ok(())) = closing
-                .drive(&permit, &tracker, &mut pin!(connection.serve(&tracker, closing)), |_| ())
+            let CloseReason::Protocol(Ok(())) = closer
+                .drive(&permit, &tracker, &mut pin!(connection.serve(&tracker, closer)), |_| ())
                 .await
             else {
                 return;
             };
-            Box::pin(closing.reject(&mut connection.socket.stream, b"")).await;
+            Box::pin(closer.reject(&mut connection.socket.stream, b"")).await;
         }))
     }
 
     fn overload_response(&self) -> Vec<u8> {
-        let _counted = CommandError::from(Reason::TooManyConnections).into_text();
+        let _counted = CommandError::from(RejectionReason::TooManyConnections).into_text();
         self.node.stats.rejected_connections.fetch_add(1, Ordering::Relaxed);
         b"-ERR max number of clients reached\r\n".into()
     }
@@ -122,7 +130,7 @@ impl Protocol for RespProtocol {
     }
 }
 
-impl Connection<'_> {
+impl RespConnection<'_> {
     /// Runs the connection's main loop. Returns `Ok` if the server closes the connection and the
     /// client has yet to read the last reply.
     #[expect(
@@ -133,18 +141,18 @@ impl Connection<'_> {
     fn serve(
         &mut self,
         tracker: &RequestTracker,
-        closing: &ConnectionCloser,
+        closer: &ConnectionCloser,
     ) -> impl Future<Output = io::Result<()>> + Send {
         async move {
-            let mut parser = Parser::default();
-            while !self.is_closing && !closing.is_draining() {
+            let mut parser = RespParser::default();
+            while !self.is_closing && !closer.is_draining() {
                 if self.socket.input.is_empty() && self.subscriptions.is_none() {
                     if self.queue.is_none() && self.watched.is_none() && !self.client.no_evict {
                         tracker.state.mark_idle();
                     }
-                    poll_fn(|cx| self.poll_receive(cx, closing)).await?;
+                    poll_fn(|cx| self.poll_receive(cx, closer)).await?;
                 } else if self.socket.input.is_empty() || self.incomplete_since.is_some() {
-                    Box::pin(self.wait(tracker, closing)).await?;
+                    Box::pin(self.wait(tracker, closer)).await?;
                 } else {
                     tokio::task::yield_now().await;
                 }
@@ -161,10 +169,10 @@ impl Connection<'_> {
     fn poll_receive(
         &mut self,
         cx: &mut std::task::Context<'_>,
-        closing: &ConnectionCloser,
+        closer: &ConnectionCloser,
     ) -> Poll<io::Result<()>> {
         self.socket.send_backlog(cx)?;
-        if closing.is_draining() {
+        if closer.is_draining() {
             Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
         } else {
             self.socket.poll_receive(cx)
@@ -175,7 +183,7 @@ impl Connection<'_> {
     async fn wait(
         &mut self,
         tracker: &RequestTracker,
-        closing: &ConnectionCloser,
+        closer: &ConnectionCloser,
     ) -> io::Result<()> {
         let incomplete_since = self.incomplete_since;
         let subscriber = self.subscriptions.as_ref().map(|subscriptions| {
@@ -185,7 +193,7 @@ impl Connection<'_> {
             let Some((mailbox, caller)) = subscriber else { return pending().await };
             caller
                 .revocation()
-                .run_until_cancelled_owned(mailbox.filled.notified())
+                .run_until_cancelled_owned(mailbox.wakeup.notified())
                 .await
                 .ok_or(io::ErrorKind::PermissionDenied.into())
         };
@@ -195,14 +203,14 @@ impl Connection<'_> {
             tokio::time::sleep_until((since + COMMAND_TIMEOUT).into()).await;
         };
         let result = tokio::select! {
-            received = poll_fn(|cx| self.poll_receive(cx, closing)) => received,
+            received = poll_fn(|cx| self.poll_receive(cx, closer)) => received,
             message = message => message,
             () = timeout => Err(io::ErrorKind::TimedOut.into()),
         };
         tracker.state.clear_stalled();
         match result {
             Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
-                self.close_with_error(Reason::MemoryFull.into()).await
+                self.close_with_error(RejectionReason::MemoryFull.into()).await
             }
             result => result,
         }
@@ -210,7 +218,7 @@ impl Connection<'_> {
 
     /// Runs one iteration of the main loop, which executes the fully received commands up to the
     /// per-iteration limits. Returns `false` if there was no complete command.
-    async fn process_input(&mut self, parser: &mut Parser) -> io::Result<bool> {
+    async fn process_input(&mut self, parser: &mut RespParser) -> io::Result<bool> {
         let (node, body_bytes) = (self.node, self.node.service.limits().body_bytes_max);
         // An unauthenticated connection runs one command per iteration, because that command may be
         // the `AUTH` that allows the next one to be large.
@@ -240,7 +248,8 @@ impl Connection<'_> {
             }
             ends.push(argument_ranges.len());
         }
-        // Splitting a buffer that is still growing would force a copy.
+        // If no command is complete yet, leave the input buffer as it is. It is still growing, and
+        // splitting it would force a copy.
         let bytes = if parsed > 0 {
             self.socket.input.split_to(parsed).freeze()
         } else {
@@ -255,7 +264,7 @@ impl Connection<'_> {
                 continue;
             };
             let (table_index, spec) = COMMAND_TABLE.find(name).unzip();
-            requests.push(Request {
+            requests.push(RespRequest {
                 spec,
                 table_index: table_index.unwrap_or(COMMAND_TABLE.specs.len()),
                 bytes: &bytes,

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::{Buf, BytesMut};
-use kvstore_net::{ConnectionState, Stream};
+use kvstore_net::{ClientStream, ConnectionState};
 use kvstore_service::{Budget, Reservation};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -24,7 +24,7 @@ use crate::{
         DISCONNECT_GRACE, ITERATION_BYTES_MAX, RECEIVE_BYTES, SEND_BYTES, SEND_TIMEOUT,
         SEND_TIMEOUT_WITHOUT_MEMORY,
     },
-    reply::{Reply, ReplyBody, Version},
+    reply::{Reply, ReplyBody, RespVersion},
 };
 
 /// The factor by which the memory for received bytes may exceed their size. The buffer doubles as
@@ -33,8 +33,8 @@ const MEMORY_FACTOR: u64 = 2;
 /// How often a slow command, such as a listing, checks whether its client is still connected.
 const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) struct Socket {
-    pub(crate) stream: Stream,
+pub(crate) struct RespSocket {
+    pub(crate) stream: ClientStream,
     state: Arc<ConnectionState>,
     /// Received bytes that have not been parsed yet.
     pub(crate) input: BytesMut,
@@ -61,8 +61,8 @@ struct ReplyBacklog {
     reservation: Reservation,
 }
 
-impl Socket {
-    pub(crate) fn new(stream: Stream, state: Arc<ConnectionState>, budget: &Budget) -> Self {
+impl RespSocket {
+    pub(crate) fn new(stream: ClientStream, state: Arc<ConnectionState>, budget: &Budget) -> Self {
         let (input, output, reservation) =
             (BytesMut::new(), Vec::new(), budget.empty_reservation());
         let reply_budget = budget.clone();
@@ -178,7 +178,7 @@ impl Socket {
     }
 
     /// Appends a reply to the output buffer, and flushes whenever the buffer is full.
-    pub(crate) async fn send(&mut self, reply: Reply, version: Version) -> io::Result<()> {
+    pub(crate) async fn send(&mut self, reply: Reply, version: RespVersion) -> io::Result<()> {
         let (mut next, mut open_aggregates) = (Some(reply), Vec::new());
         loop {
             match next.map(|reply| reply.write_header(&mut self.output, version)) {
@@ -298,7 +298,7 @@ impl Socket {
 }
 
 fn poll_write_all(
-    stream: &mut Stream,
+    stream: &mut ClientStream,
     cx: &mut Context<'_>,
     bytes: &mut impl Buf,
 ) -> Poll<io::Result<()>> {

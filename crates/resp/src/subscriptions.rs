@@ -6,9 +6,9 @@ use bytes::Bytes;
 use kvstore_service::{Caller, Permission, Session};
 
 use crate::{
-    channels::{SubscriptionKind, channel},
+    channels::{SubscriptionKind, parse_channel},
     command::CommandResult,
-    connection::{Connection, Subscriptions},
+    connection::{RespConnection, Subscriptions},
     error::CommandError,
     glob::Glob,
     limits::{DELIVERY_WAIT_MAX, ITERATION_COMMANDS_MAX, SUBSCRIPTIONS_MAX},
@@ -20,7 +20,7 @@ fn confirmation(command: &'static str, name: Option<Bytes>, subscriptions: usize
     Ok(Reply::Push(vec![Reply::bulk(command), name.into(), Reply::count(subscriptions)]))
 }
 
-impl Connection<'_> {
+impl RespConnection<'_> {
     fn subscription_count(&self) -> usize {
         self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.topics.len())
     }
@@ -31,7 +31,7 @@ impl Connection<'_> {
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        (command, topic): (&'static str, SubscriptionKind),
+        (command, subscription_kind): (&'static str, SubscriptionKind),
         names: &[Bytes],
     ) -> Result<Vec<CommandResult>, CommandError> {
         if self.subscription_count() + names.len() > SUBSCRIPTIONS_MAX {
@@ -42,9 +42,9 @@ impl Connection<'_> {
         }
         session.check(Permission::Read)?;
         for name in names {
-            match topic {
+            match subscription_kind {
                 SubscriptionKind::Channel => {
-                    caller.check_key(Permission::Read, channel(name)?.permission_key())?
+                    caller.check_key(Permission::Read, parse_channel(name)?.permission_key())?
                 }
                 SubscriptionKind::Pattern => drop(Glob::new(name)?),
             }
@@ -59,7 +59,7 @@ impl Connection<'_> {
                 .attach(Bytes::copy_from_slice(name));
             let subscription = self.node.channels.subscribe(
                 (session, caller),
-                (topic, name.clone()),
+                (subscription_kind, name.clone()),
                 (self.client.id, &mailbox),
             )?;
             let empty = || {
@@ -72,7 +72,7 @@ impl Connection<'_> {
             self.subscriptions
                 .get_or_insert_with(empty)
                 .topics
-                .insert((topic, name.clone()), subscription);
+                .insert((subscription_kind, name.clone()), subscription);
             confirmations.push(confirmation(command, Some(name), self.subscription_count()));
         }
         Ok(confirmations)
@@ -83,19 +83,22 @@ impl Connection<'_> {
     /// subscriptions of this kind.
     pub(crate) async fn unsubscribe(
         &mut self,
-        (command, topic): (&'static str, SubscriptionKind),
+        (command, subscription_kind): (&'static str, SubscriptionKind),
         mut names: Vec<Bytes>,
     ) -> io::Result<Vec<CommandResult>> {
         if names.is_empty() {
             let topics =
                 self.subscriptions.iter().flat_map(|subscriptions| subscriptions.topics.keys());
-            names.extend(topics.filter(|(kind, _)| *kind == topic).map(|(_, name)| name.clone()));
+            names.extend(
+                topics.filter(|(kind, _)| *kind == subscription_kind).map(|(_, name)| name.clone()),
+            );
         }
         if names.is_empty() {
             return Ok(vec![confirmation(command, None, self.subscription_count())]);
         }
-        let subscription =
-            |name: &Bytes| self.subscriptions.as_ref()?.topics.get(&(topic, name.clone()));
+        let subscription = |name: &Bytes| {
+            self.subscriptions.as_ref()?.topics.get(&(subscription_kind, name.clone()))
+        };
         let publishers: Vec<_> = names
             .iter()
             .filter_map(subscription)
@@ -111,11 +114,13 @@ impl Connection<'_> {
         })
         .await?;
         self.deliver_committed().await?;
-        names.iter().for_each(|name| self.node.channels.unsubscribe(topic, name, self.client.id));
+        names.iter().for_each(|name| {
+            self.node.channels.unsubscribe(subscription_kind, name, self.client.id)
+        });
         self.deliver_queued().await?;
         let confirm = |name: Bytes| {
             self.subscriptions.take_if(|subscriptions| {
-                subscriptions.topics.remove(&(topic, name.clone())).is_some()
+                subscriptions.topics.remove(&(subscription_kind, name.clone())).is_some()
                     && subscriptions.topics.is_empty()
             });
             confirmation(command, Some(name), self.subscription_count())
@@ -154,7 +159,7 @@ impl Connection<'_> {
             tokio::select! {
                 biased;
                 result = &mut event => return result.map_err(|_| io::ErrorKind::TimedOut.into()),
-                () = mailbox.filled.notified() => self.deliver().await?,
+                () = mailbox.wakeup.notified() => self.deliver().await?,
             }
         }
     }
@@ -170,7 +175,7 @@ impl Connection<'_> {
             };
             self.socket.send(message, self.client.version).await?;
         }
-        mailbox.filled.notify_one();
+        mailbox.wakeup.notify_one();
         Ok(())
     }
 

@@ -4,15 +4,15 @@
 use std::{io, sync::Arc, time::Instant};
 
 use kvstore_service::{
-    BatchItemOutcome, BatchOutcome, Caller, ReadRequirement, Reason, Session, Transaction,
-    TransactionView,
+    BatchItemOutcome, BatchOutcome, Caller, ReadRequirement, RejectionReason, Session,
+    TransactionSpec, TransactionView,
 };
 use kvstore_types::{Edit, Expiry, Key, Patch, Unfit};
 
 use crate::{
-    command::{Call, CommandResult, Context, GroupState, parse_integer},
+    command::{CommandCall, CommandContext, CommandResult, GroupState, parse_integer},
     commands::{COMMAND_TABLE, increment_of, plain_puts, plain_ttl},
-    connection::{Connection, Request},
+    connection::{RespConnection, RespRequest},
     deadline::Deadline,
     error::{CommandError, NOT_INTEGER, OVERFLOW, REPLY_TOO_LARGE},
     limits::{REPLIES_BYTES_MAX, RETRIES_BEFORE_FALLBACK, RETRIES_MAX, TRANSACTION_TIME_MAX},
@@ -34,8 +34,8 @@ impl CommandResults {
     /// Runs commands in order. A failed command does not affect the others, unless `aborts_all`
     /// returns `true` for its error.
     pub(crate) fn execute(
-        context: &mut Context<'_>,
-        calls: &[Call],
+        context: &mut CommandContext<'_>,
+        calls: &[CommandCall],
         aborts_all: fn(&CommandError) -> bool,
     ) -> Result<Self, CommandError> {
         let mut results = Vec::with_capacity(calls.len());
@@ -62,18 +62,19 @@ impl CommandResults {
 
 /// The parts of a transaction that are known before it runs.
 pub(crate) struct TransactionPlan {
-    pub(crate) calls: Arc<[Call]>,
+    pub(crate) calls: Arc<[CommandCall]>,
     /// Keys to load in addition to the keys of the calls.
     pub(crate) watched: Vec<Key>,
     pub(crate) retries: u32,
 }
 
-impl Connection<'_> {
-    /// Sends the replies to the leading commands of a group.
+impl RespConnection<'_> {
+    /// Sends each result as the reply to the corresponding command in `group`. If there are fewer
+    /// results than commands, the remaining commands get no reply from this call.
     pub(crate) async fn send_results(
         &mut self,
         session: &Session<'_>,
-        group: &[Request<'_>],
+        group: &[RespRequest<'_>],
         answers: CommandResults,
     ) -> io::Result<()> {
         let CommandResults { results, meter: _meter } = answers;
@@ -89,7 +90,7 @@ impl Connection<'_> {
     pub(crate) async fn put_all(
         &self,
         session: &Session<'_>,
-        requests: &[Request<'_>],
+        requests: &[RespRequest<'_>],
     ) -> Option<CommandResult> {
         let (mut puts, mut arguments, now_ms) = (
             Vec::with_capacity(requests.len()),
@@ -115,11 +116,11 @@ impl Connection<'_> {
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        requests: &[Request<'_>],
+        requests: &[RespRequest<'_>],
     ) -> io::Result<()> {
         let mut groups = vec![requests];
         while let Some(group) = groups.pop() {
-            let calls: Arc<[Call]> = group.iter().filter_map(Request::call).collect();
+            let calls: Arc<[CommandCall]> = group.iter().filter_map(RespRequest::call).collect();
             let patch = if let [call] = &*calls { equivalent_patch(session, call) } else { None };
             let retries = if patch.is_some() || group.len() > 1 {
                 RETRIES_BEFORE_FALLBACK
@@ -127,7 +128,7 @@ impl Connection<'_> {
                 RETRIES_MAX
             };
             let plan = TransactionPlan { calls, watched: Vec::new(), retries };
-            let body = |context: &mut Context<'_>, calls: &[Call]| {
+            let body = |context: &mut CommandContext<'_>, calls: &[CommandCall]| {
                 CommandResults::execute(context, calls, CommandError::is_resource_exhaustion)
             };
             let results = match (self.transact(session, caller, plan, body).await, group, patch) {
@@ -135,7 +136,9 @@ impl Connection<'_> {
                 (Ok(None), [request], Some(patch)) => CommandResults::new(vec![
                     self.apply_patch(session, request.argument(1), patch).await,
                 ]),
-                (Ok(None), [_], None) => CommandResults::new(vec![Err(Reason::Contention.into())]),
+                (Ok(None), [_], None) => {
+                    CommandResults::new(vec![Err(RejectionReason::Contention.into())])
+                }
                 // Halving isolates the contended commands with far fewer syncs than running each
                 // command separately.
                 (Ok(None), ..) => {
@@ -159,22 +162,24 @@ impl Connection<'_> {
         session: &Session<'_>,
         caller: &Arc<Caller>,
         TransactionPlan { calls, watched, retries }: TransactionPlan,
-        body: impl Fn(&mut Context<'_>, &[Call]) -> Result<T, CommandError> + Send + 'static,
+        body: impl Fn(&mut CommandContext<'_>, &[CommandCall]) -> Result<T, CommandError>
+        + Send
+        + 'static,
     ) -> Result<Option<T>, CommandError> {
         let mut database = self.client.database;
         let mut keys: Vec<_> =
             watched.into_iter().map(|key| (key, ReadRequirement::Header)).collect();
         for call in &*calls {
             if let ("select", [number]) = (call.spec.name, &*call.arguments) {
-                database = crate::databases::Database::parse(number).unwrap_or(database);
+                database = crate::databases::DatabaseNumber::parse(number).unwrap_or(database);
             }
             keys.extend(call.keys(database));
         }
         let may_block = calls.iter().any(|call| call.spec.may_block());
-        let transaction = Transaction {
+        let transaction = TransactionSpec {
             caller: Arc::clone(caller),
             keys,
-            steps: calls.iter().map(Call::steps).sum(),
+            steps: calls.iter().map(CommandCall::steps).sum(),
             may_block,
             retries,
         };
@@ -187,7 +192,7 @@ impl Connection<'_> {
             );
             let deadline = &Deadline::at(view.time_limit().map_or(at, |limit| limit.min(at)));
             let result = body(
-                &mut Context {
+                &mut CommandContext {
                     node: &node,
                     table: &COMMAND_TABLE,
                     client: &mut client,
@@ -233,7 +238,10 @@ impl Connection<'_> {
 
 /// Returns the patch that has the same effect as a command, if there is one. A patch cannot
 /// conflict, even on a key that several nodes write.
-fn equivalent_patch(session: &Session<'_>, Call { spec, arguments }: &Call) -> Option<Patch> {
+fn equivalent_patch(
+    session: &Session<'_>,
+    CommandCall { spec, arguments }: &CommandCall,
+) -> Option<Patch> {
     let (edit, expiry) = match increment_of(spec.name, arguments) {
         Some(delta) => (Edit::Increment(delta.ok()?), Expiry::Keep),
         None => (

@@ -10,11 +10,11 @@ use std::{
 };
 
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
-use kvstore_storage::Reason;
+use kvstore_storage::RejectionReason;
 use kvstore_types::{Key, KeyRange, Timestamp};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Grant, Permission, ServiceError, TokenRecord, messages};
+use crate::{Permission, PermissionGrant, ServiceError, TokenRecord, messages};
 
 /// The name of the root token, which is also used for callers that need no token.
 pub(crate) const ROOT_NAME: &str = "-";
@@ -25,7 +25,7 @@ const LISTED_PREFIXES_MAX: usize = 5;
 #[derive(Debug)]
 pub struct Caller {
     name: Box<str>,
-    grants: Vec<Grant>,
+    grants: Vec<PermissionGrant>,
     /// The union of the permissions of all grants, as a bit set.
     permission_bits: u8,
     expires_at: Option<Timestamp>,
@@ -56,18 +56,22 @@ impl Caller {
 
     /// Creates a caller with all permissions. It is valid until the root token changes.
     pub(crate) fn with_all_permissions() -> Self {
-        Self::new(ROOT_NAME, vec![Grant::unscoped(&Permission::ALL)], None)
+        Self::new(ROOT_NAME, vec![PermissionGrant::unscoped(&Permission::ALL)], None)
     }
 
     /// Creates the caller for a token, with the given grants.
-    pub(crate) fn from_token(record: &TokenRecord, grants: Vec<Grant>) -> Self {
+    pub(crate) fn from_token(record: &TokenRecord, grants: Vec<PermissionGrant>) -> Self {
         Self {
             expires_at: record.expires_at(),
             ..Self::new(&record.name, grants, record.requests_per_second)
         }
     }
 
-    fn new(name: &str, grants: Vec<Grant>, requests_per_second: Option<NonZeroU32>) -> Self {
+    fn new(
+        name: &str,
+        grants: Vec<PermissionGrant>,
+        requests_per_second: Option<NonZeroU32>,
+    ) -> Self {
         Self {
             name: name.into(),
             permission_bits: grants
@@ -91,7 +95,7 @@ impl Caller {
 
     /// Returns the caller's grants.
     #[must_use]
-    pub fn grants(&self) -> &[Grant] {
+    pub fn grants(&self) -> &[PermissionGrant] {
         &self.grants
     }
 
@@ -133,7 +137,7 @@ impl Caller {
     }
 
     /// Charges `commands` commands to the rate limit and returns how many of them are allowed.
-    pub(crate) fn acquire_rate_limit(&self, commands: usize) -> Result<usize, Reason> {
+    pub(crate) fn acquire_rate_limit(&self, commands: usize) -> Result<usize, RejectionReason> {
         let Some(rate) = &self.rate else { return Ok(commands) };
         if u32::try_from(commands)
             .ok()
@@ -143,7 +147,7 @@ impl Caller {
             return Ok(commands);
         }
         match (0..commands).take_while(|_| rate.check().is_ok()).count() {
-            0 if commands > 0 => Err(Reason::RateLimited),
+            0 if commands > 0 => Err(RejectionReason::RateLimited),
             allowed => Ok(allowed),
         }
     }
@@ -244,7 +248,7 @@ impl Caller {
         })
     }
 
-    fn grants_with(&self, permission: Permission) -> impl Iterator<Item = &Grant> {
+    fn grants_with(&self, permission: Permission) -> impl Iterator<Item = &PermissionGrant> {
         self.grants.iter().filter(move |grant| grant.rights.contains(&permission))
     }
 
@@ -271,8 +275,8 @@ mod tests {
         Key::new(text).expect("a key")
     }
 
-    fn read_grant(prefixes: &[&str]) -> Grant {
-        Grant {
+    fn read_grant(prefixes: &[&str]) -> PermissionGrant {
+        PermissionGrant {
             rights: vec![Permission::Read],
             prefixes: prefixes.iter().copied().map(Into::into).collect(),
         }

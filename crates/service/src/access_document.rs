@@ -6,7 +6,7 @@ use std::{collections::HashSet, num::NonZeroU32};
 use kvstore_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::Grant;
+use crate::PermissionGrant;
 
 /// The format that this version writes. Later formats are rejected because they may contain
 /// restrictions that this version cannot enforce.
@@ -20,9 +20,9 @@ pub struct TokenRecord {
     /// Stored as `rights` and `prefixes`. A version that does not support multiple grants reads
     /// only these fields, so it can only allow less than intended.
     #[serde(flatten)]
-    first_grant: Grant,
+    first_grant: PermissionGrant,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    further_grants: Vec<Grant>,
+    further_grants: Vec<PermissionGrant>,
     /// The creation time, in microseconds since the Unix epoch.
     created_at: i64,
     /// The expiry time, in microseconds since the Unix epoch.
@@ -34,8 +34,8 @@ pub struct TokenRecord {
 }
 
 impl TokenRecord {
-    pub(crate) fn new(token: NewToken, now: Timestamp, hash: String) -> Self {
-        let NewToken { name, grants, ttl_seconds, requests_per_second } = token;
+    pub(crate) fn new(token: TokenSpec, now: Timestamp, hash: String) -> Self {
+        let TokenSpec { name, grants, ttl_seconds, requests_per_second } = token;
         let micros =
             |seconds: u64| i64::try_from(seconds.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
         let expires_at = ttl_seconds.map(|seconds| now.as_micros().saturating_add(micros(seconds)));
@@ -54,7 +54,7 @@ impl TokenRecord {
 
     /// Returns the token's grants. There is always at least one.
     #[must_use]
-    pub fn grants(&self) -> Vec<Grant> {
+    pub fn grants(&self) -> Vec<PermissionGrant> {
         std::iter::once(&self.first_grant).chain(&self.further_grants).cloned().collect()
     }
 
@@ -77,11 +77,11 @@ impl TokenRecord {
 
 /// The parameters for creating a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NewToken {
+pub struct TokenSpec {
     /// The name, which consists of 1 to 64 letters, digits, hyphens and underscores.
     pub name: String,
     /// The token's permissions.
-    pub grants: Vec<Grant>,
+    pub grants: Vec<PermissionGrant>,
     /// The token's lifetime.
     pub ttl_seconds: Option<u64>,
     /// The rate limit, which each node enforces separately.
@@ -139,10 +139,10 @@ mod tests {
         let mut record: TokenRecord = serde_json::from_str(legacy_json).expect("a record");
         assert_eq!(
             record.grants(),
-            [Grant { rights: vec![Permission::Read], prefixes: vec!["team/".into()] }]
+            [PermissionGrant { rights: vec![Permission::Read], prefixes: vec!["team/".into()] }]
         );
         assert_eq!(serde_json::to_string(&record).expect("JSON"), legacy_json);
-        record.further_grants.push(Grant::unscoped(&[Permission::Write]));
+        record.further_grants.push(PermissionGrant::unscoped(&[Permission::Write]));
         let stored = serde_json::to_string(&record).expect("JSON");
         assert_eq!(
             stored.replace(r#""further_grants":[{"rights":["write"],"prefixes":[]}],"#, ""),
@@ -152,9 +152,9 @@ mod tests {
 
     #[test]
     fn newer_or_invalid_documents_are_rejected() {
-        let new = NewToken {
+        let new = TokenSpec {
             name: "a".into(),
-            grants: vec![Grant::unscoped(&[Permission::Read])],
+            grants: vec![PermissionGrant::unscoped(&[Permission::Read])],
             ttl_seconds: Some(1),
             requests_per_second: None,
         };

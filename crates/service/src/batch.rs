@@ -66,7 +66,7 @@ impl Session<'_> {
                 self.caller.check_key(Permission::Read, &item.key)
             }
             Mutation::Put { value, .. } | Mutation::Update { value } => {
-                self.check_value(value.len(), Some(index))
+                self.check_value_size(value.len(), Some(index))
             }
             _ => Ok(()),
         }
@@ -108,7 +108,7 @@ impl Session<'_> {
             BatchWriteOutcome::PatchConflict(conflicts) => {
                 for UnfitItem { index, reason } in &conflicts {
                     if let Unfit::TooLarge { bytes } = reason {
-                        self.check_value(*bytes, Some(*index))?;
+                        self.check_value_size(*bytes, Some(*index))?;
                     }
                 }
                 BatchOutcome::PatchConflict(conflicts)

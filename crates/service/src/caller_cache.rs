@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::{Caller, Service, Unauthenticated};
+use crate::{AuthenticationFailure, Caller, Service};
 
 /// The caller for the token that a connection last sent. Query it on every request so that
 /// revocations take effect.
@@ -25,7 +25,7 @@ impl CallerCache {
         &mut self,
         service: &Service,
         token: Option<&[u8]>,
-    ) -> Result<&Arc<Caller>, Unauthenticated> {
+    ) -> Result<&Arc<Caller>, AuthenticationFailure> {
         let generation = service.token_cache().generation();
         let cached = match self.0.take() {
             Some(cached) if cached.generation == generation && cached.token.as_deref() == token => {

@@ -2,13 +2,14 @@
 //! call. A client can also request an initial listing of the existing entries.
 //!
 //! **Initial listing.** The cursor consists of a position in the log and the last key that has been
-//! listed. The invariant is that the client has every key up to that one, in its state at that
-//! position or later. Each page advances both parts. It lists the next entries, and then reads the
-//! changes since the position and returns those for keys that have already been listed. Other keys
-//! will be listed later. This has three consequences:
+//! listed. The invariant is that for every key up to the last listed one, the client has a state
+//! that is at least as recent as the log position. Each page advances both parts of the cursor. It
+//! lists the next entries, and then reads the changes since the log position and returns those for
+//! keys that have already been listed. Other keys will be listed later. This has three
+//! consequences:
 //!
-//! - No change is missed, because entries are read after the position was reached, and every later
-//!   change to a listed key is delivered.
+//! - No change is missed, because a listed entry is never older than the cursor's log position, and
+//!   every later change to a listed key is delivered.
 //! - A client can disconnect after any page. Changes must be retained only since its last page and
 //!   not since its first, so the listing completes regardless of the number of entries.
 //! - A change may arrive after an entry that already reflects it, just as it may after a reconnect.
@@ -22,7 +23,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::{Reason, Reservation, Reserved, Store, StoreError};
+use kvstore_storage::{RejectionReason, Reservation, ReservedRead, Store, StoreError};
 use kvstore_types::{
     ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery, KeyRange, KnownKeys, Projection,
     RangeQuery,
@@ -31,7 +32,8 @@ use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Caller, Demand, Permission, Service, ServiceError, Session, messages, read_range::read_page,
+    Caller, Permission, ResourceDemand, Service, ServiceError, Session, messages,
+    read_range::read_page,
 };
 
 /// The delay before retrying a read that failed with a retryable error, such as an exhausted memory
@@ -119,7 +121,7 @@ impl Session<'_> {
         self.caller.check_range(Permission::Read, &range)?;
         let permit =
             waits.then(|| Arc::clone(&self.watcher_permits).try_acquire_owned()).transpose();
-        let permit = permit.map_err(|_| Reason::TooManyListeners)?;
+        let permit = permit.map_err(|_| RejectionReason::TooManyListeners)?;
         // Call this even if there is a cursor, so that a store without a change feed fails
         // immediately.
         let feed = self.store.changes_end()?;
@@ -157,7 +159,7 @@ impl Session<'_> {
         };
         Ok(Watcher {
             is_internal: true,
-            ..self.enter(Caller::unrestricted(), Demand::Control)?.watch(query, false)?
+            ..self.enter(Caller::unrestricted(), ResourceDemand::Control)?.watch(query, false)?
         })
     }
 }
@@ -235,14 +237,14 @@ impl Watcher {
             let (limit, projection) = (self.query.limit, self.query.projection);
             let scan =
                 RangeQuery { after, limit, projection, ..RangeQuery::of(self.range.clone()) };
-            let Reserved { value: entries, reservation } =
+            let ReservedRead { value: entries, reservation } =
                 read_page(&*self.store, &scan, Consistency::Linearizable).await?;
             page.events.extend(entries.entries.into_iter().map(ChangeEvent::Put));
             page.next.known = entries.next.map_or(KnownKeys::All, KnownKeys::UpTo);
             page.reservations.push(reservation);
         }
         let end = self.store.changes_end()?;
-        let Reserved { value: changes, reservation } = match self
+        let ReservedRead { value: changes, reservation } = match self
             .changes_after(cursor, if is_listing { Instant::now() } else { deadline })
             .await
         {
@@ -264,7 +266,7 @@ impl Watcher {
         &self,
         cursor: &ChangesCursor,
         deadline: Instant,
-    ) -> Result<Reserved<FeedPage>, ServiceError> {
+    ) -> Result<ReservedRead<FeedPage>, ServiceError> {
         let ChangesQuery { prefix, limit, projection, .. } = &self.query;
         let mut query = FeedQuery {
             after: cursor.feed,

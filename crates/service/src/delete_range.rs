@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::Reserved;
+use kvstore_storage::ReservedRead;
 use kvstore_types::{
     Consistency, Item, Key, KeyRange, Kind, Mutation, Projection, RangeQuery, WriteBatch,
 };
@@ -30,7 +30,7 @@ impl Session<'_> {
     ) -> Result<DeletedRange, ServiceError> {
         self.caller.check_range(Permission::Write, &range)?;
         let query = RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
-        let Reserved { value: page, reservation: _reservation } =
+        let ReservedRead { value: page, reservation: _reservation } =
             read_page(&*self.store, &query, Consistency::Linearizable).await?;
         let items: Vec<_> = page
             .entries

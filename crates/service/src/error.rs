@@ -1,6 +1,6 @@
 //! The errors of the service tier.
 
-use kvstore_storage::{Reason, RejectionClass, StoreError};
+use kvstore_storage::{RejectionClass, RejectionReason, StoreError};
 
 use crate::{PendingRejection, Permission};
 
@@ -63,8 +63,8 @@ impl From<StoreError> for ServiceError {
     }
 }
 
-impl From<Reason> for ServiceError {
-    fn from(reason: Reason) -> Self {
+impl From<RejectionReason> for ServiceError {
+    fn from(reason: RejectionReason) -> Self {
         StoreError::from(reason).into()
     }
 }
@@ -77,7 +77,7 @@ impl ServiceError {
     }
 
     /// Returns the reason code if the request was rejected.
-    pub(crate) const fn reason(&self) -> Option<Reason> {
+    pub(crate) const fn reason(&self) -> Option<RejectionReason> {
         if let Self::Rejected(rejection) = self { Some(rejection.0.reason) } else { None }
     }
 
@@ -86,7 +86,7 @@ impl ServiceError {
     #[must_use]
     pub fn may_succeed_in_parts(&self) -> bool {
         matches!(self, Self::Rejected(PendingRejection(rejection)) if rejection.class != RejectionClass::OutcomeUnknown
-            && (rejection.class == RejectionClass::NoSpace || matches!(rejection.reason, Reason::MemoryFull | Reason::LeaderOutdated)))
+            && (rejection.class == RejectionClass::NoSpace || matches!(rejection.reason, RejectionReason::MemoryFull | RejectionReason::LeaderOutdated)))
     }
 
     /// Returns whether a read's values exceed the size limit for one consistent read.
@@ -97,7 +97,7 @@ impl ServiceError {
 
     /// Creates the error for a store that returned an impossible outcome for a write.
     pub(crate) fn unexpected_outcome() -> Self {
-        Reason::StoreFailed
+        RejectionReason::StoreFailed
             .outcome_unknown("the store returned an outcome for a different kind of write")
             .into()
     }

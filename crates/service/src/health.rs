@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvstore_storage::{ArchiveHealth, Status, StoreState};
+use kvstore_storage::{ArchiveHealth, StoreState, StoreStatus};
 
 use crate::{BackupHealth, OtherNodes, Service};
 
@@ -11,8 +11,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The health of this node.
 #[derive(Debug, Clone)]
-pub struct Health {
-    pub status: Status,
+pub struct NodeHealth {
+    pub status: StoreStatus,
     /// The latency of the test read, or `None` if it failed or timed out.
     pub probe: Option<Duration>,
     /// The states of the other nodes at their last probe.
@@ -23,7 +23,7 @@ pub struct Health {
     pub archive: Option<ArchiveHealth>,
 }
 
-impl Health {
+impl NodeHealth {
     /// Returns whether the node can serve reads.
     #[must_use]
     pub fn can_serve(&self) -> bool {
@@ -39,9 +39,9 @@ impl Health {
 
 impl Service {
     /// Checks the store and returns the node's health. This takes at most two seconds.
-    pub async fn health(&self) -> Health {
+    pub async fn health(&self) -> NodeHealth {
         let probe = tokio::time::timeout(PROBE_TIMEOUT, self.store.probe()).await;
-        Health {
+        NodeHealth {
             status: self.store.status(),
             probe: probe.ok().and_then(Result::ok),
             others: self.others.clone(),

@@ -44,7 +44,7 @@ mod transact;
 mod uploads;
 
 pub use access::Caller;
-pub use access_document::{NewToken, TokenRecord, count_tokens};
+pub use access_document::{TokenRecord, TokenSpec, count_tokens};
 pub use backup::PreparedBackup;
 pub use backup_limiter::BackupTransfer;
 pub use backup_tracker::BackupHealth;
@@ -54,15 +54,15 @@ pub use changes::{ChangesPage, ChangesQuery, Watcher};
 pub use delete_range::DeletedRange;
 pub use delete_value::{DeleteOutcome, DeleteValue};
 pub use error::ServiceError;
-pub use grant::Grant;
-pub use health::Health;
+pub use grant::PermissionGrant;
+pub use health::NodeHealth;
 pub use kvstore_storage::{
     ArchiveHealth, Budget, ClusterStatus, DiskShortage, MemberRole, MemberStatus, MembershipChange,
-    Reason, Rejection, RejectionClass, Reservation, Reserved, Status, Store, StoreError,
-    StoreState,
+    Rejection, RejectionClass, RejectionReason, Reservation, ReservedRead, Store, StoreError,
+    StoreState, StoreStatus,
 };
 pub use messages::Channel;
-pub use nodes::{NodeState, OtherNodes};
+pub use nodes::{NodeProbeState, OtherNodes};
 pub use patch_value::{PatchOutcome, PatchValue};
 pub use permission::Permission;
 pub use put_value::{PutOutcome, PutValue};
@@ -73,11 +73,11 @@ pub use read_range::ReadRangeResult;
 pub use read_value::ReadValueResult;
 pub use rejections::PendingRejection;
 pub use scheduled_backups::BackupSchedule;
-pub use service::{Limits, Service};
-pub use session::{Demand, Pause, Session};
-pub use tokens::{TokenCache, Unauthenticated};
+pub use service::{Service, ServiceLimits};
+pub use session::{ResourceDemand, Session, SessionPauseGuard};
+pub use tokens::{AuthenticationFailure, TokenCache};
 pub use transact::{
-    ReadPool, ReadRequirement, Transaction, TransactionManager, TransactionValue, TransactionView,
-    ViewError,
+    ReadPool, ReadRequirement, TransactionManager, TransactionSpec, TransactionValue,
+    TransactionView, ViewError,
 };
 pub use uploads::Upload;

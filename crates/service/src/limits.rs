@@ -36,16 +36,16 @@ pub(crate) const TRANSACTION_WAIT_MS_MAX: u64 = 10_000;
 pub(crate) const GROUP_KEYS_MAX: usize = 2_000;
 /// The maximum number of concurrent reads for a group of transactions.
 pub(crate) const TRANSACTION_READS_MAX: usize = 64;
-/// The number of threads for transactions that may block. Heavy writes and listings each have a
-/// separate pool of this size.
+/// The number of threads for transactions that may block. Listings and heavy writes (see
+/// `TransactionView::is_heavy`) each have a separate pool of this size.
 pub(crate) const TRANSACTION_THREADS: usize = 32;
 /// The minimum number of threads for heavy reads, which applies on machines with few cores.
 pub(crate) const HEAVY_READ_THREADS_MIN: usize = 4;
-/// How long a group of several transactions may run before its remaining transactions that may
-/// block are postponed.
+/// The time limit for a group of several transactions. Once it has passed, the group postpones
+/// those of its remaining transactions that may block.
 pub(crate) const GROUP_TIME_MS_MAX: u64 = 100;
 /// The maximum number of value bytes that commands may parse on an async worker thread.
 pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
-/// The maximum worst-case number of bytes that a group may process and still run on an async worker
-/// thread.
+/// A group of transactions runs on an async worker thread only if it processes at most this many
+/// bytes in the worst case.
 pub(crate) const INLINE_WORK_BYTES_MAX: usize = 4 << 20;

@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicIsize, Ordering};
 
 use metrics::{Gauge, Unit, describe_gauge, gauge};
 
-/// Counts the sessions in flight. The counters are signed because each `Session::pause` decrements
-/// one, and a session can have two pauses at the same time.
+/// Counts the sessions in flight. A counter can become negative, because each `Session::pause`
+/// decrements its session's counter, and a session can be paused twice at the same time.
 pub(crate) struct NodeLoad {
-    /// The sessions that count against `Limits::requests_max`.
+    /// The sessions that count against `ServiceLimits::requests_max`.
     pub(crate) working: AtomicIsize,
     /// The sessions that are exempt from load shedding or are waiting for their clients.
     pub(crate) exempt: AtomicIsize,

@@ -3,13 +3,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::Reason;
+use kvstore_storage::RejectionReason;
 use kvstore_types::{Condition, Consistency, Expiry, Item, Key, Mutation, Projection, WriteBatch};
 use tokio::{sync::MutexGuard, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Caller, NewToken, Permission, Service, ServiceError, Session, TokenRecord,
+    Caller, Permission, Service, ServiceError, Session, TokenRecord, TokenSpec,
     access_document::AccessDocument, limits::TOKENS_MAX, service::BatchWriteOutcome,
     tokens::CACHE_TTL,
 };
@@ -46,7 +46,7 @@ impl Session<'_> {
     /// Fails if the name is already in use, the server has no root token, or the store fails.
     pub async fn create_token(
         &self,
-        token: NewToken,
+        token: TokenSpec,
     ) -> Result<(TokenRecord, String), ServiceError> {
         self.caller.check(Permission::Admin)?;
         if !self.token_cache().has_root() {
@@ -130,7 +130,7 @@ impl Session<'_> {
                 return Ok(());
             }
         }
-        Err(Reason::Contention.into())
+        Err(RejectionReason::Contention.into())
     }
 }
 
@@ -144,8 +144,8 @@ impl Service {
 
     async fn lock_administration(&self) -> Result<MutexGuard<'_, ()>, ServiceError> {
         let locked =
-            timeout(ADMINISTRATION_WAIT_MAX, self.token_cache().administration.lock()).await;
-        locked.map_err(|_| Reason::TooManyRequests.into())
+            timeout(ADMINISTRATION_WAIT_MAX, self.token_cache().administration_lock.lock()).await;
+        locked.map_err(|_| RejectionReason::TooManyRequests.into())
     }
 
     /// Returns the access document and a condition that requires it to be unchanged.
@@ -184,8 +184,9 @@ impl Service {
     pub async fn run_token_reloader(self, stop: CancellationToken) {
         loop {
             self.reload_tokens(Consistency::Linearizable).await;
-            // The linearizable read failed, so fall back to this node's local data. A cluster node
-            // may have applied more of its log since startup or since it was partitioned.
+            // The linearizable read failed, so fall back to this node's local data. It may be newer
+            // than the cached tokens, because a cluster node may have applied more of its log since
+            // it started or was partitioned.
             if self.store.capabilities().store_wide_order && !self.token_cache().is_current() {
                 self.reload_tokens(Consistency::Stale).await;
             }

@@ -15,7 +15,7 @@ use kvstore_storage::StoreState;
 
 /// The result of the last probe of another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NodeState {
+pub enum NodeProbeState {
     /// The node has not been probed yet.
     NotProbed,
     /// The node is unreachable or did not respond in time.
@@ -26,7 +26,7 @@ pub enum NodeState {
     Reported(StoreState),
 }
 
-impl NodeState {
+impl NodeProbeState {
     const ALL: [Self; 11] = [
         Self::NotProbed,
         Self::Unresponsive,
@@ -59,7 +59,7 @@ impl NodeState {
     }
 }
 
-impl fmt::Display for NodeState {
+impl fmt::Display for NodeProbeState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
@@ -68,7 +68,7 @@ impl fmt::Display for NodeState {
 #[derive(Debug)]
 struct OtherNode {
     url: String,
-    /// An index into `NodeState::ALL`.
+    /// An index into `NodeProbeState::ALL`.
     state: AtomicU8,
 }
 
@@ -84,21 +84,21 @@ impl OtherNodes {
     }
 
     /// Records the state of the node at `index` and returns its previous state.
-    pub fn record(&self, index: usize, state: NodeState) -> NodeState {
-        let Some(other) = self.0.get(index) else { return NodeState::NotProbed };
+    pub fn record(&self, index: usize, state: NodeProbeState) -> NodeProbeState {
+        let Some(other) = self.0.get(index) else { return NodeProbeState::NotProbed };
         let state_index =
-            NodeState::ALL.iter().position(|known| *known == state).unwrap_or_default();
+            NodeProbeState::ALL.iter().position(|known| *known == state).unwrap_or_default();
         state_at(other.state.swap(u8::try_from(state_index).unwrap_or_default(), Ordering::Relaxed))
     }
 
     /// Returns each node's URL and last known state, in the original order.
-    pub fn states(&self) -> impl Iterator<Item = (&str, NodeState)> {
+    pub fn states(&self) -> impl Iterator<Item = (&str, NodeProbeState)> {
         self.0.iter().map(|other| (&*other.url, state_at(other.state.load(Ordering::Relaxed))))
     }
 }
 
-fn state_at(state_index: u8) -> NodeState {
-    NodeState::ALL.get(usize::from(state_index)).copied().unwrap_or(NodeState::NotProbed)
+fn state_at(state_index: u8) -> NodeProbeState {
+    NodeProbeState::ALL.get(usize::from(state_index)).copied().unwrap_or(NodeProbeState::NotProbed)
 }
 
 #[cfg(test)]
@@ -111,18 +111,18 @@ mod tests {
         let recorder = nodes.clone();
         assert_eq!(
             nodes.states().collect::<Vec<_>>(),
-            [("a", NodeState::NotProbed), ("b", NodeState::NotProbed)]
+            [("a", NodeProbeState::NotProbed), ("b", NodeProbeState::NotProbed)]
         );
-        let mut before = NodeState::NotProbed;
-        for state in NodeState::ALL {
+        let mut before = NodeProbeState::NotProbed;
+        for state in NodeProbeState::ALL {
             assert_eq!(recorder.record(1, state), before);
             assert_eq!(nodes.states().last(), Some(("b", state)));
             before = state;
         }
-        assert_eq!(nodes.states().next(), Some(("a", NodeState::NotProbed)));
+        assert_eq!(nodes.states().next(), Some(("a", NodeProbeState::NotProbed)));
         assert_eq!(
-            recorder.record(2, NodeState::Unresponsive),
-            NodeState::NotProbed,
+            recorder.record(2, NodeProbeState::Unresponsive),
+            NodeProbeState::NotProbed,
             "there is no third node"
         );
     }

@@ -59,8 +59,9 @@ impl Session<'_> {
         }
         let mutation =
             Mutation::Patch(Patch { edit, expiry, value_bytes_max: self.limits().value_bytes_max });
-        let (request, hash) = idempotency.unzip();
-        let mut batch = WriteBatch::one(Item { key: key.clone(), mutation, condition }, request);
+        let (idempotency_key, hash) = idempotency.unzip();
+        let mut batch =
+            WriteBatch::one(Item { key: key.clone(), mutation, condition }, idempotency_key);
         if let Some(hash) = hash {
             batch = batch.for_request(hash);
         }
@@ -88,9 +89,9 @@ impl Session<'_> {
             BatchWriteOutcome::PatchConflict(conflicts) => {
                 match conflicts.first().ok_or_else(ServiceError::unexpected_outcome)? {
                     UnfitItem { reason: Unfit::Absent, .. } => Ok(PatchOutcome::NotFound),
-                    UnfitItem { reason: Unfit::TooLarge { bytes }, .. } => {
-                        self.check_value(*bytes, None).and(Err(ServiceError::unexpected_outcome()))
-                    }
+                    UnfitItem { reason: Unfit::TooLarge { bytes }, .. } => self
+                        .check_value_size(*bytes, None)
+                        .and(Err(ServiceError::unexpected_outcome())),
                     UnfitItem { reason, .. } => Ok(PatchOutcome::PatchConflict(*reason)),
                 }
             }

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use kvstore_storage::{Reservation, Reserved};
+use kvstore_storage::{Reservation, ReservedRead};
 use kvstore_types::{
     Consistency, Entry, Key, KeyFilter, Projection, RangeQuery, limits::KEY_CHARS_MAX,
 };
@@ -72,7 +72,7 @@ impl Session<'_> {
                 query.after.map(|after| expand_cursor(after, prefix, delimiter, query.reverse));
             let remaining = limit - listing.entries.len() - listing.prefixes.len();
             query.limit = step.min(remaining);
-            let Reserved { value: page, reservation } =
+            let ReservedRead { value: page, reservation } =
                 read_page(&*self.store, &query, Consistency::Linearizable).await?;
             listing.reservations.push(reservation);
             step *= 2;

@@ -1,4 +1,4 @@
-//! Reads the values of pipelined keys without copying those that are in the entry cache.
+//! Reads the keys of pipelined commands, without copying the values that are in the entry cache.
 
 use kvstore_storage::ValueVisitor;
 use kvstore_types::{Consistency, Key, limits::READ_KEYS_MAX};
@@ -7,10 +7,11 @@ use crate::{Permission, ServiceError, Session};
 
 impl Session<'_> {
     /// Calls `visit` with each key's value in order, until it returns `false`. The read may also
-    /// stop early, but it always visits at least one key.
+    /// stop early, for example before a key that the caller may not read, but it always visits at
+    /// least one key.
     ///
     /// # Errors
-    /// Fails if the caller may not read the first key that was not visited, or if the store fails.
+    /// Fails if the caller may not read the first key, or if the store fails.
     pub async fn read_each(
         &self,
         keys: &[&str],

@@ -1,6 +1,6 @@
 //! Reads multiple keys from one consistent snapshot.
 
-use kvstore_storage::{Reservation, Reserved};
+use kvstore_storage::{Reservation, ReservedRead};
 use kvstore_types::{Consistency, Entry, Key, Revision, limits::READ_KEYS_MAX};
 
 use crate::{Permission, ServiceError, Session};
@@ -31,8 +31,8 @@ impl Session<'_> {
             return Err(ServiceError::TooManyKeys { keys: keys.len() });
         }
         keys.iter().try_for_each(|key| self.caller.check_key(Permission::Read, key))?;
-        let applied = self.applied(consistency);
-        let Reserved { value: entries, reservation } =
+        let applied = self.stale_read_revision(consistency);
+        let ReservedRead { value: entries, reservation } =
             self.store.read_many(keys, consistency).await?;
         Ok(ReadManyResult { entries, applied, reservation })
     }

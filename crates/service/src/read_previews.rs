@@ -5,7 +5,7 @@
 //! its header was read gets no preview, so the page remains a consistent snapshot.
 
 use bytes::Bytes;
-use kvstore_storage::{Reservation, Reserved};
+use kvstore_storage::{Reservation, ReservedRead};
 use kvstore_types::{
     Consistency, Entry, Key,
     limits::{PAGE_BYTES_MAX, PREVIEWED_VALUE_BYTES_LIMIT, READ_KEYS_MAX},
@@ -68,7 +68,7 @@ impl Session<'_> {
         consistency: Consistency,
     ) -> Result<Reservation, ServiceError> {
         let keys: Vec<_> = entries.iter().map(|entry| entry.key.clone()).collect();
-        let Reserved { value: found, mut reservation } =
+        let ReservedRead { value: found, mut reservation } =
             self.store.read_many(&keys, consistency).await?;
         let mut preview_bytes = 0;
         for (entry, found) in entries.iter_mut().zip(found) {

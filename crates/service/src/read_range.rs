@@ -1,6 +1,6 @@
 //! Reads one page of a key range.
 
-use kvstore_storage::{Reservation, Reserved, Store, StoreError};
+use kvstore_storage::{Reservation, ReservedRead, Store, StoreError};
 use kvstore_types::{Consistency, Page, RangeQuery, limits::PAGE_ENTRIES_MAX};
 
 use crate::{Permission, ServiceError, Session, messages};
@@ -25,7 +25,7 @@ impl Session<'_> {
         consistency: Consistency,
     ) -> Result<ReadRangeResult, ServiceError> {
         self.caller.check_range(Permission::Read, &scan.range)?;
-        let Reserved { value: page, reservation } =
+        let ReservedRead { value: page, reservation } =
             read_page(&*self.store, scan, consistency).await?;
         Ok(ReadRangeResult { page, reservation })
     }
@@ -37,7 +37,7 @@ pub(crate) async fn read_page(
     store: &dyn Store,
     query: &RangeQuery,
     consistency: Consistency,
-) -> Result<Reserved<Page>, StoreError> {
+) -> Result<ReservedRead<Page>, StoreError> {
     let remove_messages = |page: &mut Page| {
         let before = page.entries.len();
         page.entries.retain(|entry| !messages::is_reserved(entry.key.as_str()));

@@ -26,7 +26,7 @@ impl Session<'_> {
         consistency: Consistency,
     ) -> Result<ReadValueResult, ServiceError> {
         self.caller.check_key(Permission::Read, key)?;
-        let applied = self.applied(consistency);
+        let applied = self.stale_read_revision(consistency);
         let entry = self.store.read(key, projection, consistency).await?;
         Ok(ReadValueResult { entry, applied })
     }

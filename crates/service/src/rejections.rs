@@ -4,7 +4,7 @@
 use std::{sync::LazyLock, time::Duration};
 
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
-use kvstore_storage::{Reason, Rejection};
+use kvstore_storage::{Rejection, RejectionReason};
 use metrics::{counter, describe_counter};
 
 /// The minimum interval between log lines for the same reason, so that an overloaded server does
@@ -12,7 +12,7 @@ use metrics::{counter, describe_counter};
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 static LOG_LIMITS: LazyLock<Vec<DefaultDirectRateLimiter>> = LazyLock::new(|| {
-    Reason::ALL
+    RejectionReason::ALL
         .iter()
         .filter_map(|_| Quota::with_period(LOG_INTERVAL))
         .map(RateLimiter::direct)
@@ -44,12 +44,12 @@ pub(crate) fn register_metrics() {
         "Requests that failed with status 429, 503, 504 or 507, by reason code."
     );
     describe_counter!("kvstore_shed_total", "Requests rejected because too many were in flight.");
-    Reason::ALL.iter().for_each(|reason| count(*reason, 0));
+    RejectionReason::ALL.iter().for_each(|reason| count(*reason, 0));
 }
 
-fn count(reason: Reason, rejections: u64) {
+fn count(reason: RejectionReason, rejections: u64) {
     counter!("kvstore_refusals_total", "reason" => reason.code()).increment(rejections);
-    if reason == Reason::TooManyRequests {
+    if reason == RejectionReason::TooManyRequests {
         counter!("kvstore_shed_total").increment(rejections);
     }
 }

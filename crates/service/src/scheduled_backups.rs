@@ -11,7 +11,7 @@ use std::{
 };
 
 use kvstore_storage::{
-    BackupCollection, BackupDir, BackupError, Clock, Finding, NewBackup,
+    BackupCollection, BackupDir, BackupError, CheckFinding, Clock, NewBackup,
     background::{self, CheckDatabase, IoThrottle, first_finding},
 };
 use kvstore_types::{Revision, Timestamp};
@@ -189,7 +189,7 @@ fn verify(
     }
     match first_finding(schedule.check_database, &backup_dir.data_dir(), &mut throttle) {
         _ if throttle.is_cancelled() => Err(ScheduledBackupError::Interrupted),
-        Some(Finding { location: place, description: what, .. }) => {
+        Some(CheckFinding { location: place, description: what, .. }) => {
             Err(ScheduledBackupError::StoreCorrupt(format!("{place}: {what}")))
         }
         None => Ok(()),

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use kvstore_storage::{
-    ArchiveControl, Budget, Clock, Reason, Reservation, Store, StoreError, SystemClock,
+    ArchiveControl, Budget, Clock, RejectionReason, Reservation, Store, StoreError, SystemClock,
 };
 use kvstore_types::{
     Consistency, FailedCondition, Key, Outcome, Projection, Revision, Timestamp, UnfitItem,
@@ -26,7 +26,7 @@ use crate::{
 
 /// The configurable limits of the service.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct ServiceLimits {
     /// The maximum size of a value.
     pub value_bytes_max: usize,
     /// The maximum size of a request body.
@@ -38,7 +38,7 @@ pub struct Limits {
     pub requests_max: usize,
 }
 
-impl Default for Limits {
+impl Default for ServiceLimits {
     fn default() -> Self {
         Self {
             value_bytes_max: limits::VALUE_BYTES_MAX_DEFAULT,
@@ -53,7 +53,7 @@ impl Default for Limits {
 #[derive(Clone)]
 pub struct Service {
     pub(crate) store: Arc<dyn Store>,
-    limits: Limits,
+    limits: ServiceLimits,
     budget: Budget,
     pub(crate) load: Arc<NodeLoad>,
     pub(crate) uploads: Arc<Uploads>,
@@ -71,7 +71,7 @@ impl Service {
     /// Creates the service. Metrics are sent to the recorder that is installed at the time of this
     /// call.
     #[must_use]
-    pub fn new(store: Arc<dyn Store>, budget: Budget, limits: Limits) -> Self {
+    pub fn new(store: Arc<dyn Store>, budget: Budget, limits: ServiceLimits) -> Self {
         rejections::register_metrics();
         Self {
             store,
@@ -128,7 +128,7 @@ impl Service {
     }
 
     #[must_use]
-    pub const fn limits(&self) -> &Limits {
+    pub const fn limits(&self) -> &ServiceLimits {
         &self.limits
     }
 
@@ -139,7 +139,7 @@ impl Service {
     }
 
     pub(crate) fn reserve(&self, bytes: u64) -> Result<Reservation, ServiceError> {
-        self.budget.reserve(bytes).ok_or_else(|| Reason::MemoryFull.into())
+        self.budget.reserve(bytes).ok_or_else(|| RejectionReason::MemoryFull.into())
     }
 
     /// Returns this node's token cache.
@@ -158,7 +158,7 @@ impl Service {
 
     /// For a stale read, returns the revision up to which all changes are included, if the store
     /// can report one.
-    pub(crate) fn applied(&self, consistency: Consistency) -> Option<Revision> {
+    pub(crate) fn stale_read_revision(&self, consistency: Consistency) -> Option<Revision> {
         (consistency == Consistency::Stale && self.reports_applied_revision())
             .then(|| self.store.applied_revision())
     }
@@ -169,7 +169,7 @@ impl Service {
         self.store.capabilities().store_wide_order
     }
 
-    pub(crate) fn check_value(
+    pub(crate) fn check_value_size(
         &self,
         bytes: usize,
         item: Option<usize>,
@@ -187,7 +187,7 @@ impl Service {
         error: ServiceError,
         keys: &[Key],
     ) -> ServiceError {
-        if keys.len() < 2 || error.reason() != Some(Reason::MemoryFull) {
+        if keys.len() < 2 || error.reason() != Some(RejectionReason::MemoryFull) {
             return error;
         }
         // Reads may use three quarters of the budget. The limit is five eighths, because each value

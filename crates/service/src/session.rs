@@ -9,14 +9,14 @@ use std::{
     sync::atomic::{AtomicIsize, Ordering},
 };
 
-use kvstore_storage::{Reason, Reservation};
+use kvstore_storage::{RejectionReason, Reservation};
 use kvstore_types::{Entry, Key};
 
 use crate::{Caller, Channel, Permission, Service, ServiceError, Upload};
 
 /// The resources that a request needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Demand {
+pub enum ResourceDemand {
     /// The request reads or writes entries and is shed during an overload.
     Entries {
         /// The memory to reserve until the session ends.
@@ -73,7 +73,7 @@ impl Service {
     pub fn enter<'a>(
         &'a self,
         caller: &'a Caller,
-        demand: Demand,
+        demand: ResourceDemand,
     ) -> Result<Session<'a>, ServiceError> {
         self.enter_group(caller, 1, demand).map(|(session, _)| session)
     }
@@ -90,19 +90,21 @@ impl Service {
         &'a self,
         caller: &'a Caller,
         commands: usize,
-        demand: Demand,
+        demand: ResourceDemand,
     ) -> Result<(Session<'a>, usize), ServiceError> {
         if caller.is_revoked() {
             return Err(ServiceError::TokenRevoked);
         }
         let (counter, requests_max, bytes) = match demand {
-            Demand::Entries { bytes } => (&self.load.working, self.limits().requests_max, bytes),
-            Demand::Control => (&self.load.exempt, usize::MAX, 0),
+            ResourceDemand::Entries { bytes } => {
+                (&self.load.working, self.limits().requests_max, bytes)
+            }
+            ResourceDemand::Control => (&self.load.exempt, usize::MAX, 0),
         };
         let before = counter.fetch_add(1, Ordering::Relaxed);
         let mut session = Session { service: self, caller, counter, _memory: None };
         if usize::try_from(before).unwrap_or(0) >= requests_max {
-            return Err(Reason::TooManyRequests.into());
+            return Err(RejectionReason::TooManyRequests.into());
         }
         if bytes > 0 {
             session._memory = Some(self.reserve(bytes)?);
@@ -130,10 +132,10 @@ impl Session<'_> {
     /// Stops counting the request against the limit while it waits for its client. Otherwise,
     /// clients could block all other requests by sending a few bytes on each connection.
     #[must_use]
-    pub fn pause(&self) -> Pause<'_> {
+    pub fn pause(&self) -> SessionPauseGuard<'_> {
         self.load.exempt.fetch_add(1, Ordering::Relaxed);
         self.counter.fetch_sub(1, Ordering::Relaxed);
-        Pause(self)
+        SessionPauseGuard(self)
     }
 
     /// Checks that the caller has a permission, regardless of key prefixes.
@@ -179,9 +181,9 @@ impl Deref for Session<'_> {
 }
 
 /// A guard that exempts a session from the request limit while it waits for its client.
-pub struct Pause<'a>(&'a Session<'a>);
+pub struct SessionPauseGuard<'a>(&'a Session<'a>);
 
-impl Drop for Pause<'_> {
+impl Drop for SessionPauseGuard<'_> {
     fn drop(&mut self) {
         self.0.counter.fetch_add(1, Ordering::Relaxed);
         self.0.load.exempt.fetch_sub(1, Ordering::Relaxed);

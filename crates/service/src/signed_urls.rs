@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use crate::{Caller, Service, ServiceError, Session, Unauthenticated};
+use crate::{AuthenticationFailure, Caller, Service, ServiceError, Session};
 
 /// The key derivation context, which separates these MACs from other uses of the same hash.
 const CONTEXT: &str = "kvstore 2026-12-22 signed links";
@@ -56,16 +56,16 @@ impl Service {
         &self,
         encodings: &[String],
         signature: &str,
-    ) -> Result<Arc<Caller>, Unauthenticated> {
+    ) -> Result<Arc<Caller>, AuthenticationFailure> {
         let (name, expiry_seconds, received_mac) =
-            parse(signature).ok_or(Unauthenticated::Unknown)?;
+            parse(signature).ok_or(AuthenticationFailure::Unknown)?;
         let (key, caller) = self.token_cache().signer(name)?;
         // `blake3::Hash` compares in constant time.
         let is_authentic =
             encodings.iter().any(|target| received_mac == mac(&key, target, expiry_seconds));
         (is_authentic && self.now().as_micros().div_euclid(1_000_000) < expiry_seconds)
             .then_some(caller)
-            .ok_or(Unauthenticated::Unknown)
+            .ok_or(AuthenticationFailure::Unknown)
     }
 }
 

@@ -20,7 +20,7 @@ use kvstore_types::Timestamp;
 use tokio::sync::Mutex;
 
 use crate::{
-    Caller, Grant, Permission,
+    Caller, Permission, PermissionGrant,
     access::ROOT_NAME,
     access_document::{AccessDocument, TokenRecord},
 };
@@ -30,7 +30,7 @@ pub(crate) const CACHE_TTL: Duration = Duration::from_secs(4);
 
 /// The reason why authentication failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Unauthenticated {
+pub enum AuthenticationFailure {
     /// A token is required, but the request has none.
     #[error("a token is required")]
     NoToken,
@@ -58,7 +58,7 @@ pub struct TokenCache {
     pub(crate) update_lock: Mutex<()>,
     /// Held by a request that lists or changes tokens. The document is read outside the memory
     /// budget, so this lock limits the number of copies in memory.
-    pub(crate) administration: Mutex<()>,
+    pub(crate) administration_lock: Mutex<()>,
     /// Incremented whenever a token may have been revoked or changed.
     generation: AtomicU64,
 }
@@ -92,7 +92,8 @@ impl TokenTable {
     /// Creates the table for a node that cannot determine which of `records` have been revoked.
     fn outdated<'a>(records: impl Iterator<Item = &'a TokenRecord>) -> Self {
         let metrics_caller = |record: &TokenRecord| {
-            let caller = Caller::from_token(record, vec![Grant::unscoped(&[Permission::Metrics])]);
+            let caller =
+                Caller::from_token(record, vec![PermissionGrant::unscoped(&[Permission::Metrics])]);
             Some((*Hash::from_hex(&record.hash).ok()?.as_bytes(), Arc::new(caller)))
         };
         let metrics_callers = records.filter(|record| {
@@ -166,17 +167,17 @@ impl TokenCache {
     ///
     /// # Errors
     /// Fails if the token is missing, is invalid, or cannot currently be verified.
-    pub fn caller(&self, token: Option<&[u8]>) -> Result<Arc<Caller>, Unauthenticated> {
+    pub fn caller(&self, token: Option<&[u8]>) -> Result<Arc<Caller>, AuthenticationFailure> {
         self.invalidate_if_expired();
         let (root, table) = (self.root.load(), self.table.load());
         let Some(root) = &*root else {
             return match &**table {
-                TokenTable { is_unreadable: true, .. } => Err(Unauthenticated::Unreadable),
-                TokenTable { has_tokens: true, .. } => Err(Unauthenticated::NotConfigured),
+                TokenTable { is_unreadable: true, .. } => Err(AuthenticationFailure::Unreadable),
+                TokenTable { has_tokens: true, .. } => Err(AuthenticationFailure::NotConfigured),
                 _ => Ok(Arc::clone(Caller::unrestricted())),
             };
         };
-        let hash = blake3::hash(token.ok_or(Unauthenticated::NoToken)?);
+        let hash = blake3::hash(token.ok_or(AuthenticationFailure::NoToken)?);
         // Hashes are compared in constant time, and the timing of a lookup by hash reveals nothing
         // about a token.
         if hash == root.hash {
@@ -188,14 +189,14 @@ impl TokenCache {
             .map(|(_, caller)| caller)
             .filter(|caller| !caller.is_revoked());
         caller.cloned().ok_or(if table.is_unreadable {
-            Unauthenticated::Unreadable
+            AuthenticationFailure::Unreadable
         } else {
-            Unauthenticated::Unknown
+            AuthenticationFailure::Unknown
         })
     }
 
     /// Returns a metrics-only caller, for use when [`Self::caller`] returns
-    /// [`Unauthenticated::Unreadable`].
+    /// [`AuthenticationFailure::Unreadable`].
     pub(crate) fn metrics_caller(&self, token: &[u8], now: Timestamp) -> Option<Arc<Caller>> {
         let caller = self.table.load().metrics_callers.get(blake3::hash(token).as_bytes()).cloned();
         caller.filter(|caller| {
@@ -204,9 +205,12 @@ impl TokenCache {
     }
 
     /// Returns the URL signing key and the caller for the token called `name`.
-    pub(crate) fn signer(&self, name: &str) -> Result<([u8; 32], Arc<Caller>), Unauthenticated> {
+    pub(crate) fn signer(
+        &self,
+        name: &str,
+    ) -> Result<([u8; 32], Arc<Caller>), AuthenticationFailure> {
         self.invalidate_if_expired();
-        let root = self.root.load_full().ok_or(Unauthenticated::NotConfigured)?;
+        let root = self.root.load_full().ok_or(AuthenticationFailure::NotConfigured)?;
         if name == ROOT_NAME {
             return Ok((*root.hash.as_bytes(), Arc::clone(&root.caller)));
         }
@@ -216,9 +220,9 @@ impl TokenCache {
             .iter()
             .find(|(_, (record, caller))| record.name == name && !caller.is_revoked());
         let (hash, (_, caller)) = found.ok_or(if table.is_unreadable {
-            Unauthenticated::Unreadable
+            AuthenticationFailure::Unreadable
         } else {
-            Unauthenticated::Unknown
+            AuthenticationFailure::Unknown
         })?;
         Ok((*blake3::keyed_hash(root.hash.as_bytes(), hash).as_bytes(), Arc::clone(caller)))
     }
@@ -242,7 +246,7 @@ impl TokenCache {
         };
         for record in document.tokens.iter().filter(|record| record.is_valid_at(now)) {
             let Ok(hash) = Hash::from_hex(&record.hash) else { continue };
-            let same = before.by_hash.get(hash.as_bytes()).filter(|(table, _)| table == record);
+            let same = before.by_hash.get(hash.as_bytes()).filter(|(cached, _)| cached == record);
             let new = || Arc::new(Caller::from_token(record, record.grants()));
             let caller = same.map_or_else(new, |(_, caller)| Arc::clone(caller));
             table.by_hash.insert(*hash.as_bytes(), (record.clone(), caller));
@@ -316,13 +320,13 @@ impl TokenCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::NewToken;
+    use crate::TokenSpec;
 
     fn document(tokens: &[(&str, Permission)]) -> AccessDocument {
         let record = |(name, permission): &(&str, Permission)| {
-            let new = NewToken {
+            let new = TokenSpec {
                 name: (*name).into(),
-                grants: vec![Grant::unscoped(&[*permission])],
+                grants: vec![PermissionGrant::unscoped(&[*permission])],
                 ttl_seconds: Some(10),
                 requests_per_second: None,
             };
@@ -340,7 +344,7 @@ mod tests {
         let tokens = TokenCache::default();
         assert!(tokens.caller(None).is_ok(), "no token should be required");
         tokens.set_root("own");
-        assert_eq!(tokens.caller(None).err(), Some(Unauthenticated::NoToken));
+        assert_eq!(tokens.caller(None).err(), Some(AuthenticationFailure::NoToken));
         assert!(tokens.caller(Some(b"own")).is_ok_and(|caller| caller.has(Permission::Admin)));
         tokens.update(
             &document(&[("a", Permission::Read), ("b", Permission::Read)]),
@@ -359,7 +363,7 @@ mod tests {
         assert!(tokens.caller(Some(b"b")).is_ok_and(|caller| caller.has(Permission::Write)));
         tokens.update(&document(&[("a", Permission::Read)]), Timestamp::from_micros(10_000_000));
         assert!(a.is_revoked(), "a should have expired");
-        assert_eq!(tokens.caller(Some(b"a")).err(), Some(Unauthenticated::Unknown));
+        assert_eq!(tokens.caller(Some(b"a")).err(), Some(AuthenticationFailure::Unknown));
     }
 
     #[test]
@@ -372,7 +376,7 @@ mod tests {
         tokens.update_from_stale(&stale, Timestamp::ZERO);
         assert_eq!(
             (tokens.caller(Some(b"a")).err(), tokens.can_admit()),
-            (Some(Unauthenticated::Unreadable), false)
+            (Some(AuthenticationFailure::Unreadable), false)
         );
         assert!(
             tokens.metrics_caller(b"m", Timestamp::ZERO).is_some()
@@ -394,7 +398,7 @@ mod tests {
     fn store_with_tokens_rejects_all_callers_without_a_root_token() {
         let tokens = TokenCache::default();
         tokens.update(&document(&[("a", Permission::Read)]), Timestamp::ZERO);
-        assert_eq!(tokens.caller(Some(b"a")).err(), Some(Unauthenticated::NotConfigured));
+        assert_eq!(tokens.caller(Some(b"a")).err(), Some(AuthenticationFailure::NotConfigured));
     }
 
     #[test]
@@ -420,12 +424,12 @@ mod tests {
             tokens.record_read_failure();
             assert_eq!(
                 (tokens.caller(Some(b"a")).err(), tokens.can_admit()),
-                (Some(Unauthenticated::Unreadable), tokens.has_root())
+                (Some(AuthenticationFailure::Unreadable), tokens.has_root())
             );
             tokens.update(&AccessDocument::default(), Timestamp::ZERO);
             tokens.record_read_failure();
         }
         assert!(open.caller(None).is_ok() && closed.caller(Some(b"own")).is_ok());
-        assert_eq!(closed.caller(Some(b"a")).err(), Some(Unauthenticated::Unknown));
+        assert_eq!(closed.caller(Some(b"a")).err(), Some(AuthenticationFailure::Unknown));
     }
 }

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use kvstore_storage::{Reason, Reservation};
+use kvstore_storage::{RejectionReason, Reservation};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::ServiceError;
@@ -105,7 +105,7 @@ impl<'a> Upload<'a> {
             if !self.ticket.as_ref().is_some_and(UploadTicket::displace_newest)
                 || Instant::now() > deadline
             {
-                return Err(Reason::MemoryFull.into());
+                return Err(RejectionReason::MemoryFull.into());
             }
             tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
         }

@@ -48,8 +48,8 @@ pub enum ArchiveRole {
     Unknown,
 }
 
-/// The archiver's view of a running store. Methods may block on disk I/O, but never hold a lock
-/// that writes need for long.
+/// The archiver's view of a running store. Methods may block on disk I/O, but they hold locks that
+/// block writes only briefly.
 ///
 /// A [`RecordId`] identifies the same state in all stores that share a history, and never matches a
 /// state in any other store.

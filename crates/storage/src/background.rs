@@ -13,7 +13,7 @@ use rustix::process::setpriority_process;
 use tokio::{runtime::Handle, sync::oneshot};
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::check_report::{CheckObserver, CheckProgress, CheckSummary, Finding};
+use crate::backup::check_report::{CheckFinding, CheckObserver, CheckProgress, CheckSummary};
 
 /// The nice value of background threads. Requests take priority, but the work still makes progress
 /// on a busy machine.
@@ -109,7 +109,7 @@ pub fn first_finding(
     check: CheckDatabase,
     database: &Path,
     throttle: &mut IoThrottle,
-) -> Option<Finding> {
+) -> Option<CheckFinding> {
     let mut observer = FirstFinding { throttle, bytes_seen: 0, first: None };
     check(database, CHECK_MEMORY_MB, &mut observer);
     observer.first
@@ -118,11 +118,11 @@ pub fn first_finding(
 struct FirstFinding<'a> {
     throttle: &'a mut IoThrottle,
     bytes_seen: u64,
-    first: Option<Finding>,
+    first: Option<CheckFinding>,
 }
 
 impl CheckObserver for FirstFinding<'_> {
-    fn finding(&mut self, finding: Finding) {
+    fn finding(&mut self, finding: CheckFinding) {
         self.first.get_or_insert(finding);
     }
 

@@ -48,7 +48,8 @@ pub trait BackingStore: Store {
 /// guard is dropped between those calls, its protection lasts for as long as the write could
 /// possibly take effect.
 pub trait CacheWriteGuard: Send + Sync {
-    /// Returns whether the write may still be started on this incarnation of the database server.
+    /// Returns whether the write may still be started. `server` identifies the current incarnation
+    /// of the database server, as in [`Fence::server`].
     fn is_valid_for(&self, server: u64) -> bool;
 
     /// Signals that the write may take effect from now on.

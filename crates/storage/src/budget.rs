@@ -2,8 +2,8 @@
 //! semaphore for in-flight data.
 //!
 //! Memory is reserved before data is read and released after the data has been sent. A
-//! `Reservation` travels with the data that it accounts for, and `Reserved` pairs the two so that
-//! the reservation is not dropped by accident. Only values up to 4 KiB are read without a
+//! `Reservation` travels with the data that it accounts for, and `ReservedRead` pairs the two so
+//! that the reservation is not dropped by accident. Only values up to 4 KiB are read without a
 //! reservation.
 
 use std::sync::{
@@ -31,8 +31,8 @@ pub struct MemoryPlan {
 
 impl MemoryPlan {
     /// Divides the budget into a quarter for in-flight data, an eighth for the entry cache, and
-    /// half for RocksDB. Up to 64 MiB of RocksDB's half is kept back for process overhead such as
-    /// threads, compaction buffers and the allocator.
+    /// half for RocksDB. The remaining eighth is left unassigned. Up to 64 MiB of RocksDB's half is
+    /// kept back for process overhead such as threads, compaction buffers and the allocator.
     #[must_use]
     pub const fn from_mb(memory_mb: u64) -> Self {
         let total = memory_mb << 20;
@@ -189,7 +189,7 @@ impl Drop for Reservation {
 /// The result of a read with its memory reservation, which must be kept until the whole result has
 /// been sent.
 #[derive(Debug)]
-pub struct Reserved<T> {
+pub struct ReservedRead<T> {
     pub value: T,
     pub reservation: Reservation,
 }

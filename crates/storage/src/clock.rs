@@ -1,5 +1,6 @@
-//! The clock that proposes timestamps for writes. It is injected so that tests can control time.
-//! Correctness never depends on its accuracy.
+//! The clock from which a store derives the timestamps of writes. The store may adjust a reading,
+//! for example so that `updated_at` always increases, so correctness never depends on the clock's
+//! accuracy. The clock is injected so that tests can control time.
 
 use std::{
     sync::atomic::{AtomicI64, Ordering},
@@ -9,7 +10,7 @@ use std::{
 use kvstore_types::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 
-/// A source of proposed timestamps.
+/// A source of the current time for a store.
 pub trait Clock: Send + Sync + 'static {
     /// Returns the current time, which does not follow jumps of the wall clock.
     fn now(&self) -> Timestamp;

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 use crate::StoreState;
 
 /// A node that has not replied for this long is considered unreachable.
-const CONTACT_MAX: Duration = Duration::from_secs(3);
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 
 /// A change to a cluster's membership or leadership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -138,7 +138,7 @@ impl MemberStatus {
 
     #[must_use]
     pub fn is_reachable(&self) -> bool {
-        self.last_contact.is_some_and(|last| last < CONTACT_MAX)
+        self.last_contact.is_some_and(|last| last < UNREACHABLE_AFTER)
     }
 
     fn is_participating(&self) -> bool {

@@ -35,8 +35,8 @@
 //! - C13. All items of a batch share one revision. Revisions are never reused, and they increase
 //!   strictly for each key, even if the key is deleted and recreated.
 //! - C14. Revisions and timestamps continue to increase after the store is reopened.
-//! - C15. A batch that contains only checks and deletes of missing keys is `Unchanged`, unless it
-//!   has an idempotency key.
+//! - C15. A batch in which every item is either a check or a delete of a missing key is
+//!   `Unchanged`, unless it has an idempotency key.
 //!
 //! **Store clock**
 //! - C16. `updated_at` increases with every update, regardless of the system clock. `created_at`
@@ -97,20 +97,20 @@
 //!   missing, it fails its whole batch and no other batch. The outcome lists each such item.
 //!
 //! **Access**
-//! - C32. Reads, writes and conditions treat the access document like any other entry, but no range
-//!   contains it.
+//! - C32. Reads, writes and conditions treat the access document (the entry that holds the tokens,
+//!   stored under the empty key) like any other entry, but range scans never return it.
 //!
 //! **Sequential reads and deadlines**
 //! - C33. `read_each` visits the values of the requested keys in order, as individual reads would
 //!   return them. It may stop early, but it visits at least one key. It stops as soon as `visit`
 //!   returns `false`.
-//! - C34. A TTL has millisecond precision. A deadline becomes the expiry time unchanged, unless it
-//!   is not later than the timestamp of the write. In that case the entry expires one microsecond
+//! - C34. A TTL has millisecond precision. A deadline that is later than the timestamp of the write
+//!   becomes the expiry time unchanged. With any other deadline, the entry expires one microsecond
 //!   after the write.
 //!
 //! **Engines**
 //! - E1. `apply` applies the batches of a commit group in order, as one atomic write. A read error
 //!   fails one batch, and a write error fails all of them.
-//! - E2. `meta` values are updated atomically with the timestamp, and can be read after the engine
-//!   is reopened.
+//! - E2. Metadata values that `set_stamp` stores are updated atomically with the timestamp, and
+//!   `meta` returns them after the engine is reopened.
 //! - E3. A checkpoint can be opened as an engine with the same contents.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use kvstore_types::DecodeError;
 
-use crate::rejection::{Reason, Rejection, RejectionClass};
+use crate::rejection::{Rejection, RejectionClass, RejectionReason};
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum StoreError {
@@ -55,7 +55,7 @@ impl StoreError {
 
     /// Returns the reason if this is a rejection, in which case nothing was applied.
     #[must_use]
-    pub const fn rejection_reason(&self) -> Option<Reason> {
+    pub const fn rejection_reason(&self) -> Option<RejectionReason> {
         if let Self::Rejected(rejection) = self { Some(rejection.reason) } else { None }
     }
 
@@ -69,7 +69,7 @@ impl StoreError {
     }
 }
 
-impl Reason {
+impl RejectionReason {
     /// Creates a rejection with this reason and an underlying error.
     pub fn caused_by(self, cause: impl ToString) -> StoreError {
         StoreError::Rejected(Rejection { cause: Some(cause.to_string().into()), ..self.into() })
@@ -85,15 +85,15 @@ impl Reason {
     }
 }
 
-impl From<Reason> for StoreError {
-    fn from(reason: Reason) -> Self {
+impl From<RejectionReason> for StoreError {
+    fn from(reason: RejectionReason) -> Self {
         Self::Rejected(reason.into())
     }
 }
 
 impl From<DiskShortage> for StoreError {
     fn from(shortage: DiskShortage) -> Self {
-        Reason::DiskFull.caused_by(shortage)
+        RejectionReason::DiskFull.caused_by(shortage)
     }
 }
 
@@ -175,14 +175,14 @@ impl From<EngineError> for StoreError {
     fn from(error: EngineError) -> Self {
         match error {
             EngineError::WouldBlock => Self::Read(error.to_string()),
-            EngineError::OutOfMemory => Reason::MemoryFull.into(),
+            EngineError::OutOfMemory => RejectionReason::MemoryFull.into(),
             EngineError::TooLarge { limit } => Self::TooLarge { limit },
             EngineError::Corrupt(detail) => Self::Corrupt(detail),
             EngineError::Read(detail) => Self::Read(detail),
             EngineError::Purged => Self::Purged,
             EngineError::NoSpace(reason) => DiskShortage::WriteDenied(reason).into(),
-            EngineError::NotLeader => Reason::NoLeader.into(),
-            EngineError::Write(detail) => Reason::StoreFailed.outcome_unknown(detail),
+            EngineError::NotLeader => RejectionReason::NoLeader.into(),
+            EngineError::Write(detail) => RejectionReason::StoreFailed.outcome_unknown(detail),
         }
     }
 }

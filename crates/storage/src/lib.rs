@@ -32,23 +32,23 @@ pub use backing_store::{
     NodeId,
 };
 pub use backup::{
-    check_report::{CheckObserver, CheckProgress, CheckSummary, Finding},
+    check_report::{CheckFinding, CheckObserver, CheckProgress, CheckSummary},
     checkpoint::Checkpoint,
     collection::{BackupCollection, DatedBackup, NewBackup},
     directory::{BackupDir, BackupError},
     location::{EnclosingDir, find_enclosing_dir},
     writer::publish_backup,
 };
-pub use budget::{Budget, MemoryPlan, Reservation, Reserved};
+pub use budget::{Budget, MemoryPlan, Reservation, ReservedRead};
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use cluster::{ClusterStatus, MemberRole, MemberStatus, MembershipChange};
 pub use error::{DiskShortage, EngineError, OpenError, StoreError};
 pub use metrics::describe_metrics;
 pub use position::Position;
 pub use private_dir::{create_private_dir, remove_world_access};
-pub use rejection::{Reason, Rejection, RejectionClass};
+pub use rejection::{Rejection, RejectionClass, RejectionReason};
 pub use response_memory::{
     ResponseReservation, ValueReservation, reserve_for_entry, reserve_for_patch,
 };
-pub use store::{CacheStatus, Capabilities, NO_CHANGE_FEED, Status, Store, ValueVisitor};
+pub use store::{CacheStatus, NO_CHANGE_FEED, Store, StoreCapabilities, StoreStatus, ValueVisitor};
 pub use store_state::StoreState;

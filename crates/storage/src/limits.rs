@@ -16,8 +16,8 @@ pub const QUEUE_BATCHES_MAX: usize = 16_384;
 pub const QUEUE_WAIT_MS_MAX: u64 = 5_000;
 /// How long the commit of a dequeued batch may take before its outcome is reported as unknown.
 pub const COMMIT_WAIT_MS_MAX: u64 = 30_000;
-/// The maximum number of idempotency records that one reclaim batch deletes. In PostgreSQL, this
-/// also limits the number of expired entries.
+/// The maximum number of idempotency records that one reclaim batch deletes. In PostgreSQL, the
+/// same limit applies to the number of expired entries that a batch deletes.
 pub const RECLAIM_ITEMS_MAX: usize = 1_000;
 /// The maximum number of reads queued for a blocking thread.
 pub const READ_QUEUE_MAX: usize = 4_096;

@@ -186,7 +186,8 @@ pub fn describe_metrics() {
     );
     describe_gauge!(
         "kvstore_cache_epoch",
-        "Epoch of the fence that invalidates the whole cache. Each outage increases it by two."
+        "Generation number of the whole cache. It increases when caching is suspended and again \
+         when it resumes."
     );
     describe_counter!(
         "kvstore_cache_closings_total",

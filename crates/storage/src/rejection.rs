@@ -25,9 +25,9 @@ macro_rules! reasons {
     ($($(#[doc = $doc:literal])+ $name:ident $word:literal $class:ident $text:literal)*) => {
         /// The reason why a request was rejected.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum Reason { $($(#[doc = $doc])+ $name,)* }
+        pub enum RejectionReason { $($(#[doc = $doc])+ $name,)* }
 
-        impl Reason {
+        impl RejectionReason {
             /// All reasons, in declaration order.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
@@ -144,7 +144,8 @@ reasons! {
     /// Complete the failover, or connect the node to the primary.
     DatabaseReadOnly    "database_read_only"   Unavailable "the database is currently read-only, \
         so the server only serves reads"
-    /// An election is in progress, or too few nodes are running to elect a leader.
+    /// An election is in progress, too few nodes are running to elect a leader, or this node has
+    /// not joined a cluster yet.
     ///
     /// If the error persists, start the missing nodes or repair the network.
     NoLeader            "no_leader"            Unavailable "the cluster has no leader; a majority \
@@ -189,7 +190,7 @@ reasons! {
         version and rejected the request for a reason that this node does not recognize"
 }
 
-impl Reason {
+impl RejectionReason {
     /// Returns the reason code used in responses, metrics, logs and messages between nodes.
     #[must_use]
     pub const fn code(self) -> &'static str {
@@ -201,7 +202,7 @@ impl Reason {
 /// log. Clients receive [`Rejection::detail`] instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
-    pub reason: Reason,
+    pub reason: RejectionReason,
     /// The class of the reason, or `OutcomeUnknown` if the write may have been applied.
     pub class: RejectionClass,
     /// The underlying error, for the log. Clients see it only if the disk is full.
@@ -210,8 +211,8 @@ pub struct Rejection {
     pub node: Option<Box<str>>,
 }
 
-impl From<Reason> for Rejection {
-    fn from(reason: Reason) -> Self {
+impl From<RejectionReason> for Rejection {
+    fn from(reason: RejectionReason) -> Self {
         Self { reason, class: reason.row().1, cause: None, node: None }
     }
 }
@@ -223,7 +224,12 @@ impl Rejection {
         !matches!(
             (self.class, self.reason),
             (RejectionClass::NoSpace | RejectionClass::OutcomeUnknown, _)
-                | (_, Reason::DataDamaged | Reason::NodeRemoved | Reason::NodeDiverged)
+                | (
+                    _,
+                    RejectionReason::DataDamaged
+                        | RejectionReason::NodeRemoved
+                        | RejectionReason::NodeDiverged
+                )
         )
     }
 

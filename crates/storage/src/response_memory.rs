@@ -8,7 +8,7 @@ use kvstore_types::{
 };
 
 use crate::{
-    budget::{Budget, Reservation, Reserved},
+    budget::{Budget, Reservation, ReservedRead},
     error::EngineError,
 };
 
@@ -102,9 +102,9 @@ impl ResponseReservation {
     }
 
     /// Attaches the reservation to the data that was read.
-    pub fn attach<T>(mut self, value: T) -> Reserved<T> {
+    pub fn attach<T>(mut self, value: T) -> ReservedRead<T> {
         shrink_for_sending(&mut self.reservation, self.entry_bytes);
-        Reserved { value, reservation: self.reservation }
+        ReservedRead { value, reservation: self.reservation }
     }
 }
 

@@ -12,7 +12,7 @@ use kvstore_types::{
 
 use crate::{
     ArchiveSource, ClusterStatus, MembershipChange, StoreState, backup::checkpoint::Checkpoint,
-    budget::Reserved, error::StoreError,
+    budget::ReservedRead, error::StoreError,
 };
 
 /// The error for change feed requests to a store whose data is kept in an external database.
@@ -45,7 +45,7 @@ pub trait Store: Send + Sync + 'static {
         &self,
         keys: &[Key],
         consistency: Consistency,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError>;
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError>;
 
     /// Reads keys in order and passes each value to `visit` until it returns `false`. Each read
     /// sees a state at least as recent as the previous read. The store may stop early, but visits
@@ -92,7 +92,7 @@ pub trait Store: Send + Sync + 'static {
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<Reserved<Page>, StoreError>;
+    ) -> Result<ReservedRead<Page>, StoreError>;
 
     /// Applies a batch and returns once its outcome is durable. Dropping the future withdraws the
     /// batch if it is still queued, but does not cancel a commit that has started.
@@ -138,7 +138,7 @@ pub trait Store: Send + Sync + 'static {
         &self,
         _query: FeedQuery,
         _wait: Duration,
-    ) -> Result<Reserved<FeedPage>, StoreError> {
+    ) -> Result<ReservedRead<FeedPage>, StoreError> {
         Err(NO_CHANGE_FEED)
     }
 
@@ -161,10 +161,10 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns the optional guarantees that this store provides. A store that wraps another must
     /// take the inner store's capabilities into account.
-    fn capabilities(&self) -> Capabilities;
+    fn capabilities(&self) -> StoreCapabilities;
 
     /// Returns the status of the store. This is cheap and never waits for a write.
-    fn status(&self) -> Status;
+    fn status(&self) -> StoreStatus;
 
     /// Performs a small read through the whole storage layer and returns its latency.
     async fn probe(&self) -> Result<Duration, StoreError>;
@@ -190,7 +190,7 @@ pub trait Store: Send + Sync + 'static {
 
 /// Guarantees that only some stores provide.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Capabilities {
+pub struct StoreCapabilities {
     /// Revisions and timestamps follow commit order across the whole store, not only per key. A
     /// revision then identifies everything that a reader has seen, and the timestamp of a write
     /// advances the store clock for all keys.
@@ -203,7 +203,7 @@ pub struct Capabilities {
 }
 
 #[derive(Debug, Clone)]
-pub struct Status {
+pub struct StoreStatus {
     /// The name of the backend: `embedded`, `memory` or `postgres`.
     pub backend: &'static str,
     pub state: StoreState,

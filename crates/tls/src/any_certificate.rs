@@ -34,7 +34,7 @@ pub fn any_certificate_verifier() -> Arc<dyn ServerCertVerifier> {
 #[derive(Debug)]
 struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-fn key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoOwned, Error> {
+fn public_key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoOwned, Error> {
     let parsed = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
     Ok(parsed.tbs_certificate.subject_public_key_info)
 }
@@ -57,7 +57,7 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = key(certificate)?;
+        let key = public_key(certificate)?;
         let key_algorithm = key.algorithm.to_der().map_err(|_| CertificateError::BadEncoding)?;
         let known = self
             .0
@@ -88,7 +88,7 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let key = SubjectPublicKeyInfoDer::from(
-            key(certificate)?.to_der().map_err(|_| CertificateError::BadEncoding)?,
+            public_key(certificate)?.to_der().map_err(|_| CertificateError::BadEncoding)?,
         );
         verify_tls13_signature_with_raw_key(
             message,

@@ -16,13 +16,16 @@ pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let subject = parsed.roots.first()?.subject.as_ref();
     let mut found = None;
     let mut names = subject;
-    while let Some((SET, attributes, rest)) = element(names) {
+    while let Some((SET, attributes, rest)) = split_der_element(names) {
         names = rest;
         let mut attributes = attributes;
-        while let Some((SEQUENCE, attribute, rest)) = element(attributes) {
+        while let Some((SEQUENCE, attribute, rest)) = split_der_element(attributes) {
             attributes = rest;
-            let Some((OBJECT_ID, COMMON_NAME, value)) = element(attribute) else { continue };
-            found = element(value).and_then(|(_, text, _)| String::from_utf8(text.to_vec()).ok());
+            let Some((OBJECT_ID, COMMON_NAME, value)) = split_der_element(attribute) else {
+                continue;
+            };
+            found = split_der_element(value)
+                .and_then(|(_, text, _)| String::from_utf8(text.to_vec()).ok());
         }
     }
     found
@@ -30,7 +33,7 @@ pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
 
 /// Splits the first DER element into its tag, its content, and the remaining bytes. Only lengths up
 /// to 255 bytes are supported, which is enough for a subject.
-fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+fn split_der_element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (tag, rest) = der.split_first()?;
     let (length, rest) = rest.split_first()?;
     let (length, rest) = match length {

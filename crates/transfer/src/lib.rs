@@ -1,9 +1,9 @@
 //! Imports entries into a kvstore server and exports them from it, through the Rust client.
 //!
-//! [`Import`] and [`Export`] stream their data, retry while the server is unavailable, and can
-//! resume after an interruption. The caller parses the arguments and shows the progress through
-//! [`Frontend`]. The crate also exports the text and progress helpers that it shares with the rest
-//! of the command line.
+//! [`ImportOptions`] and [`ExportOptions`] stream their data, retry while the server is
+//! unavailable, and can resume after an interruption. The caller parses the arguments and shows the
+//! progress through [`Frontend`]. The crate also exports the text and progress helpers that it
+//! shares with the rest of the command line.
 
 mod amount;
 mod compression;
@@ -22,14 +22,14 @@ mod wording;
 
 pub use amount::{ProgressAmount, ProgressTotal, ProgressUnit};
 pub use escape::{escape, escape_for_terminal, escape_json, escape_lines};
-pub use export::{Export, ExportDestination, Exported, Format as ExportFormat, PassOutcome};
+pub use export::{ExportDestination, ExportFormat, ExportOptions, ExportOutput, PassOutcome};
 pub use files::{read_error_message, write_error_message};
 pub use frontend::{Frontend, MessageSink, ProgressReporter, StopSignals};
 pub use import::{
-    BatchError, Format as ImportFormat, Import, ImportOutcome, ImportTotals, Imported,
+    ImportBatchError, ImportFormat, ImportOptions, ImportOutcome, ImportReport, ImportTotals,
     OpenedSource, RowOptions,
 };
 pub use limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
-pub use table::{Dialect, number::DecimalSeparator};
+pub use table::{CsvDialect, number::DecimalSeparator};
 pub use text_encoding::decode;
 pub use wording::{counted, entries, shorten};

@@ -1,5 +1,6 @@
-//! The backup format: the entries of a backup, their order, the manifest and the checksums. All
-//! code that sends, receives, restores or verifies a backup must use these definitions.
+//! The backup format: the archive entries (files) of a backup, their order, the manifest and the
+//! checksums. All code that sends, receives, restores or verifies a backup must use these
+//! definitions.
 //!
 //! ```text
 //! kvstore-backup.json   first: the manifest, which identifies the store and lists the files

@@ -8,8 +8,8 @@ use crate::{
     encoding::Writer, limits::BATCH_ITEMS_MAX,
 };
 
-/// A precondition on a key that must be satisfied for the batch to be applied. It is checked at the
-/// point where writes are serialized.
+/// A precondition on a key that must be satisfied for the batch to be applied. It is checked
+/// atomically with the write, so no other write can come in between.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
     /// The key exists and has exactly this revision (`If-Match`).

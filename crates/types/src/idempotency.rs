@@ -35,11 +35,15 @@ pub struct IdempotencyRecord {
     pub stamp: Timestamp,
     /// The outcome of each batch item, in item order.
     pub items: Vec<RecordedItem>,
-    /// The comma-separated results of the batch's increments, which cannot be derived from the
-    /// request. The result for a counter that is stored as text instead of JSON is enclosed in
-    /// quotes. An older version of kvstore, which reads every result as JSON, then returns it as
-    /// the same string. If any quoted result has a media type, the results are followed by one line
-    /// per quoted result with its media type.
+    /// The results of the batch's increments, which cannot be derived from the request, separated
+    /// by commas.
+    ///
+    /// If a counter is stored as text instead of JSON, its result is enclosed in quotes. Older
+    /// versions of kvstore read every result as JSON, so the quotes make them return it as a string
+    /// too.
+    ///
+    /// If any quoted result has a media type, the results are followed by a comma and one line per
+    /// quoted result. Each line contains that result's media type, or is empty if it has none.
     pub memo: Bytes,
 }
 

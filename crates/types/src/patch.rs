@@ -1,5 +1,5 @@
 //! Defines `Patch`, a modification of a stored entry. [`evaluate`](crate::evaluate) computes the
-//! new value at the point where writes are serialized.
+//! new value atomically with the write, so no other write can come in between.
 
 use crate::{
     Header, MediaType, Timestamp, Ttl, Value, limits::INLINE_VALUE_BYTES_MAX, merge_patch::merge,

@@ -5,10 +5,10 @@ use crate::{Timestamp, limits::TTL_SECONDS_MAX};
 /// The lifetime of an entry, either as a duration from the timestamp of the write or as an absolute
 /// deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ttl(Lifetime);
+pub struct Ttl(TtlRepr);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Lifetime {
+enum TtlRepr {
     Millis(u64),
     Until(Timestamp),
 }
@@ -39,7 +39,7 @@ impl Ttl {
     /// Fails if the duration is 0 or longer than ten years.
     pub fn from_millis(millis: u64) -> Result<Self, TtlError> {
         if (1..=TTL_SECONDS_MAX * 1_000).contains(&millis) {
-            Ok(Self(Lifetime::Millis(millis)))
+            Ok(Self(TtlRepr::Millis(millis)))
         } else {
             Err(TtlError)
         }
@@ -49,7 +49,7 @@ impl Ttl {
     /// not accept deadlines.
     #[must_use]
     pub fn until(deadline: Timestamp) -> Self {
-        Self(Lifetime::Until(deadline.clamp(Timestamp::ZERO, DEADLINE_MAX)))
+        Self(TtlRepr::Until(deadline.clamp(Timestamp::ZERO, DEADLINE_MAX)))
     }
 
     /// Returns the duration in seconds, rounded up. For a deadline, returns a number that
@@ -57,8 +57,8 @@ impl Ttl {
     #[must_use]
     pub const fn as_seconds(self) -> u64 {
         match self.0 {
-            Lifetime::Millis(millis) => millis.div_ceil(1_000),
-            Lifetime::Until(_) => u64::MAX,
+            TtlRepr::Millis(millis) => millis.div_ceil(1_000),
+            TtlRepr::Until(_) => u64::MAX,
         }
     }
 
@@ -67,17 +67,17 @@ impl Ttl {
     #[must_use]
     pub fn expires_at(self, stamp: Timestamp) -> Timestamp {
         match self.0 {
-            Lifetime::Millis(millis) => {
+            TtlRepr::Millis(millis) => {
                 Timestamp::from_micros(stamp.as_micros().saturating_add_unsigned(millis * 1_000))
             }
-            Lifetime::Until(deadline) => deadline.max(stamp.next()),
+            TtlRepr::Until(deadline) => deadline.max(stamp.next()),
         }
     }
 
     /// Returns whether the TTL is a duration in whole seconds.
     #[must_use]
     pub const fn is_whole_seconds(self) -> bool {
-        matches!(self.0, Lifetime::Millis(millis) if millis.is_multiple_of(1_000))
+        matches!(self.0, TtlRepr::Millis(millis) if millis.is_multiple_of(1_000))
     }
 
     /// Encodes the TTL for request hashes and for messages between nodes. Whole seconds are encoded
@@ -85,9 +85,9 @@ impl Ttl {
     #[must_use]
     pub const fn code(self) -> u64 {
         match self.0 {
-            Lifetime::Millis(millis) if self.is_whole_seconds() => millis / 1_000,
-            Lifetime::Millis(millis) => MILLIS | millis,
-            Lifetime::Until(deadline) => UNTIL | deadline.as_micros().unsigned_abs(),
+            TtlRepr::Millis(millis) if self.is_whole_seconds() => millis / 1_000,
+            TtlRepr::Millis(millis) => MILLIS | millis,
+            TtlRepr::Until(deadline) => UNTIL | deadline.as_micros().unsigned_abs(),
         }
     }
 

@@ -9,18 +9,18 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::Method;
-use kvstore_testkit::{Launch, Process};
+use kvstore_testkit::{ChildProcess, LaunchConfig};
 use tempfile::TempDir;
 
 use crate::{
     cgroup::Cgroup,
     http::HttpClient,
-    load::{Dialect, LoadTarget},
-    workload::{BASE, Entry, Page, batch_body, key, key_path},
+    load::{LoadTarget, ServerDialect},
+    workload::{BASE, CheckedEntry, CheckedPage, batch_body, key, key_path},
 };
 
 /// The configuration of a server.
-pub(crate) struct Setup<'a> {
+pub(crate) struct KvstoreConfig<'a> {
     /// The path of the `kvstore` binary.
     pub(crate) binary: &'a Path,
     /// The parent directory of the data directory.
@@ -32,30 +32,29 @@ pub(crate) struct Setup<'a> {
 
 /// A running server. Its data directory is removed when it is dropped.
 pub(crate) struct Kvstore {
-    pub(crate) process: Process,
-    pub(crate) launch: Launch,
+    pub(crate) process: ChildProcess,
+    pub(crate) launch: LaunchConfig,
     pub(crate) port: u16,
     _dir: TempDir,
 }
 
 impl Kvstore {
     /// Starts a server with an empty data directory and waits for its health check.
-    pub(crate) async fn start(setup: Setup<'_>) -> Result<Self> {
+    pub(crate) async fn start(setup: KvstoreConfig<'_>) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("kvstore-").tempdir_in(setup.work_dir)?;
-        let mut launch = Launch::new(setup.binary, dir.path(), "data")?;
+        let mut launch = LaunchConfig::new(setup.binary, dir.path(), "data")?;
         launch.wrapper = setup.cgroup.map_or_else(Vec::new, |cgroup| cgroup.wrapper().into());
         launch
             .environment
             .extend(setup.settings.into_iter().map(|(name, value)| (name, value.into())));
-        let mut load_target =
-            Self { process: launch.start()?, port: launch.port(), launch, _dir: dir };
-        load_target.wait_for(&format!("{BASE}/health/")).await?;
-        Ok(load_target)
+        let mut server = Self { process: launch.start()?, port: launch.port(), launch, _dir: dir };
+        server.wait_for(&format!("{BASE}/health/")).await?;
+        Ok(server)
     }
 
     /// Returns the target for load generators.
     pub(crate) const fn load_target(&self) -> LoadTarget {
-        LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Kvstore }
+        LoadTarget { port: self.port, pid: self.process.pid(), dialect: ServerDialect::Kvstore }
     }
 
     /// Returns the total size of the files in the data directory whose names end with `extension`.
@@ -89,7 +88,7 @@ impl Kvstore {
     /// Reads an entry, checks it, and returns its JSON.
     pub(crate) async fn check_entry(&self, number: u64, value_bytes: usize) -> Result<Bytes> {
         let response = self.connect().await?.get(&key_path(number)).await?;
-        let entry: Entry = response.json()?;
+        let entry: CheckedEntry = response.json()?;
         ensure!(
             entry.key == key(number) && entry.value.len() == value_bytes && entry.version >= 1,
             "unexpected entry under {}: {entry:?}",
@@ -110,11 +109,11 @@ impl Kvstore {
         let body =
             Bytes::from(format!(r#"{{"value":"{}"}}"#, crate::workload::value(1, value_bytes)));
         let request = http.request(Method::PUT, &key_path(1), body)?;
-        let entry: Entry = http.send(request).await?.json()?;
+        let entry: CheckedEntry = http.send(request).await?.json()?;
         ensure!(entry.key == key(1) && entry.value.len() == value_bytes, "PUT returned {entry:?}");
         self.check_entry(keys - 1, value_bytes).await?;
 
-        let found: Page =
+        let found: CheckedPage =
             http.get_json(&format!("{BASE}/kv/?start={}&limit={page}", key(0))).await?;
         ensure!(
             found.count == page && found.results.len() == page,
@@ -130,7 +129,7 @@ impl Kvstore {
 
         let body = Bytes::from(batch_body(0..batch as u64, value_bytes));
         let request = http.request(Method::POST, &format!("{BASE}/kv/batch/"), body)?;
-        let entries: Vec<Entry> = http.send(request).await?.json()?;
+        let entries: Vec<CheckedEntry> = http.send(request).await?.json()?;
         ensure!(
             entries.len() == batch,
             "a batch of {batch} items returned {} entries",

@@ -6,6 +6,7 @@
 //! benchmark uses only kvstore's command line and network interfaces.
 
 mod archive;
+mod baselines;
 mod cgroup;
 mod disk;
 mod http;
@@ -13,7 +14,6 @@ mod kvstore;
 mod large;
 mod load;
 mod machine;
-mod peers;
 mod progress;
 mod report;
 mod rounds;
@@ -30,7 +30,9 @@ use anyhow::{Context, Result, bail};
 use clap::{Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{archive::RestoreSizes, large::LargeSettings, report::Report, settings::Settings};
+use crate::{
+    archive::RestoreSizes, large::LargeBenchCommand, report::BenchReport, settings::BenchSettings,
+};
 
 // Use the same allocator as the server, so that the baselines in this binary are a fair comparison.
 #[global_allocator]
@@ -42,17 +44,17 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// 3 if a measurement could not run.
 #[derive(Debug, Parser)]
 #[command(version)]
-struct Cli {
+struct BenchCli {
     #[command(flatten)]
-    settings: Settings,
+    settings: BenchSettings,
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<BenchSubcommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum BenchSubcommand {
     /// Benchmark a data set larger than memory, in a cgroup with a memory limit
-    Large(LargeSettings),
+    Large(LargeBenchCommand),
     /// Measure the time to restore from an archive, and the effect of archiving on throughput
     Archive(RestoreSizes),
     /// Run a baseline HTTP server with a single route that returns a file
@@ -68,7 +70,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    match run(&Cli::parse()) {
+    match run(&BenchCli::parse()) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("kvstore-bench: {error:#}");
@@ -77,7 +79,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(cli: &Cli) -> Result<ExitCode> {
+fn run(cli: &BenchCli) -> Result<ExitCode> {
     let runtime = tokio::runtime::Runtime::new().context("starting the tokio runtime")?;
     runtime.block_on(async {
         tokio::select! {
@@ -88,20 +90,20 @@ fn run(cli: &Cli) -> Result<ExitCode> {
     })
 }
 
-async fn measure(cli: &Cli) -> Result<ExitCode> {
+async fn measure(cli: &BenchCli) -> Result<ExitCode> {
     let report = match &cli.command {
         None => small::run(&cli.settings).await?,
-        Some(Command::Large(large)) => large::run(&cli.settings, large).await?,
-        Some(Command::Archive(sizes)) => archive::run(&cli.settings, sizes).await?,
-        Some(Command::BareRoute { port, entry }) => {
-            peers::bare_route::serve(*port, entry, &mut std::io::stdout()).await?;
+        Some(BenchSubcommand::Large(large)) => large::run(&cli.settings, large).await?,
+        Some(BenchSubcommand::Archive(sizes)) => archive::run(&cli.settings, sizes).await?,
+        Some(BenchSubcommand::BareRoute { port, entry }) => {
+            baselines::bare_route::serve(*port, entry, &mut std::io::stdout()).await?;
             return Ok(ExitCode::SUCCESS);
         }
     };
     finish(&cli.settings, &report)
 }
 
-fn finish(settings: &Settings, report: &Report) -> Result<ExitCode> {
+fn finish(settings: &BenchSettings, report: &BenchReport) -> Result<ExitCode> {
     let mut out = std::io::stdout().lock();
     report.print(&mut out)?;
     out.flush()?;

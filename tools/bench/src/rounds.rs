@@ -7,15 +7,15 @@ use anyhow::{Context, Result};
 
 use crate::{
     load::{
-        Load, LoadTarget, Pace, Sample, WorkloadSpec, pgbench::Pgbench,
+        LoadPacing, LoadSample, LoadSpec, LoadTarget, WorkloadSpec, pgbench::Pgbench,
         redis_benchmark::RedisBenchmark,
     },
     progress::progress,
-    report::{Measurement, REQUESTS, RateUnit, Report},
+    report::{BenchReport, Measurement, REQUESTS, RateUnit},
 };
 
 /// A load generator and its target.
-pub(crate) enum Runner {
+pub(crate) enum LoadRunner {
     BuiltIn(LoadTarget, WorkloadSpec),
     Redis(RedisBenchmark),
     Pgbench(Pgbench),
@@ -27,12 +27,12 @@ pub(crate) struct Contender {
     /// The name of the workload. Contenders with the same workload name are compared.
     pub(crate) load: String,
     pub(crate) unit: RateUnit,
-    pub(crate) runner: Runner,
+    pub(crate) runner: LoadRunner,
 }
 
 /// The number and duration of the rounds, and the connection counts to measure.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Schedule {
+pub(crate) struct RoundSchedule {
     pub(crate) rounds: usize,
     pub(crate) time: Duration,
     pub(crate) connections: &'static [usize],
@@ -40,7 +40,7 @@ pub(crate) struct Schedule {
 
 impl Contender {
     /// Creates a contender whose rate is counted in requests.
-    pub(crate) fn new(peer: &'static str, load: &str, runner: Runner) -> Self {
+    pub(crate) fn new(peer: &'static str, load: &str, runner: LoadRunner) -> Self {
         Self { peer, load: load.to_owned(), unit: REQUESTS, runner }
     }
 }
@@ -53,11 +53,11 @@ pub(crate) fn contenders_for_servers(
 ) -> Vec<Contender> {
     servers
         .iter()
-        .map(|(peer, server)| Contender::new(peer, load, Runner::BuiltIn(*server, plan)))
+        .map(|(peer, server)| Contender::new(peer, load, LoadRunner::BuiltIn(*server, plan)))
         .collect()
 }
 
-impl Runner {
+impl LoadRunner {
     /// Returns the name of the load generator.
     pub(crate) const fn generator(&self) -> &'static str {
         match self {
@@ -67,11 +67,15 @@ impl Runner {
         }
     }
 
-    async fn run(&mut self, connections: usize, time: Duration) -> Result<Sample> {
+    async fn run(&mut self, connections: usize, time: Duration) -> Result<LoadSample> {
         match self {
             Self::BuiltIn(server, plan) => {
-                let load =
-                    Load { server: *server, workload: *plan, connections, pace: Pace::Closed };
+                let load = LoadSpec {
+                    server: *server,
+                    workload: *plan,
+                    connections,
+                    pace: LoadPacing::Closed,
+                };
                 load.run_for(time).await?.sample()
             }
             Self::Redis(redis) => redis.run(connections, time).await,
@@ -85,8 +89,8 @@ impl Runner {
 pub(crate) async fn run_interleaved(
     contenders: &mut [Contender],
     connections: usize,
-    schedule: Schedule,
-    report: &mut Report,
+    schedule: RoundSchedule,
+    report: &mut BenchReport,
 ) -> Result<()> {
     let mut samples = vec![Vec::new(); contenders.len()];
     for round in 0..schedule.rounds {

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use tempfile::TempDir;
 
-use crate::{report::RunPurpose, rounds::Schedule};
+use crate::{report::RunPurpose, rounds::RoundSchedule};
 
 /// The connection counts at which workloads are measured.
 const CONNECTIONS: [usize; 3] = [1, 64, 256];
@@ -19,7 +19,7 @@ const QUICK_TIME: Duration = Duration::from_millis(100);
 
 /// The options that all subcommands share.
 #[derive(Debug, Args)]
-pub(crate) struct Settings {
+pub(crate) struct BenchSettings {
     /// Run only this benchmark group, for example `put`. Can be repeated
     #[arg(long, global = true, value_name = "NAME")]
     only: Vec<String>,
@@ -58,12 +58,12 @@ pub(crate) struct Settings {
 
 /// A benchmark's default number of rounds and their duration.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Defaults {
+pub(crate) struct RoundDefaults {
     pub(crate) rounds: u64,
     pub(crate) seconds: u64,
 }
 
-impl Settings {
+impl BenchSettings {
     /// Returns whether `--only` selects this group.
     pub(crate) fn is_selected(&self, group: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|name| name == group)
@@ -82,13 +82,13 @@ impl Settings {
     }
 
     /// Returns the schedule, in which command-line options override `defaults`.
-    pub(crate) fn schedule(&self, defaults: Defaults) -> Schedule {
+    pub(crate) fn schedule(&self, defaults: RoundDefaults) -> RoundSchedule {
         if self.quick {
             let time = self.seconds.map_or(QUICK_TIME, Duration::from_secs);
-            return Schedule { rounds: 1, time, connections: &QUICK_CONNECTIONS };
+            return RoundSchedule { rounds: 1, time, connections: &QUICK_CONNECTIONS };
         }
         let time = Duration::from_secs(self.seconds.unwrap_or(defaults.seconds));
-        Schedule {
+        RoundSchedule {
             rounds: usize::try_from(self.rounds.unwrap_or(defaults.rounds)).unwrap_or(1),
             time,
             connections: &CONNECTIONS,
@@ -100,8 +100,8 @@ impl Settings {
     }
 
     /// Returns the settings to show at the top of the report.
-    pub(crate) fn describe(&self, defaults: Defaults) -> Vec<(&'static str, String)> {
-        let Schedule { rounds, time, .. } = self.schedule(defaults);
+    pub(crate) fn describe(&self, defaults: RoundDefaults) -> Vec<(&'static str, String)> {
+        let RoundSchedule { rounds, time, .. } = self.schedule(defaults);
         let mut all = vec![
             ("rounds", rounds.to_string()),
             ("seconds per round", time.as_secs_f64().to_string()),

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// The resource usage of one measurement. Core counts are CPU seconds per second of wall time.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Usage {
+pub(crate) struct ResourceUsage {
     pub(crate) server_cores: f64,
     pub(crate) generator_cores: f64,
     /// The resident bytes at the end of the measurement, including mapped files.
@@ -22,25 +22,25 @@ pub(crate) struct Usage {
 }
 
 /// Measures the resource usage of a server's process.
-pub(crate) struct Meter {
+pub(crate) struct UsageMeter {
     pid: u32,
     started: Instant,
-    server: Duration,
+    server_time_at_start: Duration,
 }
 
-impl Meter {
+impl UsageMeter {
     /// Starts a measurement.
     pub(crate) fn start(pid: u32) -> Result<Self> {
-        Ok(Self { pid, started: Instant::now(), server: ProcessTime::read(pid)?.own })
+        Ok(Self { pid, started: Instant::now(), server_time_at_start: ProcessTime::read(pid)?.own })
     }
 
     /// Ends the measurement. `generator` is the CPU time that the load generator used during it.
-    pub(crate) fn stop(&self, generator: Duration) -> Result<Usage> {
+    pub(crate) fn stop(&self, generator: Duration) -> Result<ResourceUsage> {
         let elapsed = self.started.elapsed().as_secs_f64();
-        let server = ProcessTime::read(self.pid)?.own.saturating_sub(self.server);
+        let server = ProcessTime::read(self.pid)?.own.saturating_sub(self.server_time_at_start);
         let ProcessMemory { resident, anonymous } = ProcessMemory::read(self.pid)?;
         let cores = |time: Duration| time.as_secs_f64() / elapsed;
-        Ok(Usage {
+        Ok(ResourceUsage {
             server_cores: cores(server),
             generator_cores: cores(generator),
             resident,
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn cpu_work_is_counted_for_process_and_thread() {
-        let meter = Meter::start(std::process::id()).unwrap();
+        let meter = UsageMeter::start(std::process::id()).unwrap();
         let before = thread_time();
         let mut sum = 0_u64;
         while thread_time() - before < Duration::from_millis(60) {

@@ -92,7 +92,7 @@ pub(crate) fn batch_body(numbers: impl Iterator<Item = u64>, value_bytes: usize)
 
 /// The fields of an entry that the benchmark checks.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Entry {
+pub(crate) struct CheckedEntry {
     pub(crate) key: String,
     pub(crate) value: String,
     pub(crate) version: u64,
@@ -100,9 +100,9 @@ pub(crate) struct Entry {
 
 /// A page of entries.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Page {
+pub(crate) struct CheckedPage {
     pub(crate) count: usize,
-    pub(crate) results: Vec<Entry>,
+    pub(crate) results: Vec<CheckedEntry>,
 }
 
 #[cfg(test)]

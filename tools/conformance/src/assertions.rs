@@ -62,8 +62,8 @@ macro_rules! ensure_eq {
 /// Defines a module's list of cases. Each case is implemented by the function with the same name.
 macro_rules! cases {
     ($($name:ident: [$($clause:literal),+]),+ $(,)?) => {
-        pub(super) const CASES: &[$crate::Case] = &[
-            $($crate::Case { name: stringify!($name), clauses: &[$($clause),+], run: |bed| Box::pin($name(bed)) }),+
+        pub(super) const CASES: &[$crate::ConformanceCase] = &[
+            $($crate::ConformanceCase { name: stringify!($name), clauses: &[$($clause),+], run: |bed| Box::pin($name(bed)) }),+
         ];
     };
 }

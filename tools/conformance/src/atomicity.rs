@@ -196,12 +196,12 @@ async fn pages_never_show_a_partial_batch(harness: TestStore) -> Result<(), Case
 /// A model of a store's headers and idempotency records, which evaluates batches without a real
 /// store.
 #[derive(Default)]
-struct Model {
+struct StoreModel {
     headers: BTreeMap<String, Header>,
     records: BTreeMap<String, IdempotencyRecord>,
 }
 
-impl Model {
+impl StoreModel {
     /// Evaluates a batch with the revision and timestamp that the store assigned to it.
     fn write(&mut self, batch: &WriteBatch, revision: Revision, timestamp: Timestamp) -> Outcome {
         let current: Vec<_> =
@@ -248,7 +248,7 @@ async fn outcomes_match_evaluate(harness: TestStore) -> Result<(), CaseError> {
         (vec![if_present(delete("b"))], None),
         (vec![if_present(delete("b"))], None),
     ];
-    let mut model = Model::default();
+    let mut model = StoreModel::default();
     for (step, (items, idempotency)) in steps.into_iter().enumerate() {
         let batch = super::test_store::batch(items, idempotency)?;
         let outcome = harness.store.write(Arc::clone(&batch)).await?;

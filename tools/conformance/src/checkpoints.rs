@@ -94,24 +94,29 @@ async fn checkpoint_during_writes_is_consistent(harness: TestStore) -> Result<()
         kvstore_testkit::pause().await;
     }
     let revision = |entry: Option<&Entry>| entry.map(|entry| entry.header.revision);
-    for look in 0..4 {
+    for checkpoint_number in 0..4 {
         let before = revision(harness.get("left").await?.as_ref());
         let restored = harness.open_checkpoint(checkpoint(&harness).await?).await?;
         let found = restored.get_many(&["left", "right"]).await?;
         let [left, right] = [0, 1].map(|index| found.get(index).and_then(Option::as_ref));
         ensure!(
             revision(left) >= before,
-            "checkpoint {look} is missing the acknowledged revision {before:?}: {left:?}"
+            "checkpoint {checkpoint_number} is missing the acknowledged revision {before:?}: \
+             {left:?}"
         );
         ensure_eq!(
             revision(left),
             revision(right),
-            "the revisions of one batch in checkpoint {look}"
+            "the revisions of one batch in checkpoint {checkpoint_number}"
         );
         let value = |entry: Option<&Entry>| {
             entry.and_then(|entry| entry.value.as_ref()?.get(..8).map(<[u8]>::to_vec))
         };
-        ensure_eq!(value(left), value(right), "the values of one batch in checkpoint {look}");
+        ensure_eq!(
+            value(left),
+            value(right),
+            "the values of one batch in checkpoint {checkpoint_number}"
+        );
     }
     writing.stop().await
 }

@@ -16,8 +16,8 @@ pub fn config(dir: &Path, reclaim_interval: Option<Duration>) -> EmbeddedConfig 
     }
 }
 
-/// Copies a data directory. The store may be open, but the copy is only consistent if its only
-/// writes during the copy are those that reclaim expired entries.
+/// Copies a data directory. The store may be open, but then the copy is consistent only if the
+/// store writes nothing during the copy, apart from reclaiming expired entries.
 pub fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
     fs::create_dir(to)?;
     let mut items = fs::read_dir(from)?.collect::<Result<Vec<_>, _>>()?;

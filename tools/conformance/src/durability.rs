@@ -215,8 +215,8 @@ async fn canceled_write_is_atomic(harness: TestStore) -> Result<(), CaseError> {
     for task in running {
         results.push(task.await.ok());
     }
-    // An accepted write continues even if its caller is canceled. This write is ordered after all
-    // of them.
+    // An accepted write continues even if its caller is canceled. Wait for all such writes by
+    // making one more write, which is ordered after them.
     harness.put("end", "x").await?;
     for (number, result) in results.into_iter().enumerate() {
         let names = ["a", "b", "c"].map(|part| format!("{number:03}-{part}"));

@@ -239,8 +239,8 @@ async fn write_timestamp_can_expire_another_key(harness: TestStore) -> Result<()
     let timestamp = harness.put("other", "2").await?.updated_at;
     let seen = harness.header("key").await?;
     if !harness.has_store_wide_order() {
-        // Without a store-wide order, only the clock expires a key. Reads and writes must still
-        // agree.
+        // Without a store-wide order, a key expires only when the test clock reaches its expiration
+        // time, not when another key's timestamp does. Reads and writes must still agree.
         let outcome = harness.write(vec![if_present(put_ttl("key", "2", 1))]).await?;
         ensure_eq!(
             matches!(outcome, Outcome::Applied(_)),
@@ -318,8 +318,9 @@ async fn concurrent_reclaiming_does_not_affect_recreated_keys(
             let mut last = harness.apply(vec![put_ttl(&key, pattern(5000), 1)]).await?;
             for round in 0..60_u64 {
                 harness.advance(2);
-                // The store clock does not advance while another task's write is in flight. The
-                // case's timeout bounds this loop.
+                // Wait for the key to expire. That may take a moment, because the store clock does
+                // not advance while another task's write is in flight. The case's timeout bounds
+                // this loop.
                 while harness.get(&key).await?.is_some() {}
                 let done = harness
                     .apply(vec![if_absent(put_ttl(

@@ -4,7 +4,7 @@ use std::{io::Write, time::Duration};
 
 use kvstore_types::Timestamp;
 
-use crate::{ConformanceReport, Factory, run_all};
+use crate::{ConformanceReport, FixtureFactory, run_all};
 
 /// The initial time of the test clocks, which is in late 2026.
 pub const START: Timestamp = Timestamp::from_micros(1_795_000_000_000_000);
@@ -17,7 +17,7 @@ pub const EAGER_RECLAIM_INTERVAL: Option<Duration> = Some(Duration::from_millis(
 pub const PERSISTENCE_CLAUSES: [&str; 4] = ["C14", "C22", "C26", "C30"];
 
 /// Runs all cases on a dedicated runtime, and panics if any case fails.
-pub fn run_suite(factory: Factory<'_>) -> ConformanceReport {
+pub fn run_suite(factory: FixtureFactory<'_>) -> ConformanceReport {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(4)
         .enable_all()

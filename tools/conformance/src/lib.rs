@@ -93,13 +93,13 @@ pub trait Fixture: Send + Sync + 'static {
 }
 
 /// Creates a fresh fixture for a case.
-pub type Factory<'a> = &'a (dyn Fn() -> Arc<dyn Fixture> + Send + Sync);
+pub type FixtureFactory<'a> = &'a (dyn Fn() -> Arc<dyn Fixture> + Send + Sync);
 
 type CaseFuture = Pin<Box<dyn Future<Output = Result<(), CaseError>> + Send>>;
 
 /// A test case of the suite.
 #[derive(Clone, Copy)]
-pub struct Case {
+pub struct ConformanceCase {
     /// The name, which describes the expected behavior.
     pub name: &'static str,
     /// The contract clauses that the case verifies.
@@ -109,7 +109,7 @@ pub struct Case {
 
 /// Returns all cases in the order in which they run.
 #[must_use]
-pub fn cases() -> Vec<Case> {
+pub fn cases() -> Vec<ConformanceCase> {
     [
         atomicity::CASES,
         racing::CASES,

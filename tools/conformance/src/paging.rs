@@ -156,8 +156,8 @@ async fn page_ends_at_its_scan_budget(harness: TestStore) -> Result<(), CaseErro
     }
     harness.put("z-last", "x").await?;
     harness.advance(2);
-    // Test two limits, because some backends read as many records at a time as the page limit, so
-    // they skip the expired entries in different steps.
+    // Test two page limits. Some backends fetch records in chunks of the page limit, so the limit
+    // changes how they skip the expired entries.
     for (reverse, limit) in [(false, PAGE_ENTRIES_MAX), (true, 1_000)] {
         let pages = harness.pages(RangeQuery { limit, reverse, ..everything() }).await?;
         for page in &pages {

@@ -253,7 +253,7 @@ async fn failed_batch_does_not_affect_concurrent_batches(
             ensure_eq!(
                 done.items.first().map(|item| item.kind),
                 Some(Kind::Created),
-                "the kind of batch {task}"
+                "the outcome kind of the first item in batch {task}"
             );
             ensure_eq!(value, Some(task.to_string().into_bytes()), "the key of batch {task}");
         }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Case, CaseError};
+use super::{CaseError, ConformanceCase};
 use crate::clauses::CLAUSES;
 
 /// The result of a case.
@@ -41,7 +41,7 @@ pub struct CaseResult {
 }
 
 impl CaseResult {
-    pub(super) fn of(case: &Case, verdict: CaseVerdict) -> Self {
+    pub(super) fn of(case: &ConformanceCase, verdict: CaseVerdict) -> Self {
         Self { name: case.name, clauses: case.clauses, verdict }
     }
 }

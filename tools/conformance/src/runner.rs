@@ -7,7 +7,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 use futures_util::{StreamExt, stream};
 
 use super::{
-    Case, CaseError, CaseResult, CaseVerdict, ConformanceReport, Factory, cases,
+    CaseError, CaseResult, CaseVerdict, ConformanceCase, ConformanceReport, FixtureFactory, cases,
     test_store::TestStore,
 };
 
@@ -17,7 +17,7 @@ pub(super) const CASE_SECONDS_MAX: u64 = 120;
 const CONCURRENT_CASES: usize = 4;
 
 /// Runs every case.
-pub async fn run_all(factory: Factory<'_>) -> ConformanceReport {
+pub async fn run_all(factory: FixtureFactory<'_>) -> ConformanceReport {
     run(factory, cases()).await
 }
 
@@ -26,7 +26,7 @@ pub async fn run_all(factory: Factory<'_>) -> ConformanceReport {
 /// # Errors
 /// Fails if a name does not match any case.
 pub async fn run_named(
-    factory: Factory<'_>,
+    factory: FixtureFactory<'_>,
     names: &[&str],
 ) -> Result<ConformanceReport, CaseError> {
     let chosen: Vec<_> = cases().into_iter().filter(|case| names.contains(&case.name)).collect();
@@ -37,7 +37,7 @@ pub async fn run_named(
     }
 }
 
-async fn run(factory: Factory<'_>, cases: Vec<Case>) -> ConformanceReport {
+async fn run(factory: FixtureFactory<'_>, cases: Vec<ConformanceCase>) -> ConformanceReport {
     let backend = factory().name().to_owned();
     let results = stream::iter(cases)
         .map(|case| run_case(factory, case))
@@ -47,7 +47,7 @@ async fn run(factory: Factory<'_>, cases: Vec<Case>) -> ConformanceReport {
     ConformanceReport { backend, results }
 }
 
-async fn run_case(factory: Factory<'_>, case: Case) -> CaseResult {
+async fn run_case(factory: FixtureFactory<'_>, case: ConformanceCase) -> CaseResult {
     let fixture = factory();
     let case_fixture = Arc::clone(&fixture);
     let mut verdict =

@@ -65,7 +65,7 @@ impl TestStore {
             .fixture
             .second_node()
             .await?
-            .ok_or(CaseError::Skipped("one node owns the data"))?;
+            .ok_or(CaseError::Skipped("a second node cannot share the data"))?;
         Ok(Self { fixture: Arc::clone(&self.fixture), store })
     }
 
@@ -102,8 +102,8 @@ impl TestStore {
         self.fixture.clock().now()
     }
 
-    pub(super) fn set_clock(&self, if_revision: Timestamp) {
-        self.fixture.clock().set(if_revision);
+    pub(super) fn set_clock(&self, time: Timestamp) {
+        self.fixture.clock().set(time);
     }
 
     pub(super) fn advance(&self, seconds: u64) {
@@ -260,9 +260,9 @@ impl BackgroundWriter {
     pub(super) fn next_check(&mut self) -> Option<u64> {
         const MIN_COUNT: u64 = 200;
         let enough = self.checks >= MIN_COUNT && self.rounds.load(Ordering::SeqCst) >= MIN_COUNT;
-        let writes = self.writer.as_ref().is_some_and(|writer| !writer.is_finished());
+        let is_writing = self.writer.as_ref().is_some_and(|writer| !writer.is_finished());
         self.checks += 1;
-        (writes && !enough).then_some(self.checks)
+        (is_writing && !enough).then_some(self.checks)
     }
 
     pub(super) async fn stop(mut self) -> Result<(), CaseError> {
@@ -289,13 +289,13 @@ pub(super) fn key_of(text: &str) -> Result<Key, CaseError> {
 }
 
 #[expect(clippy::expect_used, reason = "an invalid key in a case is a bug in the suite")]
-fn literal(text: &str) -> Key {
+fn expect_key(text: &str) -> Key {
     Key::new(text).expect("cases should use valid keys")
 }
 
 pub(super) fn put(key: &str, value: impl Into<Vec<u8>>) -> Item {
     Item {
-        key: literal(key),
+        key: expect_key(key),
         mutation: Mutation::Put { value: value.into().into(), ttl: None },
         condition: None,
     }
@@ -304,14 +304,14 @@ pub(super) fn put(key: &str, value: impl Into<Vec<u8>>) -> Item {
 pub(super) fn put_ttl(key: &str, value: impl Into<Vec<u8>>, seconds: u64) -> Item {
     let ttl = Ttl::from_seconds(seconds).ok();
     Item {
-        key: literal(key),
+        key: expect_key(key),
         mutation: Mutation::Put { value: value.into().into(), ttl },
         condition: None,
     }
 }
 
 pub(super) fn delete(key: &str) -> Item {
-    Item { key: literal(key), mutation: Mutation::Delete, condition: None }
+    Item { key: expect_key(key), mutation: Mutation::Delete, condition: None }
 }
 
 pub(super) fn when(condition: Condition, item: Item) -> Item {
@@ -363,7 +363,7 @@ pub(super) fn keys(entries: &[Entry]) -> Vec<&str> {
 pub(super) fn pattern(len: usize) -> Vec<u8> {
     // Copy in chunks with varying offsets, because byte-by-byte generation is slow in unoptimized
     // builds.
-    let steps: Vec<u8> = (0..512_usize).map(|if_revision| (if_revision * 31 % 256) as u8).collect();
+    let steps: Vec<u8> = (0..512_usize).map(|index| (index * 31 % 256) as u8).collect();
     let mut bytes = Vec::with_capacity(len + 256);
     while bytes.len() < len {
         let from = (bytes.len() / 256 + len) % 256;

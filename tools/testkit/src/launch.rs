@@ -10,14 +10,14 @@ use std::{
 use anyhow::Result;
 use tokio::process::Command;
 
-use crate::{process::Process, wait::free_port};
+use crate::{process::ChildProcess, wait::free_port};
 
 /// The search path for wrapper commands.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The configuration of a server.
 #[derive(Debug, Clone)]
-pub struct Launch {
+pub struct LaunchConfig {
     binary: PathBuf,
     log: PathBuf,
     port: u16,
@@ -29,7 +29,7 @@ pub struct Launch {
     pub environment: BTreeMap<&'static str, OsString>,
 }
 
-impl Launch {
+impl LaunchConfig {
     /// Configures a server with its data in `dir/name` and its output in `dir/name.log`. It listens
     /// on a free loopback port that stays the same across restarts, so that clients can reconnect.
     ///
@@ -62,7 +62,7 @@ impl Launch {
     ///
     /// # Errors
     /// Returns an error if the log cannot be written or the program cannot be executed.
-    pub fn start(&self) -> Result<Process> {
+    pub fn start(&self) -> Result<ChildProcess> {
         let mut arguments =
             self.wrapper.iter().map(OsString::as_os_str).chain([self.binary.as_os_str()]);
         let mut command = isolated(arguments.next().unwrap_or_default());
@@ -71,7 +71,7 @@ impl Launch {
             .args(["serve", "--listen", &format!("127.0.0.1:{}", self.port), "--data-dir"])
             .arg(&self.data_dir);
         command.envs(&self.environment);
-        Process::start("kvstore", command, self.log.clone())
+        ChildProcess::start("kvstore", command, self.log.clone())
     }
 
     /// Returns a client subcommand of the same binary that connects to this server.

@@ -24,8 +24,8 @@ use crate::{
 
 /// The startup timeout, including crash recovery.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
-/// The user that runs PostgreSQL if the tests run as root, which PostgreSQL does not allow. The
-/// Debian package creates this user.
+/// The user that runs PostgreSQL if the tests run as root, because PostgreSQL does not run as root.
+/// The Debian package creates this user.
 const USER: &str = "postgres";
 
 /// Whether commits are synced to disk.
@@ -52,15 +52,15 @@ pub struct PostgresOptions {
 /// A running cluster whose superuser is `postgres`. Over TCP, the role `guarded` requires a
 /// password, and all other roles are trusted.
 #[derive(Debug)]
-pub struct Postgres {
+pub struct PostgresServer {
     dir: PathBuf,
     port: u16,
     options: PostgresOptions,
     server: Mutex<Option<SupervisedServer>>,
-    databases: AtomicU32,
+    database_count: AtomicU32,
 }
 
-impl Postgres {
+impl PostgresServer {
     /// Creates a cluster and starts it.
     ///
     /// # Errors
@@ -83,7 +83,7 @@ impl Postgres {
             port: free_port()?,
             options,
             server: Mutex::new(None),
-            databases: AtomicU32::new(0),
+            database_count: AtomicU32::new(0),
         };
         cluster.restart()?;
         Ok(cluster)
@@ -102,14 +102,14 @@ impl Postgres {
         copy.arg("-a").arg(self.dir.join("data")).arg(dir.path());
         checked_stdout("cp", copy.output()?)?;
         self.restart()?;
-        let (options, databases) =
-            (self.options.clone(), AtomicU32::new(self.databases.load(Ordering::Relaxed)));
+        let (options, database_count) =
+            (self.options.clone(), AtomicU32::new(self.database_count.load(Ordering::Relaxed)));
         let copy = Self {
             dir: dir.keep(),
             port: free_port()?,
             options,
             server: Mutex::new(None),
-            databases,
+            database_count,
         };
         copy.restart()?;
         Ok(copy)
@@ -121,7 +121,7 @@ impl Postgres {
     /// # Errors
     /// The same as for `start`.
     pub fn shared() -> Result<Arc<Self>> {
-        static SHARED: LazyLock<Mutex<Option<Arc<Postgres>>>> = LazyLock::new(Mutex::default);
+        static SHARED: LazyLock<Mutex<Option<Arc<PostgresServer>>>> = LazyLock::new(Mutex::default);
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(cluster) = &*shared {
             return Ok(Arc::clone(cluster));
@@ -235,15 +235,15 @@ impl Postgres {
     /// # Errors
     /// Returns an error if the database cannot be created.
     pub fn create_database(&self) -> Result<String> {
-        let name = format!("test_{}", self.databases.fetch_add(1, Ordering::Relaxed) + 1);
+        let name = format!("test_{}", self.database_count.fetch_add(1, Ordering::Relaxed) + 1);
         self.sql("postgres", &format!("CREATE DATABASE {name}"))?;
         Ok(self.url(&name))
     }
 
     /// Returns the URL for connecting to a database as the superuser over TCP.
     #[must_use]
-    pub fn url(&self, create_database: &str) -> String {
-        format!("postgres://postgres@127.0.0.1:{}/{create_database}", self.port)
+    pub fn url(&self, database: &str) -> String {
+        format!("postgres://postgres@127.0.0.1:{}/{database}", self.port)
     }
 
     /// Returns the port on 127.0.0.1.
@@ -268,7 +268,7 @@ impl Postgres {
     ///
     /// # Errors
     /// Returns an error if the SQL fails.
-    pub fn sql(&self, create_database: &str, sql: &str) -> Result<String> {
+    pub fn sql(&self, database: &str, sql: &str) -> Result<String> {
         let mut psql = self.tool("psql")?;
         psql.args([
             "-X",
@@ -280,7 +280,7 @@ impl Postgres {
             "-U",
             "postgres",
             "-d",
-            create_database,
+            database,
             "-c",
             sql,
         ]);
@@ -312,7 +312,7 @@ impl Postgres {
     }
 }
 
-impl Drop for Postgres {
+impl Drop for PostgresServer {
     fn drop(&mut self) {
         drop(self.lock().take());
         // A stopped server has no supervisor that would remove the directory.
@@ -382,7 +382,7 @@ fn binary(name: &str) -> Result<PathBuf> {
 
 /// Returns the user and group IDs that PostgreSQL runs as, or `None` if it runs as the current
 /// user.
-fn other_user() -> Result<Option<(u32, u32)>> {
+fn postgres_user_ids() -> Result<Option<(u32, u32)>> {
     if !geteuid().is_root() {
         return Ok(None);
     }
@@ -403,7 +403,7 @@ fn other_user() -> Result<Option<(u32, u32)>> {
 
 /// Makes the PostgreSQL user the owner of a file or directory.
 pub(crate) fn chown_to_postgres(path: &Path) -> Result<()> {
-    if let Some((uid, gid)) = other_user()? {
+    if let Some((uid, gid)) = postgres_user_ids()? {
         std::os::unix::fs::chown(path, Some(uid), Some(gid))?;
     }
     Ok(())
@@ -412,7 +412,7 @@ pub(crate) fn chown_to_postgres(path: &Path) -> Result<()> {
 /// Returns the command prefix that runs a program as the PostgreSQL user. It sets the parent-death
 /// signal again, because changing the user clears it.
 pub(crate) fn run_as_postgres_prefix() -> Result<Vec<String>> {
-    let Some((uid, gid)) = other_user()? else { return Ok(Vec::new()) };
+    let Some((uid, gid)) = postgres_user_ids()? else { return Ok(Vec::new()) };
     let parts = [
         "setpriv".into(),
         format!("--reuid={uid}"),

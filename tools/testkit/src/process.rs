@@ -24,7 +24,7 @@ const LOG_LINES_MAX: usize = 10;
 
 /// A child process whose output goes to a log file. It is killed when it is dropped.
 #[derive(Debug)]
-pub struct Process {
+pub struct ChildProcess {
     name: &'static str,
     child: Child,
     pid: u32,
@@ -32,7 +32,7 @@ pub struct Process {
     started: Instant,
 }
 
-impl Process {
+impl ChildProcess {
     /// Starts a command and overwrites `log` with its output.
     ///
     /// # Errors
@@ -138,7 +138,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         reap(&mut self.child);
     }

@@ -28,7 +28,7 @@ use tokio::{
 
 /// A direction of traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Direction {
+pub enum TrafficDirection {
     /// From the client to the server.
     ToServer,
     /// From the server to the client.
@@ -37,7 +37,7 @@ pub enum Direction {
 
 /// How the proxy handles the traffic in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Flow {
+pub enum TrafficFlow {
     /// Forwards the bytes immediately.
     #[default]
     Pass,
@@ -57,8 +57,8 @@ pub enum Flow {
 struct ProxyState {
     /// The port of the upstream server.
     server: u16,
-    to_server: Flow,
-    to_client: Flow,
+    to_server: TrafficFlow,
+    to_client: TrafficFlow,
     refusing: bool,
     /// The clients whose traffic is held in both directions.
     held: BTreeSet<IpAddr>,
@@ -83,8 +83,8 @@ pub struct Proxy {
 
 /// The size of the read buffer.
 const CHUNK_BYTES: usize = 16 << 10;
-/// The maximum number of chunks that [`Flow::Latency`] buffers.
-const DELAYED_MAX: usize = 256;
+/// The maximum number of chunks that [`TrafficFlow::Latency`] buffers.
+const DELAYED_CHUNKS_MAX: usize = 256;
 
 impl Proxy {
     /// Starts a proxy to this port on 127.0.0.1.
@@ -113,17 +113,17 @@ impl Proxy {
     }
 
     /// Sets how the traffic in one direction is handled.
-    pub fn set(&self, direction: Direction, flow: Flow) {
+    pub fn set(&self, direction: TrafficDirection, flow: TrafficFlow) {
         self.state.send_modify(|state| match direction {
-            Direction::ToServer => state.to_server = flow,
-            Direction::ToClient => state.to_client = flow,
+            TrafficDirection::ToServer => state.to_server = flow,
+            TrafficDirection::ToClient => state.to_client = flow,
         });
     }
 
     /// Sets how the traffic in both directions is handled.
-    pub fn set_both(&self, flow: Flow) {
-        self.set(Direction::ToServer, flow);
-        self.set(Direction::ToClient, flow);
+    pub fn set_both(&self, flow: TrafficFlow) {
+        self.set(TrafficDirection::ToServer, flow);
+        self.set(TrafficDirection::ToClient, flow);
     }
 
     /// Holds the traffic of clients at one address in both directions, until `heal` is called.
@@ -164,10 +164,10 @@ impl Proxy {
 
     /// Half-closes all open connections in one direction, as if the sender had shut down its side.
     /// The other direction keeps working.
-    pub fn half_close(&self, direction: Direction) {
+    pub fn half_close(&self, direction: TrafficDirection) {
         self.state.send_modify(|state| match direction {
-            Direction::ToServer => state.closes_to_server += 1,
-            Direction::ToClient => state.closes_to_client += 1,
+            TrafficDirection::ToServer => state.closes_to_server += 1,
+            TrafficDirection::ToClient => state.closes_to_client += 1,
         });
     }
 
@@ -175,8 +175,8 @@ impl Proxy {
     pub fn heal(&self) {
         self.state.send_modify(|state| {
             *state = ProxyState {
-                to_server: Flow::Pass,
-                to_client: Flow::Pass,
+                to_server: TrafficFlow::Pass,
+                to_client: TrafficFlow::Pass,
                 refusing: false,
                 held: BTreeSet::new(),
                 ..*state
@@ -207,18 +207,18 @@ impl Drop for Proxy {
 }
 
 impl ProxyState {
-    fn flow(&self, direction: Direction, client: IpAddr) -> Flow {
+    fn flow(&self, direction: TrafficDirection, client: IpAddr) -> TrafficFlow {
         match direction {
-            _ if self.held.contains(&client) => Flow::Hold,
-            Direction::ToServer => self.to_server,
-            Direction::ToClient => self.to_client,
+            _ if self.held.contains(&client) => TrafficFlow::Hold,
+            TrafficDirection::ToServer => self.to_server,
+            TrafficDirection::ToClient => self.to_client,
         }
     }
 
-    const fn closes(&self, direction: Direction) -> u64 {
+    const fn half_close_count(&self, direction: TrafficDirection) -> u64 {
         match direction {
-            Direction::ToServer => self.closes_to_server,
-            Direction::ToClient => self.closes_to_client,
+            TrafficDirection::ToServer => self.closes_to_server,
+            TrafficDirection::ToClient => self.closes_to_client,
         }
     }
 }
@@ -256,9 +256,9 @@ async fn connection(client: TcpStream, mut states: watch::Receiver<ProxyState>) 
         let (from_client, to_client) = client.into_split();
         let (from_server, to_server) = server.into_split();
         let upstream =
-            forward(from_client, to_server, Direction::ToServer, address, states.clone());
+            forward(from_client, to_server, TrafficDirection::ToServer, address, states.clone());
         let downstream =
-            forward(from_server, to_client, Direction::ToClient, address, states.clone());
+            forward(from_server, to_client, TrafficDirection::ToClient, address, states.clone());
         tokio::try_join!(upstream, downstream).map(|_| ())
     };
     let mut watched = states.clone();
@@ -273,11 +273,11 @@ async fn connection(client: TcpStream, mut states: watch::Receiver<ProxyState>) 
 async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    direction: Direction,
+    direction: TrafficDirection,
     client: IpAddr,
     mut states: watch::Receiver<ProxyState>,
 ) -> Result<()> {
-    let closes = states.borrow().closes(direction);
+    let closes = states.borrow().half_close_count(direction);
     let mut closed = states.clone();
     let forwarding = async {
         let (mut buffer, mut delayed) =
@@ -285,14 +285,16 @@ async fn forward(
         loop {
             let next_due = delayed.front().map(|(due, _)| *due);
             let read = tokio::select! {
-                read = from.read(&mut buffer), if delayed.len() < DELAYED_MAX => read?,
+                read = from.read(&mut buffer), if delayed.len() < DELAYED_CHUNKS_MAX => read?,
                 () = sleep_until(next_due.unwrap_or_else(Instant::now)), if next_due.is_some() => {
                     to.write_all(&delayed.pop_front().map(|(_, bytes)| bytes).unwrap_or_default()).await?;
                     continue;
                 }
             };
             let flow = states.borrow().flow(direction, client);
-            if let (Flow::Latency(latency), Some(bytes @ [_, ..])) = (flow, buffer.get(..read)) {
+            if let (TrafficFlow::Latency(latency), Some(bytes @ [_, ..])) =
+                (flow, buffer.get(..read))
+            {
                 delayed.push_back((Instant::now() + latency, bytes.to_vec()));
                 continue;
             }
@@ -309,7 +311,7 @@ async fn forward(
     };
     let result = tokio::select! {
         result = forwarding => result,
-        _ = closed.wait_for(|state| state.closes(direction) != closes) => Ok(()),
+        _ = closed.wait_for(|state| state.half_close_count(direction) != closes) => Ok(()),
     };
     to.shutdown().await?;
     result
@@ -317,20 +319,20 @@ async fn forward(
 
 /// Waits until the current flow allows bytes to be forwarded.
 async fn wait_for_flow(
-    direction: Direction,
+    direction: TrafficDirection,
     client: IpAddr,
     states: &mut watch::Receiver<ProxyState>,
 ) -> Result<()> {
     loop {
         let flow = states.borrow_and_update().flow(direction, client);
         match flow {
-            Flow::Pass | Flow::Latency(_) => return Ok(()),
-            Flow::Delay(delay) => {
+            TrafficFlow::Pass | TrafficFlow::Latency(_) => return Ok(()),
+            TrafficFlow::Delay(delay) => {
                 tokio::time::sleep(delay).await;
                 return Ok(());
             }
-            Flow::Hold => states.changed().await?,
-            Flow::CutAtNext => anyhow::bail!("cut"),
+            TrafficFlow::Hold => states.changed().await?,
+            TrafficFlow::CutAtNext => anyhow::bail!("cut"),
         }
     }
 }

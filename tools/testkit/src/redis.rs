@@ -22,14 +22,14 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running Redis.
 #[derive(Debug)]
-pub struct Redis {
+pub struct RedisServer {
     dir: PathBuf,
     port: u16,
     arguments: Vec<String>,
     server: Mutex<Option<SupervisedServer>>,
 }
 
-impl Redis {
+impl RedisServer {
     /// Starts a server with additional arguments, such as `--maxmemory 10mb`. By default, it writes
     /// nothing to disk.
     ///
@@ -132,7 +132,7 @@ impl Redis {
     }
 }
 
-impl Drop for Redis {
+impl Drop for RedisServer {
     fn drop(&mut self) {
         drop(self.lock().take());
         // A stopped server has no supervisor that would remove the directory.

@@ -93,8 +93,8 @@ impl SupervisedServer {
     pub(crate) fn stop(mut self, signal: &str) -> Result<()> {
         let pipe = self.shell.stdin.as_mut().context("the shell has no stdin pipe")?;
         writeln!(pipe, "{signal} keep").context("writing to the shell")?;
-        // Resume a stopped process, because it handles no signal except SIGKILL while it is
-        // stopped.
+        // Resume the server in case it was suspended with SIGSTOP, because a suspended process
+        // handles no signal except SIGKILL.
         self.signal(Signal::CONT).ok();
         wait_until("the server to exit", EXIT_TIMEOUT, || Ok(self.shell.try_wait()?.is_some()))
     }

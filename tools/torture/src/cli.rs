@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{Parser, Subcommand, ValueEnum};
 
-use crate::setup::Setup;
-use crate::summary::{Summary, print_line};
+use crate::setup::TortureSetup;
+use crate::summary::{TortureSummary, print_line};
 use crate::{
     archive, cluster, disk_pressure, full_disk, ha, histories, io_errors, kill, kill_pipelines,
     postgres, power_loss, stalled_sync, sync_order,
@@ -19,19 +19,19 @@ use crate::{
     after_help = "Exit codes: 0 if all tests passed, 1 if a guarantee was violated, 2 if the run \
         was aborted, 3 if a test could not run on this machine."
 )]
-pub(crate) struct Cli {
+pub(crate) struct TortureCli {
     #[command(subcommand)]
-    command: Command,
+    command: TortureSubcommand,
     /// Path of the server binary [default: `kvstore` in the same directory as this program].
     #[arg(long, global = true)]
     binary: Option<PathBuf>,
     /// Run only this test. You can repeat this option.
     #[arg(long, global = true)]
-    only: Vec<Test>,
+    only: Vec<TortureTest>,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum TortureSubcommand {
     /// Run a smoke test with a few faults per test, skipping the power loss and archive tests.
     Short,
     /// Run all single-node tests, including power loss and the archive.
@@ -58,18 +58,18 @@ enum Command {
     },
     /// Test two nodes that share one PostgreSQL server and one Redis server, with process and
     /// network failures.
-    Postgres(postgres::Options),
+    Postgres(postgres::PostgresTortureCommand),
     /// Test failover by killing the primary of a PostgreSQL cluster that Patroni manages.
-    Ha(ha::Options),
+    Ha(ha::HaTortureCommand),
     /// Test a Raft cluster with node and network failures.
-    Cluster(cluster::Options),
+    Cluster(cluster::ClusterTortureCommand),
     /// Run a cluster with one deliberate bug at a time, and check that every bug is detected.
     /// Requires a server built with the `mutants` feature.
-    ClusterMutants(cluster::mutants::Options),
+    ClusterMutants(cluster::mutants::ClusterMutantsCommand),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Test {
+enum TortureTest {
     Kill,
     KillPipelines,
     Histories,
@@ -83,16 +83,16 @@ enum Test {
     ArchiveDirectory,
 }
 
-pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
+pub(crate) async fn run(cli: &TortureCli) -> anyhow::Result<TortureSummary> {
     let scratch = tempfile::Builder::new()
         .prefix("kvstore-torture-")
         .tempdir()
         .context("cannot create a temporary directory")?;
-    let setup = Setup { binary: binary(cli)?, scratch: scratch.path().to_owned() };
-    let mut summary = Summary::default();
+    let setup = TortureSetup { binary: binary(cli)?, scratch: scratch.path().to_owned() };
+    let mut summary = TortureSummary::default();
     let is_selected = |test| cli.only.is_empty() || cli.only.contains(&test);
     match &cli.command {
-        Command::Short => {
+        TortureSubcommand::Short => {
             let repetitions = Repetitions {
                 kills: 5,
                 power_cuts: None,
@@ -102,7 +102,7 @@ pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
             };
             run_single_node_tests(&setup, &mut summary, is_selected, repetitions).await;
         }
-        Command::Full {
+        TortureSubcommand::Full {
             cycles,
             power_cuts,
             histories,
@@ -119,9 +119,9 @@ pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
             };
             run_single_node_tests(&setup, &mut summary, is_selected, repetitions).await;
             for (test, name, location_kind) in [
-                (Test::Archive, "archive in a bucket", archive::LocationKind::Bucket),
+                (TortureTest::Archive, "archive in a bucket", archive::LocationKind::Bucket),
                 (
-                    Test::ArchiveDirectory,
+                    TortureTest::ArchiveDirectory,
                     "archive in a directory",
                     archive::LocationKind::Directory,
                 ),
@@ -135,12 +135,12 @@ pub(crate) async fn run(cli: &Cli) -> anyhow::Result<Summary> {
                 }
             }
         }
-        Command::Postgres(options) => postgres::run(&setup, options, &mut summary).await,
-        Command::Cluster(options) => cluster::run(&setup, options, &mut summary).await,
-        Command::ClusterMutants(options) => {
+        TortureSubcommand::Postgres(options) => postgres::run(&setup, options, &mut summary).await,
+        TortureSubcommand::Cluster(options) => cluster::run(&setup, options, &mut summary).await,
+        TortureSubcommand::ClusterMutants(options) => {
             summary.add("cluster mutants", cluster::mutants::run(&setup, options).await)
         }
-        Command::Ha(options) => {
+        TortureSubcommand::Ha(options) => {
             summary.add("failover under Patroni", ha::run(&setup, options).await)
         }
     }
@@ -164,45 +164,45 @@ const SHORT_STALL: Duration = Duration::from_secs(3);
 const LONG_STALL: Duration = Duration::from_secs(45);
 
 async fn run_single_node_tests(
-    setup: &Setup,
-    summary: &mut Summary,
-    is_selected: impl Fn(Test) -> bool,
+    setup: &TortureSetup,
+    summary: &mut TortureSummary,
+    is_selected: impl Fn(TortureTest) -> bool,
     repetitions: Repetitions,
 ) {
-    if is_selected(Test::Kill) {
+    if is_selected(TortureTest::Kill) {
         summary.add("kill -9", kill::run(setup, repetitions.kills).await);
     }
-    if is_selected(Test::KillPipelines) {
+    if is_selected(TortureTest::KillPipelines) {
         summary.add(
             "kill -9 with Redis pipelines",
             kill_pipelines::run(setup, repetitions.kills.div_ceil(4)).await,
         );
     }
-    if is_selected(Test::Histories) {
+    if is_selected(TortureTest::Histories) {
         summary.add("histories", histories::run(setup, repetitions.histories).await);
     }
-    if is_selected(Test::SyncOrder) {
+    if is_selected(TortureTest::SyncOrder) {
         summary.add("sync before acknowledgment", sync_order::run(setup).await);
     }
-    if is_selected(Test::IoErrors) {
+    if is_selected(TortureTest::IoErrors) {
         summary.add("I/O errors", io_errors::run(setup).await);
     }
-    if is_selected(Test::StalledSync) {
+    if is_selected(TortureTest::StalledSync) {
         summary.add("stalled sync", stalled_sync::run(setup, repetitions.stall).await);
     }
-    if is_selected(Test::FullDisk) {
+    if is_selected(TortureTest::FullDisk) {
         summary.add("full disk", full_disk::run(setup).await);
     }
-    if is_selected(Test::DiskPressure) {
+    if is_selected(TortureTest::DiskPressure) {
         summary
             .add("full disk under load", disk_pressure::run(setup, repetitions.full_disks).await);
     }
-    if let Some(cuts) = repetitions.power_cuts.filter(|_| is_selected(Test::PowerLoss)) {
+    if let Some(cuts) = repetitions.power_cuts.filter(|_| is_selected(TortureTest::PowerLoss)) {
         summary.add("power loss", power_loss::run(setup, cuts).await);
     }
 }
 
-fn binary(cli: &Cli) -> anyhow::Result<PathBuf> {
+fn binary(cli: &TortureCli) -> anyhow::Result<PathBuf> {
     let binary = match &cli.binary {
         Some(binary) => binary.clone(),
         None => std::env::current_exe()?.with_file_name("kvstore"),

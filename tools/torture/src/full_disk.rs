@@ -11,13 +11,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use kvstore_client::{Client, ClientError, WriteOutcome};
-use kvstore_testkit::Launch;
+use kvstore_testkit::LaunchConfig;
 use tokio::time::Instant;
 
 use crate::filler::{DiskFiller, FreeSpace};
 use crate::mount::LoopDisk;
-use crate::server::Server;
-use crate::setup::Setup;
+use crate::server::ServerUnderTest;
+use crate::setup::TortureSetup;
 use crate::summary::{TestReport, not_run};
 use crate::value;
 use crate::workload::request;
@@ -38,7 +38,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
+pub(crate) async fn run(setup: &TortureSetup) -> anyhow::Result<TestReport> {
     let disk = match LoopDisk::mounted(&setup.scratch, "full", DISK_MIB)? {
         Ok(disk) => disk,
         Err(reason) => return not_run(reason),
@@ -55,7 +55,7 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
     test.check_small_store(setup.launch("full-small")?, &disk).await?;
     let ballast = disk.path.join("ballast");
     std::fs::write(&ballast, vec![0xa5; BALLAST_BYTES])?;
-    let server = Server::start(&test.launch).await?;
+    let server = ServerUnderTest::start(&test.launch).await?;
     test.fill_to_threshold(&server.client).await?;
     test.check_delete(&server.client, 0).await;
     std::fs::remove_file(&ballast)?;
@@ -64,11 +64,12 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
     test.check_all_values(&server.client, "after a restart on a full disk").await?;
     test.check_put_rejected(&server.client).await;
     server.kill().await?;
-    let server = Server::start(&test.launch).await.context("on a full disk, after a kill")?;
+    let server =
+        ServerUnderTest::start(&test.launch).await.context("on a full disk, after a kill")?;
     test.check_all_values(&server.client, "after a kill on a full disk").await?;
     test.filler.release().await?;
     server.stop().await?;
-    let server = Server::start(&test.launch).await.context("after space was freed")?;
+    let server = ServerUnderTest::start(&test.launch).await.context("after space was freed")?;
     test.check_all_values(&server.client, "after space was freed").await?;
     test.check_writes_resume(&server.client, "after a restart with free space").await;
     test.check_delete(&server.client, 1).await;
@@ -83,7 +84,7 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
 }
 
 struct FullDiskTest {
-    launch: Launch,
+    launch: LaunchConfig,
     filler: DiskFiller,
     stored: u64,
     violations: Vec<String>,
@@ -97,18 +98,18 @@ impl FullDiskTest {
     /// separately because it may reserve less space for startup than a large one.
     async fn check_small_store(
         &mut self,
-        mut launch: Launch,
+        mut launch: LaunchConfig,
         disk: &LoopDisk,
     ) -> anyhow::Result<()> {
         launch.environment.insert("KVSTORE_FREE_SPACE_FLOOR_MB", THRESHOLD_MIB.into());
         launch.data_dir = disk.path.join("small");
         let value = Bytes::from_static(b"the only one");
-        let server = Server::start(&launch).await?;
+        let server = ServerUnderTest::start(&launch).await?;
         request::put(&server.client, &key(0), value.clone()).await?;
         server.stop().await?;
         self.filler.fill(FreeSpace::Bytes(0)).await?;
         for start in ["the first startup", "the second startup"] {
-            match Server::start(&launch).await {
+            match ServerUnderTest::start(&launch).await {
                 Ok(server) => {
                     if request::get(&server.client, &key(0)).await?.as_ref() != Some(&value) {
                         self.violations.push(format!(
@@ -144,8 +145,11 @@ impl FullDiskTest {
         anyhow::bail!("{PUTS_MAX} MiB were accepted on a disk of {DISK_MIB} MiB");
     }
 
-    /// Stops the server, fills the disk completely, and starts the server again.
-    async fn restart_on_full_disk(&mut self, server: Server) -> anyhow::Result<Server> {
+    /// Fills the disk completely, stops the server, and starts it again on the full disk.
+    async fn restart_on_full_disk(
+        &mut self,
+        server: ServerUnderTest,
+    ) -> anyhow::Result<ServerUnderTest> {
         self.filler.fill(FreeSpace::Bytes(0)).await?;
         let status = server.stop().await?;
         if !status.success() {
@@ -154,7 +158,7 @@ impl FullDiskTest {
         }
         // Also fill the space that the server freed during shutdown.
         self.filler.fill(FreeSpace::Bytes(0)).await?;
-        Server::start(&self.launch).await.context("on a completely full disk")
+        ServerUnderTest::start(&self.launch).await.context("on a completely full disk")
     }
 
     async fn check_all_values(&mut self, client: &Client, when: &str) -> anyhow::Result<()> {

@@ -15,12 +15,12 @@ use tokio::time::Instant;
 use crate::histories::{self, Coverage, FaultSpan, HistoryStats, Recording};
 use crate::journal::longest_write_outage;
 use crate::round::RoundRunner;
-use crate::setup::Setup;
+use crate::setup::TortureSetup;
 use crate::summary::{TestReport, print_line};
 
 /// Options for the `ha` subcommand.
 #[derive(Debug, Args)]
-pub(crate) struct Options {
+pub(crate) struct HaTortureCommand {
     /// Number of times to kill the primary.
     #[arg(long, default_value_t = 10)]
     failovers: u32,
@@ -42,7 +42,10 @@ const LOAD_MS: std::ops::Range<u64> = 1_000..3_000;
 
 const COVERAGE_MIN: Coverage = Coverage { successes: 300, during_faults: 10 };
 
-pub(crate) async fn run(setup: &Setup, options: &Options) -> anyhow::Result<TestReport> {
+pub(crate) async fn run(
+    setup: &TortureSetup,
+    options: &HaTortureCommand,
+) -> anyhow::Result<TestReport> {
     let deployment = PatroniDeployment::start(setup, &options.script)?;
     let clients = deployment.clients()?;
     let mut test = FailoverTest {
@@ -129,7 +132,7 @@ struct PatroniDeployment {
 const PORT_COUNT: u16 = 100;
 
 impl PatroniDeployment {
-    fn start(setup: &Setup, script: &Path) -> anyhow::Result<PatroniDeployment> {
+    fn start(setup: &TortureSetup, script: &Path) -> anyhow::Result<PatroniDeployment> {
         let script = std::path::absolute(script)?;
         anyhow::ensure!(
             script.is_file(),

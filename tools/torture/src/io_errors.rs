@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use kvstore_client::WriteOutcome;
 
-use crate::journal::Op;
+use crate::journal::JournalOperation;
 use crate::round::RoundRunner;
-use crate::server::Server;
-use crate::setup::Setup;
+use crate::server::ServerUnderTest;
+use crate::setup::TortureSetup;
 use crate::shim::Shim;
 use crate::summary::{TestReport, not_run};
 use crate::workload::{LoadState, is_applied, request};
@@ -25,7 +25,7 @@ const LOAD_DURATION: Duration = Duration::from_millis(300);
 /// How soon the server must exit after its log fails.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
+pub(crate) async fn run(setup: &TortureSetup) -> anyhow::Result<TestReport> {
     let shim = match Shim::compile(&setup.scratch).await {
         Ok(shim) => shim,
         Err(error) => {
@@ -51,14 +51,14 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
 
 /// Injects the fault into a single write, whose outcome must be reported as unknown.
 async fn single_write(
-    setup: &Setup,
+    setup: &TortureSetup,
     shim: &Shim,
     fault: &str,
     violations: &mut Vec<String>,
 ) -> anyhow::Result<()> {
     let (launch, trigger) =
         shim.launch(setup, &format!("single-write-{}", fault.replace(' ', "-")))?;
-    let mut server = Server::start(&launch).await?;
+    let mut server = ServerUnderTest::start(&launch).await?;
     request::put(&server.client, "before", "1".into()).await?;
     std::fs::write(&trigger, fault)?;
     match request::put(&server.client, "during", "2".into()).await {
@@ -77,7 +77,7 @@ async fn single_write(
     }
     expect_exit(&mut server, fault, violations).await?;
     std::fs::remove_file(&trigger)?;
-    let server = Server::start(&launch).await?;
+    let server = ServerUnderTest::start(&launch).await?;
     if request::get(&server.client, "before").await?.as_deref() != Some(b"1".as_slice()) {
         violations.push(format!("{fault}: the write before the fault was lost"));
     }
@@ -85,14 +85,14 @@ async fn single_write(
 }
 
 async fn under_load(
-    setup: &Setup,
+    setup: &TortureSetup,
     shim: &Shim,
     fault: &str,
     round: u32,
     rounds: &mut RoundRunner,
 ) -> anyhow::Result<()> {
     let (launch, trigger) = shim.launch(setup, "load")?;
-    let mut server = Server::start(&launch).await?;
+    let mut server = ServerUnderTest::start(&launch).await?;
     rounds.watch(&server.client).await?;
     let load = rounds.start_load(std::slice::from_ref(&server.client));
     RoundRunner::wait_for_all_kinds(&load, LOAD_DURATION).await?;
@@ -102,14 +102,14 @@ async fn under_load(
     let (ops, shared) = rounds.abort_load(load).await;
     rounds.violations.extend(invalid_responses(fault, since, &ops, &shared));
     std::fs::remove_file(&trigger)?;
-    let server = Server::start(&launch).await?;
+    let server = ServerUnderTest::start(&launch).await?;
     rounds.check(&server.client, round, &ops).await?;
     rounds.check_retries(&server.client, round).await?;
     server.kill().await
 }
 
 async fn expect_exit(
-    server: &mut Server,
+    server: &mut ServerUnderTest,
     fault: &str,
     violations: &mut Vec<String>,
 ) -> anyhow::Result<()> {
@@ -131,7 +131,7 @@ async fn expect_exit(
 fn invalid_responses(
     fault: &str,
     since: std::time::Instant,
-    ops: &[Op],
+    ops: &[JournalOperation],
     shared: &LoadState,
 ) -> Vec<String> {
     let acknowledged = ops.iter().filter(|op| op.invoked_at > since && is_applied(op));

@@ -11,7 +11,7 @@ use crate::value;
 
 /// A request and its outcome.
 #[derive(Debug, Clone)]
-pub(crate) struct Op {
+pub(crate) struct JournalOperation {
     pub(crate) id: u64,
     pub(crate) writes: Vec<KeyWrite>,
     /// The expected revision of a conditional write.
@@ -21,25 +21,25 @@ pub(crate) struct Op {
     /// The logical time of the invocation. Logical time orders all invocations and responses.
     pub(crate) invoked: u64,
     pub(crate) invoked_at: Instant,
-    pub(crate) outcome: RequestOutcome,
+    pub(crate) outcome: ObservedOutcome,
 }
 
 /// A change to one key.
 #[derive(Debug, Clone)]
 pub(crate) struct KeyWrite {
     pub(crate) key: String,
-    pub(crate) change: KeyChange,
+    pub(crate) change: JournalKeyChange,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum KeyChange {
+pub(crate) enum JournalKeyChange {
     Put { length: usize, ttl: Option<Duration> },
     Delete,
 }
 
 /// The outcome of a request, as far as the client knows.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum RequestOutcome {
+pub(crate) enum ObservedOutcome {
     /// There was no response, or the response reported an unknown outcome.
     Unknown,
     /// The request had no effect and never will.
@@ -52,12 +52,12 @@ pub(crate) enum RequestOutcome {
     },
 }
 
-impl Op {
+impl JournalOperation {
     /// Returns the value that the request writes at index `item`.
     pub(crate) fn value(&self, item: usize) -> Option<Bytes> {
         match self.writes.get(item)?.change {
-            KeyChange::Put { length, .. } => Some(value::value(self.id, item, length)),
-            KeyChange::Delete => None,
+            JournalKeyChange::Put { length, .. } => Some(value::value(self.id, item, length)),
+            JournalKeyChange::Delete => None,
         }
     }
 }
@@ -70,7 +70,7 @@ pub(crate) struct Journal {
 
 #[derive(Debug, Default)]
 struct JournalState {
-    ops: Vec<Op>,
+    ops: Vec<JournalOperation>,
     next_id: u64,
     time: u64,
 }
@@ -100,14 +100,14 @@ impl Journal {
         inner.time += 1;
         let invoked = inner.time;
         let index = inner.ops.len();
-        inner.ops.push(Op {
+        inner.ops.push(JournalOperation {
             id,
             writes,
             if_match,
             idempotency_key,
             invoked,
             invoked_at: Instant::now(),
-            outcome: RequestOutcome::Unknown,
+            outcome: ObservedOutcome::Unknown,
         });
         RequestHandle { id, index }
     }
@@ -119,28 +119,28 @@ impl Journal {
         let completed = inner.time;
         inner.set(
             handle,
-            RequestOutcome::Applied { revision, completed, completed_at: Instant::now() },
+            ObservedOutcome::Applied { revision, completed, completed_at: Instant::now() },
         );
     }
 
     /// Records that the request was not applied.
     pub(crate) fn not_applied(&self, handle: RequestHandle) {
-        self.inner.lock().set(handle, RequestOutcome::NotApplied);
+        self.inner.lock().set(handle, ObservedOutcome::NotApplied);
     }
 
     /// Returns a copy of the recorded request.
-    pub(crate) fn op(&self, handle: RequestHandle) -> Option<Op> {
+    pub(crate) fn op(&self, handle: RequestHandle) -> Option<JournalOperation> {
         self.inner.lock().ops.get(handle.index).cloned()
     }
 
     /// Removes and returns all requests. All tasks that use the journal must have finished.
-    pub(crate) fn take(&self) -> Vec<Op> {
+    pub(crate) fn take(&self) -> Vec<JournalOperation> {
         std::mem::take(&mut self.inner.lock().ops)
     }
 }
 
 impl JournalState {
-    fn set(&mut self, handle: RequestHandle, outcome: RequestOutcome) {
+    fn set(&mut self, handle: RequestHandle, outcome: ObservedOutcome) {
         if let Some(op) = self.ops.get_mut(handle.index) {
             debug_assert_eq!(op.id, handle.id, "a request handle outlived its journal");
             op.outcome = outcome;
@@ -149,7 +149,7 @@ impl JournalState {
 }
 
 /// Returns all keys that the requests write.
-pub(crate) fn keys(ops: &[Op]) -> BTreeSet<&str> {
+pub(crate) fn keys(ops: &[JournalOperation]) -> BTreeSet<&str> {
     ops.iter().flat_map(|op| &op.writes).map(|write| write.key.as_str()).collect()
 }
 
@@ -157,22 +157,23 @@ pub(crate) fn keys(ops: &[Op]) -> BTreeSet<&str> {
 /// without power sends no responses.
 ///
 /// In this simulation the process keeps running briefly, and Linux may report success for a sync
-/// that the file system shutdown interrupted. The reason is that `jbd2_complete_transaction` does
-/// not check for an aborted journal if the transaction no longer exists.
-pub(crate) fn discard_acks_after(cut_at: Instant, ops: &mut [Op]) {
+/// that the file system shutdown interrupted. The reason is that the kernel function
+/// `jbd2_complete_transaction` does not check whether the file system's journal was aborted if the
+/// transaction no longer exists.
+pub(crate) fn discard_acks_after(cut_at: Instant, ops: &mut [JournalOperation]) {
     for op in ops {
-        if matches!(op.outcome, RequestOutcome::Applied { completed_at, .. } if completed_at > cut_at)
+        if matches!(op.outcome, ObservedOutcome::Applied { completed_at, .. } if completed_at > cut_at)
         {
-            op.outcome = RequestOutcome::Unknown;
+            op.outcome = ObservedOutcome::Unknown;
         }
     }
 }
 
 /// Returns the write outage, which is the longest interval after `since` without an acknowledged
 /// write.
-pub(crate) fn longest_write_outage(ops: &[Op], since: Instant) -> Duration {
+pub(crate) fn longest_write_outage(ops: &[JournalOperation], since: Instant) -> Duration {
     let acknowledged = ops.iter().filter_map(|op| match op.outcome {
-        RequestOutcome::Applied { completed_at, .. } if completed_at > since => Some(completed_at),
+        ObservedOutcome::Applied { completed_at, .. } if completed_at > since => Some(completed_at),
         _ => None,
     });
     let mut times: Vec<_> = acknowledged.chain([since]).collect();

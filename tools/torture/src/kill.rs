@@ -6,28 +6,28 @@ use std::time::Duration;
 
 use crate::histories::random_duration;
 use crate::round::RoundRunner;
-use crate::server::Server;
-use crate::setup::Setup;
+use crate::server::ServerUnderTest;
+use crate::setup::TortureSetup;
 use crate::summary::{TestReport, print_line};
 
-/// The load runs for at least a random time in this range before each kill.
+/// The minimum duration of the load before each kill is chosen randomly from this range.
 const LOAD_MS: std::ops::Range<u64> = 200..1_800;
 
 /// The number of cycles between two progress messages.
 const PROGRESS_EVERY: u32 = 20;
 
-pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<TestReport> {
+pub(crate) async fn run(setup: &TortureSetup, cycles: u32) -> anyhow::Result<TestReport> {
     let launch = setup.launch("kill")?;
     let mut rounds = RoundRunner::default();
     let mut slowest_restart = Duration::ZERO;
-    let mut server = Server::start(&launch).await?;
+    let mut server = ServerUnderTest::start(&launch).await?;
     rounds.watch(&server.client).await?;
     for cycle in 1..=cycles {
         let load = rounds.start_load(std::slice::from_ref(&server.client));
         RoundRunner::wait_for_all_kinds(&load, random_duration(LOAD_MS)).await?;
         server.kill().await?;
         let (ops, _) = rounds.abort_load(load).await;
-        server = Server::start(&launch).await?;
+        server = ServerUnderTest::start(&launch).await?;
         slowest_restart = slowest_restart.max(server.startup_time);
         rounds.check(&server.client, cycle, &ops).await?;
         if !rounds.violations.is_empty() {

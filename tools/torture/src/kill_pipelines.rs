@@ -1,6 +1,7 @@
 //! Tests crash recovery over the Redis protocol by sending SIGKILL while clients send pipelines
-//! with MULTI, scripts and plain writes. Each client counts its steps in its own keys and in one
-//! shared hot key, so the counters after a restart reveal lost or partially applied writes.
+//! with MULTI, scripts and plain writes. Each pipeline is called a step. Each client counts its
+//! steps in its own keys and in one shared hot key, so the counters after a restart reveal lost or
+//! partially applied writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -11,8 +12,8 @@ use redis::{AsyncConnectionConfig, RedisResult, aio::MultiplexedConnection};
 use tokio::task::JoinSet;
 
 use crate::histories::random_duration;
-use crate::server::Server;
-use crate::setup::Setup;
+use crate::server::ServerUnderTest;
+use crate::setup::TortureSetup;
 use crate::summary::TestReport;
 
 const CLIENTS: usize = 8;
@@ -23,13 +24,13 @@ const HOT_KEY: &str = "steps";
 const TRANSFER_SCRIPT: &str = "redis.call('DECR', KEYS[1]) redis.call('INCR', KEYS[2]) return \
     redis.call('INCR', KEYS[3])";
 
-pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<TestReport> {
+pub(crate) async fn run(setup: &TortureSetup, cycles: u32) -> anyhow::Result<TestReport> {
     let (mut launch, address) =
         (setup.launch("kill-pipelines")?, format!("127.0.0.1:{}", kvstore_testkit::free_port()?));
     launch.environment.insert("KVSTORE_REDIS_LISTEN", address.clone().into());
     let client = redis::Client::open(format!("redis://{address}"))?;
     let (mut server, mut violations, mut transfers, mut steps) =
-        (Server::start(&launch).await?, Vec::new(), 0, 0);
+        (ServerUnderTest::start(&launch).await?, Vec::new(), 0, 0);
     for cycle in 1..=cycles {
         let (acknowledged, mut writers) =
             (Arc::new([const { AtomicI64::new(0) }; CLIENTS]), JoinSet::new());
@@ -52,7 +53,7 @@ pub(crate) async fn run(setup: &Setup, cycles: u32) -> anyhow::Result<TestReport
         let errors =
             writers.join_all().await.into_iter().flatten().filter(|error| !error.is_io_error());
         violations.extend(errors.map(|error| format!("cycle {cycle}: a client got {error}")));
-        server = Server::start(&launch).await?;
+        server = ServerUnderTest::start(&launch).await?;
         let mut connection = connect(&client).await?;
         for (number, acknowledged) in
             acknowledged.iter().map(|steps| steps.load(Ordering::SeqCst)).enumerate()

@@ -50,7 +50,7 @@ use clap::Parser as _;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let cli = cli::Cli::parse();
+    let cli = cli::TortureCli::parse();
     let result = tokio::select! {
         result = cli::run(&cli) => result,
         // Dropping the test future kills the child processes and unmounts the disks.

@@ -8,15 +8,15 @@ use crate::histories::random_duration;
 use crate::journal::discard_acks_after;
 use crate::mount::LoopDisk;
 use crate::round::RoundRunner;
-use crate::server::Server;
-use crate::setup::Setup;
+use crate::server::ServerUnderTest;
+use crate::setup::TortureSetup;
 use crate::summary::{TestReport, not_run};
 
 const DISK_MIB: u64 = 1_024;
 
 const LOAD_MS: std::ops::Range<u64> = 500..2_500;
 
-pub(crate) async fn run(setup: &Setup, cuts: u32) -> anyhow::Result<TestReport> {
+pub(crate) async fn run(setup: &TortureSetup, cuts: u32) -> anyhow::Result<TestReport> {
     let mut disk = match LoopDisk::mounted(&setup.scratch, "power", DISK_MIB)? {
         Ok(disk) => disk,
         Err(reason) => return not_run(reason),
@@ -26,7 +26,7 @@ pub(crate) async fn run(setup: &Setup, cuts: u32) -> anyhow::Result<TestReport> 
     launch.data_dir = disk.path.join("data");
     let mut rounds = RoundRunner::default();
     for cut in 1..=cuts {
-        let server = Server::start(&launch).await?;
+        let server = ServerUnderTest::start(&launch).await?;
         rounds.watch(&server.client).await?;
         let load = rounds.start_load(std::slice::from_ref(&server.client));
         RoundRunner::wait_for_all_kinds(&load, random_duration(LOAD_MS)).await?;
@@ -37,17 +37,18 @@ pub(crate) async fn run(setup: &Setup, cuts: u32) -> anyhow::Result<TestReport> 
         if let Err(error) = disk.cut_power() {
             return not_run(format!("cannot shut down the file system: {error:#}"));
         }
-        // The server may already have exited, which `kill` tolerates.
+        // Stop the load and then kill the server. It may already have exited because of the power
+        // cut, which `kill` tolerates.
         let (mut ops, _) = rounds.abort_load(load).await;
         discard_acks_after(cut_at, &mut ops);
         server.kill().await?;
         disk.unmount()?;
         disk.mount()?;
-        let server = Server::start(&launch).await?;
+        let server = ServerUnderTest::start(&launch).await?;
         rounds.watch(&server.client).await?;
         rounds.check(&server.client, cut, &ops).await?;
         server.kill().await?;
-        let server = Server::start(&launch).await?;
+        let server = ServerUnderTest::start(&launch).await?;
         rounds.check_retries(&server.client, cut).await?;
         server.kill().await?;
         if !rounds.violations.is_empty() {

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 
 use kvstore_client::Client;
 
-use crate::journal::{Journal, Op, RequestOutcome};
+use crate::journal::{Journal, JournalOperation, ObservedOutcome};
 use crate::value;
 use crate::verify::{DurabilityViolation, StoreContents, ViolationKind};
 use crate::workload::request::{self, Ack};
@@ -24,12 +24,13 @@ pub(crate) struct RetryResults {
     pub(crate) unknown: u64,
 }
 
-/// Retries the newest idempotent requests in `ops`, given the current store `contents`. Any retry
-/// that takes effect is recorded in `journal`.
+/// Retries the newest requests in `ops` that have an idempotency key. The current store `contents`
+/// show whether a request without a response was applied. Any retry that takes effect is recorded
+/// in `journal`.
 pub(crate) async fn retry_requests(
     client: &Client,
     journal: &Journal,
-    ops: &[Op],
+    ops: &[JournalOperation],
     contents: &StoreContents,
 ) -> anyhow::Result<RetryResults> {
     let visible: HashMap<u64, u64> = contents
@@ -38,7 +39,7 @@ pub(crate) async fn retry_requests(
         .collect();
     let mut results = RetryResults::default();
     let retryable = ops.iter().rev().filter(|op| {
-        op.idempotency_key.is_some() && !matches!(op.outcome, RequestOutcome::NotApplied)
+        op.idempotency_key.is_some() && !matches!(op.outcome, ObservedOutcome::NotApplied)
     });
     for op in retryable.take(MAX_RETRIES) {
         let handle =
@@ -80,9 +81,9 @@ enum OriginalOutcome {
 }
 
 impl OriginalOutcome {
-    fn of(op: &Op, visible: Option<u64>) -> OriginalOutcome {
+    fn of(op: &JournalOperation, visible: Option<u64>) -> OriginalOutcome {
         match (op.outcome, visible) {
-            (RequestOutcome::Applied { revision: Some(revision), .. }, _) => {
+            (ObservedOutcome::Applied { revision: Some(revision), .. }, _) => {
                 OriginalOutcome::Acknowledged(revision)
             }
             (_, Some(revision)) => OriginalOutcome::Visible(revision),

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use kvstore_client::Client;
 use tokio::time::Instant;
 
-use crate::journal::{Journal, Op};
+use crate::journal::{Journal, JournalOperation};
 use crate::verify::{Baseline, StoreContents, verify};
 use crate::watcher::FeedWatcher;
 use crate::workload::{AckCounts, LoadConfig, LoadState, RunningLoad};
@@ -93,25 +93,31 @@ impl RoundRunner {
     }
 
     /// Aborts the load after a crash and returns its requests.
-    pub(crate) async fn abort_load(&mut self, load: RunningLoad) -> (Vec<Op>, Arc<LoadState>) {
+    pub(crate) async fn abort_load(
+        &mut self,
+        load: RunningLoad,
+    ) -> (Vec<JournalOperation>, Arc<LoadState>) {
         let shared = load.abort().await;
         (self.collect_ops(&shared), shared)
     }
 
     /// Stops the load while the servers keep running. Waits for in-flight requests and returns all
     /// requests.
-    pub(crate) async fn drain_load(&mut self, load: RunningLoad) -> anyhow::Result<Vec<Op>> {
+    pub(crate) async fn drain_load(
+        &mut self,
+        load: RunningLoad,
+    ) -> anyhow::Result<Vec<JournalOperation>> {
         let shared = load.drain().await?;
         Ok(self.collect_ops(&shared))
     }
 
-    fn collect_ops(&mut self, shared: &LoadState) -> Vec<Op> {
+    fn collect_ops(&mut self, shared: &LoadState) -> Vec<JournalOperation> {
         let ops = self.journal.take();
         self.counts.add_all(&shared.counts);
         self.violations.append(&mut shared.violations.lock());
         self.unknown += ops
             .iter()
-            .filter(|op| matches!(op.outcome, crate::journal::RequestOutcome::Unknown))
+            .filter(|op| matches!(op.outcome, crate::journal::ObservedOutcome::Unknown))
             .count() as u64;
         ops
     }
@@ -126,7 +132,7 @@ impl RoundRunner {
         &mut self,
         client: &Client,
         round: u32,
-        ops: &[Op],
+        ops: &[JournalOperation],
     ) -> anyhow::Result<()> {
         let contents = self.compare(client, round, ops).await?;
         let results = retries::retry_requests(client, &self.journal, ops, &contents).await?;
@@ -144,7 +150,7 @@ impl RoundRunner {
         &mut self,
         client: &Client,
         round: u32,
-        ops: &[Op],
+        ops: &[JournalOperation],
     ) -> anyhow::Result<StoreContents> {
         let scan = observe::scan(client)
             .await

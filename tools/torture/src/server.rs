@@ -5,25 +5,25 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use kvstore_client::{Client, Retries};
-use kvstore_testkit::{Launch, Process};
+use kvstore_testkit::{ChildProcess, LaunchConfig};
 use tokio::net::TcpStream;
 
 /// A running server. Dropping it kills the process.
-pub(crate) struct Server {
-    pub(crate) process: Process,
+pub(crate) struct ServerUnderTest {
+    pub(crate) process: ChildProcess,
     pub(crate) client: Client,
     /// The time from launching the process until it was listening.
     pub(crate) startup_time: Duration,
 }
 
-impl Server {
+impl ServerUnderTest {
     /// Starts a server and waits until it is listening.
-    pub(crate) async fn start(launch: &Launch) -> anyhow::Result<Server> {
+    pub(crate) async fn start(launch: &LaunchConfig) -> anyhow::Result<ServerUnderTest> {
         let mut process = launch.start()?;
         let is_listening =
             || async { TcpStream::connect((Ipv4Addr::LOCALHOST, launch.port())).await.is_ok() };
         let startup_time = process.wait_ready(is_listening).await?;
-        Ok(Server {
+        Ok(ServerUnderTest {
             process,
             client: Client::new(&launch.url(), None)?.with_retries(Retries::KeyedWrites),
             startup_time,

@@ -5,9 +5,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use kvstore_testkit::Launch;
+use kvstore_testkit::LaunchConfig;
 
-use crate::setup::Setup;
+use crate::setup::TortureSetup;
 
 const SOURCE: &str = include_str!("../shim/fail.c");
 
@@ -38,7 +38,11 @@ impl Shim {
 
     /// Configures a server that preloads the library, and returns the path of its trigger file.
     /// Writing to that file starts the fault that its contents name.
-    pub(crate) fn launch(&self, setup: &Setup, name: &str) -> anyhow::Result<(Launch, PathBuf)> {
+    pub(crate) fn launch(
+        &self,
+        setup: &TortureSetup,
+        name: &str,
+    ) -> anyhow::Result<(LaunchConfig, PathBuf)> {
         let trigger = setup.scratch.join(format!("{name}.trigger"));
         let mut launch = setup.launch(name)?;
         launch.environment.extend([

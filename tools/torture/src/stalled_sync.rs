@@ -10,8 +10,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use crate::server::Server;
-use crate::setup::Setup;
+use crate::server::ServerUnderTest;
+use crate::setup::TortureSetup;
 use crate::shim::Shim;
 use crate::summary::{TestReport, not_run};
 use crate::workload::request;
@@ -28,7 +28,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(33);
 /// How soon a write must succeed after the stall ends.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) async fn run(setup: &Setup, stall: Duration) -> anyhow::Result<TestReport> {
+pub(crate) async fn run(setup: &TortureSetup, stall: Duration) -> anyhow::Result<TestReport> {
     let shim = match Shim::compile(&setup.scratch).await {
         Ok(shim) => shim,
         Err(error) => {
@@ -36,7 +36,7 @@ pub(crate) async fn run(setup: &Setup, stall: Duration) -> anyhow::Result<TestRe
         }
     };
     let (launch, trigger) = shim.launch(setup, "stalled-sync")?;
-    let mut server = Server::start(&launch).await?;
+    let mut server = ServerUnderTest::start(&launch).await?;
     let client = server.client.clone();
     request::put(&client, "before", "1".into()).await?;
     std::fs::write(&trigger, "stall")?;

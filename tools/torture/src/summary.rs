@@ -15,14 +15,14 @@ pub(crate) enum TestReport {
 
 /// The results so far, in order.
 #[derive(Default)]
-pub(crate) struct Summary {
+pub(crate) struct TortureSummary {
     rows: Vec<(&'static str, TestReport)>,
 }
 
 /// The maximum number of violations to print per test.
 const MAX_VIOLATIONS_SHOWN: usize = 20;
 
-impl Summary {
+impl TortureSummary {
     /// Adds a result. An error in the test itself counts as a failure, because the test has not
     /// verified anything.
     pub(crate) fn add(&mut self, test_name: &'static str, result: anyhow::Result<TestReport>) {
@@ -113,7 +113,8 @@ mod tests {
     use super::*;
 
     fn exit_code(reports: Vec<TestReport>) -> u8 {
-        Summary { rows: reports.into_iter().map(|report| ("part", report)).collect() }.exit_code()
+        TortureSummary { rows: reports.into_iter().map(|report| ("part", report)).collect() }
+            .exit_code()
     }
 
     #[test]

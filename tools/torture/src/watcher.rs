@@ -46,7 +46,7 @@ struct RebuiltState {
     resyncs: u64,
     /// The received puts. They are recorded only if `may_resync` is set.
     stream: PutStream,
-    /// Describes a response that a watcher must never receive, if one occurred.
+    /// A description of the invalid response or fatal error that the watcher received, if any.
     violation: Option<String>,
 }
 

@@ -19,7 +19,9 @@ use std::{
 
 use http::{HeaderMap, StatusCode};
 use kvstore_net::{ConnectionCloser, GuardedIo, RequestTracker};
-use kvstore_service::{CallerCache, Demand, PutOutcome, PutValue, ReadValueResult, Session};
+use kvstore_service::{
+    CallerCache, PutOutcome, PutValue, ReadValueResult, ResourceDemand, Session,
+};
 use kvstore_types::{Consistency, Projection, limits::INLINE_VALUE_BYTES_MAX};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
@@ -32,14 +34,14 @@ use self::{
     response_buffer::ResponseBuffer,
 };
 use crate::{
-    app::{App, Exchange, catch_panic},
+    app::{HttpApp, RequestTrace, catch_panic},
     authentication::bearer_token,
     limits::BODY_COPIES,
     operation::Operation,
-    problem::Problem,
+    problem::ApiProblem,
     request::key,
     response::Response,
-    serializers::put_body::{PutBody, parse_put},
+    serializers::put_body::{ParsedPutBody, parse_put},
     state::ApiState,
     views,
 };
@@ -68,7 +70,7 @@ pub(crate) enum FastPathExit {
 
 /// The fast path's state for one connection.
 pub(crate) struct FastPath<'a> {
-    app: &'a App,
+    app: &'a HttpApp,
     tracker: &'a RequestTracker,
     closer: &'a ConnectionCloser,
     auth_cache: ConnectionAuthCache,
@@ -76,7 +78,7 @@ pub(crate) struct FastPath<'a> {
 }
 
 /// The outcome of one request on the fast path.
-enum RequestOutcome {
+enum FastPathOutcome {
     /// The response has been added to the output buffer.
     Buffered,
     /// The request was not executed and must be passed to hyper.
@@ -89,7 +91,7 @@ enum RequestOutcome {
 
 impl<'a> FastPath<'a> {
     pub(crate) fn new(
-        app: &'a App,
+        app: &'a HttpApp,
         tracker: &'a RequestTracker,
         closer: &'a ConnectionCloser,
     ) -> Self {
@@ -140,33 +142,33 @@ impl<'a> FastPath<'a> {
                     self.tracker.start_request();
                     let outcome =
                         stream.unless_abandoned(pin!(self.execute_request(&simple))).await;
-                    (simple.bytes.len(), outcome.unwrap_or(Ok(RequestOutcome::Abandoned))?)
+                    (simple.bytes.len(), outcome.unwrap_or(Ok(FastPathOutcome::Abandoned))?)
                 }
                 ParsedRequest::Partial(has_headers) => {
                     self.flush_responses(stream).await?;
                     if self.read_remainder(stream, input, has_headers).await? {
                         continue;
                     }
-                    (0, RequestOutcome::Unhandled)
+                    (0, FastPathOutcome::Unhandled)
                 }
-                ParsedRequest::Simple(_) | ParsedRequest::Other => (0, RequestOutcome::Unhandled),
+                ParsedRequest::Simple(_) | ParsedRequest::Other => (0, FastPathOutcome::Unhandled),
             };
-            if !matches!(outcome, RequestOutcome::Buffered)
+            if !matches!(outcome, FastPathOutcome::Buffered)
                 || self.responses.closes_connection
                 || self.responses.bytes.len() >= WRITE_BATCH_BYTES_MAX
             {
                 self.flush_responses(stream).await?;
             }
             match outcome {
-                RequestOutcome::Buffered if self.responses.closes_connection => {
+                FastPathOutcome::Buffered if self.responses.closes_connection => {
                     return Ok(Some(FastPathExit::Closed));
                 }
-                RequestOutcome::Abandoned => return Ok(Some(FastPathExit::Closed)),
-                RequestOutcome::Buffered => drop(input.drain(..length)),
-                RequestOutcome::Unhandled => {
+                FastPathOutcome::Abandoned => return Ok(Some(FastPathExit::Closed)),
+                FastPathOutcome::Buffered => drop(input.drain(..length)),
+                FastPathOutcome::Unhandled => {
                     return Ok(Some(FastPathExit::Fallback(std::mem::take(input), None)));
                 }
-                RequestOutcome::NeedsHyper(response) => {
+                FastPathOutcome::NeedsHyper(response) => {
                     return Ok(Some(FastPathExit::Fallback(std::mem::take(input), Some(response))));
                 }
             }
@@ -229,7 +231,7 @@ impl<'a> FastPath<'a> {
     }
 
     /// Executes one request and buffers its response if possible.
-    async fn execute_request(&mut self, simple: &SimpleRequest<'_>) -> io::Result<RequestOutcome> {
+    async fn execute_request(&mut self, simple: &SimpleRequest<'_>) -> io::Result<FastPathOutcome> {
         let response = match (simple.kind, self.app.fast_path_state()) {
             (SimpleRequestKind::Get, Some(api)) => self.get(api, simple).await,
             (SimpleRequestKind::Put, Some(api)) => self.put(api, simple).await,
@@ -239,12 +241,12 @@ impl<'a> FastPath<'a> {
             },
         };
         match response {
-            Ok(()) => Ok(RequestOutcome::Buffered),
-            Err(None) => Ok(RequestOutcome::Unhandled),
+            Ok(()) => Ok(FastPathOutcome::Buffered),
+            Err(None) => Ok(FastPathOutcome::Unhandled),
             Err(Some(response)) => {
                 let unbuffered =
                     self.responses.push_response(response).await.map_err(io::Error::other)?;
-                Ok(unbuffered.map_or(RequestOutcome::Buffered, RequestOutcome::NeedsHyper))
+                Ok(unbuffered.map_or(FastPathOutcome::Buffered, FastPathOutcome::NeedsHyper))
             }
         }
     }
@@ -258,7 +260,7 @@ impl<'a> FastPath<'a> {
     ) -> Result<(), Option<Response>> {
         let key = key::from_path(simple.key).map_err(|_| None)?;
         let session = self.auth_cache.admit(api, simple, 0).ok_or(None)?;
-        let exchange = Exchange::unlogged(Operation::ReadValue);
+        let exchange = RequestTrace::unlogged(Operation::ReadValue);
         let read = async {
             Ok(session.read_value(&key, Projection::Full, Consistency::Linearizable).await)
         };
@@ -283,15 +285,15 @@ impl<'a> FastPath<'a> {
         simple: &SimpleRequest<'_>,
     ) -> Result<(), Option<Response>> {
         let key = key::from_path(simple.key).map_err(|_| None)?;
-        let PutBody { value, expiry } = parse_put(simple.body).map_err(|_| None)?;
+        let ParsedPutBody { value, expiry } = parse_put(simple.body).map_err(|_| None)?;
         let session = self
             .auth_cache
             .admit(api, simple, simple.body.len() as u64 * BODY_COPIES)
             .ok_or(None)?;
-        let exchange = Exchange::unlogged(Operation::PutValue);
+        let exchange = RequestTrace::unlogged(Operation::PutValue);
         let put =
             PutValue { key: key.clone(), value, expiry, condition: None, idempotency_key: None };
-        match catch_panic(async { session.put_value(put).await.map_err(Problem::from) }).await {
+        match catch_panic(async { session.put_value(put).await.map_err(ApiProblem::from) }).await {
             Ok(PutOutcome::Stored { entry, created, replayed: false }) => {
                 self.responses.push_entry(&entry, Some((&key, created)));
                 exchange.record_metrics(
@@ -330,7 +332,7 @@ impl ConnectionAuthCache {
             simple.host.clone_into(&mut self.host);
         }
         let caller = self.caller.caller(&api.service, bearer_token(simple.authorization)).ok()?;
-        api.service.enter(caller, Demand::Entries { bytes }).ok()
+        api.service.enter(caller, ResourceDemand::Entries { bytes }).ok()
     }
 }
 

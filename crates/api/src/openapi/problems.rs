@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, fmt::Write};
 
 use http::{Method, StatusCode};
-use kvstore_service::Reason;
+use kvstore_service::RejectionReason;
 use serde_json::{Value, json};
 use utoipa::openapi::{
     Components, Content, Ref, RefOr, Response, example::Example,
@@ -14,40 +14,48 @@ use utoipa::openapi::{
 
 use crate::{
     operation::Route,
-    problem::{Kind, TYPE_PREFIX},
+    problem::{ProblemKind, TYPE_PREFIX},
 };
 
 pub(super) const PROBLEM_MEDIA_TYPE: &str = "application/problem+json";
 
 /// Problems that any operation can return because they do not depend on its handler.
-const COMMON_PROBLEMS: &[Kind] = &[
-    Kind::BadRequest,
-    Kind::HeaderTimeout,
-    Kind::WrongHost,
-    Kind::HeadersTooLarge,
-    Kind::Internal,
-    Kind::Overloaded,
+const COMMON_PROBLEMS: &[ProblemKind] = &[
+    ProblemKind::BadRequest,
+    ProblemKind::HeaderTimeout,
+    ProblemKind::WrongHost,
+    ProblemKind::HeadersTooLarge,
+    ProblemKind::Internal,
+    ProblemKind::Overloaded,
 ];
-const BODY_PROBLEMS: &[Kind] =
-    &[Kind::BadJson, Kind::BadBody, Kind::BodyTimeout, Kind::TooLarge, Kind::MediaType];
-const WRITE_PROBLEMS: &[Kind] = &[
-    Kind::BadCondition,
-    Kind::PreconditionFailed,
-    Kind::IdempotencyMismatch,
-    Kind::OutcomeUnknown,
-    Kind::NoSpace,
+const BODY_PROBLEMS: &[ProblemKind] = &[
+    ProblemKind::BadJson,
+    ProblemKind::BadBody,
+    ProblemKind::BodyTimeout,
+    ProblemKind::TooLarge,
+    ProblemKind::MediaType,
+];
+const WRITE_PROBLEMS: &[ProblemKind] = &[
+    ProblemKind::BadCondition,
+    ProblemKind::PreconditionFailed,
+    ProblemKind::IdempotencyMismatch,
+    ProblemKind::OutcomeUnknown,
+    ProblemKind::NoSpace,
 ];
 
 /// Returns the problem kinds that an operation can return.
-fn kinds(documented: &OpenApiOperation, route: &Route) -> Vec<Kind> {
+fn kinds(openapi_operation: &OpenApiOperation, route: &Route) -> Vec<ProblemKind> {
     let operation = route.operation;
-    let groups: [(bool, &[Kind]); 8] = [
+    let groups: [(bool, &[ProblemKind]); 8] = [
         (true, COMMON_PROBLEMS),
-        (!operation.is_public(), &[Kind::Unauthorized, Kind::Forbidden, Kind::RateLimited]),
-        (operation.needs_origin_check(&route.method), &[Kind::CrossOrigin]),
-        (operation.can_be_shed(), &[Kind::BadQuery, Kind::Unavailable]),
-        (route.has_key(), &[Kind::BadKey]),
-        (documented.request_body.is_some(), BODY_PROBLEMS),
+        (
+            !operation.is_public(),
+            &[ProblemKind::Unauthorized, ProblemKind::Forbidden, ProblemKind::RateLimited],
+        ),
+        (operation.needs_origin_check(&route.method), &[ProblemKind::CrossOrigin]),
+        (operation.can_be_shed(), &[ProblemKind::BadQuery, ProblemKind::Unavailable]),
+        (route.has_key(), &[ProblemKind::BadKey]),
+        (openapi_operation.request_body.is_some(), BODY_PROBLEMS),
         (operation.is_write(), WRITE_PROBLEMS),
         (true, operation.own_problems()),
     ];
@@ -60,13 +68,13 @@ fn kinds(documented: &OpenApiOperation, route: &Route) -> Vec<Kind> {
 }
 
 /// Adds an operation's error responses to the responses that its handler declares.
-pub(super) fn add_to_operation(documented: &mut OpenApiOperation, route: &Route) {
-    let mut by_status: BTreeMap<u16, Vec<Kind>> = BTreeMap::new();
-    for kind in kinds(documented, route) {
+pub(super) fn add_to_operation(openapi_operation: &mut OpenApiOperation, route: &Route) {
+    let mut by_status: BTreeMap<u16, Vec<ProblemKind>> = BTreeMap::new();
+    for kind in kinds(openapi_operation, route) {
         by_status.entry(kind.row().0.as_u16()).or_default().push(kind);
     }
     for (status, kinds) in by_status {
-        let entry = documented
+        let entry = openapi_operation
             .responses
             .responses
             .entry(status.to_string())
@@ -141,16 +149,16 @@ fn status_description(status: u16) -> &'static str {
 
 /// Returns the name of a problem's example. Writes have separate 5xx examples because those include
 /// `outcome`.
-fn example_name(kind: Kind, is_write: bool) -> String {
+fn example_name(kind: ProblemKind, is_write: bool) -> String {
     let suffix = if is_write && kind.row().0.is_server_error() { "-of-a-write" } else { "" };
     format!("{}{suffix}", kind.row().1)
 }
 
 /// Adds the examples to the document's shared components.
 pub(super) fn add_components(components: &mut Components) {
-    for &kind in Kind::ALL {
+    for &kind in ProblemKind::ALL {
         for is_write in [false, true] {
-            let only_writes = kind == Kind::OutcomeUnknown;
+            let only_writes = kind == ProblemKind::OutcomeUnknown;
             if is_write || !only_writes {
                 let mut example = Example::new();
                 example.summary = kind.row().2.to_owned();
@@ -161,7 +169,7 @@ pub(super) fn add_components(components: &mut Components) {
     }
 }
 
-fn example_document(kind: Kind, is_write: bool) -> Value {
+fn example_document(kind: ProblemKind, is_write: bool) -> Value {
     let (status, slug, title) = kind.row();
     let mut example_document = json!({
         "type": format!("{TYPE_PREFIX}{slug}"), "title": title, "status": status.as_u16(), "detail": example_detail(kind),
@@ -171,11 +179,11 @@ fn example_document(kind: Kind, is_write: bool) -> Value {
         fields.insert("errors".to_owned(), errors);
     }
     let reasons = [
-        (Kind::RateLimited, Reason::RateLimited),
-        (Kind::Overloaded, Reason::TooManyRequests),
-        (Kind::Unavailable, Reason::ShuttingDown),
-        (Kind::OutcomeUnknown, Reason::WriteStalled),
-        (Kind::NoSpace, Reason::DiskFull),
+        (ProblemKind::RateLimited, RejectionReason::RateLimited),
+        (ProblemKind::Overloaded, RejectionReason::TooManyRequests),
+        (ProblemKind::Unavailable, RejectionReason::ShuttingDown),
+        (ProblemKind::OutcomeUnknown, RejectionReason::WriteStalled),
+        (ProblemKind::NoSpace, RejectionReason::DiskFull),
     ];
     fields.extend(
         reasons
@@ -192,69 +200,70 @@ fn example_document(kind: Kind, is_write: bool) -> Value {
 }
 
 #[rustfmt::skip]
-const fn example_detail(kind: Kind) -> &'static str {
+const fn example_detail(kind: ProblemKind) -> &'static str {
     match kind {
-        Kind::BadRequest          => "The request body was interrupted or has invalid HTTP \
+        ProblemKind::BadRequest          => "The request body was interrupted or has invalid HTTP \
             framing.",
-        Kind::BadKey              => "The key has 300 characters; the limit is 255.",
-        Kind::BadQuery            => "consistency must be linearizable or stale.",
-        Kind::BadJson             => "The body is not valid JSON: expected `,` or `}` at line 1 \
-            column 17.",
-        Kind::BadBody            => "The body has 2 validation errors. See errors.",
-        Kind::BadCondition        => "If-Match must be * or a single ETag returned by this \
+        ProblemKind::BadKey              => "The key has 300 characters; the limit is 255.",
+        ProblemKind::BadQuery            => "consistency must be linearizable or stale.",
+        ProblemKind::BadJson             => "The body is not valid JSON: expected `,` or `}` at \
+            line 1 column 17.",
+        ProblemKind::BadBody            => "The body has 2 validation errors. See errors.",
+        ProblemKind::BadCondition        => "If-Match must be * or a single ETag returned by this \
             server, such as \"42\".",
-        Kind::Unauthorized        => "Send a token as \"Authorization: Bearer <token>\".",
-        Kind::Forbidden           => "The token lacks the write permission for \"user:1\"; it may \
-            only write keys that start with \"todo:\".",
-        Kind::CrossOrigin         => "This request came from a page of another origin. Allow the \
-            origin with KVSTORE_CORS_ORIGINS, or set KVSTORE_TOKEN.",
-        Kind::UnknownPath         => "This path does not exist. Keys are at \
+        ProblemKind::Unauthorized        => "Send a token as \"Authorization: Bearer <token>\".",
+        ProblemKind::Forbidden           => "The token lacks the write permission for \"user:1\"; \
+            it may only write keys that start with \"todo:\".",
+        ProblemKind::CrossOrigin         => "This request came from a page of another origin. \
+            Allow the origin with KVSTORE_CORS_ORIGINS, or set KVSTORE_TOKEN.",
+        ProblemKind::UnknownPath         => "This path does not exist. Keys are at \
             /kv-store/v1/kv/<key>/.",
-        Kind::KeyNotFound         => "The key does not exist, or it has expired.",
-        Kind::MethodNotAllowed    => "This path allows only GET, PUT, PATCH, HEAD, DELETE.",
-        Kind::BodyTimeout         => "The request body did not arrive in time.",
-        Kind::HeaderTimeout         => "The request headers did not arrive in time. Send all \
-            headers without pausing.",
-        Kind::TooManyBackups      => "The maximum number of backups is already in progress. Wait \
-            for one to finish or stop its client, and then retry.",
-        Kind::TokenConflict         => "A token with this name already exists. Revoke it first, \
-            or choose a different name.",
-        Kind::TokenNotFound       => "There is no token with this name.",
-        Kind::RateLimited         => "The token's rate limit was exceeded; try again later.",
-        Kind::PatchConflict               => "The patch cannot be applied: the value is not a \
-            64-bit integer.",
-        Kind::MembershipConflict        => "The cluster membership cannot be changed: \
+        ProblemKind::KeyNotFound         => "The key does not exist, or it has expired.",
+        ProblemKind::MethodNotAllowed    => "This path allows only GET, PUT, PATCH, HEAD, DELETE.",
+        ProblemKind::BodyTimeout         => "The request body did not arrive in time.",
+        ProblemKind::HeaderTimeout         => "The request headers did not arrive in time. Send \
+            all headers without pausing.",
+        ProblemKind::TooManyBackups      => "The maximum number of backups is already in \
+            progress. Wait for one to finish or stop its client, and then retry.",
+        ProblemKind::TokenConflict         => "A token with this name already exists. Revoke it \
+            first, or choose a different name.",
+        ProblemKind::TokenNotFound       => "There is no token with this name.",
+        ProblemKind::RateLimited         => "The token's rate limit was exceeded; try again later.",
+        ProblemKind::PatchConflict               => "The patch cannot be applied: the value is \
+            not a 64-bit integer.",
+        ProblemKind::MembershipConflict        => "The cluster membership cannot be changed: \
             http://n4:8000 already contains cluster data; start it with an empty data directory.",
-        Kind::ChangesPurged       => "The changes after this cursor are no longer retained, or \
-            the cursor belongs to a different store. Request a new cursor by omitting it, list \
-            the keys, and then continue from the new cursor.",
-        Kind::PreconditionFailed  => "The precondition failed: the key has revision 42.",
-        Kind::TooLarge            => "The body has 67108865 bytes; the limit is 67108864 \
+        ProblemKind::ChangesPurged       => "The changes after this cursor are no longer \
+            retained, or the cursor belongs to a different store. Request a new cursor by \
+            omitting it, list the keys, and then continue from the new cursor.",
+        ProblemKind::PreconditionFailed  => "The precondition failed: the key has revision 42.",
+        ProblemKind::TooLarge            => "The body has 67108865 bytes; the limit is 67108864 \
             (max_body_bytes).",
-        Kind::MediaType           => "This operation requires JSON. Send Content-Type: \
+        ProblemKind::MediaType           => "This operation requires JSON. Send Content-Type: \
             application/json.",
-        Kind::RangeNotSatisfiable          => "The value has 5 bytes. Request a range that starts \
-            before its end.",
-        Kind::WrongHost           => "The host in the Host header is not allowed. To allow it, \
-            add it to KVSTORE_ALLOWED_HOSTS.",
-        Kind::IdempotencyMismatch => "This idempotency key was already used with a different \
-            payload. Use a new key for each new request.",
-        Kind::HeadersTooLarge        => "The request has 70 header fields; the limit is 64.",
-        Kind::Internal            => "Stored data could not be read. See the server log.",
-        Kind::NotSupported        => "This operation is not supported: the data is stored in \
-            PostgreSQL; back it up with PostgreSQL's own tools (pg_dump, pg_basebackup).",
-        Kind::Overloaded          => "Too many requests are in flight; try again later.",
-        Kind::Unavailable         => "The server is shutting down.",
-        Kind::OutcomeUnknown      => "A disk write has stalled. The write may or may not have \
-            been applied; read the key before retrying, or retry with the same idempotency key.",
-        Kind::NoSpace             => "There is not enough disk space for the write: free disk \
-            space is below 268435456 bytes; delete keys or free up disk space. Deletes are still \
-            accepted.",
+        ProblemKind::RangeNotSatisfiable          => "The value has 5 bytes. Request a range that \
+            starts before its end.",
+        ProblemKind::WrongHost           => "The host in the Host header is not allowed. To allow \
+            it, add it to KVSTORE_ALLOWED_HOSTS.",
+        ProblemKind::IdempotencyMismatch => "This idempotency key was already used with a \
+            different payload. Use a new key for each new request.",
+        ProblemKind::HeadersTooLarge        => "The request has 70 header fields; the limit is 64.",
+        ProblemKind::Internal            => "Stored data could not be read. See the server log.",
+        ProblemKind::NotSupported        => "This operation is not supported: the data is stored \
+            in PostgreSQL; back it up with PostgreSQL's own tools (pg_dump, pg_basebackup).",
+        ProblemKind::Overloaded          => "Too many requests are in flight; try again later.",
+        ProblemKind::Unavailable         => "The server is shutting down.",
+        ProblemKind::OutcomeUnknown      => "A disk write has stalled. The write may or may not \
+            have been applied; read the key before retrying, or retry with the same idempotency \
+            key.",
+        ProblemKind::NoSpace             => "There is not enough disk space for the write: free \
+            disk space is below 268435456 bytes; delete keys or free up disk space. Deletes are \
+            still accepted.",
     }
 }
 
-fn example_errors(kind: Kind) -> Option<Value> {
-    (kind == Kind::BadBody).then(|| {
+fn example_errors(kind: ProblemKind) -> Option<Value> {
+    (kind == ProblemKind::BadBody).then(|| {
         json!([
             { "pointer": "/items/3/ttl", "detail": "ttl must be an integer number of seconds from \
                 1 to 315360000" },
@@ -266,7 +275,7 @@ fn example_errors(kind: Kind) -> Option<Value> {
 /// Returns a Markdown table of all problem types for the document's introduction.
 pub(super) fn table() -> String {
     let mut table = String::from("| Type | Status | Meaning |\n|---|---|---|\n");
-    for &kind in Kind::ALL {
+    for &kind in ProblemKind::ALL {
         let (status, slug, title) = kind.row();
         // Writing to a `String` cannot fail.
         let _ = writeln!(table, "| `{TYPE_PREFIX}{slug}` | {} | {title} |", status.as_u16());

@@ -41,12 +41,12 @@ impl SharedResponses {
         if let Some(name) = self.names.get(&serialized) {
             return Some(name.clone());
         }
-        let with_status = self
+        let same_status_count = self
             .responses
             .keys()
             .filter(|name| name.starts_with(&format!("problem-{status}")))
             .count();
-        let name = format!("problem-{status}-{}", with_status + 1);
+        let name = format!("problem-{status}-{}", same_status_count + 1);
         self.responses.insert(name.clone(), RefOr::T(response.clone()));
         self.names.insert(serialized, name.clone());
         Some(name)

@@ -4,22 +4,22 @@
 
 use std::{fs, path::Path};
 
-use super::{Kind, Reason, TYPE_PREFIX, from_rejection};
+use super::{ProblemKind, RejectionReason, TYPE_PREFIX, from_rejection};
 
 const HEADER: &str = "<!-- Generated from the source code. Do not edit this page. Run `make \
     reference` to update it. -->";
 
 const REASON_CODES: &str = "Errors with status 429, 503, 504 or 507 include a `reason`. The same \
-    code labels `kvstore_refusals_total` and appears in the log, at most once every 10 seconds \
-    for each reason. Underlying disk and database errors are logged with the response's \
-    `request_id`. A follower passes on its leader's reason and names the leader in `detail`. The \
-    node that responds to the client counts the error.\n\n\
+    code is used as a label of `kvstore_refusals_total` and appears in the log, at most once \
+    every 10 seconds for each reason. Underlying disk and database errors are logged with the \
+    response's `request_id`. A follower passes on its leader's reason and names the leader in \
+    `detail`. The error is counted in the metrics of the node that responds to the client.\n\n\
     After 429, 503 or 507, the write was not applied. After 504, [its outcome is \
     unknown](../concepts.md#write-outcomes).";
 
 pub(super) fn page() -> String {
-    let types: String = Kind::ALL.iter().map(|kind| type_row(*kind)).collect();
-    let reasons: String = Reason::ALL.iter().map(|reason| reason_row(*reason)).collect();
+    let types: String = ProblemKind::ALL.iter().map(|kind| type_row(*kind)).collect();
+    let reasons: String = RejectionReason::ALL.iter().map(|reason| reason_row(*reason)).collect();
     format!(
         "{HEADER}\n\n\
          # Errors\n\n\
@@ -30,20 +30,20 @@ pub(super) fn page() -> String {
          | Type | Status | Title |\n\
          |---|---|---|\n\
          {types}\n\
-         ## Reason codes\n\n\
+         ## RejectionReason codes\n\n\
          {REASON_CODES}\n\n\
-         | Reason | Status | Meaning | What to do |\n\
+         | RejectionReason | Status | Meaning | What to do |\n\
          |---|---|---|---|\n\
          {reasons}"
     )
 }
 
-fn type_row(kind: Kind) -> String {
+fn type_row(kind: ProblemKind) -> String {
     let (status, name, title) = kind.row();
     format!("| `{name}` | {} | {title} |\n", status.as_u16())
 }
 
-fn reason_row(reason: Reason) -> String {
+fn reason_row(reason: RejectionReason) -> String {
     let paragraphs = reason
         .documentation()
         .split_once("\n\n")

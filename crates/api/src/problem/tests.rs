@@ -9,21 +9,21 @@ use super::*;
 
 #[test]
 fn problem_types_are_unique() {
-    let slugs: BTreeSet<_> = Kind::ALL.iter().map(|kind| kind.row().1).collect();
-    assert_eq!(slugs.len(), Kind::ALL.len(), "{slugs:?}");
+    let slugs: BTreeSet<_> = ProblemKind::ALL.iter().map(|kind| kind.row().1).collect();
+    assert_eq!(slugs.len(), ProblemKind::ALL.len(), "{slugs:?}");
 }
 
 #[test]
 fn reason_codes_match_in_responses_metrics_logs_and_manual() {
     let recorder = PrometheusBuilder::new().build_recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);
-    for &reason in Reason::ALL {
+    for &reason in RejectionReason::ALL {
         let code = reason.code();
         let (mut reader, writer) = std::io::pipe().unwrap();
         let subscriber =
             tracing_subscriber::fmt().with_ansi(false).with_writer(Mutex::new(writer)).finish();
         let [problem, _] =
-            tracing::subscriber::with_default(subscriber, || [reason; 2].map(Problem::from));
+            tracing::subscriber::with_default(subscriber, || [reason; 2].map(ApiProblem::from));
         let (status, body) = problem.document("-", true);
         assert!(
             body.contains(&format!(r#""reason":"{code}","outcome":"not_applied""#))

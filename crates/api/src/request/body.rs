@@ -13,13 +13,13 @@ use bytes::Bytes;
 use http::{HeaderMap, header};
 use http_body::{Body as HttpBody, Frame};
 use http_body_util::BodyExt;
-use kvstore_service::{Reason, Reservation, Upload};
+use kvstore_service::{RejectionReason, Reservation, Upload};
 use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 use tokio::time::Instant;
 
 use crate::{
     limits::{BODY_COPIES, BODY_PROGRESS_BYTES},
-    problem::{Kind, Problem},
+    problem::{ApiProblem, ProblemKind},
     state::RequestContext,
 };
 
@@ -57,13 +57,13 @@ impl ReceivedBody<'_> {
         api: &RequestContext<'_>,
         items: usize,
         batch_bytes: usize,
-    ) -> Result<Reservation, Problem> {
+    ) -> Result<Reservation, ApiProblem> {
         let Self { bytes, mut upload } = self;
         drop(bytes);
         let needed = peak_memory(batch_bytes) + (items * ITEM_OVERHEAD_BYTES) as u64;
         // Cap the reservation so that a body that just fit the budget is not rejected for its
         // per-item overhead.
-        upload.resize(needed.min(api.service.budget().limit())).await?;
+        upload.resize(needed.min(api.session.budget().limit())).await?;
         Ok(upload.finish())
     }
 }
@@ -85,17 +85,17 @@ pub(crate) async fn receive<'a>(
     headers: &HeaderMap,
     mut body: Body,
     limit: BodyLimit,
-) -> Result<ReceivedBody<'a>, Problem> {
+) -> Result<ReceivedBody<'a>, ApiProblem> {
     let declared = declared_length(headers);
     if declared > limit.bytes as u64 {
         return Err(too_large(limit, Some(declared)));
     }
     let declared = declared as usize;
-    let budget = api.service.budget().limit();
+    let budget = api.session.budget().limit();
     if peak_memory(declared) > budget {
         return Err(over_budget(api));
     }
-    let mut received = ReceivedBody { bytes: Vec::new(), upload: api.service.upload() };
+    let mut received = ReceivedBody { bytes: Vec::new(), upload: api.session.upload() };
     let mut deadlines = UploadDeadlines::new(api);
     while let Some(data) = next_data(api, &mut body, &received.upload, &deadlines).await? {
         let length = received.bytes.len() + data.len();
@@ -109,7 +109,7 @@ pub(crate) async fn receive<'a>(
             .upload
             .resize(peak_memory(length))
             .await
-            .map_err(|error| Problem::from(error).close())?;
+            .map_err(|error| ApiProblem::from(error).close())?;
         // A small body usually arrives in one chunk. For a large body, the buffer never grows
         // beyond twice the bytes received.
         let additional = if received.bytes.is_empty() {
@@ -162,7 +162,7 @@ impl UploadDeadlines {
         }
     }
 
-    fn timed_out(&self) -> Problem {
+    fn timed_out(&self) -> ApiProblem {
         let detail = if self.deadline <= self.period_end {
             "The request body did not arrive in time.".to_owned()
         } else {
@@ -171,7 +171,7 @@ impl UploadDeadlines {
                 self.period.as_secs_f32()
             )
         };
-        Problem::new(Kind::BodyTimeout, detail).close()
+        ApiProblem::new(ProblemKind::BodyTimeout, detail).close()
     }
 }
 
@@ -181,14 +181,14 @@ async fn next_data(
     body: &mut Body,
     upload: &Upload<'_>,
     deadlines: &UploadDeadlines,
-) -> Result<Option<Bytes>, Problem> {
+) -> Result<Option<Bytes>, ApiProblem> {
     loop {
         let mut frame = pin!(body.frame());
         let first_poll = poll_fn(|cx| Poll::Ready(frame.as_mut().poll(cx))).await;
         let next = match first_poll {
             Poll::Ready(next) => next,
             Poll::Pending => {
-                let _pause = api.service.pause();
+                let _pause = api.session.pause();
                 tokio::select! {
                     next = frame => next,
                     () = tokio::time::sleep_until(deadlines.period_end.min(deadlines.deadline)) => return Err(deadlines.timed_out()),
@@ -204,8 +204,8 @@ async fn next_data(
                 Err(_) => continue,
             },
             Some(Err(_)) => {
-                return Err(Problem::new(
-                    Kind::BadRequest,
+                return Err(ApiProblem::new(
+                    ProblemKind::BadRequest,
                     "The request body was interrupted or has invalid HTTP framing.",
                 )
                 .close());
@@ -214,26 +214,26 @@ async fn next_data(
     }
 }
 
-fn too_large(limit: BodyLimit, declared: Option<u64>) -> Problem {
+fn too_large(limit: BodyLimit, declared: Option<u64>) -> ApiProblem {
     let BodyLimit { bytes, name } = limit;
     let detail = match declared {
         Some(length) => format!("The body has {length} bytes; the limit is {bytes} ({name})."),
         None => format!("The body exceeds the limit of {bytes} bytes ({name})."),
     };
-    Problem::new(Kind::TooLarge, detail).close()
+    ApiProblem::new(ProblemKind::TooLarge, detail).close()
 }
 
-fn memory_exhausted() -> Problem {
-    Problem::from(Reason::MemoryFull).close()
+fn memory_exhausted() -> ApiProblem {
+    ApiProblem::from(RejectionReason::MemoryFull).close()
 }
 
-fn over_budget(api: &RequestContext<'_>) -> Problem {
-    let limit = api.service.budget().limit() / BODY_COPIES;
+fn over_budget(api: &RequestContext<'_>) -> ApiProblem {
+    let limit = api.session.budget().limit() / BODY_COPIES;
     let detail = format!(
         "The body exceeds the {limit} bytes that the memory budget for in-flight requests allows \
          (one eighth of memory_mb)."
     );
-    Problem::new(Kind::TooLarge, detail).close()
+    ApiProblem::new(ProblemKind::TooLarge, detail).close()
 }
 
 /// An empty body that does not report a length. It is used for HEAD responses whose length is

@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use kvstore_types::{Condition, Revision, Timestamp};
 
 use crate::{
-    problem::{Kind, Problem},
+    problem::{ApiProblem, ProblemKind},
     serializers::time::parse_http_date,
 };
 
@@ -17,7 +17,7 @@ const CODINGS: [&str; 4] = ["gzip", "br", "zstd", "deflate"];
 
 /// The result of evaluating a read's preconditions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Precondition {
+pub(crate) enum PreconditionOutcome {
     Passed,
     /// The client already has the current version (304).
     NotModified,
@@ -31,7 +31,7 @@ pub(crate) fn evaluate_read(
     headers: &HeaderMap,
     etag: impl Fn() -> HeaderValue,
     modified: Option<Timestamp>,
-) -> Precondition {
+) -> PreconditionOutcome {
     let etag_matches = |name: HeaderName, normalize: fn(&str) -> &str| {
         headers.contains_key(&name).then(|| list_matches(headers, &name, &etag(), normalize))
     };
@@ -42,11 +42,15 @@ pub(crate) fn evaluate_read(
         .or_else(|| is_unmodified(header::IF_UNMODIFIED_SINCE))
         .unwrap_or(true)
     {
-        return Precondition::Failed;
+        return PreconditionOutcome::Failed;
     }
     let is_cached = etag_matches(header::IF_NONE_MATCH, |tag| tag)
         .or_else(|| is_unmodified(header::IF_MODIFIED_SINCE));
-    if is_cached.unwrap_or(false) { Precondition::NotModified } else { Precondition::Passed }
+    if is_cached.unwrap_or(false) {
+        PreconditionOutcome::NotModified
+    } else {
+        PreconditionOutcome::Passed
+    }
 }
 
 /// Returns whether the header `name` contains `*` or the current ETag.
@@ -76,7 +80,7 @@ fn parse_date_header(headers: &HeaderMap, name: &HeaderName) -> Option<Timestamp
 /// # Errors
 /// Fails if both ETag conditions are present, a condition is not supported, or an `If-` header is
 /// unknown, because a condition must never be silently ignored.
-pub(crate) fn parse_write_condition(headers: &HeaderMap) -> Result<Option<Condition>, Problem> {
+pub(crate) fn parse_write_condition(headers: &HeaderMap) -> Result<Option<Condition>, ApiProblem> {
     reject_unknown(headers, |name| {
         matches!(
             name,
@@ -100,7 +104,7 @@ pub(crate) fn parse_write_condition(headers: &HeaderMap) -> Result<Option<Condit
 }
 
 /// Parses `If-Unmodified-Since`, for clients that use dates for optimistic locking.
-fn unmodified_since(headers: &HeaderMap) -> Result<Option<Condition>, Problem> {
+fn unmodified_since(headers: &HeaderMap) -> Result<Option<Condition>, ApiProblem> {
     if !headers.contains_key(header::IF_UNMODIFIED_SINCE) {
         return Ok(None);
     }
@@ -115,22 +119,22 @@ fn unmodified_since(headers: &HeaderMap) -> Result<Option<Condition>, Problem> {
 ///
 /// # Errors
 /// Fails if the request has any `If-` header.
-pub(crate) fn reject_on_batch(headers: &HeaderMap) -> Result<(), Problem> {
+pub(crate) fn reject_on_batch(headers: &HeaderMap) -> Result<(), ApiProblem> {
     reject_unknown(headers, |_| false)
 }
 
-fn reject_unknown(headers: &HeaderMap, known: impl Fn(&str) -> bool) -> Result<(), Problem> {
+fn reject_unknown(headers: &HeaderMap, known: impl Fn(&str) -> bool) -> Result<(), ApiProblem> {
     let unknown = headers
         .keys()
         .map(http::HeaderName::as_str)
         .find(|name| name.starts_with("if-") && !known(name));
     match unknown {
         None => Ok(()),
-        Some(name) => Err(Problem::new(
-            Kind::BadCondition,
+        Some(name) => Err(ApiProblem::new(
+            ProblemKind::BadCondition,
             format!(
-                "The header {name} is not supported here. Use If-Match or If-None-Match with PUT \
-                 and DELETE, and if_match or if_none_match in batch items."
+                "The header {name} is not supported here. Use If-Match or If-None-Match with PUT, \
+                 PATCH and DELETE, and if_match or if_none_match in batch items."
             ),
         )),
     }
@@ -140,7 +144,7 @@ fn reject_unknown(headers: &HeaderMap, known: impl Fn(&str) -> bool) -> Result<(
 fn single_value<'a>(
     headers: &'a HeaderMap,
     name: &http::HeaderName,
-) -> Result<Option<&'a str>, Problem> {
+) -> Result<Option<&'a str>, ApiProblem> {
     let mut values = headers.get_all(name).into_iter();
     let first = values.next();
     if values.next().is_some() {
@@ -203,8 +207,8 @@ fn strip_raw_suffix(tag: &str) -> &str {
     tag.strip_suffix("-raw").unwrap_or(tag)
 }
 
-fn bad_condition(detail: &'static str) -> Problem {
-    Problem::new(Kind::BadCondition, detail)
+fn bad_condition(detail: &'static str) -> ApiProblem {
+    ApiProblem::new(ProblemKind::BadCondition, detail)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use kvstore_types::{IdempotencyKey, MediaType};
 
-use crate::problem::{Kind, Problem, sentence};
+use crate::problem::{ApiProblem, ProblemKind, sentence};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
@@ -38,37 +38,39 @@ pub(crate) fn essence_of(media_type: &str) -> String {
 /// # Errors
 /// Fails if the body has a content encoding or a `Content-Range`, or if `Content-Type` is repeated
 /// or cannot be stored.
-pub(crate) fn body_type(headers: &HeaderMap) -> Result<BodyType, Problem> {
+pub(crate) fn body_type(headers: &HeaderMap) -> Result<BodyType, ApiProblem> {
     if headers
         .get(header::CONTENT_ENCODING)
         .is_some_and(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity"))
     {
-        let problem = Problem::new(
-            Kind::MediaType,
+        let problem = ApiProblem::new(
+            ProblemKind::MediaType,
             "Content-Encoding is not supported. Send the body unencoded.",
         );
         return Err(problem.header(header::ACCEPT_ENCODING, HeaderValue::from_static("identity")));
     }
     if headers.contains_key(header::CONTENT_RANGE) {
-        return Err(Problem::new(
-            Kind::BadRequest,
+        return Err(ApiProblem::new(
+            ProblemKind::BadRequest,
             "Content-Range is not supported. Send the entire value.",
         ));
     }
     let mut types = headers.get_all(header::CONTENT_TYPE).into_iter();
     let Some(first) = types.next() else { return Ok(BodyType::Bytes) };
     if types.next().is_some() {
-        return Err(Problem::new(Kind::MediaType, "The Content-Type header is repeated."));
+        return Err(ApiProblem::new(
+            ProblemKind::MediaType,
+            "The Content-Type header is repeated.",
+        ));
     }
     let text = first.to_str().unwrap_or("?").trim();
     Ok(match &*essence_of(text) {
         "" | "application/octet-stream" => BodyType::Bytes,
         "application/x-www-form-urlencoded" => BodyType::Form,
         MediaType::JSON => BodyType::Json,
-        _ => BodyType::Other(
-            MediaType::new(text)
-                .map_err(|error| Problem::new(Kind::MediaType, sentence(&error.to_string())))?,
-        ),
+        _ => BodyType::Other(MediaType::new(text).map_err(|error| {
+            ApiProblem::new(ProblemKind::MediaType, sentence(&error.to_string()))
+        })?),
     })
 }
 
@@ -76,13 +78,13 @@ pub(crate) fn body_type(headers: &HeaderMap) -> Result<BodyType, Problem> {
 ///
 /// # Errors
 /// Fails if `Content-Type` declares a different format.
-pub(crate) fn expect_json(headers: &HeaderMap) -> Result<(), Problem> {
+pub(crate) fn expect_json(headers: &HeaderMap) -> Result<(), ApiProblem> {
     match body_type(headers)? {
         BodyType::Json | BodyType::Form => Ok(()),
         BodyType::Bytes if !headers.contains_key(header::CONTENT_TYPE) => Ok(()),
         other if other.ends_with("+json") => Ok(()),
-        _ => Err(Problem::new(
-            Kind::MediaType,
+        _ => Err(ApiProblem::new(
+            ProblemKind::MediaType,
             "This operation requires JSON. Send Content-Type: application/json.",
         )),
     }
@@ -92,14 +94,18 @@ pub(crate) fn expect_json(headers: &HeaderMap) -> Result<(), Problem> {
 ///
 /// # Errors
 /// Fails if the header is invalid or repeated.
-pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Problem> {
+pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, ApiProblem> {
     let mut keys = headers.get_all(IDEMPOTENCY_KEY).into_iter();
     let Some(first) = keys.next() else { return Ok(None) };
     if keys.next().is_some() {
-        return Err(Problem::new(Kind::BadRequest, "The Idempotency-Key header is repeated."));
+        return Err(ApiProblem::new(
+            ProblemKind::BadRequest,
+            "The Idempotency-Key header is repeated.",
+        ));
     }
     let key = IdempotencyKey::new(first.to_str().unwrap_or_default());
-    key.map(Some).map_err(|error| Problem::new(Kind::BadRequest, sentence(&error.to_string())))
+    key.map(Some)
+        .map_err(|error| ApiProblem::new(ProblemKind::BadRequest, sentence(&error.to_string())))
 }
 
 /// Returns whether the client sent `Prefer: return=minimal`. If a preference is repeated, the first

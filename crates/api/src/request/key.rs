@@ -10,7 +10,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use super::query::{Query, percent_decode};
 use crate::{
     operation::{BASE, KV},
-    problem::{Kind, Problem, sentence},
+    problem::{ApiProblem, ProblemKind, sentence},
 };
 
 /// The header that contains the percent-encoded key in the response to a write.
@@ -25,7 +25,10 @@ pub(crate) const ENCODED: &AsciiSet =
 ///
 /// # Errors
 /// Fails if the key or the query is invalid.
-pub(crate) fn key_and_query<'a>(uri: &'a Uri, known: &[&str]) -> Result<(Key, Query<'a>), Problem> {
+pub(crate) fn key_and_query<'a>(
+    uri: &'a Uri,
+    known: &[&str],
+) -> Result<(Key, Query<'a>), ApiProblem> {
     let rest = uri.path().strip_prefix(KV).unwrap_or_default();
     if rest.is_empty() {
         let known: Vec<&str> = known.iter().copied().chain(["key"]).collect();
@@ -40,15 +43,16 @@ pub(crate) fn key_and_query<'a>(uri: &'a Uri, known: &[&str]) -> Result<(Key, Qu
 ///
 /// # Errors
 /// Fails if the key is invalid.
-pub(crate) fn from_path(rest: &str) -> Result<Key, Problem> {
+pub(crate) fn from_path(rest: &str) -> Result<Key, ApiProblem> {
     let raw = rest.strip_suffix('/').unwrap_or(rest);
-    let bytes = percent_decode(raw).map_err(|detail| Problem::new(Kind::BadKey, detail))?;
+    let bytes =
+        percent_decode(raw).map_err(|detail| ApiProblem::new(ProblemKind::BadKey, detail))?;
     Key::from_bytes(&bytes).map_err(bad_key)
 }
 
 /// Converts a key validation error into a problem.
-pub(crate) fn bad_key(error: KeyError) -> Problem {
-    Problem::new(Kind::BadKey, sentence(&error.to_string()))
+pub(crate) fn bad_key(error: KeyError) -> ApiProblem {
+    ApiProblem::new(ProblemKind::BadKey, sentence(&error.to_string()))
 }
 
 /// Returns the value of the `KV-Key` header for `key`.

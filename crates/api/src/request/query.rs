@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::problem::{Kind, Problem};
+use crate::problem::{ApiProblem, ProblemKind};
 
 /// The decoded query parameters of a request.
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ impl<'a> Query<'a> {
     /// # Errors
     /// Fails if the percent-encoding is invalid, or if a parameter is repeated or is not in
     /// `known`.
-    pub(crate) fn parse(query: Option<&'a str>, known: &[&str]) -> Result<Self, Problem> {
+    pub(crate) fn parse(query: Option<&'a str>, known: &[&str]) -> Result<Self, ApiProblem> {
         let mut parameters = Vec::new();
         for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -55,7 +55,7 @@ impl<'a> Query<'a> {
     ///
     /// # Errors
     /// Fails if the value is neither `true` nor `false`.
-    pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, ApiProblem> {
         match self.get(name) {
             None | Some("false") => Ok(false),
             Some("true") => Ok(true),
@@ -73,13 +73,13 @@ fn truncate(text: &str) -> String {
 }
 
 /// Creates the problem for an invalid query parameter.
-pub(crate) fn bad_query(detail: String) -> Problem {
-    Problem::new(Kind::BadQuery, detail)
+pub(crate) fn bad_query(detail: String) -> ApiProblem {
+    ApiProblem::new(ProblemKind::BadQuery, detail)
 }
 
 /// Percent-decodes `text` once. As in HTML forms, `+` means a space, so a literal plus sign must be
 /// sent as `%2B`.
-fn decode(text: &str) -> Result<Cow<'_, str>, Problem> {
+fn decode(text: &str) -> Result<Cow<'_, str>, ApiProblem> {
     let spaced =
         if text.contains('+') { Cow::Owned(text.replace('+', " ")) } else { Cow::Borrowed(text) };
     let decoded = match spaced {

@@ -89,9 +89,10 @@ mod tests {
                 "{range}"
             );
         }
-        let nothing = HeaderMap::from_iter([(header::RANGE, HeaderValue::from_static("bytes=0-"))]);
+        let from_start_headers =
+            HeaderMap::from_iter([(header::RANGE, HeaderValue::from_static("bytes=0-"))]);
         assert_eq!(
-            requested_range(&nothing, 0, &HeaderValue::from_static("\"1-raw\""), None),
+            requested_range(&from_start_headers, 0, &HeaderValue::from_static("\"1-raw\""), None),
             RequestedRange::Unsatisfiable,
             "no range of an empty value is satisfiable"
         );

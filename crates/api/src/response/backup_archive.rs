@@ -42,12 +42,12 @@ impl TransferRate {
     }
 }
 
-type Chunk = io::Result<Bytes>;
+type BackupChunk = io::Result<Bytes>;
 
 /// Returns a response body that streams `backup`.
 pub(crate) fn body(backup: PreparedBackup, rate: TransferRate) -> Body {
     let (out, chunks) = channel(BACKUP_PIECES_MAX);
-    let state = BackupStream {
+    let state = BackupBodyState {
         chunks,
         next_send_at: Instant::now(),
         rate,
@@ -55,12 +55,12 @@ pub(crate) fn body(backup: PreparedBackup, rate: TransferRate) -> Body {
         _memory: backup.chunk_reservation(),
     };
     tokio::task::spawn_blocking(move || send(backup, &out));
-    Body::from_stream(stream::unfold(state, BackupStream::next))
+    Body::from_stream(stream::unfold(state, BackupBodyState::next))
 }
 
 /// The state of the response body, which receives chunks from the reader thread.
-struct BackupStream {
-    chunks: Receiver<Chunk>,
+struct BackupBodyState {
+    chunks: Receiver<BackupChunk>,
     next_send_at: Instant,
     rate: TransferRate,
     transfer: Arc<BackupTransfer>,
@@ -68,8 +68,8 @@ struct BackupStream {
     _memory: Arc<Reservation>,
 }
 
-impl BackupStream {
-    async fn next(mut self) -> Option<(Chunk, Self)> {
+impl BackupBodyState {
+    async fn next(mut self) -> Option<(BackupChunk, Self)> {
         self.transfer.record_chunk_read();
         let chunk = match self.chunks.recv().await {
             // Return an error, because the archive would otherwise appear to be complete.
@@ -85,7 +85,7 @@ impl BackupStream {
     }
 }
 
-fn send(backup: PreparedBackup, out: &Sender<Chunk>) {
+fn send(backup: PreparedBackup, out: &Sender<BackupChunk>) {
     let (revision, started) = (backup.manifest().revision().0, Instant::now());
     tracing::info!(
         revision,
@@ -115,7 +115,7 @@ fn send(backup: PreparedBackup, out: &Sender<Chunk>) {
     }
 }
 
-fn write(backup: &PreparedBackup, out: &Sender<Chunk>) -> io::Result<()> {
+fn write(backup: &PreparedBackup, out: &Sender<BackupChunk>) -> io::Result<()> {
     let manifest = backup.manifest();
     let mut archive = TarWriter {
         tar: tar::Builder::new(ChunkWriter {
@@ -188,7 +188,7 @@ impl<R: Read> Read for ChecksumReader<R> {
 
 /// A writer that sends its input to the channel in fixed-size chunks.
 struct ChunkWriter<'a> {
-    out: &'a Sender<Chunk>,
+    out: &'a Sender<BackupChunk>,
     transfer: Arc<BackupTransfer>,
     chunk: BytesMut,
 }

@@ -16,7 +16,7 @@ use super::{
     ttl_input::TtlInput,
 };
 use crate::{
-    problem::{Kind, Problem, ValidationErrors},
+    problem::{ApiProblem, ProblemKind, ValidationErrors},
     request::conditions,
 };
 
@@ -130,7 +130,7 @@ pub(crate) fn parse_batch(
     body: &[u8],
     idempotency_key: Option<IdempotencyKey>,
     value_bytes_max: usize,
-) -> Result<WriteBatch, Problem> {
+) -> Result<WriteBatch, ApiProblem> {
     let text = json::text(body)?;
     let mut errors = ValidationErrors::default();
     let drafts = match serde_json::from_str::<BatchInput<'_>>(text) {
@@ -150,7 +150,7 @@ pub(crate) fn parse_batch(
         }
     }
     if items.is_empty() && errors.count() > 0 {
-        return Err(Problem::with_errors(Kind::BadBody, errors));
+        return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
     }
     // Keep the keys so that duplicates can be named in error messages.
     let keys: Vec<Key> = items.iter().map(|item| item.key.clone()).collect();
@@ -158,19 +158,20 @@ pub(crate) fn parse_batch(
         Ok(batch) if errors.count() == 0 => return Ok(batch),
         Ok(_) => {}
         Err(BatchError::DuplicateKeys(duplicates)) => {
-            let position = |at: usize| positions.get(at).copied().unwrap_or(at);
-            for (at, first) in duplicates {
-                let key = keys.get(at).map(ToString::to_string).unwrap_or_default();
+            let position =
+                |valid_index: usize| positions.get(valid_index).copied().unwrap_or(valid_index);
+            for (valid_index, first) in duplicates {
+                let key = keys.get(valid_index).map(ToString::to_string).unwrap_or_default();
                 let detail = format!(
                     "the key \"{key}\" is a duplicate of the key at /items/{}",
                     position(first)
                 );
-                errors.push(format!("/items/{}/key", position(at)), detail);
+                errors.push(format!("/items/{}/key", position(valid_index)), detail);
             }
         }
         Err(error) => errors.push("/items", error.to_string()),
     }
-    Err(Problem::with_errors(Kind::BadBody, errors))
+    Err(ApiProblem::with_errors(ProblemKind::BadBody, errors))
 }
 
 /// Parses the batch a second time, field by field, after deserialization has failed, so that every

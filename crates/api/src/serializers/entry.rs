@@ -60,7 +60,7 @@ const fn needs_escape(byte: u8) -> bool {
 
 /// The representation of a value in JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Encoding {
+enum JsonValueEncoding {
     Text,
     Base64,
     /// The value is a JSON document and is embedded unchanged.
@@ -68,33 +68,38 @@ enum Encoding {
 }
 
 /// Returns the encoding for an entry's value, or `None` if the value was not read.
-fn encoding(entry: &Entry) -> Option<Encoding> {
+fn encoding(entry: &Entry) -> Option<JsonValueEncoding> {
     let value = entry.value.as_deref()?;
     let is_json = entry.media_type.as_ref().is_some_and(MediaType::is_json);
     Some(match std::str::from_utf8(value) {
-        Err(_) => Encoding::Base64,
-        Ok(text) if is_json && !text.is_empty() => Encoding::Json,
-        Ok(_) => Encoding::Text,
+        Err(_) => JsonValueEncoding::Base64,
+        Ok(text) if is_json && !text.is_empty() => JsonValueEncoding::Json,
+        Ok(_) => JsonValueEncoding::Text,
     })
 }
 
 /// Writes the part of an entry that precedes its value.
-fn write_before_value(out: &mut Vec<u8>, entry: &Entry, encoding: Option<Encoding>) {
+fn write_before_value(out: &mut Vec<u8>, entry: &Entry, encoding: Option<JsonValueEncoding>) {
     out.extend_from_slice(b"\"key\":\"");
     write_escaped(out, entry.key.as_str());
     out.extend_from_slice(match encoding {
         None => b"\"",
-        Some(Encoding::Json) => b"\",\"value\":",
-        Some(Encoding::Text | Encoding::Base64) => b"\",\"value\":\"",
+        Some(JsonValueEncoding::Json) => b"\",\"value\":",
+        Some(JsonValueEncoding::Text | JsonValueEncoding::Base64) => b"\",\"value\":\"",
     });
 }
 
 /// Appends the segment of `value` that starts at `from`, and returns the offset of the next
 /// segment.
-fn write_segment(out: &mut Vec<u8>, value: &[u8], encoding: Encoding, from: usize) -> usize {
+fn write_segment(
+    out: &mut Vec<u8>,
+    value: &[u8],
+    encoding: JsonValueEncoding,
+    from: usize,
+) -> usize {
     let rest = value.get(from..).unwrap_or_default();
     match encoding {
-        Encoding::Text => {
+        JsonValueEncoding::Text => {
             let mut length = rest.len().min(SEGMENT_BYTES);
             // Do not split a character. UTF-8 continuation bytes match 10xxxxxx.
             while length < rest.len() && rest.get(length).is_some_and(|byte| byte & 0xc0 == 0x80) {
@@ -104,7 +109,7 @@ fn write_segment(out: &mut Vec<u8>, value: &[u8], encoding: Encoding, from: usiz
             write_escaped(out, std::str::from_utf8(segment).unwrap_or_default());
             from + length
         }
-        Encoding::Base64 => {
+        JsonValueEncoding::Base64 => {
             let segment = rest.get(..rest.len().min(SEGMENT_BYTES)).unwrap_or_default();
             let start = out.len();
             out.resize(start + segment.len().div_ceil(3) * 4, 0);
@@ -114,7 +119,7 @@ fn write_segment(out: &mut Vec<u8>, value: &[u8], encoding: Encoding, from: usiz
             out.truncate(start + written);
             from + segment.len()
         }
-        Encoding::Json => {
+        JsonValueEncoding::Json => {
             let segment = rest.get(..rest.len().min(SEGMENT_BYTES)).unwrap_or_default();
             out.extend_from_slice(segment);
             from + segment.len()
@@ -126,12 +131,12 @@ fn write_segment(out: &mut Vec<u8>, value: &[u8], encoding: Encoding, from: usiz
 fn write_after_value(
     out: &mut Vec<u8>,
     Entry { header, media_type, .. }: &Entry,
-    encoding: Option<Encoding>,
+    encoding: Option<JsonValueEncoding>,
 ) {
     match encoding {
-        Some(Encoding::Text) => out.push(b'"'),
-        Some(Encoding::Base64) => out.extend_from_slice(b"\",\"encoding\":\"base64\""),
-        Some(Encoding::Json) | None => {}
+        Some(JsonValueEncoding::Text) => out.push(b'"'),
+        Some(JsonValueEncoding::Base64) => out.extend_from_slice(b"\",\"encoding\":\"base64\""),
+        Some(JsonValueEncoding::Json) | None => {}
     }
     if let Some(media_type) = media_type {
         out.extend_from_slice(b",\"content_type\":\"");
@@ -143,12 +148,12 @@ fn write_after_value(
     out.extend_from_slice(b",\"revision\":");
     write_number(out, header.revision.0);
     out.extend_from_slice(b",\"created_at\":\"");
-    let created_at = out.len();
+    let created_at_start = out.len();
     write_time(out, header.created_at);
-    let written = created_at..out.len();
+    let created_at_range = created_at_start..out.len();
     out.extend_from_slice(b"\",\"updated_at\":\"");
     if header.updated_at == header.created_at {
-        out.extend_from_within(written);
+        out.extend_from_within(created_at_range);
     } else {
         write_time(out, header.updated_at);
     }
@@ -277,7 +282,7 @@ struct ChunkedArrayBody<S> {
     before: Vec<u8>,
     elements: std::vec::IntoIter<ArrayElement>,
     /// The entry whose value is partly written, with its encoding and the next offset.
-    current: Option<(Entry, Encoding, usize)>,
+    current: Option<(Entry, JsonValueEncoding, usize)>,
     after: Option<Vec<u8>>,
     is_first: bool,
     reservation: S,

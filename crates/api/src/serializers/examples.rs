@@ -27,9 +27,9 @@ pub(crate) fn entry(key: &str, value: &str, version: u64, revision: u64) -> Valu
 }
 
 /// Returns an entry with a JSON value.
-pub(crate) fn document(key: &str, value: impl Into<Value>, version: u64, revision: u64) -> Value {
-    with(
-        with(entry(key, "", version, revision), "content_type", "application/json"),
+pub(crate) fn json_entry(key: &str, value: impl Into<Value>, version: u64, revision: u64) -> Value {
+    with_field(
+        with_field(entry(key, "", version, revision), "content_type", "application/json"),
         "value",
         value,
     )
@@ -43,7 +43,7 @@ pub(crate) fn listed(key: &str, revision: u64) -> Value {
 }
 
 /// Adds a field to a JSON object.
-pub(crate) fn with(mut object: Value, name: &str, value: impl Into<Value>) -> Value {
+pub(crate) fn with_field(mut object: Value, name: &str, value: impl Into<Value>) -> Value {
     if let Some(fields) = object.as_object_mut() {
         fields.insert(name.to_owned(), value.into());
     }
@@ -51,6 +51,6 @@ pub(crate) fn with(mut object: Value, name: &str, value: impl Into<Value>) -> Va
 }
 
 /// Returns the first lines of an HTML page.
-pub(crate) fn page(title: &str) -> String {
+pub(crate) fn html_page(title: &str) -> String {
     format!("<!doctype html>\n<html lang=\"en\">\n<head>\n<title>{title}</title>\n…")
 }

@@ -17,8 +17,8 @@ pub(crate) struct Grant {
     pub(crate) prefixes: Vec<Box<str>>,
 }
 
-impl From<&kvstore_service::Grant> for Grant {
-    fn from(grant: &kvstore_service::Grant) -> Self {
+impl From<&kvstore_service::PermissionGrant> for Grant {
+    fn from(grant: &kvstore_service::PermissionGrant) -> Self {
         Self {
             rights: grant.rights.iter().map(|permission| permission.name().to_owned()).collect(),
             prefixes: grant.prefixes.clone(),
@@ -32,7 +32,7 @@ impl Grant {
         self,
         pointer: &str,
         errors: &mut ValidationErrors,
-    ) -> kvstore_service::Grant {
+    ) -> kvstore_service::PermissionGrant {
         let permission = |name: &String| {
             Permission::ALL.into_iter().find(|permission| permission.name() == name)
         };
@@ -56,6 +56,6 @@ impl Grant {
                  permission on any key",
             );
         }
-        kvstore_service::Grant { rights, prefixes: self.prefixes }
+        kvstore_service::PermissionGrant { rights, prefixes: self.prefixes }
     }
 }

@@ -1,5 +1,6 @@
 //! Helpers for strict JSON parsing. Syntax errors are reported with a line and column, and
-//! structural errors with a JSON pointer.
+//! structural errors with a JSON pointer. In all serializers, a parameter named `at` is the JSON
+//! pointer to the part of the body that is being parsed.
 //!
 //! A body is normally parsed once, into a typed struct. Only if that fails is it parsed again,
 //! field by field, to collect all errors.
@@ -14,19 +15,19 @@ use serde::{
 };
 use serde_json::{error::Category, value::RawValue};
 
-use crate::problem::{Kind, Problem, ValidationErrors};
+use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
 
 /// Returns the body as a string.
 ///
 /// # Errors
 /// Fails if the body is not valid UTF-8.
-pub(crate) fn text(body: &[u8]) -> Result<&str, Problem> {
+pub(crate) fn text(body: &[u8]) -> Result<&str, ApiProblem> {
     std::str::from_utf8(body).map_err(|error| {
         let before = body.get(..error.valid_up_to()).unwrap_or_default();
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
         let column = before.iter().rev().take_while(|byte| **byte != b'\n').count() + 1;
-        Problem::new(
-            Kind::BadJson,
+        ApiProblem::new(
+            ProblemKind::BadJson,
             format!("The body is not valid UTF-8 at line {line} column {column}."),
         )
     })
@@ -36,15 +37,15 @@ pub(crate) fn text(body: &[u8]) -> Result<&str, Problem> {
 ///
 /// # Errors
 /// Returns the syntax error with its line and column.
-pub(crate) fn check_syntax(text: &str) -> Result<(), Problem> {
+pub(crate) fn check_syntax(text: &str) -> Result<(), ApiProblem> {
     serde_json::from_str::<&RawValue>(text).map(|_| ()).map_err(|error| syntax_problem(&error))
 }
 
 /// Converts a `serde_json` syntax error into a problem.
-pub(crate) fn syntax_problem(error: &serde_json::Error) -> Problem {
+pub(crate) fn syntax_problem(error: &serde_json::Error) -> ApiProblem {
     let (line, column) = (error.line(), error.column());
-    Problem::new(
-        Kind::BadJson,
+    ApiProblem::new(
+        ProblemKind::BadJson,
         format!(
             "The body is not valid JSON: {} at line {line} column {column}.",
             json_fault(error)

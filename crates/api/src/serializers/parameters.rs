@@ -31,7 +31,7 @@ pub(crate) struct ReadOptions {
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct PutOptions {
+pub(crate) struct PutParameters {
     /// The TTL in seconds, or `keep` to retain the current expiry. Use this parameter when the
     /// request body is the raw value.
     #[param(inline, required = false, nullable = false)]

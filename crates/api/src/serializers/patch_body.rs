@@ -4,7 +4,7 @@ use kvstore_types::{Edit, Expiry, Ttl, Value};
 use serde_json::value::RawValue;
 
 use super::{json, ttl_input::TtlInput};
-use crate::problem::{Kind, Problem, ValidationErrors};
+use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
 
 /// The fields of a patch before validation.
 #[derive(Default)]
@@ -19,11 +19,11 @@ pub(crate) struct PatchInput<'a> {
 ///
 /// # Errors
 /// Returns 400 if the body is not a JSON object that can be stored.
-pub(crate) fn parse_merge(text: &str) -> Result<Edit, Problem> {
+pub(crate) fn parse_merge(text: &str) -> Result<Edit, ApiProblem> {
     // The patch becomes part of the value, so it must satisfy the same rules as a value.
     Value::json(text).map_err(|reason| {
-        Problem::new(
-            Kind::BadJson,
+        ApiProblem::new(
+            ProblemKind::BadJson,
             format!("The body is not a JSON document that can be stored: {reason}."),
         )
     })?;
@@ -32,7 +32,7 @@ pub(crate) fn parse_merge(text: &str) -> Result<Edit, Problem> {
         // JSON Patch that was sent with the wrong media type from overwriting the value.
         let mut errors = ValidationErrors::default();
         errors.push("", "a merge patch must be an object; use PUT to replace the whole value");
-        return Err(Problem::with_errors(Kind::BadBody, errors));
+        return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
     }
     Ok(Edit::Merge(text.to_owned()))
 }
@@ -41,7 +41,7 @@ pub(crate) fn parse_merge(text: &str) -> Result<Edit, Problem> {
 ///
 /// # Errors
 /// Returns 400 with a list of the validation errors.
-pub(crate) fn parse_patch(text: &str) -> Result<(Edit, Expiry), Problem> {
+pub(crate) fn parse_patch(text: &str) -> Result<(Edit, Expiry), ApiProblem> {
     json::check_syntax(text)?;
     let mut errors = ValidationErrors::default();
     let patch = json::fields(text, "", &["merge", "increment", "ttl", "initial_ttl"], &mut errors)
@@ -52,7 +52,9 @@ pub(crate) fn parse_patch(text: &str) -> Result<(Edit, Expiry), Problem> {
             let input = PatchInput::read("", fields, &mut errors);
             if errors.count() == 0 { input.validate("", &mut errors) } else { None }
         });
-    patch.filter(|_| errors.count() == 0).ok_or_else(|| Problem::with_errors(Kind::BadBody, errors))
+    patch
+        .filter(|_| errors.count() == 0)
+        .ok_or_else(|| ApiProblem::with_errors(ProblemKind::BadBody, errors))
 }
 
 impl<'a> PatchInput<'a> {

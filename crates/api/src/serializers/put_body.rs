@@ -12,7 +12,7 @@ use super::{
     json::{self, Text},
     ttl_input::TtlInput,
 };
-use crate::problem::{Kind, Problem, ValidationErrors};
+use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
 
 /// The hint for a client that sent a JSON document without the `value` wrapper.
 const MISSING_WRAPPER_HINT: &str =
@@ -20,7 +20,7 @@ const MISSING_WRAPPER_HINT: &str =
 
 /// The value and expiry of a put.
 #[derive(Debug)]
-pub(crate) struct PutBody {
+pub(crate) struct ParsedPutBody {
     pub(crate) value: Value,
     pub(crate) expiry: Expiry,
 }
@@ -94,7 +94,7 @@ impl<'a> ValueInput<'a> {
 ///
 /// # Errors
 /// Returns 400 with a list of the validation errors.
-pub(crate) fn parse_put(body: &[u8]) -> Result<PutBody, Problem> {
+pub(crate) fn parse_put(body: &[u8]) -> Result<ParsedPutBody, ApiProblem> {
     let text = json::text(body)?;
     let mut errors = ValidationErrors::default();
     let input = match serde_json::from_str::<PutInput<'_>>(text) {
@@ -108,7 +108,7 @@ pub(crate) fn parse_put(body: &[u8]) -> Result<PutBody, Problem> {
                 json::fields(text, "", &["value", "encoding", "content_type", "ttl"], &mut errors)
             else {
                 errors.push("", MISSING_WRAPPER_HINT);
-                return Err(Problem::with_errors(Kind::BadBody, errors));
+                return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
             };
             if fields[0].is_none() {
                 errors.push("/value", format!("the field is missing; {MISSING_WRAPPER_HINT}"));
@@ -125,8 +125,8 @@ pub(crate) fn parse_put(body: &[u8]) -> Result<PutBody, Problem> {
     );
     let expiry = TtlInput::expiry_for_put(input.ttl, String::new, &mut errors);
     match value {
-        Some(value) if errors.count() == 0 => Ok(PutBody { value, expiry }),
-        _ => Err(Problem::with_errors(Kind::BadBody, errors)),
+        Some(value) if errors.count() == 0 => Ok(ParsedPutBody { value, expiry }),
+        _ => Err(ApiProblem::with_errors(ProblemKind::BadBody, errors)),
     }
 }
 
@@ -148,7 +148,7 @@ pub(crate) fn validate_value(
     let add_error = |errors: &mut ValidationErrors, field: &str, detail: String| {
         errors.push(json::pointer(&at(), field), detail)
     };
-    let checked = |errors: &mut ValidationErrors, value: Result<Value, String>| {
+    let value_or_record_error = |errors: &mut ValidationErrors, value: Result<Value, String>| {
         value
             .map_err(|reason| {
                 add_error(errors, "value", format!("this JSON cannot be stored: {reason}"))
@@ -165,7 +165,7 @@ pub(crate) fn validate_value(
             return None;
         }
         (ValueLiteral::Json(text), None) if is_json || media_type.is_none() => {
-            return checked(errors, Value::json(text));
+            return value_or_record_error(errors, Value::json(text));
         }
         (ValueLiteral::Json(_), None) => {
             add_error(
@@ -177,7 +177,10 @@ pub(crate) fn validate_value(
         }
         // With a JSON media type, a string is stored as a JSON string, including its quotes.
         (ValueLiteral::Text(text), None) if is_json => {
-            return checked(errors, Value::json(&serde_json::to_string(&text).unwrap_or_default()));
+            return value_or_record_error(
+                errors,
+                Value::json(&serde_json::to_string(&text).unwrap_or_default()),
+            );
         }
         // Copy the bytes, because a slice would keep the entire request body in memory for as long
         // as the value exists.
@@ -201,5 +204,5 @@ pub(crate) fn validate_value(
             return None;
         }
     };
-    checked(errors, Value::new(bytes, media_type))
+    value_or_record_error(errors, Value::new(bytes, media_type))
 }

@@ -12,18 +12,20 @@ use super::{
     put_body::{ValueInput, validate_value},
     time::parse_time,
 };
-use crate::problem::{Kind, Problem, ValidationErrors};
+use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
 
 /// Parses the body of a restore request.
 ///
 /// # Errors
 /// Returns 400 with a list of the validation errors.
-pub(crate) fn parse_restore(body: &[u8]) -> Result<RestoreBatch, Problem> {
+pub(crate) fn parse_restore(body: &[u8]) -> Result<RestoreBatch, ApiProblem> {
     let text = json::text(body)?;
     json::check_syntax(text)?;
     let mut errors = ValidationErrors::default();
     let batch = batch(text, &mut errors);
-    batch.filter(|_| errors.count() == 0).ok_or_else(|| Problem::with_errors(Kind::BadBody, errors))
+    batch
+        .filter(|_| errors.count() == 0)
+        .ok_or_else(|| ApiProblem::with_errors(ProblemKind::BadBody, errors))
 }
 
 fn batch(text: &str, errors: &mut ValidationErrors) -> Option<RestoreBatch> {

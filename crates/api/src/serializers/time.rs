@@ -7,14 +7,14 @@ use kvstore_types::Timestamp;
 
 /// Converts a timestamp and clamps it to jiff's range. Only a broken system clock can produce a
 /// value outside that range, and it must not cause responses to fail.
-fn instant(time: Timestamp) -> jiff::Timestamp {
+fn to_jiff(time: Timestamp) -> jiff::Timestamp {
     let bound = if time < Timestamp::ZERO { jiff::Timestamp::MIN } else { jiff::Timestamp::MAX };
     jiff::Timestamp::from_microsecond(time.as_micros()).unwrap_or(bound)
 }
 
 /// Appends a timestamp in the format `2026-11-22T21:00:00.000000Z`.
 pub(crate) fn write_time(out: &mut Vec<u8>, time: Timestamp) {
-    let at = Offset::UTC.to_datetime(instant(time));
+    let at = Offset::UTC.to_datetime(to_jiff(time));
     write_digits(out, at.year().unsigned_abs().into(), 4);
     out.push(b'-');
     write_digits(out, at.month().unsigned_abs().into(), 2);
@@ -50,7 +50,7 @@ pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
 
 /// Formats a timestamp as an HTTP date (RFC 9110, 5.6.7), dropping fractional seconds.
 pub(crate) fn http_date(time: Timestamp) -> Option<HeaderValue> {
-    let text = DateTimePrinter::new().timestamp_to_rfc9110_string(&instant(time)).ok()?;
+    let text = DateTimePrinter::new().timestamp_to_rfc9110_string(&to_jiff(time)).ok()?;
     HeaderValue::from_maybe_shared(bytes::Bytes::from(text)).ok()
 }
 

@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use super::tokens::{format_timestamp, json_response};
 use crate::{
-    problem::Problem, request::query::Query, response::Response, serializers::grants::Grant,
+    problem::ApiProblem, request::query::Query, response::Response, serializers::grants::Grant,
     state::RequestContext,
 };
 
@@ -47,9 +47,9 @@ struct Access {
 pub(crate) async fn read_access(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
-    let caller = api.service.caller();
+    let caller = api.session.caller();
     let access = Access {
         name: caller.name().to_owned(),
         token_required: api.needs_token,

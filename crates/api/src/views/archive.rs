@@ -1,10 +1,11 @@
-//! `POST /archive/snapshot/`: starts a snapshot of the continuous archive.
+//! `POST /archive/snapshot/` starts a snapshot of the store, which is written to the continuous
+//! archive.
 
 use axum::extract::Request;
 use http::StatusCode;
 
 use crate::{
-    problem::Problem,
+    problem::ApiProblem,
     request::query::Query,
     response::{Response, headers},
     state::RequestContext,
@@ -24,9 +25,9 @@ use crate::{
 pub(crate) async fn snapshot_archive(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
-    api.service.request_archive_snapshot()?;
+    api.session.request_archive_snapshot()?;
     let mut response = headers::no_content();
     *response.status_mut() = StatusCode::ACCEPTED;
     Ok(response)

@@ -5,7 +5,7 @@ use http::{HeaderValue, Method, StatusCode, header};
 
 use crate::{
     limits::{BACKUP_RATE_MB_DEFAULT, BACKUP_RATE_MB_MAX},
-    problem::Problem,
+    problem::ApiProblem,
     request::{
         body::UnknownLengthBody,
         query::{Query, bad_query},
@@ -44,7 +44,7 @@ use crate::{
 pub(crate) async fn backup(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let query = Query::parse(request.uri().query(), &["rate_mb"])?;
     let rate = query.get("rate_mb").map_or(Ok(BACKUP_RATE_MB_DEFAULT), parse_rate_mb)?;
     let body = if request.method() == Method::HEAD {
@@ -53,7 +53,7 @@ pub(crate) async fn backup(
         Body::new(UnknownLengthBody)
     } else {
         backup_archive::body(
-            api.service.backup().await?,
+            api.session.backup().await?,
             TransferRate { bytes_per_second: rate << 20 },
         )
     };
@@ -69,7 +69,7 @@ pub(crate) async fn backup(
     Ok(response)
 }
 
-fn parse_rate_mb(text: &str) -> Result<u64, Problem> {
+fn parse_rate_mb(text: &str) -> Result<u64, ApiProblem> {
     let rate = text.parse().ok().filter(|rate| *rate <= BACKUP_RATE_MB_MAX);
     rate.ok_or_else(|| {
         bad_query(format!(

@@ -6,7 +6,7 @@ use kvstore_service::{BatchItemOutcome, BatchOutcome};
 use kvstore_types::{FailedCondition, Key, UnfitItem};
 
 use crate::{
-    problem::{Kind, Problem, ValidationErrors},
+    problem::{ApiProblem, ProblemKind, ValidationErrors},
     request::{
         body::{self, BodyLimit},
         conditions,
@@ -53,7 +53,7 @@ use crate::{
         (status = 200, description = "All items were applied", body = schemas::BatchAnswer, headers(("Preference-Applied")), examples(
             ("entries" = (summary = "Two stored values, in request order", value = json!([
                 examples::entry("fruit/apple", "red", 1, 42),
-                examples::with(examples::entry("fruit/lemon", "yellow", 1, 42), "expires_at", "2026-11-22T22:00:00.000000Z"),
+                examples::with_field(examples::entry("fruit/lemon", "yellow", 1, 42), "expires_at", "2026-11-22T22:00:00.000000Z"),
             ]))),
             ("mixed" = (summary = "The results of a put, a delete and a check", value = json!([
                 examples::entry("fruit/plum", "blue", 1, 43), { "key": "fruit/lemon", "deleted": true }, { "key": "fruit/apple", "checked": true },
@@ -62,19 +62,22 @@ use crate::{
         )),
     ),
 )]
-pub(crate) async fn batch(api: &RequestContext<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn batch(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, ApiProblem> {
     let (parts, body) = request.into_parts();
     Query::parse(parts.uri.query(), &[])?;
     conditions::reject_on_batch(&parts.headers)?;
     expect_json(&parts.headers)?;
     let idempotency_key = idempotency_key(&parts.headers)?;
-    let limit = BodyLimit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
+    let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let batch =
-        parse_batch(&received.bytes, idempotency_key, api.service.limits().value_bytes_max)?;
+        parse_batch(&received.bytes, idempotency_key, api.session.limits().value_bytes_max)?;
     let reservation =
         received.into_batch_reservation(api, batch.items().len(), batch.weight()).await?;
-    match api.service.batch(batch).await? {
+    match api.session.batch(batch).await? {
         BatchOutcome::Committed { revision, items, replayed } => {
             let minimal = prefers_minimal(&parts.headers);
             let expires = items.iter().any(|item| matches!(item, BatchItemOutcome::Stored(entry) if entry.header.expires_at.is_some()));
@@ -122,7 +125,7 @@ fn result_element(item: BatchItemOutcome) -> ArrayElement {
     }
 }
 
-fn conditions_failed(failed: &[FailedCondition]) -> Problem {
+fn conditions_failed(failed: &[FailedCondition]) -> ApiProblem {
     let mut errors = ValidationErrors::default();
     for FailedCondition { index, current } in failed {
         let detail = match current {
@@ -133,13 +136,13 @@ fn conditions_failed(failed: &[FailedCondition]) -> Problem {
         };
         errors.push(format!("/items/{index}"), detail);
     }
-    Problem::with_errors(Kind::PreconditionFailed, errors)
+    ApiProblem::with_errors(ProblemKind::PreconditionFailed, errors)
 }
 
-fn patch_conflicts(conflicts: &[UnfitItem]) -> Problem {
+fn patch_conflicts(conflicts: &[UnfitItem]) -> ApiProblem {
     let mut errors = ValidationErrors::default();
     for UnfitItem { index, reason } in conflicts {
         errors.push(format!("/items/{index}"), format!("the patch cannot be applied: {reason}"));
     }
-    Problem::with_errors(Kind::PatchConflict, errors)
+    ApiProblem::with_errors(ProblemKind::PatchConflict, errors)
 }

@@ -10,11 +10,11 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use kvstore_service::{ChangesPage, ChangesQuery, Watcher};
 use kvstore_types::{ChangeEvent, ChangesCursor, Key, Projection, Revision};
 
-use super::read_range::limit;
+use super::read_range::parse_limit;
 use crate::{
     extensions::EndlessStream,
     limits::{CHANGES_DEFAULT, CHANGES_WAIT_SECONDS_MAX, EVENTS_IDLE_SECONDS_MAX},
-    problem::Problem,
+    problem::ApiProblem,
     request::{
         accept,
         query::{Query, bad_query},
@@ -56,12 +56,12 @@ use crate::{
             status = 200, description = "The changes after the cursor, and the next cursor", body = schemas::Changes, headers(("Vary")),
             examples(("initial" = (summary = "With `initial=true`: all existing entries and no \
                 later changes", value = json!({
-                "changes": [examples::with(examples::entry("user:1", "Ada", 1, 42), "type", "put")],
+                "changes": [examples::with_field(examples::entry("user:1", "Ada", 1, 42), "type", "put")],
                 "current": true,
                 "next_cursor": "9ae16a3b2f90404f-5ca1ab1e-2a-0-1-1f40",
             }))), ("changes" = (summary = "A put and a delete", value = json!({
                 "changes": [
-                    examples::with(examples::entry("user:1", "Ada", 1, 42), "type", "put"),
+                    examples::with_field(examples::entry("user:1", "Ada", 1, 42), "type", "put"),
                     { "type": "delete", "key": "user:2", "revision": 43 },
                 ],
                 "next_cursor": "9ae16a3b2f90404f-5ca1ab1e-2a-0-1-1f40",
@@ -72,7 +72,7 @@ use crate::{
 pub(crate) async fn changes(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let query = Query::parse(
         request.uri().query(),
         &["cursor", "initial", "prefix", "limit", "wait", "keys_only"],
@@ -89,10 +89,10 @@ pub(crate) async fn changes(
         after,
         from_beginning,
         prefix: query.non_empty("prefix").unwrap_or_default().into(),
-        limit: query.get("limit").map_or(Ok(CHANGES_DEFAULT), limit)?,
+        limit: query.get("limit").map_or(Ok(CHANGES_DEFAULT), parse_limit)?,
         projection: if query.flag("keys_only")? { Projection::Header } else { Projection::Full },
     };
-    let mut watcher = api.service.watch(query, is_stream || !wait.is_zero())?;
+    let mut watcher = api.session.watch(query, is_stream || !wait.is_zero())?;
     if is_stream {
         // Read the first page before responding, so that an unusable cursor results in an error
         // status.
@@ -128,7 +128,7 @@ pub(crate) async fn changes(
     Ok(response)
 }
 
-fn parse_cursor(text: &str) -> Result<ChangesCursor, Problem> {
+fn parse_cursor(text: &str) -> Result<ChangesCursor, ApiProblem> {
     text.parse().map_err(|_| {
         bad_query(
             "The change feed cursor is invalid. Send `next_cursor` unchanged, or omit `cursor` to \
@@ -142,7 +142,7 @@ fn last_event_id(headers: &HeaderMap) -> Option<&str> {
     headers.get("last-event-id")?.to_str().ok().filter(|id| !id.is_empty())
 }
 
-fn parse_wait(text: &str) -> Result<Duration, Problem> {
+fn parse_wait(text: &str) -> Result<Duration, ApiProblem> {
     let seconds = text.parse().ok().filter(|seconds| *seconds <= CHANGES_WAIT_SECONDS_MAX);
     seconds.map(Duration::from_secs).ok_or_else(|| {
         bad_query(format!(
@@ -196,7 +196,8 @@ fn events(
 }
 
 /// Waits for the next page. A retryable error, such as an exhausted memory budget, produces an
-/// empty page because browsers do not reconnect after a 503.
+/// empty page instead of ending the stream. Otherwise, the client could get a 503 when it
+/// reconnects, and browsers do not try again after a 503.
 async fn next_page(watcher: &mut Watcher) -> Option<ChangesPage> {
     match watcher.next(Duration::from_secs(EVENTS_IDLE_SECONDS_MAX)).await {
         Err(error) if error.is_retryable() => Some(ChangesPage::empty(watcher.cursor().clone())),

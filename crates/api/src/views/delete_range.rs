@@ -5,7 +5,7 @@ use http::{HeaderMap, StatusCode};
 
 use super::read_range::{key_parameter, key_range, write_cursor_fields};
 use crate::{
-    problem::{Kind, Problem},
+    problem::{ApiProblem, ProblemKind},
     request::query::{Query, bad_query},
     response::{Response, headers},
     serializers::{parameters, schemas},
@@ -31,7 +31,7 @@ use crate::{
 pub(crate) async fn delete_range(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     reject_conditions(request.headers())?;
     let query = Query::parse(request.uri().query(), &["prefix", "start", "end", "cursor"])?;
     // Reject empty parameters, so that an unset variable in a script cannot delete every key.
@@ -47,21 +47,21 @@ pub(crate) async fn delete_range(
         ));
     }
     let result =
-        api.service.delete_range(key_range(&query)?, key_parameter(&query, "cursor")?).await?;
+        api.session.delete_range(key_range(&query)?, key_parameter(&query, "cursor")?).await?;
     let mut out = format!("{{\"deleted\":{}", result.deleted).into_bytes();
     write_cursor_fields(&mut out, result.next.as_ref());
     Ok(headers::kv_json(StatusCode::OK, Body::from(out)))
 }
 
-fn reject_conditions(headers: &HeaderMap) -> Result<(), Problem> {
+fn reject_conditions(headers: &HeaderMap) -> Result<(), ApiProblem> {
     match headers
         .keys()
         .map(http::HeaderName::as_str)
         .find(|name| name.starts_with("if-") || *name == "idempotency-key")
     {
         None => Ok(()),
-        Some(name) => Err(Problem::new(
-            Kind::BadCondition,
+        Some(name) => Err(ApiProblem::new(
+            ProblemKind::BadCondition,
             format!(
                 "The header {name} is not supported here because range deletes are unconditional."
             ),

@@ -10,7 +10,7 @@ use super::{
     read_value::not_found,
 };
 use crate::{
-    problem::Problem,
+    problem::ApiProblem,
     request::{conditions, headers::idempotency_key, key},
     response::{Response, headers},
     serializers::parameters,
@@ -30,7 +30,7 @@ use crate::{
 pub(crate) async fn delete_value(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let (key, _) = key::key_and_query(request.uri(), &[])?;
     with_key_header(delete(api, &key, request.headers()).await, &key)
 }
@@ -39,11 +39,11 @@ async fn delete(
     api: &RequestContext<'_>,
     key: &Key,
     headers: &HeaderMap,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let condition = conditions::parse_write_condition(headers)?;
     let idempotency_key = idempotency_key(headers)?;
     match api
-        .service
+        .session
         .delete_value(DeleteValue { key: key.clone(), condition, idempotency_key })
         .await?
     {

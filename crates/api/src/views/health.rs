@@ -11,7 +11,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::{
-    problem::Problem,
+    problem::ApiProblem,
     request::query::Query,
     response::{Response, headers},
     serializers::{schemas, time::write_time},
@@ -75,7 +75,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new(health: &kvstore_service::Health, node_url: &str) -> Self {
+    fn new(health: &kvstore_service::NodeHealth, node_url: &str) -> Self {
         if let Some(status) = &health.status.cluster {
             return Self::replicated(status, health);
         }
@@ -108,7 +108,7 @@ impl Cluster {
     }
 
     /// Builds the status of a Raft cluster.
-    fn replicated(status: &ClusterStatus, health: &kvstore_service::Health) -> Self {
+    fn replicated(status: &ClusterStatus, health: &kvstore_service::NodeHealth) -> Self {
         let nodes = status.nodes.iter().enumerate().map(|(index, node)| {
             let is_this_node = index == 0;
             let state = if is_this_node { Some(health.status.state) } else { node.state };
@@ -328,9 +328,9 @@ fn time_text(time: Timestamp) -> String {
 pub(crate) async fn health(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
-    let health = api.service.health().await;
+    let health = api.session.health().await;
     let can_serve = health.can_serve();
     let (status_code, status) = match health.status.state {
         StoreState::Ready if can_serve => (StatusCode::OK, "healthy"),

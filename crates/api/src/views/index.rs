@@ -9,7 +9,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::{
-    problem::Problem,
+    problem::ApiProblem,
     request::accept,
     response::{Response, headers},
     serializers::examples,
@@ -87,12 +87,15 @@ impl Index {
                 (Index = "application/json", examples(
                     ("paths" = (summary = "The JSON index", value = json!(Index::new("http://127.0.0.1:8000/kv-store/v1".to_owned())))),
                 )),
-                (String = "text/html", examples(("page" = (summary = "The HTML page", value = json!(examples::page("kvstore")))))),
+                (String = "text/html", examples(("page" = (summary = "The HTML page", value = json!(examples::html_page("kvstore")))))),
             ),
         ),
     ),
 )]
-pub(crate) async fn index(api: &RequestContext<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn index(
+    api: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, ApiProblem> {
     let mut response = if accept::prefers(request.headers(), "text", "html") {
         static_files::with_security_headers(
             headers::uncacheable(StatusCode::OK, "text/html; charset=utf-8", page(api, &request)),

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use super::tokens::{json_body, json_response};
 use crate::{
     operation::BASE,
-    problem::{Kind, Problem, ValidationErrors},
+    problem::{ApiProblem, ProblemKind, ValidationErrors},
     response::Response,
     signed_url::{self, FILENAME, SIGNATURE},
     state::RequestContext,
@@ -63,7 +63,7 @@ struct Link {
 pub(crate) async fn create_link(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let LinkBody { path, ttl, filename } = json_body(api, request).await?;
     let ttl = ttl.unwrap_or(TTL_SECONDS_DEFAULT);
     let mut errors = ValidationErrors::default();
@@ -107,10 +107,10 @@ pub(crate) async fn create_link(
         );
     }
     if errors.count() > 0 {
-        return Err(Problem::with_errors(Kind::BadBody, errors));
+        return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
     }
     let target = signed_url::target(&path, filename.as_deref());
-    let url = match api.service.sign(&target, ttl)? {
+    let url = match api.session.sign(&target, ttl)? {
         Some(signature) => signed_url::append(&target, SIGNATURE, &signature),
         // This server needs no signature, but `filename` is recognized only together with `link`.
         None if filename.is_some() => signed_url::append(&target, SIGNATURE, "unsigned"),

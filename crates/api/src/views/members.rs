@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use super::tokens::json_body;
 use crate::{
     operation::MEMBERS,
-    problem::{Kind, Problem, ValidationErrors},
+    problem::{ApiProblem, ProblemKind, ValidationErrors},
     request::query::Query,
     response::{Response, headers},
     state::RequestContext,
@@ -86,10 +86,10 @@ pub(crate) struct NewLeader {
 pub(crate) async fn read_members(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
-    api.service.check(Permission::Admin)?;
-    let status = api.service.health().await.status;
+    api.session.check(Permission::Admin)?;
+    let status = api.session.health().await.status;
     let cluster = status
         .cluster
         .ok_or(StoreError::NotSupported("this node is not part of a cluster"))
@@ -132,14 +132,14 @@ pub(crate) async fn read_members(
 pub(crate) async fn add_member(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let NewMember { url, replaces } = json_body(api, request).await?;
     let replaces = replaces
         .map(|id| {
             parse_id(&id).ok_or_else(|| validation_problem("/replaces", INVALID_ID.to_owned()))
         })
         .transpose()?;
-    api.service
+    api.session
         .change_members(MembershipChange::Add {
             url: normalize_url(&url, api.options.scheme()),
             replaces,
@@ -162,16 +162,16 @@ pub(crate) async fn add_member(
 pub(crate) async fn remove_member(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
     let id = request.uri().path().strip_prefix(MEMBERS).unwrap_or_default().trim_end_matches('/');
     let id = parse_id(id).ok_or_else(|| {
-        Problem::new(
-            Kind::MembershipConflict,
+        ApiProblem::new(
+            ProblemKind::MembershipConflict,
             format!("The node ID in the path is invalid: {INVALID_ID}."),
         )
     })?;
-    api.service.change_members(MembershipChange::Remove { id }).await?;
+    api.session.change_members(MembershipChange::Remove { id }).await?;
     Ok(headers::no_content())
 }
 
@@ -190,17 +190,17 @@ pub(crate) async fn remove_member(
 pub(crate) async fn move_lead(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let NewLeader { id } = json_body(api, request).await?;
     let id = parse_id(&id).ok_or_else(|| validation_problem("/id", INVALID_ID.to_owned()))?;
-    api.service.change_members(MembershipChange::TransferLeadership { id }).await?;
+    api.session.change_members(MembershipChange::TransferLeadership { id }).await?;
     Ok(headers::no_content())
 }
 
-fn validation_problem(pointer: &str, detail: String) -> Problem {
+fn validation_problem(pointer: &str, detail: String) -> ApiProblem {
     let mut errors = ValidationErrors::default();
     errors.push(pointer, detail);
-    Problem::with_errors(Kind::BadBody, errors)
+    ApiProblem::with_errors(ProblemKind::BadBody, errors)
 }
 
 const INVALID_ID: &str = "a node ID must be 16 hexadecimal digits, as listed by GET \

@@ -5,7 +5,7 @@ use http::StatusCode;
 use kvstore_service::Permission;
 
 use crate::{
-    problem::Problem,
+    problem::ApiProblem,
     response::{Response, headers},
     state::RequestContext,
 };
@@ -25,9 +25,9 @@ use crate::{
         )),
     ),
 )]
-pub(crate) async fn metrics(api: &RequestContext<'_>, _: Request) -> Result<Response, Problem> {
-    api.service.check(Permission::Metrics)?;
-    api.service.publish_load();
+pub(crate) async fn metrics(api: &RequestContext<'_>, _: Request) -> Result<Response, ApiProblem> {
+    api.session.check(Permission::Metrics)?;
+    api.session.publish_load();
     Ok(headers::uncacheable(
         StatusCode::OK,
         "text/plain; version=0.0.4; charset=utf-8",

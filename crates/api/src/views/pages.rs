@@ -11,7 +11,7 @@ use http::{HeaderValue, StatusCode, header};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::{
-    problem::{Kind, Problem},
+    problem::{ApiProblem, ProblemKind},
     request::query::Query,
     response::Response,
     serializers::examples,
@@ -44,7 +44,7 @@ fn page(
     policy: &'static str,
     path_with_slash: &'static str,
     request: &Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
     if request.uri().path().ends_with('/') {
         return Ok(static_files::with_security_headers(
@@ -70,12 +70,15 @@ fn page(
         (
             status = 200, description = "The data browser page", body = String, content_type = "text/html",
             headers(("Content-Security-Policy"), ("ETag"), ("Referrer-Policy")),
-            examples(("page" = (summary = "The start of the page", value = json!(examples::page("kvstore: data"))))),
+            examples(("page" = (summary = "The start of the page", value = json!(examples::html_page("kvstore: data"))))),
         ),
         (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
 )]
-pub(crate) async fn admin(_: &RequestContext<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn admin(
+    _: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, ApiProblem> {
     page(&ADMIN, ADMIN_POLICY, "admin/", &request)
 }
 
@@ -91,12 +94,12 @@ pub(crate) async fn admin(_: &RequestContext<'_>, request: Request) -> Result<Re
         (
             status = 200, description = "The Swagger UI page", body = String, content_type = "text/html",
             headers(("Content-Security-Policy"), ("ETag"), ("Referrer-Policy")),
-            examples(("page" = (summary = "The start of the page", value = json!(examples::page("kvstore: Swagger UI"))))),
+            examples(("page" = (summary = "The start of the page", value = json!(examples::html_page("kvstore: Swagger UI"))))),
         ),
         (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
 )]
-pub(crate) async fn docs(_: &RequestContext<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn docs(_: &RequestContext<'_>, request: Request) -> Result<Response, ApiProblem> {
     page(&DOCS, DOCS_POLICY, "docs/", &request)
 }
 
@@ -112,12 +115,15 @@ pub(crate) async fn docs(_: &RequestContext<'_>, request: Request) -> Result<Res
         (
             status = 200, description = "The ReDoc page", body = String, content_type = "text/html",
             headers(("Content-Security-Policy"), ("ETag"), ("Referrer-Policy")),
-            examples(("page" = (summary = "The start of the page", value = json!(examples::page("kvstore: ReDoc"))))),
+            examples(("page" = (summary = "The start of the page", value = json!(examples::html_page("kvstore: ReDoc"))))),
         ),
         (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
 )]
-pub(crate) async fn redoc(_: &RequestContext<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn redoc(
+    _: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, ApiProblem> {
     page(&REDOC, REDOC_POLICY, "redoc/", &request)
 }
 
@@ -182,11 +188,15 @@ enum File {
         (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
 )]
-pub(crate) async fn asset(_: &RequestContext<'_>, request: Request) -> Result<Response, Problem> {
+pub(crate) async fn asset(
+    _: &RequestContext<'_>,
+    request: Request,
+) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
     let name = request.uri().path().strip_prefix(ASSETS_PATH).unwrap_or_default();
-    let asset = static_files::find(name)
-        .ok_or_else(|| Problem::new(Kind::UnknownPath, "This static file does not exist."))?;
+    let asset = static_files::find(name).ok_or_else(|| {
+        ApiProblem::new(ProblemKind::UnknownPath, "This static file does not exist.")
+    })?;
     static_files::asset_response(asset, request.headers())
 }
 

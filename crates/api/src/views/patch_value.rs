@@ -10,7 +10,7 @@ use super::{
     read_value::not_found,
 };
 use crate::{
-    problem::{Kind, Problem},
+    problem::{ApiProblem, ProblemKind},
     request::{
         body::{self, BodyLimit},
         conditions,
@@ -69,7 +69,7 @@ const PATCH_MEDIA_TYPES: &str = "application/merge-patch+json, application/json"
     ), description = "The changes to apply"),
     responses(
         (status = 201, description = "The new entry, created by incrementing a missing key from 0", body = schemas::ListedEntry, examples(
-            ("counted" = (summary = "The key did not exist", value = json!(examples::document("visits", 1, 1, 42)))),
+            ("counted" = (summary = "The key did not exist", value = json!(examples::json_entry("visits", 1, 1, 42)))),
         )),
         (
             status = 200,
@@ -77,19 +77,23 @@ const PATCH_MEDIA_TYPES: &str = "application/merge-patch+json, application/json"
                 patch was an increment.",
             body = schemas::ListedEntry,
             headers(("Preference-Applied")),
-            examples(("counted" = (summary = "The previous value was 16", value = json!(examples::document("visits", 17, 17, 58))))),
+            examples(("counted" = (summary = "The previous value was 16", value = json!(examples::json_entry("visits", 17, 17, 58))))),
         ),
     ),
 )]
 pub(crate) async fn patch_value(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let (key, _) = key::key_and_query(request.uri(), &[])?;
     with_key_header(patch(api, &key, request).await, &key)
 }
 
-async fn patch(api: &RequestContext<'_>, key: &Key, request: Request) -> Result<Response, Problem> {
+async fn patch(
+    api: &RequestContext<'_>,
+    key: &Key,
+    request: Request,
+) -> Result<Response, ApiProblem> {
     let (parts, body) = request.into_parts();
     let headers = &parts.headers;
     let condition = conditions::parse_write_condition(headers)?;
@@ -97,13 +101,13 @@ async fn patch(api: &RequestContext<'_>, key: &Key, request: Request) -> Result<
     let media = body_type(headers)?;
     let is_merge = media.ends_with("application/merge-patch+json");
     if !is_merge && media != BodyType::Json {
-        let problem = Problem::new(
-            Kind::MediaType,
+        let problem = ApiProblem::new(
+            ProblemKind::MediaType,
             format!("A patch must have one of these media types: {PATCH_MEDIA_TYPES}."),
         );
         return Err(problem.header(ACCEPT_PATCH, HeaderValue::from_static(PATCH_MEDIA_TYPES)));
     }
-    let limit = BodyLimit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
+    let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, headers, body, limit).await?;
     let text = json::text(&received.bytes)?;
     let (edit, expiry) =
@@ -123,7 +127,7 @@ async fn patch(api: &RequestContext<'_>, key: &Key, request: Request) -> Result<
         (request_key, RequestHash::of_parts(&parts))
     });
     match api
-        .service
+        .session
         .patch_value(PatchValue { key: key.clone(), edit, expiry, condition, idempotency })
         .await?
     {
@@ -131,8 +135,8 @@ async fn patch(api: &RequestContext<'_>, key: &Key, request: Request) -> Result<
             Ok(stored_response(entry, created, replayed, headers))
         }
         PatchOutcome::NotFound => Err(not_found()),
-        PatchOutcome::PatchConflict(reason) => Err(Problem::new(
-            Kind::PatchConflict,
+        PatchOutcome::PatchConflict(reason) => Err(ApiProblem::new(
+            ProblemKind::PatchConflict,
             format!("The patch cannot be applied: {reason}."),
         )),
         PatchOutcome::ConditionFailed(current) => Err(condition_failed(current.as_ref())),

@@ -6,7 +6,7 @@ use http::StatusCode;
 use kvstore_service::MemberRole;
 
 use crate::{
-    problem::Problem,
+    problem::ApiProblem,
     response::{Response, headers},
     state::RequestContext,
 };
@@ -23,7 +23,7 @@ use crate::{
         )),
     ),
 )]
-pub(crate) async fn livez(_: &RequestContext<'_>, _: Request) -> Result<Response, Problem> {
+pub(crate) async fn livez(_: &RequestContext<'_>, _: Request) -> Result<Response, ApiProblem> {
     Ok(headers::uncacheable(StatusCode::OK, "text/plain; charset=utf-8", "ok\n"))
 }
 
@@ -43,7 +43,7 @@ pub(crate) async fn livez(_: &RequestContext<'_>, _: Request) -> Result<Response
         )),
     ),
 )]
-pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Response, Problem> {
+pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Response, ApiProblem> {
     api.readiness.record_probe();
     if api.readiness.is_shutting_down() {
         return Ok(headers::uncacheable(
@@ -52,8 +52,8 @@ pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Respo
             "stopping\n",
         ));
     }
-    let health = api.service.health().await;
-    if !api.service.token_cache().can_admit() {
+    let health = api.session.health().await;
+    if !api.session.token_cache().can_admit() {
         return Ok(headers::uncacheable(
             StatusCode::SERVICE_UNAVAILABLE,
             "text/plain; charset=utf-8",
@@ -87,8 +87,8 @@ pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Respo
         )),
     ),
 )]
-pub(crate) async fn leads(api: &RequestContext<'_>, _: Request) -> Result<Response, Problem> {
-    let status = api.service.health().await.status;
+pub(crate) async fn leads(api: &RequestContext<'_>, _: Request) -> Result<Response, ApiProblem> {
+    let status = api.session.health().await.status;
     // A node that is still waiting to join a cluster is not a leader.
     let cluster = status.cluster.as_ref();
     let role = cluster.map_or(MemberRole::Leader, |cluster| {

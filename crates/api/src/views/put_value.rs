@@ -6,7 +6,7 @@ use kvstore_service::{PutOutcome, PutValue};
 use kvstore_types::{Entry, Expiry, Key, Ttl, Value, limits::INLINE_VALUE_BYTES_MAX};
 
 use crate::{
-    problem::{Kind, Problem, sentence},
+    problem::{ApiProblem, ProblemKind, sentence},
     request::{
         accept::ResponseFormat,
         body::{self, BodyLimit},
@@ -19,7 +19,7 @@ use crate::{
     serializers::{
         entry::entry_body,
         examples, json, parameters,
-        put_body::{PutBody, parse_put},
+        put_body::{ParsedPutBody, parse_put},
         schemas,
         ttl_input::KEEP,
     },
@@ -42,7 +42,7 @@ use crate::{
     tag = "values",
     params(
         parameters::KeyInPath,
-        parameters::PutOptions,
+        parameters::PutParameters,
         parameters::WriteHeaders,
         parameters::PreferHeader,
     ),
@@ -69,7 +69,7 @@ use crate::{
 pub(crate) async fn put_value(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let (parts, body) = request.into_parts();
     let (key, query) = key::key_and_query(&parts.uri, &["ttl", "raw"])?;
     let result = put(api, &key, &query, &parts.headers, body).await;
@@ -82,20 +82,20 @@ async fn put(
     query: &Query<'_>,
     headers: &HeaderMap,
     body: axum::body::Body,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let condition = conditions::parse_write_condition(headers)?;
     let idempotency_key = idempotency_key(headers)?;
     let media = body_type(headers)?;
     if media.ends_with("multipart/form-data") {
-        return Err(Problem::new(
-            Kind::MediaType,
+        return Err(ApiProblem::new(
+            ProblemKind::MediaType,
             "Multipart form uploads are not supported. Send the file as the request body: curl -X \
              PUT --data-binary @file -H 'Content-Type: image/png' <url>.",
         ));
     }
     let is_raw = query.flag("raw")?;
     let is_json = media == BodyType::Json && !is_raw;
-    let limits = api.service.limits();
+    let limits = api.session.limits();
     let body_limit = BodyLimit { bytes: limits.body_bytes_max, name: "max_body_bytes" };
     let value_limit = BodyLimit { bytes: limits.value_bytes_max, name: "max_value_bytes" };
     let limit =
@@ -108,12 +108,12 @@ async fn put(
         ));
     }
     let (bytes, reservation) = body::receive(api, headers, body, limit).await?.into_parts();
-    let PutBody { value, expiry } = if is_json {
+    let ParsedPutBody { value, expiry } = if is_json {
         let parsed = parse_put(&bytes)?;
         drop(bytes);
         parsed
     } else {
-        PutBody { value: raw_value(media, bytes)?, expiry: query_expiry.unwrap_or_default() }
+        ParsedPutBody { value: raw_value(media, bytes)?, expiry: query_expiry.unwrap_or_default() }
     };
     // Attach the reservation to a large value, so that it is held while the value is in the write
     // queue or in the response.
@@ -122,11 +122,14 @@ async fn put(
         reserved => (value, Some(reserved)),
     };
     let put = PutValue { key: key.clone(), value, expiry, condition, idempotency_key };
-    put_response(api.service.put_value(put).await?, headers)
+    put_response(api.session.put_value(put).await?, headers)
 }
 
 /// Builds the response to a put. The request headers determine whether it includes the value.
-pub(crate) fn put_response(result: PutOutcome, headers: &HeaderMap) -> Result<Response, Problem> {
+pub(crate) fn put_response(
+    result: PutOutcome,
+    headers: &HeaderMap,
+) -> Result<Response, ApiProblem> {
     match result {
         PutOutcome::Stored { entry, created, replayed } => {
             Ok(stored_response(entry, created, replayed, headers))
@@ -163,18 +166,18 @@ pub(super) fn stored_response(
 }
 
 /// Converts a raw request body into a value.
-fn raw_value(media: BodyType, body: Vec<u8>) -> Result<Value, Problem> {
+fn raw_value(media: BodyType, body: Vec<u8>) -> Result<Value, ApiProblem> {
     let invalid_json = |reason| {
-        Problem::new(
-            Kind::BadJson,
+        ApiProblem::new(
+            ProblemKind::BadJson,
             format!("The body is not a JSON document that can be stored: {reason}."),
         )
     };
     let media_type = match media {
         BodyType::Json => return Value::json(json::text(&body)?).map_err(invalid_json),
         BodyType::Form if parse_put(&body).is_ok() => {
-            return Err(Problem::new(
-                Kind::BadRequest,
+            return Err(ApiProblem::new(
+                ProblemKind::BadRequest,
                 "The body is JSON but was sent as a form. Send Content-Type: application/json, or \
                  application/octet-stream to store the body unchanged.",
             ));
@@ -185,7 +188,7 @@ fn raw_value(media: BodyType, body: Vec<u8>) -> Result<Value, Problem> {
     Value::new(body, media_type).map_err(invalid_json)
 }
 
-fn expiry(query: &Query<'_>) -> Result<Option<Expiry>, Problem> {
+fn expiry(query: &Query<'_>) -> Result<Option<Expiry>, ApiProblem> {
     let text = match query.get("ttl") {
         None => return Ok(None),
         Some(KEEP) => return Ok(Some(Expiry::Keep)),
@@ -199,16 +202,16 @@ fn expiry(query: &Query<'_>) -> Result<Option<Expiry>, Problem> {
 }
 
 /// Returns the problem for a write whose precondition failed, including the key's current revision.
-pub(super) fn condition_failed(current: Option<&kvstore_types::Header>) -> Problem {
+pub(super) fn condition_failed(current: Option<&kvstore_types::Header>) -> ApiProblem {
     match current {
         Some(header) => {
             let detail =
                 format!("The precondition failed: the key has revision {}.", header.revision);
-            Problem::new(Kind::PreconditionFailed, detail)
+            ApiProblem::new(ProblemKind::PreconditionFailed, detail)
                 .header(header::ETAG, headers::etag(header, ResponseFormat::Json))
         }
-        None => Problem::new(
-            Kind::PreconditionFailed,
+        None => ApiProblem::new(
+            ProblemKind::PreconditionFailed,
             "The precondition failed: the key does not exist.",
         ),
     }
@@ -217,9 +220,9 @@ pub(super) fn condition_failed(current: Option<&kvstore_types::Header>) -> Probl
 /// Adds the `KV-Key` header to a write's response, so that the client can detect a path that was
 /// rewritten in transit.
 pub(crate) fn with_key_header(
-    result: Result<Response, Problem>,
+    result: Result<Response, ApiProblem>,
     key: &Key,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let name = key::header_value(key).unwrap_or(HeaderValue::from_static(""));
     match result {
         Ok(mut response) => {

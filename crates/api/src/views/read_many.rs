@@ -7,7 +7,7 @@ use kvstore_types::{Key, limits::READ_KEYS_MAX};
 
 use super::read_value::consistency;
 use crate::{
-    problem::{Kind, Problem, ValidationErrors},
+    problem::{ApiProblem, ProblemKind, ValidationErrors},
     request::{
         body::{self, BodyLimit},
         headers::expect_json,
@@ -45,17 +45,17 @@ use crate::{
 pub(crate) async fn read_many(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let (parts, body) = request.into_parts();
     let query = Query::parse(parts.uri.query(), &["consistency"])?;
     let consistency = consistency(&query)?;
     expect_json(&parts.headers)?;
-    let limit = BodyLimit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
+    let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let keys = parse_keys(&received.bytes)?;
     drop(received);
     let ReadManyResult { entries, applied, reservation } =
-        api.service.read_many(&keys, consistency).await?;
+        api.session.read_many(&keys, consistency).await?;
     let expires = entries.iter().flatten().any(|entry| entry.header.expires_at.is_some());
     let elements = entries
         .into_iter()
@@ -70,12 +70,16 @@ pub(crate) async fn read_many(
     Ok(response)
 }
 
-fn parse_keys(body: &[u8]) -> Result<Vec<Key>, Problem> {
+fn parse_keys(body: &[u8]) -> Result<Vec<Key>, ApiProblem> {
     let text = json::text(body)?;
     json::check_syntax(text)?;
     let mut errors = ValidationErrors::default();
     let keys = keys(text, &mut errors);
-    if errors.count() == 0 { Ok(keys) } else { Err(Problem::with_errors(Kind::BadBody, errors)) }
+    if errors.count() == 0 {
+        Ok(keys)
+    } else {
+        Err(ApiProblem::with_errors(ProblemKind::BadBody, errors))
+    }
 }
 
 fn keys(text: &str, errors: &mut ValidationErrors) -> Vec<Key> {

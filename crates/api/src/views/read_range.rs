@@ -10,7 +10,7 @@ use kvstore_types::{
 
 use super::read_value::consistency;
 use crate::{
-    problem::{Problem, sentence},
+    problem::{ApiProblem, sentence},
     request::{
         body::UnknownLengthBody,
         query::{Query, bad_query},
@@ -28,8 +28,8 @@ use crate::{
 /// List keys
 ///
 /// Returns one page of entries, sorted by the bytes of their keys. If `has_more` is true, the
-/// response contains `next_cursor`, and the next page starts after that key. This also applies to a
-/// page on which a search found nothing.
+/// response contains `next_cursor`, and the next page starts after that key. With `contains`, a
+/// page can be empty even though `has_more` is true.
 ///
 /// With `?key=`, this operation reads a single key like `/kv/{key}/`. Use it for keys whose path a
 /// client or proxy would rewrite.
@@ -51,7 +51,7 @@ use crate::{
             }))),
             ("previews" = (summary = "With `preview=2`", value = json!({
                 "count": 1, "has_more": false,
-                "results": [examples::with(examples::with(examples::listed("user:1", 42), "size", 3), "preview", "Ad")],
+                "results": [examples::with_field(examples::with_field(examples::listed("user:1", 42), "size", 3), "preview", "Ad")],
             }))),
             ("folders" = (summary = "With `keys_only=true&delimiter=/`", value = json!({
                 "count": 1, "results": [examples::listed("user:1", 42)], "prefixes": ["fruit/"], "has_more": false,
@@ -70,12 +70,12 @@ use crate::{
 pub(crate) async fn read_range(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let query = Query::parse(request.uri().query(), PARAMETERS)?;
     let consistency = consistency(&query)?;
     let mut scan = range_query(&query)?;
     if let Some(delimiter) = query.non_empty("delimiter") {
-        return folders(api, scan, &query, delimiter).await;
+        return delimited_response(api, scan, &query, delimiter).await;
     }
     if query.flag("folders_only")? {
         return Err(bad_query(
@@ -85,15 +85,15 @@ pub(crate) async fn read_range(
     if query.flag("count_only")? {
         scan.projection = Projection::Header;
     }
-    let ReadRangeResult { page, reservation } = api.service.read_range(&scan, consistency).await?;
-    let applied = (consistency == Consistency::Stale && api.service.reports_applied_revision())
+    let ReadRangeResult { page, reservation } = api.session.read_range(&scan, consistency).await?;
+    let applied = (consistency == Consistency::Stale && api.session.reports_applied_revision())
         .then_some(page.applied);
     let mut response = if query.flag("count_only")? {
         let mut out = format!("{{\"count\":{},\"results\":[]", page.entries.len()).into_bytes();
         write_cursor_fields(&mut out, page.next.as_ref());
         headers::kv_json(StatusCode::OK, Body::from(out))
     } else {
-        let listing = Listing {
+        let listing = PageContents {
             entries: page.entries,
             prefixes: None,
             next: page.next,
@@ -121,12 +121,12 @@ const PARAMETERS: &[&str] = &[
     "consistency",
 ];
 
-async fn folders(
+async fn delimited_response(
     api: &RequestContext<'_>,
     scan: RangeQuery,
     query: &Query<'_>,
     delimiter: &str,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     if query.flag("count_only")? || query.get("consistency") == Some("stale") {
         return Err(bad_query(
             "delimiter cannot be combined with count_only or consistency=stale.".to_owned(),
@@ -142,13 +142,17 @@ async fn folders(
     let folders =
         DelimitedQuery { scan, prefix, delimiter, prefixes_only: query.flag("folders_only")? };
     let DelimitedPage { entries, prefixes, next, reservations } =
-        api.service.read_delimited(folders).await?;
-    page_response(api, Listing { entries, prefixes: Some(prefixes), next, reservations }, query)
-        .await
+        api.session.read_delimited(folders).await?;
+    page_response(
+        api,
+        PageContents { entries, prefixes: Some(prefixes), next, reservations },
+        query,
+    )
+    .await
 }
 
 /// The contents of one page.
-struct Listing {
+struct PageContents {
     entries: Vec<Entry>,
     /// The common prefixes, if the request has a delimiter.
     prefixes: Option<Vec<String>>,
@@ -159,26 +163,26 @@ struct Listing {
 /// Adds value previews to a page. The page may be shortened as a result.
 async fn with_previews(
     api: &RequestContext<'_>,
-    mut page: Listing,
+    mut page: PageContents,
     bytes: usize,
     query: &Query<'_>,
-) -> Result<Listing, Problem> {
+) -> Result<PageContents, ApiProblem> {
     let PreviewPage { entries, truncated_after: cut_after, reservations } =
-        api.service.read_previews(page.entries, bytes, consistency(query)?).await?;
+        api.session.read_previews(page.entries, bytes, consistency(query)?).await?;
     if let (Some(last), Some(prefixes)) = (&cut_after, &mut page.prefixes) {
         let reverse = query.flag("reverse")?;
         prefixes.retain(|prefix| (prefix.as_str() < last.as_str()) != reverse);
     }
     page.reservations.extend(reservations);
-    Ok(Listing { entries, next: cut_after.or(page.next), ..page })
+    Ok(PageContents { entries, next: cut_after.or(page.next), ..page })
 }
 
 async fn page_response(
     api: &RequestContext<'_>,
-    page: Listing,
+    page: PageContents,
     query: &Query<'_>,
-) -> Result<Response, Problem> {
-    let (Listing { entries, prefixes, next, reservations }, to_element): (
+) -> Result<Response, ApiProblem> {
+    let (PageContents { entries, prefixes, next, reservations }, to_element): (
         _,
         fn(Entry) -> ArrayElement,
     ) = match preview(query)? {
@@ -237,7 +241,7 @@ pub(super) fn write_cursor_fields(out: &mut Vec<u8>, next: Option<&Key>) {
 pub(crate) async fn head_range(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let mut response = read_range(api, request).await?;
     *response.body_mut() = Body::new(UnknownLengthBody);
     response.headers_mut().remove(header::CONTENT_LENGTH);
@@ -245,7 +249,7 @@ pub(crate) async fn head_range(
 }
 
 /// Parses the query parameter `name` as a key.
-pub(super) fn key_parameter(query: &Query<'_>, name: &str) -> Result<Option<Key>, Problem> {
+pub(super) fn key_parameter(query: &Query<'_>, name: &str) -> Result<Option<Key>, ApiProblem> {
     query
         .non_empty(name)
         .map(Key::new)
@@ -254,7 +258,7 @@ pub(super) fn key_parameter(query: &Query<'_>, name: &str) -> Result<Option<Key>
 }
 
 /// Returns the key range selected by `start`, `end` and `prefix`.
-pub(super) fn key_range(query: &Query<'_>) -> Result<KeyRange, Problem> {
+pub(super) fn key_range(query: &Query<'_>) -> Result<KeyRange, ApiProblem> {
     let range = KeyRange::new(
         key_parameter(query, "start")?,
         key_parameter(query, "end")?,
@@ -263,12 +267,12 @@ pub(super) fn key_range(query: &Query<'_>) -> Result<KeyRange, Problem> {
     range.map_err(|error| bad_query(sentence(&error.to_string())))
 }
 
-fn range_query(query: &Query<'_>) -> Result<RangeQuery, Problem> {
+fn range_query(query: &Query<'_>) -> Result<RangeQuery, ApiProblem> {
     Ok(RangeQuery {
         range: key_range(query)?,
         filter: query.non_empty("contains").map(KeyFilter::contains),
         after: key_parameter(query, "cursor")?,
-        limit: query.get("limit").map_or(Ok(PAGE_ENTRIES_MAX), limit)?,
+        limit: query.get("limit").map_or(Ok(PAGE_ENTRIES_MAX), parse_limit)?,
         reverse: query.flag("reverse")?,
         projection: if preview(query)?.is_some() || query.flag("keys_only")? {
             Projection::Header
@@ -279,7 +283,7 @@ fn range_query(query: &Query<'_>) -> Result<RangeQuery, Problem> {
 }
 
 /// Returns the preview length in bytes, if previews were requested.
-fn preview(query: &Query<'_>) -> Result<Option<usize>, Problem> {
+fn preview(query: &Query<'_>) -> Result<Option<usize>, ApiProblem> {
     let Some(text) = query.get("preview") else { return Ok(None) };
     if query.flag("count_only")? {
         return Err(bad_query("preview cannot be combined with count_only.".to_owned()));
@@ -292,7 +296,7 @@ fn preview(query: &Query<'_>) -> Result<Option<usize>, Problem> {
 
 /// Parses `limit`. An integer above the maximum page size is reduced to that maximum, even if it
 /// overflows `usize`.
-pub(super) fn limit(text: &str) -> Result<usize, Problem> {
+pub(super) fn parse_limit(text: &str) -> Result<usize, ApiProblem> {
     let digits = text.strip_prefix('+').unwrap_or(text);
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
     let limit = digits.parse().unwrap_or(PAGE_ENTRIES_MAX).min(PAGE_ENTRIES_MAX);

@@ -8,11 +8,11 @@ use serde_json::json;
 
 use super::put_value::condition_failed;
 use crate::{
-    problem::{Kind, Problem},
+    problem::{ApiProblem, ProblemKind},
     request::{
         accept::{self, ResponseFormat},
         body::UnknownLengthBody,
-        conditions::{self, Precondition},
+        conditions::{self, PreconditionOutcome},
         key,
         query::{Query, bad_query},
         range::{self, RequestedRange},
@@ -31,7 +31,7 @@ const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
 ///
 /// Returns the entry as JSON by default. With `?raw=true` or `Accept: application/octet-stream`,
 /// the response is the raw value with its stored media type. The raw value is also returned if it
-/// is an image, audio or video whose type `Accept` prefers to JSON.
+/// is an image, audio or video whose type `PeerAcceptor` prefers to JSON.
 ///
 /// Raw values support `Range` requests, which return status 206. That status is not listed below
 /// because a second success status would change the return types of generated clients.
@@ -43,10 +43,10 @@ const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
     responses(
         (status = 200, description = "The entry", body = schemas::Entry, examples(
             ("a_text" = (summary = "A string", value = json!(examples::entry("user:1", "Ada", 1, 42)))),
-            ("a_document" = (summary = "JSON", value = json!(examples::document("user:2", json!({ "name": "Ada", "born": 1815 }), 1, 43)))),
+            ("a_document" = (summary = "JSON", value = json!(examples::json_entry("user:2", json!({ "name": "Ada", "born": 1815 }), 1, 43)))),
             ("base64" = (
                 summary = "Binary data",
-                value = json!(examples::with(examples::entry("logo", "iVBORw0KGgo=", 1, 44), "encoding", "base64"))
+                value = json!(examples::with_field(examples::entry("logo", "iVBORw0KGgo=", 1, 44), "encoding", "base64"))
             )),
         )),
         (status = 304, description = "The ETag in `If-None-Match` is still current, or the value \
@@ -56,10 +56,10 @@ const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
 pub(crate) async fn read_value(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let read = ReadParameters::parse(&request)?;
     let ReadValueResult { entry, applied } =
-        api.service.read_value(&read.key, Projection::Full, read.consistency).await?;
+        api.session.read_value(&read.key, Projection::Full, read.consistency).await?;
     let entry = entry.ok_or_else(|| not_found_as_of(applied))?;
     let header = entry.header;
     let format = read.format(&request, entry.media_type.as_ref());
@@ -67,7 +67,7 @@ pub(crate) async fn read_value(
         return Ok(response);
     }
     if format == ResponseFormat::Json {
-        return Ok(json(entry_body(entry), &header, applied));
+        return Ok(entry_json_response(entry_body(entry), &header, applied));
     }
     let value = entry.value.unwrap_or_default();
     let length = value.len();
@@ -96,8 +96,8 @@ pub(crate) async fn read_value(
             Ok(response)
         }
         RequestedRange::Unsatisfiable => {
-            let problem = Problem::new(
-                Kind::RangeNotSatisfiable,
+            let problem = ApiProblem::new(
+                ProblemKind::RangeNotSatisfiable,
                 format!(
                     "The value has {length} bytes. Request a range that starts before its end."
                 ),
@@ -112,11 +112,11 @@ pub(crate) async fn read_value(
 /// Builds the JSON response to an unconditional read.
 pub(crate) fn unconditional_read_response(
     read: Result<ReadValueResult, ServiceError>,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let ReadValueResult { entry, applied } = read?;
     let entry = entry.ok_or_else(|| not_found_as_of(applied))?;
     let header = entry.header;
-    Ok(json(entry_body(entry), &header, applied))
+    Ok(entry_json_response(entry_body(entry), &header, applied))
 }
 
 /// Read a value (headers only)
@@ -134,17 +134,17 @@ pub(crate) fn unconditional_read_response(
 pub(crate) async fn head_value(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let read = ReadParameters::parse(&request)?;
     let ReadValueResult { entry, applied } =
-        api.service.read_value(&read.key, Projection::Header, read.consistency).await?;
+        api.session.read_value(&read.key, Projection::Header, read.consistency).await?;
     let Entry { header, media_type, .. } = entry.ok_or_else(|| not_found_as_of(applied))?;
     let format = read.format(&request, media_type.as_ref());
     if let Some(response) = not_modified(request.headers(), &header, format, applied)? {
         return Ok(response);
     }
     if format == ResponseFormat::Json {
-        return Ok(json(Body::new(UnknownLengthBody), &header, applied));
+        return Ok(entry_json_response(Body::new(UnknownLengthBody), &header, applied));
     }
     let mut response =
         raw_response(Body::new(UnknownLengthBody), &header, media_type.as_ref(), applied);
@@ -155,13 +155,13 @@ pub(crate) async fn head_value(
 /// The parsed parameters of a read request.
 struct ReadParameters {
     key: Key,
-    /// The format selected by the `raw` parameter, which takes precedence over `Accept`.
+    /// The format selected by the `raw` parameter, which takes precedence over `PeerAcceptor`.
     format: Option<ResponseFormat>,
     consistency: Consistency,
 }
 
 impl ReadParameters {
-    fn parse(request: &Request) -> Result<Self, Problem> {
+    fn parse(request: &Request) -> Result<Self, ApiProblem> {
         let (key, query) = key::key_and_query(request.uri(), &["raw", "consistency"])?;
         let format = match query.get("raw") {
             None => None,
@@ -178,7 +178,7 @@ impl ReadParameters {
 }
 
 /// Parses the `consistency` parameter.
-pub(super) fn consistency(query: &Query<'_>) -> Result<Consistency, Problem> {
+pub(super) fn consistency(query: &Query<'_>) -> Result<Consistency, ApiProblem> {
     match query.get("consistency") {
         None | Some("linearizable") => Ok(Consistency::Linearizable),
         Some("stale") => Ok(Consistency::Stale),
@@ -195,15 +195,15 @@ fn not_modified(
     entry: &Header,
     format: ResponseFormat,
     applied: Option<Revision>,
-) -> Result<Option<Response>, Problem> {
+) -> Result<Option<Response>, ApiProblem> {
     match conditions::evaluate_read(
         headers,
         || headers::etag(entry, format),
         Some(entry.updated_at),
     ) {
-        Precondition::Passed => return Ok(None),
-        Precondition::Failed => return Err(condition_failed(Some(entry))),
-        Precondition::NotModified => {}
+        PreconditionOutcome::Passed => return Ok(None),
+        PreconditionOutcome::Failed => return Err(condition_failed(Some(entry))),
+        PreconditionOutcome::NotModified => {}
     }
     let mut response = headers::kv(StatusCode::NOT_MODIFIED, Body::empty());
     headers::set_entry_headers(response.headers_mut(), entry, format);
@@ -211,7 +211,7 @@ fn not_modified(
     Ok(Some(response))
 }
 
-fn json(body: Body, entry: &Header, applied: Option<Revision>) -> Response {
+fn entry_json_response(body: Body, entry: &Header, applied: Option<Revision>) -> Response {
     let mut response = headers::kv_json(StatusCode::OK, body);
     headers::set_entry_headers(response.headers_mut(), entry, ResponseFormat::Json);
     headers::set_applied_revision(response.headers_mut(), applied);
@@ -262,11 +262,11 @@ fn safe_content_type(media_type: Option<&MediaType>) -> HeaderValue {
 }
 
 /// Returns the problem for a key that does not exist.
-pub(super) fn not_found() -> Problem {
-    Problem::new(Kind::KeyNotFound, "The key does not exist, or it has expired.")
+pub(super) fn not_found() -> ApiProblem {
+    ApiProblem::new(ProblemKind::KeyNotFound, "The key does not exist, or it has expired.")
 }
 
-fn not_found_as_of(applied: Option<Revision>) -> Problem {
+fn not_found_as_of(applied: Option<Revision>) -> ApiProblem {
     match applied {
         None => not_found(),
         Some(revision) => not_found()

@@ -5,7 +5,7 @@ use http::StatusCode;
 use kvstore_types::RestoreOutcome;
 
 use crate::{
-    problem::{Kind, Problem, ValidationErrors},
+    problem::{ApiProblem, ProblemKind, ValidationErrors},
     request::{
         body::{self, BodyLimit},
         conditions,
@@ -43,24 +43,24 @@ use crate::{
 pub(crate) async fn restore(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let (parts, body) = request.into_parts();
     Query::parse(parts.uri.query(), &[])?;
     conditions::reject_on_batch(&parts.headers)?;
     expect_json(&parts.headers)?;
-    let limit = BodyLimit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
+    let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let batch = parse_restore(&received.bytes)?;
     let _reservation =
         received.into_batch_reservation(api, batch.items().len(), batch.weight()).await?;
     let (count, expected) = (batch.items().len(), batch.expected());
-    match api.service.restore(batch).await? {
+    match api.session.restore(batch).await? {
         RestoreOutcome::Restored { applied } => {
             let document = format!("{{\"count\":{count},\"applied_revision\":{applied}}}");
             Ok(headers::kv_json(StatusCode::OK, Body::from(document)))
         }
-        RestoreOutcome::Moved { applied } => Err(Problem::new(
-            Kind::PreconditionFailed,
+        RestoreOutcome::Moved { applied } => Err(ApiProblem::new(
+            ProblemKind::PreconditionFailed,
             format!(
                 "The store's last applied revision is {applied} instead of {expected}, so \
                  something else has written to it. Restore into an empty store, and stop all \
@@ -78,7 +78,7 @@ pub(crate) async fn restore(
                     format!("the key already has a different entry{revision_note}"),
                 );
             }
-            Err(Problem::with_errors(Kind::PreconditionFailed, errors))
+            Err(ApiProblem::with_errors(ProblemKind::PreconditionFailed, errors))
         }
         RestoreOutcome::Ahead(positions) => {
             let mut errors = ValidationErrors::default();
@@ -89,7 +89,7 @@ pub(crate) async fn restore(
                      the clock is correct",
                 );
             }
-            Err(Problem::with_errors(Kind::BadBody, errors))
+            Err(ApiProblem::with_errors(ProblemKind::BadBody, errors))
         }
     }
 }

@@ -4,7 +4,7 @@ use axum::extract::Request;
 use http::{HeaderValue, StatusCode, header};
 
 use crate::{
-    problem::Problem,
+    problem::ApiProblem,
     request::{accept, query::Query},
     response::{Response, headers},
     serializers::schemas,
@@ -31,7 +31,7 @@ use crate::{
 pub(crate) async fn schema(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
     let yaml =
         ["application/yaml", "application/x-yaml", "text/yaml", "application/vnd.oai.openapi"]

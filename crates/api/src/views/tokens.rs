@@ -4,14 +4,14 @@ use std::num::NonZeroU32;
 
 use axum::extract::Request;
 use http::StatusCode;
-use kvstore_service::{NewToken, TokenRecord};
+use kvstore_service::{TokenRecord, TokenSpec};
 use kvstore_types::{Timestamp, json_fault, limits::TTL_SECONDS_MAX};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::{
     operation::TOKENS,
-    problem::{Kind, Problem, ValidationErrors},
+    problem::{ApiProblem, ProblemKind, ValidationErrors},
     request::{
         body::{self, BodyLimit},
         headers::expect_json,
@@ -98,15 +98,18 @@ pub(crate) struct TokenBody {
 }
 
 impl TokenBody {
-    fn validate(self) -> Result<NewToken, Problem> {
+    fn validate(self) -> Result<TokenSpec, ApiProblem> {
         let mut errors = ValidationErrors::default();
         let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
         if !(1..=NAME_CHARS_MAX).contains(&self.name.len())
             || !self.name.bytes().all(is_name_byte)
             || self.name == "-"
         {
-            errors
-                .push("/name", "must consist of 1 to 64 letters, digits, hyphens and underscores");
+            errors.push(
+                "/name",
+                "must consist of 1 to 64 letters, digits, hyphens and underscores, and must not \
+                 be a single hyphen",
+            );
         }
         let grants = match (self.grants, self.rights) {
             (None, rights) => vec![
@@ -143,9 +146,9 @@ impl TokenBody {
             errors.push("/requests_per_second", format!("must be an integer from 1 to {RATE_MAX}"));
         }
         if errors.count() > 0 {
-            return Err(Problem::with_errors(Kind::BadBody, errors));
+            return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
         }
-        Ok(NewToken {
+        Ok(TokenSpec {
             name: self.name,
             grants,
             ttl_seconds: self.ttl,
@@ -171,10 +174,10 @@ impl TokenBody {
 pub(crate) async fn read_tokens(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
     let tokens = api
-        .service
+        .session
         .tokens()
         .await?
         .into_iter()
@@ -211,9 +214,9 @@ pub(crate) async fn read_tokens(
 pub(crate) async fn create_token(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     let body: TokenBody = json_body(api, request).await?;
-    let (record, token) = api.service.create_token(body.validate()?).await?;
+    let (record, token) = api.session.create_token(body.validate()?).await?;
     Ok(json_response(StatusCode::CREATED, &Token::from_record(record, Some(token))))
 }
 
@@ -231,11 +234,14 @@ pub(crate) async fn create_token(
 pub(crate) async fn revoke_token(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<Response, Problem> {
+) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
     let name = request.uri().path().strip_prefix(TOKENS).unwrap_or_default().trim_end_matches('/');
-    if !api.service.revoke_token(name).await? {
-        return Err(Problem::new(Kind::TokenNotFound, "There is no token with this name."));
+    if !api.session.revoke_token(name).await? {
+        return Err(ApiProblem::new(
+            ProblemKind::TokenNotFound,
+            "There is no token with this name.",
+        ));
     }
     Ok(headers::no_content())
 }
@@ -251,18 +257,18 @@ pub(super) fn format_timestamp(time: Timestamp) -> String {
 pub(super) async fn json_body<T: for<'de> Deserialize<'de>>(
     api: &RequestContext<'_>,
     request: Request,
-) -> Result<T, Problem> {
+) -> Result<T, ApiProblem> {
     let (parts, body) = request.into_parts();
     Query::parse(parts.uri.query(), &[])?;
     expect_json(&parts.headers)?;
-    let limit = BodyLimit { bytes: api.service.limits().body_bytes_max, name: "max_body_bytes" };
+    let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let text = json::text(&received.bytes)?;
     json::check_syntax(text)?;
     serde_json::from_str(text).map_err(|error| {
         let mut errors = ValidationErrors::default();
         errors.push("", json_fault(&error));
-        Problem::with_errors(Kind::BadBody, errors)
+        ApiProblem::with_errors(ProblemKind::BadBody, errors)
     })
 }
 

@@ -2,17 +2,17 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Connection, Server, Setup, TestResponse, within};
+use crate::support::{ApiTestConfig, ApiTestServer, RawHttpConnection, TestResponse, within};
 
 pub(crate) const ROOT_TOKEN: &str = "the-server's-own";
 pub(crate) const TOKENS: &str = "/kv-store/v1/tokens/";
 
-pub(crate) async fn start() -> Server {
-    Server::with(Setup { token: Some(ROOT_TOKEN), ..Setup::default() }).await
+pub(crate) async fn start() -> ApiTestServer {
+    ApiTestServer::with(ApiTestConfig { token: Some(ROOT_TOKEN), ..ApiTestConfig::default() }).await
 }
 
 pub(crate) async fn call(
-    server: &Server,
+    server: &ApiTestServer,
     token: &str,
     method: &str,
     path: &str,
@@ -26,7 +26,7 @@ pub(crate) async fn call(
     server.call(method, path, &headers, body.as_bytes()).await
 }
 
-pub(crate) async fn token(server: &Server, body: Value) -> String {
+pub(crate) async fn token(server: &ApiTestServer, body: Value) -> String {
     let created = call(server, ROOT_TOKEN, "POST", TOKENS, &body.to_string()).await;
     assert_eq!(created.status, 201, "{}", created.text());
     created.json()["token"].as_str().unwrap().to_owned()
@@ -93,7 +93,7 @@ async fn invalid_or_revoked_token_is_rejected() {
 
 #[tokio::test]
 async fn creating_a_token_requires_a_root_token() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server
         .post_json(TOKENS, r#"{"name":"a","rights":["read"]}"#)
         .await
@@ -105,10 +105,10 @@ async fn requests_over_the_rate_limit_are_rejected() {
     let server = start().await;
     let secret =
         token(&server, json!({ "name": "a", "rights": ["read"], "requests_per_second": 2 })).await;
-    let statuses = [0; 4].map(|_| call(&server, &secret, "GET", "/kv-store/v1/kv/a/", ""));
+    let requests = [0; 4].map(|_| call(&server, &secret, "GET", "/kv-store/v1/kv/a/", ""));
     let mut limited = 0;
-    for status in statuses {
-        let response = status.await;
+    for request in requests {
+        let response = request.await;
         if response.status == 429 {
             response.problem(429, "rate-limited");
             assert!(
@@ -180,11 +180,11 @@ async fn signed_url_allows_only_its_target_and_expires() {
 /// Opens a connection and sends only the request headers, so that the server is waiting for the
 /// body.
 async fn send_headers_only(
-    server: &Server,
+    server: &ApiTestServer,
     token: &str,
     request: &str,
     length: usize,
-) -> Connection {
+) -> RawHttpConnection {
     let mut connection = server.connect().await;
     let headers = format!(
         "{request} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\nExpect: \
@@ -221,7 +221,7 @@ async fn pending_bodies_do_not_block_other_requests() {
 
 #[tokio::test]
 async fn key_may_contain_the_signature_parameter() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let path = "/kv-store/v1/kv/a&link=b/";
     assert_eq!(server.put_json(path, r#"{"value":"x"}"#).await.status, 201);
     assert_eq!(server.get(path).await.json()["key"], "a&link=b");

@@ -1,15 +1,15 @@
 //! Tests for the backup endpoint's authentication and error responses. The archive itself is tested
 //! against the server binary, which has a data directory.
 
-use kvstore_service::Limits;
+use kvstore_service::ServiceLimits;
 
-use crate::support::{Server, Setup};
+use crate::support::{ApiTestConfig, ApiTestServer};
 
 const BACKUP: &str = "/kv-store/v1/backup/";
 
 #[tokio::test]
 async fn in_memory_store_reports_that_backup_is_unsupported() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let problem = server.get(BACKUP).await.problem(501, "not-supported");
     assert!(problem["detail"].as_str().unwrap().contains("no files"), "{problem}");
     assert_eq!(server.budget.used(), 0, "the backup's memory reservation should be released");
@@ -19,7 +19,7 @@ async fn in_memory_store_reports_that_backup_is_unsupported() {
 
 #[tokio::test]
 async fn invalid_backup_requests_are_rejected() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for query in ["rate_mb=fast", "rate_mb=-1", "rate_mb=", "rate=1", "rate_mb=1&rate_mb=1"] {
         server.get(&format!("{BACKUP}?{query}")).await.problem(400, "bad-query");
     }
@@ -30,8 +30,13 @@ async fn invalid_backup_requests_are_rejected() {
 
 #[tokio::test]
 async fn backup_requires_a_token_and_is_not_shed() {
-    let limits = Limits { requests_max: 0, ..Limits::default() };
-    let server = Server::with(Setup { token: Some("secret"), limits, ..Setup::default() }).await;
+    let limits = ServiceLimits { requests_max: 0, ..ServiceLimits::default() };
+    let server = ApiTestServer::with(ApiTestConfig {
+        token: Some("secret"),
+        limits,
+        ..ApiTestConfig::default()
+    })
+    .await;
     server.get(BACKUP).await.problem(401, "unauthorized");
     let bearer = [("Authorization", "Bearer secret")];
     server.call("GET", "/kv-store/v1/kv/", &bearer, b"").await.problem(503, "overloaded");

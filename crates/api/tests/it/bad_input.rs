@@ -1,15 +1,15 @@
 //! Tests that invalid requests are rejected with the correct problem and change nothing.
 
-use kvstore_service::Limits;
+use kvstore_service::ServiceLimits;
 use serde_json::json;
 
-use crate::support::{Server, Setup, request};
+use crate::support::{ApiTestConfig, ApiTestServer, request};
 
 const A: &str = "/kv-store/v1/kv/a/";
 
 #[tokio::test]
 async fn invalid_keys_are_rejected_by_every_method() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.put(A, "kept").await;
     let before = server.list_all().await;
     let long = "k".repeat(256);
@@ -55,7 +55,7 @@ async fn invalid_keys_are_rejected_by_every_method() {
 
 #[tokio::test]
 async fn invalid_json_is_rejected_with_line_and_column() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.put(A, "kept").await;
     let before = server.list_all().await;
     let deep = "[".repeat(10_000);
@@ -122,7 +122,7 @@ async fn invalid_json_is_rejected_with_line_and_column() {
 
 #[tokio::test]
 async fn invalid_single_key_parameters_are_rejected() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.put(A, "kept").await;
     let before = server.list_all().await;
     for (method, query) in [
@@ -171,7 +171,7 @@ async fn invalid_single_key_parameters_are_rejected() {
 
 #[tokio::test]
 async fn unknown_paths_and_methods_are_rejected() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for path in [
         "/nothing",
         "/kv-store",
@@ -204,8 +204,9 @@ async fn unknown_paths_and_methods_are_rejected() {
 
 #[tokio::test]
 async fn oversized_body_error_names_the_limit() {
-    let limits = Limits { value_bytes_max: 1_000, body_bytes_max: 5_000, ..Limits::default() };
-    let server = Server::with(Setup { limits, ..Setup::default() }).await;
+    let limits =
+        ServiceLimits { value_bytes_max: 1_000, body_bytes_max: 5_000, ..ServiceLimits::default() };
+    let server = ApiTestServer::with(ApiTestConfig { limits, ..ApiTestConfig::default() }).await;
     let chunked = |path: &str, media: &str, size: usize| {
         let headers = format!(
             "PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: {media}\r\n\
@@ -253,7 +254,7 @@ async fn oversized_body_error_names_the_limit() {
 
 #[tokio::test]
 async fn rejected_body_does_not_affect_the_next_request() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let mut connection = server.connect().await;
     connection.send(&request("PUT", "/kv-store/v1/kv/%zz/", &[], b"small body")).await;
     connection.response("PUT").await.problem(400, "bad-key");
@@ -263,7 +264,7 @@ async fn rejected_body_does_not_affect_the_next_request() {
 
 #[tokio::test]
 async fn problem_detail_ends_with_a_single_period() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for value in ["é", "a", "iVBORw0KGgo"] {
         let body = format!("{{\"value\": \"{value}\", \"encoding\": \"base64\"}}");
         let problem = server.put_json("/kv-store/v1/kv/a/", &body).await.problem(400, "bad-body");

@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::support::Server;
+use crate::support::ApiTestServer;
 
 const BATCH: &str = "/kv-store/v1/kv/batch/";
 
 #[tokio::test]
 async fn batch_stores_all_items_and_returns_them_in_order() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let body = json!({"items": [
         {"key": "b", "value": "2", "ttl": 10},
         {"key": "a", "value": "AP8=", "encoding": "base64"},
@@ -51,7 +51,7 @@ async fn batch_stores_all_items_and_returns_them_in_order() {
 
 #[tokio::test]
 async fn item_conditions_accept_revisions_and_etags() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for to_condition in [
         |revision: u64| json!(revision),
         |revision| json!(format!("\"{revision}\"")),
@@ -89,7 +89,7 @@ async fn item_conditions_accept_revisions_and_etags() {
 
 #[tokio::test]
 async fn batch_with_idempotency_key_is_applied_once() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let headers = [("Idempotency-Key", "b-1"), ("Content-Type", "application/json")];
     let body = br#"{"items": [{"key": "a", "value": "1"}, {"key": "b", "value": "2"}]}"#;
     let reformatted = br#"{"items":[{"value":"\u0031","key":"a"},{"key":"b","value":"2"}]}"#;
@@ -103,7 +103,7 @@ async fn batch_with_idempotency_key_is_applied_once() {
 
 #[tokio::test]
 async fn invalid_batch_reports_every_error_and_writes_nothing() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.put("/kv-store/v1/kv/kept/", "x").await;
     let before = server.list_all().await;
     let body = r#"{"items": [
@@ -170,7 +170,7 @@ async fn invalid_batch_reports_every_error_and_writes_nothing() {
 
 #[tokio::test]
 async fn batch_size_is_limited() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let batch_of = |count: usize| {
         json!({"items": (0..count).map(|at| json!({"key": format!("k{at:05}"), "value": "v"})).collect::<Vec<_>>()}).to_string()
     };
@@ -199,7 +199,7 @@ async fn batch_size_is_limited() {
 
 #[tokio::test]
 async fn batch_rejects_conditional_headers_and_non_json_bodies() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let body = br#"{"items": [{"key": "a", "value": "1"}]}"#;
     for name in [
         "If-Match",
@@ -240,7 +240,7 @@ async fn batch_rejects_conditional_headers_and_non_json_bodies() {
 
 #[tokio::test]
 async fn batch_supports_puts_deletes_and_checks() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.put("/kv-store/v1/kv/old/", "1").await;
     let lock = server.put("/kv-store/v1/kv/lock/", "mine").await.json();
     let batch = |revision: &serde_json::Value| {
@@ -279,7 +279,7 @@ async fn batch_supports_puts_deletes_and_checks() {
 
 #[tokio::test]
 async fn item_must_have_exactly_one_operation() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for (item, pointer) in [
         (r#"{"key": "a"}"#, "/items/0"),
         (r#"{"key": "a", "value": "1", "delete": true}"#, "/items/0"),
@@ -313,7 +313,7 @@ async fn item_must_have_exactly_one_operation() {
 
 #[tokio::test]
 async fn replayed_delete_of_missing_key_does_not_delete_new_value() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let once = [("Idempotency-Key", "once")];
     server.call("DELETE", "/kv-store/v1/kv/a/", &once, b"").await.problem(404, "key-not-found");
     server.put("/kv-store/v1/kv/a/", "1").await;
@@ -325,7 +325,7 @@ async fn replayed_delete_of_missing_key_does_not_delete_new_value() {
 
 #[tokio::test]
 async fn batch_applies_increments_and_merges_atomically() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let items = r#"{"items": [
         {"key": "stock", "increment": -2, "if_match": "*"}, {"key": "order", "merge": {"state": "paid", "due": null}, "ttl": 60},
         {"key": "today", "increment": 1, "initial_ttl": 60}, {"key": "note", "value": "x"}
@@ -370,7 +370,7 @@ async fn batch_applies_increments_and_merges_atomically() {
 
 #[tokio::test]
 async fn batch_patches_are_validated_like_single_patches() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for (item, pointer) in [
         (r#"{"key": "a", "increment": 1, "value": 1}"#, "/items/0"),
         (r#"{"key": "a", "increment": 1, "merge": {}}"#, "/items/0"),

@@ -1,12 +1,12 @@
 //! Tests for conditional writes and reads.
 
-use crate::support::Server;
+use crate::support::ApiTestServer;
 
 const A: &str = "/kv-store/v1/kv/a/";
 
 #[tokio::test]
 async fn if_match_replaces_only_the_given_revision() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let missing = server.call("PUT", A, &[("If-Match", "\"1\"")], b"x").await;
     missing.problem(412, "precondition-failed");
     assert_eq!((missing.header("etag"), missing.header("kv-key")), (None, Some("a")));
@@ -36,7 +36,7 @@ async fn if_match_replaces_only_the_given_revision() {
 
 #[tokio::test]
 async fn if_none_match_star_creates_once() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let headers = [("If-None-Match", "*")];
     let first = server.call("PUT", A, &headers, b"1").await;
     assert_eq!(first.status, 201);
@@ -48,7 +48,7 @@ async fn if_none_match_star_creates_once() {
 
 #[tokio::test]
 async fn unsupported_conditions_are_rejected_without_changes() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.put(A, "kept").await;
     let before = server.list_all().await;
     for headers in [
@@ -80,7 +80,7 @@ async fn unsupported_conditions_are_rejected_without_changes() {
 
 #[tokio::test]
 async fn read_with_current_etag_returns_304() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let tag = server.put(A, "x").await.header("etag").unwrap().to_owned();
     for sent in [tag.clone(), format!("W/{tag}"), format!("\"0\", {tag}"), "*".to_owned()] {
         for method in ["GET", "HEAD"] {
@@ -112,15 +112,19 @@ async fn read_with_current_etag_returns_304() {
 /// If the header were ignored, a client could overwrite another client's write.
 #[tokio::test]
 async fn writes_honor_if_unmodified_since() {
-    let server = Server::start().await;
-    let [before, then] = ["Sun, 22 Nov 2026 20:59:59 GMT", "Sun, 22 Nov 2026 21:00:00 GMT"]
-        .map(|date| [("If-Unmodified-Since", date)]);
+    let server = ApiTestServer::start().await;
+    let [before, at_write_time] =
+        ["Sun, 22 Nov 2026 20:59:59 GMT", "Sun, 22 Nov 2026 21:00:00 GMT"]
+            .map(|date| [("If-Unmodified-Since", date)]);
     assert_eq!(
         server.call("PUT", A, &before, b"1").await.status,
         201,
         "a missing key should count as unmodified"
     );
-    assert_eq!(server.get(&format!("{A}?raw=true")).await.header("last-modified"), Some(then[0].1));
+    assert_eq!(
+        server.get(&format!("{A}?raw=true")).await.header("last-modified"),
+        Some(at_write_time[0].1)
+    );
     let merge = [before[0], ("Content-Type", "application/merge-patch+json")];
     for (method, headers) in [("PUT", &before[..]), ("DELETE", &before), ("PATCH", &merge)] {
         server.call(method, A, headers, b"{}").await.problem(412, "precondition-failed");
@@ -131,15 +135,15 @@ async fn writes_honor_if_unmodified_since() {
         200,
         "If-Match should take precedence over the date"
     );
-    assert_eq!(server.call("PUT", A, &then, b"3").await.status, 200);
-    assert_eq!(server.call("DELETE", A, &then, b"").await.status, 204);
+    assert_eq!(server.call("PUT", A, &at_write_time, b"3").await.status, 200);
+    assert_eq!(server.call("DELETE", A, &at_write_time, b"").await.status, 204);
 }
 
 /// nginx, Apache and other proxies change the ETag when they compress a response. Conditional
 /// requests must still work through them.
 #[tokio::test]
 async fn etags_rewritten_by_a_proxy_still_match() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for rewritten in ["W/\"N\"", "\"N-gzip\"", "W/\"N-br\"", "\"N--gzip\""] {
         for (path, suffix) in [(A.to_owned(), ""), (format!("{A}?raw=true"), "-raw")] {
             let revision = server.put(A, "x").await.json()["revision"].to_string();
@@ -175,23 +179,24 @@ async fn etags_rewritten_by_a_proxy_still_match() {
 
 #[tokio::test]
 async fn reads_evaluate_preconditions_in_rfc_order() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let tag = server.put(A, "x").await.header("etag").unwrap().to_owned();
     let tag = tag.as_str();
-    let (before, then) = ("Sun, 22 Nov 2026 20:59:59 GMT", "Sun, 22 Nov 2026 21:00:00 GMT");
+    let (before, at_write_time) =
+        ("Sun, 22 Nov 2026 20:59:59 GMT", "Sun, 22 Nov 2026 21:00:00 GMT");
     let cases: [(&[(&str, &str)], u16); 14] = [
         (&[("If-Match", "\"0\"")], 412),
         (&[("If-Match", "nonsense")], 412),
         (&[("If-Match", tag)], 200),
         (&[("If-Match", "*"), ("If-Unmodified-Since", before)], 200),
         (&[("If-Unmodified-Since", before)], 412),
-        (&[("If-Unmodified-Since", then)], 200),
+        (&[("If-Unmodified-Since", at_write_time)], 200),
         (&[("If-Unmodified-Since", "nonsense")], 200),
-        (&[("If-Modified-Since", then)], 304),
+        (&[("If-Modified-Since", at_write_time)], 304),
         (&[("If-Modified-Since", before)], 200),
         (&[("If-Modified-Since", "nonsense")], 200),
         (&[("If-None-Match", tag), ("If-Modified-Since", before)], 304),
-        (&[("If-None-Match", "\"0\""), ("If-Modified-Since", then)], 200),
+        (&[("If-None-Match", "\"0\""), ("If-Modified-Since", at_write_time)], 200),
         (&[("If-Match", "\"0\""), ("If-None-Match", tag)], 412),
         (&[("If-Match", tag), ("If-None-Match", tag)], 304),
     ];

@@ -6,11 +6,11 @@ use kvstore_api::ApiOptions;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use serde_json::Value;
 
-use crate::support::{Server, Setup};
+use crate::support::{ApiTestConfig, ApiTestServer};
 
 #[tokio::test]
 async fn health_response_matches_the_documented_format() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let response = server.get("/kv-store/v1/health/").await;
     assert_eq!(response.status, 200);
     let health = response.json();
@@ -40,7 +40,7 @@ async fn metrics_count_operations_by_status() {
     metrics::set_global_recorder(recorder).expect("no other recorder");
     let api =
         ApiOptions { render_metrics: Arc::new(move || handle.render()), ..ApiOptions::default() };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { api, ..ApiTestConfig::default() }).await;
     server.put("/kv-store/v1/kv/m/", "x").await;
     server.get("/kv-store/v1/kv/m/").await;
     server.get("/kv-store/v1/kv/m-none/").await;
@@ -65,7 +65,7 @@ async fn metrics_count_operations_by_status() {
 
 #[tokio::test]
 async fn openapi_document_matches_the_snapshot() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let response = server.get("/kv-store/schema/").await;
     assert_eq!(response.header("content-type"), Some("application/json"));
     let document = response.json();
@@ -81,14 +81,14 @@ async fn openapi_document_matches_the_snapshot() {
 #[tokio::test]
 async fn cors_is_disabled_by_default() {
     let origin = [("Origin", "https://app.example")];
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     assert_eq!(
         server.call("GET", "/livez", &origin, b"").await.header("access-control-allow-origin"),
         None
     );
     let api =
         ApiOptions { cors_origins: vec!["https://app.example".into()], ..ApiOptions::default() };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { api, ..ApiTestConfig::default() }).await;
     let response = server.call("GET", "/livez", &origin, b"").await;
     assert_eq!(response.header("access-control-allow-origin"), Some("https://app.example"));
     assert!(response.header("access-control-expose-headers").unwrap().contains("etag"));
@@ -110,7 +110,7 @@ async fn cors_is_disabled_by_default() {
 async fn cors_allows_every_header_that_the_api_reads() {
     let api =
         ApiOptions { cors_origins: vec!["https://app.example".into()], ..ApiOptions::default() };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { api, ..ApiTestConfig::default() }).await;
     let document = server.get("/kv-store/schema/").await.json();
     let preflight = [("Origin", "https://app.example"), ("Access-Control-Request-Method", "GET")];
     let response = server.call("OPTIONS", "/kv-store/v1/changes/", &preflight, b"").await;
@@ -141,7 +141,7 @@ async fn cors_allows_every_header_that_the_api_reads() {
 
 #[tokio::test]
 async fn head_is_get_without_a_body() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for path in ["/metrics", "/kv-store/v1/changes/", "/kv-store/v1/health/", "/kv-store/v1/kv/"] {
         let (head, get) = (server.call("HEAD", path, &[], b"").await, server.get(path).await);
         assert_eq!(
@@ -175,7 +175,7 @@ fn operations(document: &Value) -> Vec<(String, &Value)> {
 
 #[tokio::test]
 async fn every_body_in_the_document_has_an_example() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let document = server.get("/kv-store/schema/").await.json();
     let mut seen = 0;
     for (name, operation) in operations(&document) {
@@ -224,7 +224,7 @@ async fn every_body_in_the_document_has_an_example() {
 
 #[tokio::test]
 async fn problems_are_described_once() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let document = server.get("/kv-store/schema/").await.json();
     for (name, operation) in operations(&document) {
         for (status, response) in operation["responses"].as_object().unwrap() {
@@ -264,7 +264,7 @@ async fn examples_match_real_responses() {
             other => other.clone(),
         }
     }
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let document = server.get("/kv-store/schema/").await.json();
     let examples = |method: &str, path: &str, location: &str| -> Value {
         let operation = &document["paths"][path][method];
@@ -323,7 +323,7 @@ async fn examples_match_real_responses() {
 
 #[tokio::test]
 async fn every_tag_is_declared() {
-    let document = Server::start().await.get("/kv-store/schema/").await.json();
+    let document = ApiTestServer::start().await.get("/kv-store/schema/").await.json();
     for (name, operation) in operations(&document) {
         assert!(
             document["tags"]
@@ -340,7 +340,7 @@ async fn every_tag_is_declared() {
 /// example key, so a user who tries both in order must not get an error.
 #[tokio::test]
 async fn first_patch_example_applies_to_the_first_put_example() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let document = server.get("/kv-store/schema/").await.json();
     for (method, status) in [("put", 201), ("patch", 200)] {
         let examples = &document["paths"]["/kv-store/v1/kv/{key}/"][method]["requestBody"]["content"]

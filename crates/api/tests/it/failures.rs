@@ -1,9 +1,9 @@
 //! Tests how store failures map to responses. Every 5xx response to a write must report the
 //! outcome, and no response may reveal internal details.
 
-use kvstore_service::{DiskShortage, Reason, StoreError};
+use kvstore_service::{DiskShortage, RejectionReason, StoreError};
 
-use crate::support::{Server, StoreMode};
+use crate::support::{ApiTestServer, StoreMode};
 
 const A: &str = "/kv-store/v1/kv/a/";
 
@@ -13,14 +13,24 @@ fn secret() -> String {
 
 #[tokio::test]
 async fn each_failure_has_its_status_and_outcome() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for (error, status, slug, outcome) in [
-        (Reason::WriteQueueFull.into(), 503, "overloaded", "not_applied"),
-        (Reason::DatabaseUnavailable.caused_by(secret()), 503, "unavailable", "not_applied"),
-        (Reason::ShuttingDown.into(), 503, "unavailable", "not_applied"),
+        (RejectionReason::WriteQueueFull.into(), 503, "overloaded", "not_applied"),
+        (
+            RejectionReason::DatabaseUnavailable.caused_by(secret()),
+            503,
+            "unavailable",
+            "not_applied",
+        ),
+        (RejectionReason::ShuttingDown.into(), 503, "unavailable", "not_applied"),
         (DiskShortage::Space { min_free_bytes: 5 }.into(), 507, "no-space", "not_applied"),
-        (Reason::DataDamaged.into(), 503, "unavailable", "not_applied"),
-        (Reason::WriteStalled.outcome_unknown(secret()), 504, "outcome-unknown", "unknown"),
+        (RejectionReason::DataDamaged.into(), 503, "unavailable", "not_applied"),
+        (
+            RejectionReason::WriteStalled.outcome_unknown(secret()),
+            504,
+            "outcome-unknown",
+            "unknown",
+        ),
         (StoreError::Corrupt(secret()), 500, "internal", "not_applied"),
         (StoreError::Read(secret()), 500, "internal", "not_applied"),
     ] {
@@ -40,7 +50,7 @@ async fn each_failure_has_its_status_and_outcome() {
                 };
             assert_eq!(
                 problem["reason"].as_str(),
-                reason.map(Reason::code),
+                reason.map(RejectionReason::code),
                 "{method} with {error:?}"
             );
             assert_eq!(
@@ -74,7 +84,7 @@ async fn each_failure_has_its_status_and_outcome() {
 
 #[tokio::test]
 async fn panic_returns_500_and_the_server_keeps_running() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.store.set(StoreMode::Panics);
     let put = server.put(A, "x").await;
     assert_eq!(put.problem(500, "internal")["outcome"], "unknown");
@@ -86,7 +96,7 @@ async fn panic_returns_500_and_the_server_keeps_running() {
 
 #[tokio::test]
 async fn client_request_id_is_echoed() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let response = server.call("GET", A, &[("X-Request-Id", "mine-1")], b"").await;
     assert_eq!(response.problem(404, "key-not-found")["request_id"], "mine-1");
     assert_eq!(response.header("x-request-id"), Some("mine-1"));

@@ -6,12 +6,12 @@
 use std::{sync::LazyLock, time::Duration};
 
 use kvstore_api::ApiOptions;
-use kvstore_service::{Reason, StoreError};
+use kvstore_service::{RejectionReason, StoreError};
 use proptest::{collection::vec, prelude::*, sample::select};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
-use crate::support::{Server, Setup, StoreMode, within};
+use crate::support::{ApiTestConfig, ApiTestServer, StoreMode, within};
 
 /// An empty `TE` header, which forces the fallback to hyper but does not change the response.
 const FORCE_HYPER_HEADER: &str = "TE: \r\n";
@@ -131,11 +131,11 @@ fn body() -> impl Strategy<Value = (String, String)> {
 fn raw_request() -> impl Strategy<Value = RawRequest> {
     let headers = prop_oneof![8 => vec(common_header(), 0..3), 1 => vec(framing_header(), 1..3)];
     (line(), host(), headers, body(), any::<bool>()).prop_map(
-        |(line, host, headers, (body_headers, body), is_first)| {
+        |(line, host, headers, (body_headers, body), host_comes_first)| {
             let has_body = !line.starts_with("GET") && !line.starts_with("HEAD");
             let (body_headers, body) =
                 if has_body { (body_headers, body) } else { Default::default() };
-            let headers = if is_first {
+            let headers = if host_comes_first {
                 [vec![host, body_headers], headers].concat()
             } else {
                 [headers, vec![host, body_headers]].concat()
@@ -147,8 +147,8 @@ fn raw_request() -> impl Strategy<Value = RawRequest> {
 
 fn store_error() -> impl Strategy<Value = Option<StoreError>> {
     let errors = vec![
-        Reason::NoLeader.into(),
-        Reason::WriteStalled.outcome_unknown("lost"),
+        RejectionReason::NoLeader.into(),
+        RejectionReason::WriteStalled.outcome_unknown("lost"),
         StoreError::Read("away".into()),
     ];
     prop_oneof![8 => Just(None), 1 => select(errors).prop_map(Some)]
@@ -165,7 +165,7 @@ async fn run_requests(
     let timeout = Duration::from_millis(100);
     let api =
         ApiOptions { body_idle_timeout: timeout, body_timeout: timeout, ..ApiOptions::default() };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { api, ..ApiTestConfig::default() }).await;
     server.put_json("/kv-store/v1/kv/a/", r#"{"value":"first"}"#).await;
     server.store.set(store_error.map_or(StoreMode::Works, |error| StoreMode::Fails(error.clone())));
     let last = "GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
@@ -221,7 +221,9 @@ proptest! {
             tokio::join!(run_requests(&requests, "", &chunk_sizes, mode.as_ref()), run_requests(&requests, FORCE_HYPER_HEADER, &chunk_sizes, mode.as_ref()))
         });
         // If hyper rejects a request before its whole body has arrived, it closes the connection.
-        // Whether that happens depends on packet timing.
+        // Whether that happens depends on packet timing, so one server may send fewer responses,
+        // the last of which must be a 4xx. The responses were split at "HTTP/1.", so such a
+        // response starts with "1 4".
         let is_in_pieces = chunk_sizes[0] < usize::MAX || requests.iter().any(|sent| sent.body.len() > 1_000);
         let (shorter, longer) = if fast.0.len() < hyper.0.len() { (&fast.0, &hyper.0) } else { (&hyper.0, &fast.0) };
         if is_in_pieces && shorter.len() < longer.len() {

@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::support::Server;
+use crate::support::ApiTestServer;
 
 const KEYS: [&str; 9] =
     ["a", "docs/", "docs/a", "docs/b/1", "docs/b/2", "docs/c/1", "img/1", "img/2", "z"];
 
-async fn populated_server() -> Server {
-    let server = Server::start().await;
+async fn populated_server() -> ApiTestServer {
+    let server = ApiTestServer::start().await;
     let items: Vec<Value> = KEYS.iter().map(|key| json!({ "key": key, "value": 1 })).collect();
     assert_eq!(
         server
@@ -21,7 +21,7 @@ async fn populated_server() -> Server {
 }
 
 /// Returns the keys and common prefixes from all pages. Prefixes are enclosed in brackets.
-async fn list_all(server: &Server, query: &str) -> Vec<String> {
+async fn list_all(server: &ApiTestServer, query: &str) -> Vec<String> {
     let (mut listed, mut cursor) = (Vec::new(), String::new());
     loop {
         let page = server.get(&format!("/kv-store/v1/kv/?{query}&cursor={cursor}")).await.json();

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{
     access::{ROOT_TOKEN, TOKENS, call, start, token},
-    support::Server,
+    support::ApiTestServer,
 };
 
 const ACCESS: &str = "/kv-store/v1/access/";
@@ -108,7 +108,7 @@ async fn callers_can_read_their_permissions() {
         json!({ "name": "-", "token_required": true, "grants": all })
     );
     assert_eq!(
-        Server::start().await.get(ACCESS).await.json(),
+        ApiTestServer::start().await.get(ACCESS).await.json(),
         json!({ "name": "-", "token_required": false, "grants": all })
     );
 }

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use kvstore_api::{ApiOptions, ServeOptions};
-use kvstore_service::Limits;
+use kvstore_service::ServiceLimits;
 use tokio::io::AsyncWriteExt;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Server, Setup, StoreMode, request, within};
+use crate::support::{ApiTestConfig, ApiTestServer, StoreMode, request, within};
 
 const A: &str = "/kv-store/v1/kv/a/";
 
@@ -18,15 +18,18 @@ const SMUGGLED: &str = "3\r\nabc\r\n0\r\n\r\nPUT /kv-store/v1/kv/smuggled/ HTTP/
 
 /// Sends a request with the given framing headers and returns its status. Asserts that the
 /// connection then closes without another response.
-async fn send_with_framing(server: &Server, before: &str, headers: &str) -> u16 {
+async fn send_with_framing(server: &ApiTestServer, preceding_request: &str, headers: &str) -> u16 {
     let mut connection = server.connect().await;
     connection
         .send(
-            format!("{before}PUT {A} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n{SMUGGLED}")
-                .as_bytes(),
+            format!(
+                "{preceding_request}PUT {A} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n\
+             {SMUGGLED}"
+            )
+            .as_bytes(),
         )
         .await;
-    if !before.is_empty() {
+    if !preceding_request.is_empty() {
         assert_eq!(connection.response("GET").await.status, 200);
     }
     let status = connection.response("PUT").await.status;
@@ -41,7 +44,7 @@ async fn send_with_framing(server: &Server, before: &str, headers: &str) -> u16 
 
 #[tokio::test]
 async fn ambiguous_framing_is_rejected_and_closes_the_connection() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for headers in [
         "Content-Length: 3\r\nContent-Length: 4",
         "Content-Length: +3",
@@ -65,7 +68,7 @@ async fn ambiguous_framing_is_rejected_and_closes_the_connection() {
 /// hyper doing both.
 #[tokio::test]
 async fn conflicting_length_headers_cannot_smuggle_a_request() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let get = "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
     for headers in [
         "Content-Length: 3\r\nTransfer-Encoding: chunked",
@@ -88,7 +91,7 @@ async fn conflicting_length_headers_cannot_smuggle_a_request() {
 
 #[tokio::test]
 async fn malformed_headers_are_rejected() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for bytes in [
         &b"NONSENSE\r\n\r\n"[..],
         b"GET / HTTP/9.9\r\n\r\n",
@@ -120,7 +123,7 @@ async fn unknown_hosts_are_rejected() {
         node_url: "http://node1:8000/kv-store/v1".into(),
         ..ApiOptions::default()
     };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { api, ..ApiTestConfig::default() }).await;
     for host in [
         "localhost",
         "localhost:8000",
@@ -164,7 +167,9 @@ async fn unknown_hosts_are_rejected() {
 
 #[tokio::test]
 async fn only_health_and_docs_are_served_without_a_token() {
-    let server = Server::with(Setup { token: Some("s3cret"), ..Setup::default() }).await;
+    let server =
+        ApiTestServer::with(ApiTestConfig { token: Some("s3cret"), ..ApiTestConfig::default() })
+            .await;
     let documents = [
         "/",
         "/kv-store/schema/",
@@ -212,7 +217,7 @@ async fn only_health_and_docs_are_served_without_a_token() {
 async fn slow_headers_and_idle_connections_time_out() {
     let serve =
         ServeOptions { header_timeout: Duration::from_millis(200), ..ServeOptions::default() };
-    let server = Server::with(Setup { serve, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { serve, ..ApiTestConfig::default() }).await;
     let mut idle = server.connect().await;
     assert!(
         idle.closed().await.is_empty(),
@@ -231,7 +236,7 @@ async fn slow_body_returns_408_and_releases_its_memory() {
         body_timeout: Duration::from_millis(600),
         ..ApiOptions::default()
     };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { api, ..ApiTestConfig::default() }).await;
     let mut stalled = server.connect().await;
     stalled.send(b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000\r\n\r\nabc").await;
     stalled.response("PUT").await.problem(408, "body-timeout");
@@ -260,7 +265,7 @@ async fn slow_body_returns_408_and_releases_its_memory() {
 
 #[tokio::test]
 async fn interrupted_body_stores_nothing() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let mut connection = server.connect().await;
     connection.send(b"PUT /kv-store/v1/kv/a/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000\r\n\r\nabc").await;
     connection.stream.shutdown().await.unwrap();
@@ -281,7 +286,7 @@ async fn interrupted_body_stores_nothing() {
 async fn client_that_stops_reading_is_disconnected() {
     let serve =
         ServeOptions { send_timeout: Duration::from_millis(300), ..ServeOptions::default() };
-    let server = Server::with(Setup { serve, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { serve, ..ApiTestConfig::default() }).await;
     server.call("PUT", A, &[], &vec![b'x'; 15 << 20]).await;
     let mut connection = server.connect().await;
     connection.send(&request("GET", A, &[], b"").repeat(4)).await;
@@ -303,8 +308,8 @@ async fn client_that_stops_reading_is_disconnected() {
 
 #[tokio::test]
 async fn too_many_requests_are_shed_but_health_and_metrics_are_not() {
-    let limits = Limits { requests_max: 2, ..Limits::default() };
-    let server = Server::with(Setup { limits, ..Setup::default() }).await;
+    let limits = ServiceLimits { requests_max: 2, ..ServiceLimits::default() };
+    let server = ApiTestServer::with(ApiTestConfig { limits, ..ApiTestConfig::default() }).await;
     let release = CancellationToken::new();
     server.store.set(StoreMode::Waits(release.clone()));
     let mut waiting = Vec::new();

@@ -2,14 +2,14 @@
 
 use serde_json::json;
 
-use crate::support::Server;
+use crate::support::ApiTestServer;
 
 const A: &str = "/kv-store/v1/kv/a/";
 const RAW: &str = "/kv-store/v1/kv/a/?raw=true";
 
 #[tokio::test]
 async fn json_value_round_trips_with_full_precision() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for document in [
         r#"{"name": "Ada", "born": 1815.0, "big": 12345678901234567890.10}"#,
         "[1, null]",
@@ -50,7 +50,7 @@ async fn json_value_round_trips_with_full_precision() {
 
 #[tokio::test]
 async fn raw_put_stores_a_json_document_unchanged() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let document = "{\n  \"value\": \"this is no envelope\"\n}\n";
     let put = server.call(
         "PUT",
@@ -80,7 +80,7 @@ async fn raw_put_stores_a_json_document_unchanged() {
 
 #[tokio::test]
 async fn json_that_would_break_client_parsers_is_rejected() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let deep = format!("{}{}", "[".repeat(65), "]".repeat(65));
     for value in [r#"{"a": 1, "a": 2}"#, r#"["\ud800"]"#, "1e999", &deep, &"9".repeat(101)] {
         let rejected = server.put_json(A, &format!(r#"{{"value": {value}}}"#)).await;
@@ -99,7 +99,7 @@ async fn json_that_would_break_client_parsers_is_rejected() {
 
 #[tokio::test]
 async fn media_type_is_stored_and_returned() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for (sent, stored_type, response_type) in [
         (Some("image/png"), json!("image/png"), "image/png"),
         (
@@ -171,7 +171,7 @@ async fn media_type_is_stored_and_returned() {
 
 #[tokio::test]
 async fn json_sent_as_a_form_is_rejected_with_a_hint() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     let rejected =
         server.call("PUT", A, &form, br#"{"value": "Ada"}"#).await.problem(400, "bad-request");

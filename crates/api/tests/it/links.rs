@@ -5,20 +5,20 @@ use serde_json::{Value, json};
 
 use crate::{
     access::{ROOT_TOKEN, call, start},
-    support::Server,
+    support::ApiTestServer,
 };
 
 const LINKS: &str = "/kv-store/v1/links/";
 const POLICY: &str = "cross-origin-resource-policy";
 
-async fn create_signed_url(server: &Server, body: Value) -> String {
+async fn create_signed_url(server: &ApiTestServer, body: Value) -> String {
     let response = call(server, ROOT_TOKEN, "POST", LINKS, &body.to_string()).await;
     assert_eq!(response.status, 201, "{body}: {}", response.text());
     response.json()["url"].as_str().unwrap().to_owned()
 }
 
 /// Stores a value and returns the path for reading it raw.
-async fn store_value(server: &Server, key: &str) -> String {
+async fn store_value(server: &ApiTestServer, key: &str) -> String {
     let path = format!("/kv-store/v1/kv/{key}/");
     assert_eq!(
         call(server, ROOT_TOKEN, "PUT", &path, r#"{"value":"bytes"}"#).await.status,
@@ -100,7 +100,7 @@ async fn signature_covers_the_file_name() {
 #[tokio::test]
 async fn only_verified_signed_urls_allow_cross_origin_embedding() {
     for (server, expected) in
-        [(start().await, "cross-origin"), (Server::start().await, "same-site")]
+        [(start().await, "cross-origin"), (ApiTestServer::start().await, "same-site")]
     {
         let path = store_value(&server, "a").await;
         assert_eq!(

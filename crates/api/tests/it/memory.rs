@@ -8,18 +8,18 @@ use kvstore_api::{ApiOptions, ServeOptions};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::{Connection, Server, Setup, request, within};
+use crate::support::{ApiTestConfig, ApiTestServer, RawHttpConnection, request, within};
 
 const A: &str = "/kv-store/v1/kv/a/";
 const LARGE: &str = "/kv-store/v1/kv/large/";
 const MIB: usize = 1 << 20;
 
-async fn with_budget(budget: usize) -> Server {
-    Server::with(Setup { budget: budget as u64, ..Setup::default() }).await
+async fn with_budget(budget: usize) -> ApiTestServer {
+    ApiTestServer::with(ApiTestConfig { budget: budget as u64, ..ApiTestConfig::default() }).await
 }
 
 /// Waits until the budget's usage satisfies `condition`.
-async fn wait_for_usage(server: &Server, condition: impl Fn(u64) -> bool) {
+async fn wait_for_usage(server: &ApiTestServer, condition: impl Fn(u64) -> bool) {
     within(async {
         while !condition(server.budget.used()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -29,7 +29,12 @@ async fn wait_for_usage(server: &Server, condition: impl Fn(u64) -> bool) {
 }
 
 /// Starts a PUT that declares a body of `length` bytes but sends only `sent` bytes.
-async fn start_upload(server: &Server, path: &str, length: usize, sent: usize) -> Connection {
+async fn start_upload(
+    server: &ApiTestServer,
+    path: &str,
+    length: usize,
+    sent: usize,
+) -> RawHttpConnection {
     let mut connection = server.connect().await;
     connection
         .send(
@@ -41,7 +46,7 @@ async fn start_upload(server: &Server, path: &str, length: usize, sent: usize) -
     connection
 }
 
-async fn assert_small_requests_succeed(server: &Server) {
+async fn assert_small_requests_succeed(server: &ApiTestServer) {
     assert!(matches!(server.put(A, "small").await.status, 200 | 201));
     assert_eq!(server.get(A).await.status, 200);
     assert_eq!(server.get("/kv-store/v1/kv/?prefix=a").await.status, 200);
@@ -154,7 +159,7 @@ async fn older_upload_succeeds_and_newer_is_rejected_if_memory_is_full() {
 #[tokio::test]
 async fn trickling_upload_times_out() {
     let api = ApiOptions { body_idle_timeout: Duration::from_millis(300), ..ApiOptions::default() };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { api, ..ApiTestConfig::default() }).await;
     let (mut reading, mut writing) =
         start_upload(&server, LARGE, MIB, 100_000).await.stream.into_split();
     let trickle = tokio::spawn(async move {
@@ -171,7 +176,7 @@ async fn trickling_upload_times_out() {
 #[tokio::test]
 async fn incomplete_headers_use_a_separate_memory_budget() {
     let server = with_budget(MIB).await;
-    let mut endless = Vec::new();
+    let mut incomplete_requests = Vec::new();
     // Connection buffers get one eighth of the budget, plus one eighth of that as headroom. Each of
     // these connections uses 16 KiB, so the tenth does not fit.
     for _ in 0..10 {
@@ -182,10 +187,10 @@ async fn incomplete_headers_use_a_separate_memory_budget() {
                     .as_bytes(),
             )
             .await;
-        endless.push(connection);
+        incomplete_requests.push(connection);
     }
     let (rejected, _, _) = within(select_all(
-        endless.iter_mut().map(|connection| Box::pin(connection.response("GET"))),
+        incomplete_requests.iter_mut().map(|connection| Box::pin(connection.response("GET"))),
     ))
     .await;
     rejected.problem(503, "overloaded");
@@ -196,7 +201,7 @@ async fn incomplete_headers_use_a_separate_memory_budget() {
 #[tokio::test]
 async fn server_stops_reading_if_the_client_reads_no_responses() {
     let serve = ServeOptions { send_timeout: Duration::from_secs(60), ..ServeOptions::default() };
-    let server = Server::with(Setup { serve, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { serve, ..ApiTestConfig::default() }).await;
     let requests = request("HEAD", "/livez", &[], b"").repeat(10_000);
     let mut connection = server.connect().await;
     // The kernel's socket buffers are bounded, so writes must eventually block unless the server

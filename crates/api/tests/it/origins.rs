@@ -2,25 +2,25 @@
 
 use kvstore_api::ApiOptions;
 
-use crate::support::{Server, Setup};
+use crate::support::{ApiTestConfig, ApiTestServer};
 
 const A: &str = "/kv-store/v1/kv/a/";
 const BATCH: &str = "/kv-store/v1/kv/batch/";
 const ITEMS: &[u8] = b"{\"items\":[{\"key\":\"a\",\"value\":\"x\"}]}";
-const PAGE: &str = "https://app.example";
+const APP_ORIGIN: &str = "https://app.example";
 
 /// A POST without a JSON media type needs no CORS preflight. Without the origin check, any website
 /// could write to a server on the visitor's machine.
 #[tokio::test]
 async fn cross_origin_page_cannot_write() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let cross_origin: [&[(&str, &str)]; 7] = [
-        &[("Sec-Fetch-Site", "cross-site"), ("Origin", PAGE)],
+        &[("Sec-Fetch-Site", "cross-site"), ("Origin", APP_ORIGIN)],
         &[("Sec-Fetch-Site", "same-site"), ("Origin", "http://localhost:9")],
         &[("Sec-Fetch-Site", "cross-site")],
         &[("Host", "localhost:8000"), ("Origin", "http://localhost:9")],
         &[("Host", "localhost:8000"), ("Origin", "http://localhost")],
-        &[("Origin", PAGE)],
+        &[("Origin", APP_ORIGIN)],
         &[("Origin", "null")],
     ];
     for headers in cross_origin {
@@ -49,15 +49,15 @@ async fn cross_origin_page_cannot_write() {
 
 #[tokio::test]
 async fn same_origin_non_browser_and_allowed_origins_can_write() {
-    let api = ApiOptions { cors_origins: vec![PAGE.into()], ..ApiOptions::default() };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let api = ApiOptions { cors_origins: vec![APP_ORIGIN.into()], ..ApiOptions::default() };
+    let server = ApiTestServer::with(ApiTestConfig { api, ..ApiTestConfig::default() }).await;
     let allowed: [&[(&str, &str)]; 6] = [
         &[],
         &[("Sec-Fetch-Site", "same-origin"), ("Origin", "http://localhost:8000")],
         &[("Sec-Fetch-Site", "none")],
         &[("Host", "localhost:8000"), ("Origin", "http://localhost:8000")],
-        &[("Sec-Fetch-Site", "cross-site"), ("Origin", PAGE)],
-        &[("Origin", PAGE)],
+        &[("Sec-Fetch-Site", "cross-site"), ("Origin", APP_ORIGIN)],
+        &[("Origin", APP_ORIGIN)],
     ];
     for headers in allowed {
         assert_eq!(server.call("POST", BATCH, headers, ITEMS).await.status, 200, "{headers:?}");
@@ -68,7 +68,7 @@ async fn same_origin_non_browser_and_allowed_origins_can_write() {
         .problem(403, "cross-origin");
 
     let api = ApiOptions { cors_origins: vec!["*".into()], ..ApiOptions::default() };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { api, ..ApiTestConfig::default() }).await;
     assert_eq!(
         server.call("POST", BATCH, &[("Origin", "https://any.example")], ITEMS).await.status,
         200,
@@ -79,7 +79,9 @@ async fn same_origin_non_browser_and_allowed_origins_can_write() {
 /// Browsers never add the token automatically, so the origin check is unnecessary.
 #[tokio::test]
 async fn origin_is_not_checked_if_a_token_is_required() {
-    let server = Server::with(Setup { token: Some("secret"), ..Setup::default() }).await;
+    let server =
+        ApiTestServer::with(ApiTestConfig { token: Some("secret"), ..ApiTestConfig::default() })
+            .await;
     let page = ("Sec-Fetch-Site", "cross-site");
     server.call("POST", BATCH, &[page], ITEMS).await.problem(401, "unauthorized");
     assert_eq!(
@@ -94,12 +96,12 @@ async fn origins_with_a_wildcard_or_without_a_scheme_match() {
         cors_origins: vec!["https://*.app.example".into(), "localhost:5173".into(), "null".into()],
         ..ApiOptions::default()
     };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { api, ..ApiTestConfig::default() }).await;
     for (origin, is_allowed) in [
         ("https://pr-7.app.example", true),
         ("http://localhost:5173", true),
         ("null", true),
-        (PAGE, false),
+        (APP_ORIGIN, false),
     ] {
         let response = server.call("POST", BATCH, &[("Origin", origin)], ITEMS).await;
         assert_eq!(

@@ -2,19 +2,19 @@
 
 use serde_json::json;
 
-use crate::support::{Server, TestResponse};
+use crate::support::{ApiTestServer, TestResponse};
 
 const A: &str = "/kv-store/v1/kv/a/";
 const MERGE: (&str, &str) = ("Content-Type", "application/merge-patch+json");
 const JSON: (&str, &str) = ("Content-Type", "application/json");
 
-async fn patch(server: &Server, headers: &[(&str, &str)], body: &str) -> TestResponse {
+async fn patch(server: &ApiTestServer, headers: &[(&str, &str)], body: &str) -> TestResponse {
     server.call("PATCH", A, headers, body.as_bytes()).await
 }
 
 #[tokio::test]
 async fn merge_changes_fields_and_preserves_number_precision() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     patch(&server, &[MERGE], "{}").await.problem(404, "key-not-found");
     server.put_json(A, r#"{"value": {"name": "Ada", "pi": 3.140, "old": 1}, "ttl": 60}"#).await;
     let before = server.get(A).await.json();
@@ -40,7 +40,7 @@ async fn merge_changes_fields_and_preserves_number_precision() {
 
 #[tokio::test]
 async fn increment_starts_at_zero_and_requires_an_integer() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let first = patch(&server, &[JSON], r#"{"increment": 5}"#).await;
     assert_eq!(
         (first.status, &first.json()["value"], first.header("location")),
@@ -61,7 +61,7 @@ async fn increment_starts_at_zero_and_requires_an_integer() {
 /// Redis clients store their counters as strings.
 #[tokio::test]
 async fn incremented_string_remains_a_string() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.put_json(A, r#"{"value": "5"}"#).await;
     let once = [JSON, ("Idempotency-Key", "once")];
     let counted = patch(&server, &once, r#"{"increment": 1}"#).await.json();
@@ -82,7 +82,7 @@ async fn incremented_string_remains_a_string() {
 
 #[tokio::test]
 async fn initial_ttl_applies_once_and_ttl_always_applies() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let first = patch(&server, &[JSON], r#"{"increment": 1, "initial_ttl": 60}"#).await.json();
     let second = patch(&server, &[JSON], r#"{"increment": 1, "initial_ttl": 3600}"#).await.json();
     assert!(first["expires_at"].is_string(), "{first}");
@@ -107,7 +107,7 @@ async fn initial_ttl_applies_once_and_ttl_always_applies() {
 
 #[tokio::test]
 async fn put_with_ttl_keep_retains_the_expiry() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.put_json(A, r#"{"value": "new", "ttl": "keep"}"#).await;
     assert_eq!(
         server.get(A).await.json().get("expires_at"),
@@ -138,7 +138,7 @@ async fn put_with_ttl_keep_retains_the_expiry() {
 /// No increment may be rejected or lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn concurrent_increments_are_all_applied() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let responses = futures_util::future::join_all(
         (0..64).map(|_| patch(&server, &[JSON], r#"{"increment": 1}"#)),
     )
@@ -155,7 +155,7 @@ async fn concurrent_increments_are_all_applied() {
 
 #[tokio::test]
 async fn ttl_patch_does_not_change_the_value() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     patch(&server, &[JSON], r#"{"ttl": 5}"#).await.problem(404, "key-not-found");
     server.call("PUT", A, &[("Content-Type", "image/png")], &[0xff, 0]).await;
     let patched = patch(&server, &[JSON], r#"{"ttl": 3600}"#).await.json();
@@ -169,7 +169,7 @@ async fn ttl_patch_does_not_change_the_value() {
 
 #[tokio::test]
 async fn idempotent_retry_replays_the_original_response() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let once = |key| [JSON, ("Idempotency-Key", key)];
     let first = patch(&server, &once("count"), r#"{"increment": 2}"#).await;
     patch(&server, &[JSON], r#"{"increment": 40}"#).await;
@@ -208,7 +208,7 @@ async fn idempotent_retry_replays_the_original_response() {
 
 #[tokio::test]
 async fn invalid_patches_are_rejected() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.put_json(A, r#"{"value": 1}"#).await;
     for media in ["text/plain", "application/json-patch+json"] {
         let rejected = patch(&server, &[("Content-Type", media)], "{}").await;
@@ -252,7 +252,7 @@ async fn invalid_patches_are_rejected() {
 
 #[tokio::test]
 async fn minimal_response_omits_the_value() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let minimal = [JSON, ("Prefer", "return=minimal")];
     let put = server.call("PUT", A, &minimal, br#"{"value": {"n": 1}, "ttl": 60}"#).await;
     let patched = patch(&server, &minimal, r#"{"merge": {"n": 2}}"#).await;

@@ -16,7 +16,8 @@ enum RequiredPermission {
 }
 
 /// The access test cases. Each row has an operation, a path for keys under `a/`, a path for other
-/// keys, a body, and the required permissions. An empty path is skipped.
+/// keys, a body, and the required permissions. Paths are relative to `/kv-store/v1`, and an empty
+/// path is skipped. An operation that involves no keys uses the first path.
 const ACCESS_CASES: &[(&str, &str, &str, &str, RequiredPermission)] = &[
     ("GET /kv-store/v1/kv/{key}/", "/kv/a/1/", "/kv/b/", "", RequiredPermission::Read),
     ("GET /kv-store/v1/kv/{key}/", "/kv/?key=a/1", "/kv/?key=b", "", RequiredPermission::Read),
@@ -140,7 +141,7 @@ const ACCESS_CASES: &[(&str, &str, &str, &str, RequiredPermission)] = &[
     ),
     ("POST /kv-store/v1/read/", "/read/", "", r#"{"keys":["a/1"]}"#, RequiredPermission::Read),
     ("POST /kv-store/v1/read/", "", "/read/", r#"{"keys":["a/1","b"]}"#, RequiredPermission::Read),
-    ("POST /kv-store/v1/restore/", "", "/restore/", RESTORED, RequiredPermission::Write),
+    ("POST /kv-store/v1/restore/", "", "/restore/", RESTORE_BODY, RequiredPermission::Write),
     ("GET /kv-store/v1/changes/", "/changes/?prefix=a/", "/changes/", "", RequiredPermission::Read),
     (
         "HEAD /kv-store/v1/changes/",
@@ -204,7 +205,7 @@ const ACCESS_CASES: &[(&str, &str, &str, &str, RequiredPermission)] = &[
     ("HEAD /metrics", "/../../metrics", "", "", RequiredPermission::Metrics),
 ];
 
-const RESTORED: &str = concat!(
+const RESTORE_BODY: &str = concat!(
     r#"{"if_applied_revision":0,"items":[{"key":"a/1","value":"x","version":1,"revision":1,"#,
     r#""created_at":"2026-11-22T21:00:00.000000Z","updated_at":"2026-11-22T21:00:00.000000Z"}]}"#
 );
@@ -284,16 +285,16 @@ async fn access_cases_cover_every_authenticated_operation() {
     let server = start().await;
     let document = server.get("/kv-store/schema/").await.json();
     for (path, methods) in document["paths"].as_object().unwrap() {
-        for (method, described) in methods
+        for (method, openapi_operation) in methods
             .as_object()
             .unwrap()
             .iter()
-            .filter(|(_, described)| described["responses"]["401"].is_object())
+            .filter(|(_, openapi_operation)| openapi_operation["responses"]["401"].is_object())
         {
             let operation = format!("{} {path}", method.to_uppercase());
             assert!(
                 ACCESS_CASES.iter().any(|(known, ..)| *known == operation),
-                "{operation} is missing from the access test cases: {described}"
+                "{operation} is missing from the access test cases: {openapi_operation}"
             );
         }
     }

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::support::Server;
+use crate::support::ApiTestServer;
 
-async fn store(server: &Server, items: Vec<Value>) {
+async fn store(server: &ApiTestServer, items: Vec<Value>) {
     let response =
         server.post_json("/kv-store/v1/kv/batch/", &json!({ "items": items }).to_string()).await;
     assert_eq!(response.status, 200, "{}", response.text());
@@ -12,7 +12,7 @@ async fn store(server: &Server, items: Vec<Value>) {
 
 #[tokio::test]
 async fn listing_includes_the_size_and_preview_of_each_value() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let cases = [
         (json!({ "key": "a text", "value": "Ada \"Lovelace\"" }), json!([14, "Ada \"", null])),
         (json!({ "key": "b divided character", "value": "Ada 日本" }), json!([10, "Ada ", null])),
@@ -68,7 +68,7 @@ async fn listing_includes_the_size_and_preview_of_each_value() {
 
 #[tokio::test]
 async fn preview_pages_respect_the_byte_limit_and_skip_no_keys() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let value = "x".repeat(65_000);
     for hundred in 0..3 {
         let keys = (0..100).map(|number| format!("{hundred}{number:02}"));

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Server, TestResponse};
+use crate::support::{ApiTestServer, TestResponse};
 
 fn keys(response: &TestResponse) -> Vec<String> {
     assert_eq!(response.status, 200, "{}", response.text());
@@ -17,8 +17,8 @@ fn keys(response: &TestResponse) -> Vec<String> {
     results.iter().map(|entry| entry["key"].as_str().unwrap().to_owned()).collect()
 }
 
-async fn populated_server() -> Server {
-    let server = Server::start().await;
+async fn populated_server() -> ApiTestServer {
+    let server = ApiTestServer::start().await;
     let items: Vec<Value> = ["a", "b1", "b2", "b3", "c", "é", "x y", "x\"y"]
         .iter()
         .map(|key| json!({"key": key, "value": format!("v-{key}")}))

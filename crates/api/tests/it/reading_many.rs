@@ -2,13 +2,13 @@
 
 use serde_json::json;
 
-use crate::support::Server;
+use crate::support::ApiTestServer;
 
 const READ: &str = "/kv-store/v1/read/";
 
 #[tokio::test]
 async fn entries_are_returned_in_request_order() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.put("/kv-store/v1/kv/a/", "1").await;
     server.put("/kv-store/v1/kv/b/", "2").await;
     let response = server.post_json(READ, r#"{"keys": ["b", "none", "a", "b"]}"#).await;
@@ -29,7 +29,7 @@ async fn entries_are_returned_in_request_order() {
 
 #[tokio::test]
 async fn invalid_multi_key_reads_are_rejected() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for (body, pointers) in [
         (r#"{"keys": ["a", "", 5]}"#, &["/keys/1", "/keys/2"][..]),
         (r#"{"keys": "a"}"#, &["/keys"]),

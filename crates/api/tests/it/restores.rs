@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::Server;
+use crate::support::ApiTestServer;
 
 const RESTORE: &str = "/kv-store/v1/restore/";
 
@@ -19,7 +19,7 @@ fn body(expected: u64, items: &[Value]) -> String {
 
 #[tokio::test]
 async fn restore_preserves_values_and_metadata() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let mut expiring = entry("b", 7);
     expiring["expires_at"] = "2026-12-01T00:00:00.000000Z".into();
     let items = [entry("a", 9), expiring];
@@ -42,7 +42,7 @@ async fn restore_preserves_values_and_metadata() {
 
 #[tokio::test]
 async fn restore_is_rejected_after_another_write() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.put("/kv-store/v1/kv/a/", "x").await;
     let before = server.list_all().await;
     let response = server.post_json(RESTORE, &body(0, &[entry("b", 7)])).await;
@@ -59,7 +59,7 @@ async fn restore_is_rejected_after_another_write() {
 
 #[tokio::test]
 async fn invalid_entry_error_points_to_the_field() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let with = |name: &str, value: Value| {
         let mut entry = entry("k", 7);
         entry[name] = value;

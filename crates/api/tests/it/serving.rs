@@ -3,23 +3,25 @@
 use std::time::Duration;
 
 use kvstore_api::{ApiOptions, ConnectionLimit, ServeOptions};
-use kvstore_service::Limits;
+use kvstore_service::ServiceLimits;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Connection, DEADLINE, Server, Setup, StoreMode, request, within};
+use crate::support::{
+    ApiTestConfig, ApiTestServer, DEADLINE, RawHttpConnection, StoreMode, request, within,
+};
 
 const A: &str = "/kv-store/v1/kv/a/";
 
-async fn with_connections(max_connections: usize) -> Server {
+async fn with_connections(max_connections: usize) -> ApiTestServer {
     let serve = ServeOptions {
         connections: ConnectionLimit::new(max_connections),
         ..ServeOptions::default()
     };
-    Server::with(Setup { serve, ..Setup::default() }).await
+    ApiTestServer::with(ApiTestConfig { serve, ..ApiTestConfig::default() }).await
 }
 
 /// Reads a missing key to show that the connection works.
-async fn assert_usable(connection: &mut Connection) {
+async fn assert_usable(connection: &mut RawHttpConnection) {
     connection.send(&request("GET", A, &[], b"")).await;
     connection.response("GET").await.problem(404, "key-not-found");
 }
@@ -128,8 +130,9 @@ async fn probes_are_served_while_all_connections_are_busy() {
 async fn stalled_uploads_are_evicted_at_the_connection_limit() {
     let api = ApiOptions { body_idle_timeout: 10 * DEADLINE, ..ApiOptions::default() };
     let serve = ServeOptions { connections: ConnectionLimit::new(2), ..ServeOptions::default() };
-    let limits = Limits { requests_max: 1, ..Limits::default() };
-    let server = Server::with(Setup { api, serve, limits, ..Setup::default() }).await;
+    let limits = ServiceLimits { requests_max: 1, ..ServiceLimits::default() };
+    let server =
+        ApiTestServer::with(ApiTestConfig { api, serve, limits, ..ApiTestConfig::default() }).await;
     let mut stalled = Vec::new();
     for _ in 0..2 {
         let mut connection = server.connect().await;
@@ -149,7 +152,7 @@ async fn stalled_uploads_are_evicted_at_the_connection_limit() {
 
 #[tokio::test]
 async fn shutdown_completes_in_flight_requests() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let release = CancellationToken::new();
     let mut idle = server.connect().await;
     idle.send(&request("GET", "/livez", &[], b"")).await;
@@ -174,7 +177,7 @@ async fn shutdown_completes_in_flight_requests() {
 #[tokio::test]
 async fn shutdown_closes_connections_after_the_drain_timeout() {
     let serve = ServeOptions { drain: Duration::from_millis(100), ..ServeOptions::default() };
-    let server = Server::with(Setup { serve, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { serve, ..ApiTestConfig::default() }).await;
     server.store.set(StoreMode::Waits(CancellationToken::new()));
     let mut busy = server.connect().await;
     busy.send(&request("PUT", A, &[], b"x")).await;

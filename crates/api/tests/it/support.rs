@@ -8,9 +8,11 @@ use std::{
 };
 
 use async_trait::async_trait;
-use kvstore_api::{ApiOptions, App, ServeOptions, serve};
+use kvstore_api::{ApiOptions, HttpApp, ServeOptions, serve};
 use kvstore_embedded::open_memory_with_budget;
-use kvstore_service::{Budget, Limits, Reserved, Service, Status, Store, StoreError};
+use kvstore_service::{
+    Budget, ReservedRead, Service, ServiceLimits, Store, StoreError, StoreStatus,
+};
 use kvstore_storage::{Checkpoint, ManualClock};
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -30,29 +32,29 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 pub(crate) const START: Timestamp = Timestamp::from_micros(1_795_381_200_000_000);
 
 /// The configuration of a test server.
-pub(crate) struct Setup {
+pub(crate) struct ApiTestConfig {
     /// The root token.
     pub(crate) token: Option<&'static str>,
     pub(crate) api: ApiOptions,
     pub(crate) serve: ServeOptions,
-    pub(crate) limits: Limits,
+    pub(crate) limits: ServiceLimits,
     pub(crate) budget: u64,
 }
 
-impl Default for Setup {
+impl Default for ApiTestConfig {
     fn default() -> Self {
         Self {
             token: None,
             api: ApiOptions::default(),
             serve: ServeOptions::default(),
-            limits: Limits::default(),
+            limits: ServiceLimits::default(),
             budget: 256 << 20,
         }
     }
 }
 
 /// A running test server.
-pub(crate) struct Server {
+pub(crate) struct ApiTestServer {
     pub(crate) address: SocketAddr,
     pub(crate) clock: Arc<ManualClock>,
     pub(crate) store: Arc<FaultyStore>,
@@ -63,12 +65,12 @@ pub(crate) struct Server {
     token_refresher: JoinHandle<()>,
 }
 
-impl Server {
+impl ApiTestServer {
     pub(crate) async fn start() -> Self {
-        Self::with(Setup::default()).await
+        Self::with(ApiTestConfig::default()).await
     }
 
-    pub(crate) async fn with(setup: Setup) -> Self {
+    pub(crate) async fn with(setup: ApiTestConfig) -> Self {
         let clock = Arc::new(ManualClock::at(START));
         let budget = Budget::new(setup.budget);
         let inner = open_memory_with_budget(budget.clone(), clock.clone()).unwrap();
@@ -84,7 +86,7 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let shutdown = CancellationToken::new();
-        let app = App::new(service, setup.api);
+        let app = HttpApp::new(service, setup.api);
         let task = tokio::spawn(serve(listener, app, setup.serve, shutdown.clone()));
         Self { address, clock, store, budget, shutdown, task: Some(task), token_refresher }
     }
@@ -99,8 +101,8 @@ impl Server {
         within(self.task.take().unwrap()).await.unwrap().unwrap()
     }
 
-    pub(crate) async fn connect(&self) -> Connection {
-        Connection {
+    pub(crate) async fn connect(&self) -> RawHttpConnection {
+        RawHttpConnection {
             stream: within(TcpStream::connect(self.address)).await.unwrap(),
             buffer: Vec::new(),
         }
@@ -150,7 +152,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for ApiTestServer {
     fn drop(&mut self) {
         self.shutdown.cancel();
         self.token_refresher.abort();
@@ -184,12 +186,12 @@ pub(crate) fn request(method: &str, path: &str, headers: &[(&str, &str)], body: 
 }
 
 /// A raw HTTP client connection.
-pub(crate) struct Connection {
+pub(crate) struct RawHttpConnection {
     pub(crate) stream: TcpStream,
     buffer: Vec<u8>,
 }
 
-impl Connection {
+impl RawHttpConnection {
     /// Sends `bytes` and ignores errors, because the server may respond and close the connection
     /// before it has read everything.
     pub(crate) async fn send(&mut self, bytes: &[u8]) {
@@ -349,7 +351,7 @@ impl FaultyStore {
         *self.mode.lock().unwrap() = mode;
     }
 
-    async fn gate(&self) -> Result<(), StoreError> {
+    async fn inject_fault(&self) -> Result<(), StoreError> {
         // Clone the mode and release the lock, because a panic would otherwise poison it.
         let mode = self.mode.lock().unwrap().clone();
         let wait = match mode {
@@ -373,7 +375,7 @@ impl Store for FaultyStore {
         projection: Projection,
         consistency: Consistency,
     ) -> Result<Option<Entry>, StoreError> {
-        self.gate().await?;
+        self.inject_fault().await?;
         self.inner.read(key, projection, consistency).await
     }
 
@@ -381,8 +383,8 @@ impl Store for FaultyStore {
         &self,
         keys: &[Key],
         consistency: Consistency,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
-        self.gate().await?;
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.inject_fault().await?;
         self.inner.read_many(keys, consistency).await
     }
 
@@ -390,23 +392,23 @@ impl Store for FaultyStore {
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<Reserved<Page>, StoreError> {
-        self.gate().await?;
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        self.inject_fault().await?;
         self.inner.read_range(scan, consistency).await
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
-        self.gate().await?;
+        self.inject_fault().await?;
         self.inner.write(batch).await
     }
 
     async fn checkpoint(&self) -> Result<Checkpoint, StoreError> {
-        self.gate().await?;
+        self.inject_fault().await?;
         self.inner.checkpoint().await
     }
 
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
-        self.gate().await?;
+        self.inject_fault().await?;
         self.inner.restore(batch).await
     }
 
@@ -414,11 +416,11 @@ impl Store for FaultyStore {
         self.inner.applied_revision()
     }
 
-    fn capabilities(&self) -> kvstore_storage::Capabilities {
+    fn capabilities(&self) -> kvstore_storage::StoreCapabilities {
         self.inner.capabilities()
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> StoreStatus {
         self.inner.status()
     }
 

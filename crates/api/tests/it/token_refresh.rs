@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use kvstore_embedded::open_memory_with_budget;
 use kvstore_service::{
-    Budget, Demand, Grant, Limits, NewToken, Permission, Reason, Service, Unauthenticated,
+    AuthenticationFailure, Budget, Permission, PermissionGrant, RejectionReason, ResourceDemand,
+    Service, ServiceLimits, TokenSpec,
 };
 use kvstore_storage::{Clock, ManualClock};
 use kvstore_types::{Consistency, Key, Projection, Timestamp};
@@ -33,7 +34,7 @@ impl Clock for SteppedClock {
 fn nodes(budget: &Budget, clock: &Arc<SteppedClock>) -> [Service; 2] {
     let store = open_memory_with_budget(budget.clone(), Arc::new(ManualClock::at(START))).unwrap();
     [(); 2].map(|()| {
-        let service = Service::new(store.clone(), budget.clone(), Limits::default())
+        let service = Service::new(store.clone(), budget.clone(), ServiceLimits::default())
             .with_clock(clock.clone());
         service.token_cache().set_root("own");
         service
@@ -42,11 +43,12 @@ fn nodes(budget: &Budget, clock: &Arc<SteppedClock>) -> [Service; 2] {
 
 /// Creates a token that expires after five minutes.
 async fn new_token(service: &Service, name: String) -> String {
-    let grant = Grant { rights: vec![Permission::Read], prefixes: vec!["a".repeat(200).into()] };
+    let grant =
+        PermissionGrant { rights: vec![Permission::Read], prefixes: vec!["a".repeat(200).into()] };
     let token =
-        NewToken { name, grants: vec![grant], ttl_seconds: Some(300), requests_per_second: None };
+        TokenSpec { name, grants: vec![grant], ttl_seconds: Some(300), requests_per_second: None };
     let root = service.token_cache().caller(Some(b"own")).unwrap();
-    service.enter(&root, Demand::Control).unwrap().create_token(token).await.unwrap().1
+    service.enter(&root, ResourceDemand::Control).unwrap().create_token(token).await.unwrap().1
 }
 
 #[tokio::test]
@@ -62,7 +64,7 @@ async fn tokens_are_loaded_even_if_the_memory_budget_is_exhausted() {
     let key = Key::new(&"a".repeat(200)).unwrap();
     for secret in secrets {
         let caller = second.token_cache().caller(Some(secret.as_bytes())).unwrap();
-        let session = second.enter(&caller, Demand::Entries { bytes: 0 }).unwrap();
+        let session = second.enter(&caller, ResourceDemand::Entries { bytes: 0 }).unwrap();
         session.read_value(&key, Projection::Full, Consistency::Linearizable).await.unwrap();
     }
 }
@@ -74,7 +76,7 @@ async fn tokens_and_signed_urls_expire_after_a_clock_step() {
     let secret = new_token(&service, "a".into()).await;
     let root = service.token_cache().caller(Some(b"own")).unwrap();
     let signature =
-        service.enter(&root, Demand::Control).unwrap().sign("/a", 300).unwrap().unwrap();
+        service.enter(&root, ResourceDemand::Control).unwrap().sign("/a", 300).unwrap().unwrap();
     let rejections = || {
         [
             service.token_cache().caller(Some(secret.as_bytes())).err(),
@@ -84,7 +86,7 @@ async fn tokens_and_signed_urls_expire_after_a_clock_step() {
     assert_eq!(rejections(), [None; 2]);
     clock.0.advance(Duration::from_secs(600));
     service.reload_tokens(Consistency::Linearizable).await;
-    assert_eq!(rejections(), [Some(Unauthenticated::Unknown); 2]);
+    assert_eq!(rejections(), [Some(AuthenticationFailure::Unknown); 2]);
 }
 
 #[tokio::test]
@@ -96,7 +98,7 @@ async fn metrics_are_served_while_tokens_are_unreadable() {
         call(&server, &reader, "POST", "/kv-store/v1/links/", r#"{"path":"/kv-store/v1/access/"}"#)
             .await
             .json();
-    server.store.set(StoreMode::Fails(Reason::NoLeader.into()));
+    server.store.set(StoreMode::Fails(RejectionReason::NoLeader.into()));
     within(async {
         while call(&server, &scraper, "GET", "/kv-store/v1/access/", "").await.status != 503 {
             tokio::time::sleep(Duration::from_millis(50)).await;

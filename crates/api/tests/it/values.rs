@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::support::{Server, request};
+use crate::support::{ApiTestServer, request};
 
 const A: &str = "/kv-store/v1/kv/a/";
 
 #[tokio::test]
 async fn value_is_created_updated_read_and_deleted() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let created = server.put_json("/kv-store/v1/kv/user:1/", r#"{"value": "Ada"}"#).await;
     assert_eq!(created.status, 201, "{}", created.text());
     let entry = created.json();
@@ -48,7 +48,7 @@ async fn value_is_created_updated_read_and_deleted() {
 
 #[tokio::test]
 async fn non_json_body_is_stored_as_the_raw_value() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let body = br#"{"value": "x"}"#;
     for media in [
         "text/plain",
@@ -71,7 +71,7 @@ async fn non_json_body_is_stored_as_the_raw_value() {
 
 #[tokio::test]
 async fn binary_value_is_base64_encoded_in_json() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let bytes = [0, 0xff, 0xfe, 1];
     server.call("PUT", A, &[], &bytes).await;
     let read = server.get(A).await.json();
@@ -109,7 +109,7 @@ async fn binary_value_is_base64_encoded_in_json() {
 
 #[tokio::test]
 async fn empty_value_is_stored() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     assert_eq!(server.put(A, "").await.status, 201);
     assert_eq!(server.get(A).await.json()["value"], "");
     let raw = server.get("/kv-store/v1/kv/a/?raw=true").await;
@@ -118,7 +118,7 @@ async fn empty_value_is_stored() {
 
 #[tokio::test]
 async fn head_has_the_headers_of_get_and_no_body() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.put(A, "hello").await;
     for path in [A, "/kv-store/v1/kv/a/?raw=true", "/kv-store/v1/kv/?key=a"] {
         let get = server.get(path).await;
@@ -150,7 +150,7 @@ async fn head_has_the_headers_of_get_and_no_body() {
 
 #[tokio::test]
 async fn ttl_expires_the_key_and_put_without_ttl_clears_it() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let put = server.put_json(A, r#"{"value": "x", "ttl": 60}"#).await;
     assert_eq!(put.json()["expires_at"], "2026-11-22T21:01:00.000000Z");
     assert_eq!(put.header("cache-control"), Some("no-store"));
@@ -170,7 +170,7 @@ async fn ttl_expires_the_key_and_put_without_ttl_clears_it() {
 
 #[tokio::test]
 async fn keys_may_contain_slashes_dots_and_special_characters() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for (path, key) in [
         ("a/b/", "a/b"),
         ("a%2Fb%2F", "a/b/"),
@@ -216,7 +216,7 @@ async fn keys_may_contain_slashes_dots_and_special_characters() {
 
 #[tokio::test]
 async fn idempotency_key_replays_the_original_response() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let headers = [("Idempotency-Key", "k-1")];
     let first = server.call("PUT", A, &headers, b"one").await;
     server.put(A, "two").await;
@@ -237,7 +237,7 @@ async fn idempotency_key_replays_the_original_response() {
 
 #[tokio::test]
 async fn stale_reads_report_the_applied_revision() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let revision = server.put(A, "x").await.json()["revision"].to_string();
     for path in [
         "/kv-store/v1/kv/a/?consistency=stale",
@@ -261,7 +261,7 @@ async fn stale_reads_report_the_applied_revision() {
 
 #[tokio::test]
 async fn large_value_round_trips_in_every_format() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let value: Vec<u8> =
         (0..3_000_000_u32).map(|at| b"abcdefgh\"\n\\0123"[at as usize % 15]).collect();
     let text = String::from_utf8(value.clone()).unwrap();
@@ -278,7 +278,7 @@ async fn large_value_round_trips_in_every_format() {
 
 #[tokio::test]
 async fn one_connection_serves_many_requests() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let mut connection = server.connect().await;
     for round in 0..50 {
         connection.send(&request("PUT", A, &[], round.to_string().as_bytes())).await;
@@ -295,7 +295,7 @@ async fn one_connection_serves_many_requests() {
 
 #[tokio::test]
 async fn chunked_and_expect_continue_bodies_are_accepted() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     let mut connection = server.connect().await;
     for _ in 0..3 {
         connection
@@ -325,7 +325,7 @@ async fn chunked_and_expect_continue_bodies_are_accepted() {
 /// An `<img>` element must receive the image and not JSON.
 #[tokio::test]
 async fn image_is_returned_raw_if_accept_prefers_images() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.call("PUT", A, &[("Content-Type", "image/png")], b"\x89PNG").await;
     for accept in ["image/png", "image/avif,image/webp,image/apng,image/svg+xml,image/*,*/*;q=0.8"]
     {
@@ -347,7 +347,7 @@ async fn image_is_returned_raw_if_accept_prefers_images() {
 
 #[tokio::test]
 async fn range_request_returns_part_of_an_unchanged_value() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     server.call("PUT", A, &[("Content-Type", "audio/ogg")], b"0123456789").await;
     let raw = format!("{A}?raw=true");
     let whole = server.get(&raw).await;
@@ -373,7 +373,7 @@ async fn range_request_returns_part_of_an_unchanged_value() {
             (Some(&*etag), Some("audio/ogg"))
         );
     }
-    // A media player sends both `Accept` and `Range`.
+    // A media player sends both `PeerAcceptor` and `Range`.
     let played = server.call("GET", A, &[("Accept", "audio/*"), ("Range", "bytes=0-")], b"").await;
     assert_eq!((played.status, played.header("content-range")), (206, Some("bytes 0-9/10")));
     let past_end = server.call("GET", &raw, &[("Range", "bytes=10-")], b"").await;

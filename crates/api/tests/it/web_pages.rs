@@ -3,13 +3,13 @@
 
 use kvstore_api::ApiOptions;
 
-use crate::support::{Server, Setup, TestResponse};
+use crate::support::{ApiTestConfig, ApiTestServer, TestResponse};
 
 const BROWSER: (&str, &str) =
     ("Accept", "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8");
 const PAGES: [&str; 3] = ["/", "/kv-store/docs/", "/kv-store/redoc/"];
 
-async fn page(server: &Server, path: &str) -> TestResponse {
+async fn page(server: &ApiTestServer, path: &str) -> TestResponse {
     let response = server.call("GET", path, &[BROWSER], b"").await;
     assert_eq!(response.status, 200, "{path}");
     assert_eq!(response.header("content-type"), Some("text/html; charset=utf-8"), "{path}");
@@ -36,7 +36,7 @@ fn resolve_link(page: &str, link: &str) -> String {
 
 #[tokio::test]
 async fn page_links_are_relative_and_resolve() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for path in PAGES.into_iter().chain(["/kv-store/admin/"]) {
         let html = page(&server, path).await.text();
         let links: Vec<_> =
@@ -53,9 +53,10 @@ async fn page_links_are_relative_and_resolve() {
                 "{link} on {path} should exist"
             );
         }
-        let outside = html.replace("http://localhost", "");
+        let html_without_local_urls = html.replace("http://localhost", "");
         assert!(
-            !outside.contains("http:") && !outside.contains("https:"),
+            !html_without_local_urls.contains("http:")
+                && !html_without_local_urls.contains("https:"),
             "{path} refers to another host"
         );
     }
@@ -63,7 +64,7 @@ async fn page_links_are_relative_and_resolve() {
 
 #[tokio::test]
 async fn security_policy_allows_only_this_server() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for path in PAGES {
         let response = page(&server, path).await;
         let policy = response.header("content-security-policy").expect("a policy");
@@ -89,7 +90,7 @@ async fn security_policy_allows_only_this_server() {
 
 #[tokio::test]
 async fn static_files_have_media_types_and_are_cacheable() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for (path, media) in [
         ("/kv-store/docs/", "text/html; charset=utf-8"),
         ("/kv-store/redoc/", "text/html; charset=utf-8"),
@@ -133,7 +134,7 @@ async fn static_files_have_media_types_and_are_cacheable() {
 /// Without the trailing slash, the page's relative links would resolve incorrectly.
 #[tokio::test]
 async fn page_without_trailing_slash_gets_a_relative_redirect() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for name in ["admin", "docs", "redoc"] {
         let response = server.get(&format!("/kv-store/{name}")).await;
         assert_eq!(
@@ -152,7 +153,7 @@ async fn page_without_trailing_slash_gets_a_relative_redirect() {
 
 #[tokio::test]
 async fn pages_allow_only_get_and_head() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for path in [
         "/",
         "/kv-store/docs/",
@@ -176,7 +177,7 @@ async fn pages_allow_only_get_and_head() {
 
 #[tokio::test]
 async fn landing_page_is_html_only_for_browsers() {
-    let server = Server::start().await;
+    let server = ApiTestServer::start().await;
     for accept in ["*/*", "application/json", "application/json, text/html;q=0.5", "text/plain"] {
         let response = server.call("GET", "/", &[("Accept", accept)], b"").await;
         assert_eq!(response.header("content-type"), Some("application/json"), "Accept: {accept}");
@@ -191,7 +192,7 @@ async fn landing_page_is_html_only_for_browsers() {
 #[tokio::test]
 async fn sample_command_uses_the_requested_host() {
     let api = ApiOptions { allowed_hosts: vec!["kv.example".into()], ..ApiOptions::default() };
-    let server = Server::with(Setup { api, ..Setup::default() }).await;
+    let server = ApiTestServer::with(ApiTestConfig { api, ..ApiTestConfig::default() }).await;
     for host in ["localhost:8123", "127.0.0.1:9", "[::1]:8000", "kv.example"] {
         let html = server.call("GET", "/", &[BROWSER, ("Host", host)], b"").await.text();
         assert!(
@@ -221,7 +222,9 @@ async fn sample_command_uses_the_requested_host() {
 
 #[tokio::test]
 async fn sample_command_has_an_auth_header_if_a_token_is_required() {
-    let server = Server::with(Setup { token: Some("s3cret"), ..Setup::default() }).await;
+    let server =
+        ApiTestServer::with(ApiTestConfig { token: Some("s3cret"), ..ApiTestConfig::default() })
+            .await;
     let html = page(&server, "/").await.text();
     assert!(html.contains("hello/ -H &quot;Authorization: Bearer $KVSTORE_TOKEN&quot;"), "{html}");
     assert!(!html.contains("s3cret"), "the page must not reveal the token");

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     divergence::{Ancestry, MissingWrites},
     error::ArchiveError,
-    history::{History, histories, minus},
+    history::{ArchivedHistory, histories, minus},
     limits::{CLOCK_TRUST_DELAY, DAY},
     object::ArchiveObject,
     retention::{RetentionContext, expired},
@@ -22,7 +22,7 @@ use crate::{
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Retention {
+pub(super) enum RetentionMode {
     Run,
     Skip,
 }
@@ -32,7 +32,7 @@ pub(super) enum Retention {
 pub(super) async fn rescan(
     context: &ArchiverContext,
     store: &Arc<str>,
-    retention: Retention,
+    retention: RetentionMode,
 ) -> Result<(), ArchiveError> {
     let mut expected = context.expected.lock().await;
     // Read the status before listing, so that the listing is guaranteed to contain the last
@@ -45,7 +45,7 @@ pub(super) async fn rescan(
     let mut scan =
         ArchiveScan::read(&context.archive, context.archive.list_merged().await?).await?;
     let findings = HistoryComparison::compare(context, &scan, record).await?;
-    if retention == Retention::Run {
+    if retention == RetentionMode::Run {
         let deleted = if findings.missing.is_empty() {
             delete_expired(context, store, record, &mut scan).await
         } else {
@@ -134,7 +134,8 @@ impl HistoryComparison {
         let after = base.as_ref().map_or(u64::MAX, |base| base.newest.last.number);
         let is_unsnapshotted =
             |object: &&ArchiveObject| object.last.number > after && object.first() <= record.number;
-        // These are compressed sizes, so the first snapshot after a restart may be late.
+        // These are compressed sizes, which underestimate the log, so the first snapshot after a
+        // restart may be triggered late.
         let log_bytes = own
             .iter()
             .flat_map(|own| own.objects())
@@ -220,7 +221,7 @@ async fn delete_expired(
             record,
             stores: &stores,
             now,
-            keep: context.keep(),
+            keep: context.retention_period(),
             is_intact: &is_intact,
         },
     );
@@ -241,11 +242,12 @@ async fn delete_expired(
 
 /// Returns the time from which the retention period is measured.
 ///
-/// The clock may be wrong shortly after startup. Until `CLOCK_TRUST_DELAY` has passed, this instead
-/// uses the time of the latest upload that precedes the newest upload by at least
-/// `CLOCK_TRUST_DELAY`. A process that never runs for that long therefore still deletes the objects
-/// that had expired during its previous run.
-fn trusted_now(context: &ArchiverContext, own: &History<'_>) -> Option<Timestamp> {
+/// This is normally the current time, but the clock may be wrong shortly after startup. Until
+/// `CLOCK_TRUST_DELAY` has passed, this therefore uses an upload time instead. It ignores the
+/// uploads within `CLOCK_TRUST_DELAY` of the newest one, and takes the latest of the rest. A
+/// process that never runs for that long thus still deletes the objects that had expired during its
+/// previous run.
+fn trusted_now(context: &ArchiverContext, own: &ArchivedHistory<'_>) -> Option<Timestamp> {
     let clock = &context.options.clock;
     let now = clock.now().min(clock.wall());
     if minus(clock.now(), CLOCK_TRUST_DELAY) >= context.started {

@@ -9,13 +9,13 @@ use crate::limits::{RETRY_WAIT_MAX, RETRY_WAIT_MIN, STOP_RETRY_WAIT};
 const WAIT_MAX_FACTOR: u32 = 6;
 
 #[derive(Default)]
-pub(super) struct Backoff {
+pub(super) struct ArchiverBackoff {
     failures: u32,
     /// The time of the last failure and the delay that follows it.
     wait: Option<(Instant, Duration)>,
 }
 
-impl Backoff {
+impl ArchiverBackoff {
     /// Records a failure and returns the delay in seconds for logging. The delay is at least
     /// `minimum`. Returns `None` during shutdown, because the shutdown code logs the last failure.
     pub(super) fn fail(&mut self, context: &ArchiverContext, minimum: Duration) -> Option<u64> {

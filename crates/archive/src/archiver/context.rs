@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{expected::ExpectedObjects, status::ArchiverStatus};
 use crate::{
-    archive::Archive,
+    archive::ArchiveHandle,
     limits::{STOP_TICK, TICK_MAX},
 };
 
@@ -30,7 +30,7 @@ pub struct ArchiverOptions {
 }
 
 pub(super) struct ArchiverContext {
-    pub(super) archive: Archive,
+    pub(super) archive: ArchiveHandle,
     pub(super) source: Arc<dyn ArchiveSource>,
     pub(super) options: ArchiverOptions,
     pub(super) status: Mutex<ArchiverStatus>,
@@ -47,12 +47,12 @@ pub(super) struct ArchiverContext {
 
 impl ArchiverContext {
     pub(super) fn new(
-        archive: Archive,
+        archive: ArchiveHandle,
         source: Arc<dyn ArchiveSource>,
         options: ArchiverOptions,
     ) -> Self {
-        // Start with an active status on a leader, so that health reports the archive even before
-        // the archiver thread runs.
+        // Start with an active status on a leader, so that health reports include the archive even
+        // before the archiver thread runs.
         let status = if source.role() == kvstore_storage::ArchiveRole::Leader {
             ArchiverStatus::for_new_session()
         } else {
@@ -71,7 +71,7 @@ impl ArchiverContext {
         }
     }
 
-    pub(super) fn keep(&self) -> Duration {
+    pub(super) fn retention_period(&self) -> Duration {
         self.options
             .keep
             .or(self.status.lock().recorded_keep)

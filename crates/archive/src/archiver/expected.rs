@@ -7,7 +7,7 @@ use std::{
 
 use kvstore_storage::RecordId;
 
-use crate::{history::History, object::ArchiveObject, scan::ArchiveScan};
+use crate::{history::ArchivedHistory, object::ArchiveObject, scan::ArchiveScan};
 
 #[derive(Default)]
 pub(super) struct ExpectedObjects {
@@ -33,7 +33,7 @@ impl ExpectedObjects {
     pub(super) fn from_scan(
         scan: &ArchiveScan,
         store: &Arc<str>,
-        own: Option<(&History<'_>, Option<&ArchiveObject>)>,
+        own: Option<(&ArchivedHistory<'_>, Option<&ArchiveObject>)>,
         record: RecordId,
         diverged: Vec<String>,
     ) -> Self {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kvstore_storage::{EngineError, Reservation};
 
 use super::{
-    backoff::Backoff,
+    backoff::ArchiverBackoff,
     context::{ArchiverContext, report_progress_file_error},
     resume::ArchiveCursor,
 };
@@ -42,10 +42,10 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
     let period = context.options.every - (context.options.every / 4).min(UPLOAD_TIME_MAX);
     let mut uploader = LogUploader { context, store, cursor, save_failed: false, memory: None };
     let (started, mut last_upload, mut backoff) =
-        (Instant::now(), None::<Instant>, Backoff::default());
+        (Instant::now(), None::<Instant>, ArchiverBackoff::default());
     loop {
-        // Read the time and byte count before the end of the log, so that archiving up to that end
-        // covers everything written before them.
+        // Read the current time and the written byte count before reading the log's end position,
+        // so that archiving up to that position covers every write that they account for.
         let (is_finishing, checked_at, written_bytes) =
             (context.finish.is_cancelled(), Instant::now(), context.source.written_bytes());
         let (end, archived) = (context.source.last_applied().0.number, uploader.cursor.0.number);
@@ -75,12 +75,12 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
                     let mut status = context.status.lock();
                     (status.caught_up_at, status.archived_bytes) =
                         (Some(checked_at), status.archived_bytes.max(written_bytes));
-                    (last_upload, backoff) = (Some(checked_at), Backoff::default());
+                    (last_upload, backoff) = (Some(checked_at), ArchiverBackoff::default());
                     continue;
                 }
                 Err(error) => {
                     if uploader.cursor.0.number > archived {
-                        backoff = Backoff::default();
+                        backoff = ArchiverBackoff::default();
                     }
                     if let Some(next_try_in_seconds) = backoff.fail(context, Duration::ZERO) {
                         tracing::error!(%error, next_try_in_seconds, "failed to archive the log; \

@@ -38,7 +38,7 @@ use self::{
     verify::{verify_before_exit, verify_periodically},
 };
 use crate::{
-    archive::{Archive, MARKER},
+    archive::{ArchiveHandle, MARKER},
     error::ArchiveError,
     object::ArchiveObject,
 };
@@ -62,7 +62,7 @@ impl Archiver {
     /// On the first startup, returns an error if the object store is unreachable or rejects a
     /// request, or if the location contains the archive of a different store.
     pub async fn start(
-        archive: Archive,
+        archive: ArchiveHandle,
         source: Arc<dyn ArchiveSource>,
         options: ArchiverOptions,
     ) -> Result<Self, ArchiveError> {
@@ -92,7 +92,7 @@ impl Archiver {
     /// Returns a handle for health reports and snapshot requests that does not keep the store open.
     #[must_use]
     pub fn control(&self) -> Arc<dyn ArchiveControl> {
-        Arc::new(Control(Arc::downgrade(&self.context)))
+        Arc::new(ArchiverController(Arc::downgrade(&self.context)))
     }
 
     /// Uploads the remaining log within the given time and stops the archiver. Returns whether all
@@ -118,9 +118,9 @@ impl Archiver {
     }
 }
 
-struct Control(Weak<ArchiverContext>);
+struct ArchiverController(Weak<ArchiverContext>);
 
-impl ArchiveControl for Control {
+impl ArchiveControl for ArchiverController {
     fn health(&self) -> Option<ArchiveHealth> {
         self.0.upgrade()?.health()
     }
@@ -137,14 +137,17 @@ impl ArchiveControl for Control {
 /// # Errors
 /// Returns an error if the object store is unreachable or rejects a request, or if the location
 /// contains the archive of a different store.
-pub async fn validate_location(archive: &Archive, names: &[String]) -> Result<(), ArchiveError> {
+pub async fn validate_location(
+    archive: &ArchiveHandle,
+    names: &[String],
+) -> Result<(), ArchiveError> {
     let objects = archive.list_merged().await?;
     reject_other_application(archive, &objects).await?;
     resume::reject_other_store(archive, &objects, names)
 }
 
 async fn reject_other_application(
-    archive: &Archive,
+    archive: &ArchiveHandle,
     objects: &[ArchiveObject],
 ) -> Result<(), ArchiveError> {
     if objects.is_empty() && archive.has_files().await? && !archive.exists(MARKER).await? {
@@ -158,7 +161,7 @@ async fn reject_other_application(
 }
 
 async fn initialize_location(
-    archive: &Archive,
+    archive: &ArchiveHandle,
     source: &dyn ArchiveSource,
 ) -> Result<(), ArchiveError> {
     let objects = archive.list_merged().await?;
@@ -166,7 +169,11 @@ async fn initialize_location(
     // A node that has not joined its cluster yet has no store name. Its first session performs this
     // check instead.
     if let Some(store) = source.name() {
-        resume::reject_other_store(archive, &objects, &resume::names(&store, source))?;
+        resume::reject_other_store(
+            archive,
+            &objects,
+            &resume::store_and_origin_names(&store, source),
+        )?;
     }
     archive.put(PROBE.into(), Bytes::new()).await?;
     // Another node that starts at the same time may delete the probe first. A "not found" response
@@ -182,7 +189,7 @@ async fn initialize_location(
 /// Records that this store uses the location. A cluster node does this only after it has joined a
 /// cluster. Until then, each startup counts as the first one and checks the archive, so the node
 /// cannot bootstrap a new cluster on top of the archive of a lost cluster.
-fn record_location(archive: &Archive, source: &dyn ArchiveSource) {
+fn record_location(archive: &ArchiveHandle, source: &dyn ArchiveSource) {
     if archive.is_new_to(source)
         && source.name().is_some()
         && let Err(error) = source.save_progress(archive.location(), None)
@@ -193,7 +200,7 @@ fn record_location(archive: &Archive, source: &dyn ArchiveSource) {
 
 async fn run(context: Arc<ArchiverContext>) {
     while !context.abort.is_cancelled() {
-        let is_last = context.finish.is_cancelled();
+        let is_last_round = context.finish.is_cancelled();
         record_location(&context.archive, &*context.source);
         let end = match (context.source.role(), context.source.name()) {
             (ArchiveRole::Leader, Some(store)) => Some(session(&context, store.into()).await),
@@ -203,7 +210,7 @@ async fn run(context: Arc<ArchiverContext>) {
             }
             _ => None,
         };
-        if is_last || end == Some(SessionEnd::Finished) {
+        if is_last_round || end == Some(SessionEnd::Finished) {
             return;
         }
         context.tick().await;

@@ -18,9 +18,9 @@ use bytes::Bytes;
 use kvstore_storage::{ArchiveSource, EngineError, Position, RecordId};
 use kvstore_types::Timestamp;
 
-use super::{assess::HistoryComparison, backoff::Backoff, context::ArchiverContext};
+use super::{assess::HistoryComparison, backoff::ArchiverBackoff, context::ArchiverContext};
 use crate::{
-    archive::{Archive, MARKER},
+    archive::{ArchiveHandle, MARKER},
     error::ArchiveError,
     history::histories,
     object::ArchiveObject,
@@ -42,7 +42,7 @@ pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> Archi
     if let Some(time) = points.first().and_then(|saved| first_write_after(context, *saved).ok()?) {
         context.status.lock().caught_up_at = Some(instant_of(context, time));
     }
-    let mut backoff = Backoff::default();
+    let mut backoff = ArchiverBackoff::default();
     loop {
         match attempt(context, store).await {
             Ok(cursor) => return cursor,
@@ -73,7 +73,7 @@ async fn attempt(
             archive.location()
         )));
     }
-    reject_other_store(archive, &objects, &names(store, source))?;
+    reject_other_store(archive, &objects, &store_and_origin_names(store, source))?;
     if is_emptied {
         archive.put(MARKER.into(), Bytes::new()).await?;
         context.status.lock().report_deletion();
@@ -145,7 +145,7 @@ fn instant_of(context: &ArchiverContext, time: Timestamp) -> Instant {
 /// Rejects a non-empty location that contains no objects of this store or of a store that it was
 /// restored from.
 pub(super) fn reject_other_store(
-    archive: &Archive,
+    archive: &ArchiveHandle,
     objects: &[ArchiveObject],
     names: &[String],
 ) -> Result<(), ArchiveError> {
@@ -161,7 +161,7 @@ pub(super) fn reject_other_store(
 }
 
 /// Returns the name of this store and of the stores that it was restored from.
-pub(super) fn names(store: &str, source: &dyn ArchiveSource) -> Vec<String> {
+pub(super) fn store_and_origin_names(store: &str, source: &dyn ArchiveSource) -> Vec<String> {
     source.origins().into_iter().chain([store.to_owned()]).collect()
 }
 
@@ -177,7 +177,7 @@ fn find_cursor(
     store: &str,
     source: &dyn ArchiveSource,
 ) -> Result<ArchiveCursor, ArchiveError> {
-    let (end, names) = (source.last_applied(), names(store, source));
+    let (end, names) = (source.last_applied(), store_and_origin_names(store, source));
     let mut incarnation_ends: BTreeMap<u64, &ArchiveObject> = BTreeMap::new();
     for object in objects.iter().filter(|object| belongs_to(object, &names)) {
         let known = incarnation_ends.entry(object.last.incarnation).or_insert(object);
@@ -185,8 +185,8 @@ fn find_cursor(
             *known = object;
         }
     }
-    // Records in a cluster may lack a position, but a cluster only resumes from the end of an
-    // object, whose position is known.
+    // In a cluster, a record may have no store position. That does not matter here, because a
+    // cluster only resumes from the last record of an object, whose position is known.
     let known = |point: RecordId| {
         objects.iter().filter(|object| object.covers(point)).min_by_key(|object| object.last.number)
     };

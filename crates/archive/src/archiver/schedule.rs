@@ -14,8 +14,8 @@ use kvstore_types::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    assess::{Retention, rescan},
-    backoff::Backoff,
+    assess::{RetentionMode, rescan},
+    backoff::ArchiverBackoff,
     context::ArchiverContext,
     snapshot::take_snapshot,
 };
@@ -30,7 +30,7 @@ use crate::{
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Trigger {
+enum SnapshotTrigger {
     LogSize,
     Other,
 }
@@ -42,7 +42,7 @@ pub(super) async fn run_snapshot_schedule(
     store: &Arc<str>,
     cancel: &CancellationToken,
 ) {
-    let (mut backoff, mut events, mut is_confirmed) = (Backoff::default(), (0, 0), true);
+    let (mut backoff, mut events, mut is_confirmed) = (ArchiverBackoff::default(), (0, 0), true);
     let mut scans = PeriodicScans {
         last: context.options.clock.now(),
         retry_wait: SCAN_RETRY_WAIT_MIN,
@@ -57,7 +57,7 @@ pub(super) async fn run_snapshot_schedule(
         // A new gap marker proves that the object store works again, and an operator's request
         // should not wait.
         if std::mem::replace(&mut events, latest_events) != latest_events {
-            backoff = Backoff::default();
+            backoff = ArchiverBackoff::default();
         }
         cancel.run_until_cancelled(scans.run_if_due(context, store, backoff.failures() > 0)).await;
         let (started, now) = (Instant::now(), context.options.clock.now());
@@ -70,15 +70,15 @@ pub(super) async fn run_snapshot_schedule(
             if taken.is_ok() {
                 is_confirmed = false;
                 size_triggered_at =
-                    if trigger == Trigger::LogSize { now } else { size_triggered_at };
+                    if trigger == SnapshotTrigger::LogSize { now } else { size_triggered_at };
             }
             Some(taken)
         } else if !is_confirmed && !context.finish.is_cancelled() {
-            let confirmed = cancel.run_until_cancelled(confirm(context, store)).await;
-            // Reset the backoff only after confirmation, so that an object store that loses objects
-            // does not receive snapshots in a tight loop.
+            let confirmed = cancel.run_until_cancelled(confirm_snapshot(context, store)).await;
+            // Reset the backoff only after a scan has found the new snapshot, so that an object
+            // store that loses objects does not receive snapshots in a tight loop.
             if matches!(confirmed, Some(Ok(()))) {
-                (is_confirmed, backoff, scans.last) = (true, Backoff::default(), now);
+                (is_confirmed, backoff, scans.last) = (true, ArchiverBackoff::default(), now);
             }
             confirmed
         } else {
@@ -137,7 +137,7 @@ impl PeriodicScans {
             return;
         }
         // Uploads and verifications already report an unavailable object store.
-        self.has_failed = rescan(context, store, Retention::Run).await.is_err();
+        self.has_failed = rescan(context, store, RetentionMode::Run).await.is_err();
         self.retry_wait = if is_failing {
             (self.retry_wait * 2).min(SCAN_INTERVAL_MAX)
         } else {
@@ -148,8 +148,8 @@ impl PeriodicScans {
 }
 
 /// Scans the archive after a snapshot, and fails unless the scan finds that snapshot.
-async fn confirm(context: &ArchiverContext, store: &Arc<str>) -> Result<(), ArchiveError> {
-    rescan(context, store, Retention::Run).await?;
+async fn confirm_snapshot(context: &ArchiverContext, store: &Arc<str>) -> Result<(), ArchiveError> {
+    rescan(context, store, RetentionMode::Run).await?;
     let exists = context.status.lock().base.is_some();
     if exists {
         Ok(())
@@ -162,10 +162,12 @@ fn snapshot_trigger(
     context: &ArchiverContext,
     store: &Arc<str>,
     allows_size_trigger: bool,
-) -> Option<Trigger> {
+) -> Option<SnapshotTrigger> {
     let (end, now) = (context.source.last_applied().0.number, context.options.clock.wall());
     let status = context.status.lock();
-    let Some(base) = &status.base else { return (!status.has_open_gap).then_some(Trigger::Other) };
+    let Some(base) = &status.base else {
+        return (!status.has_open_gap).then_some(SnapshotTrigger::Other);
+    };
     if context.finish.is_cancelled() {
         return None;
     }
@@ -178,9 +180,9 @@ fn snapshot_trigger(
     let is_outdated =
         end > base.newest.last.number && is_old || status.log_bytes >= SNAPSHOT_LOG_BYTES_MAX;
     if is_outdated || base.newest.store != *store || status.is_snapshot_requested() {
-        return Some(Trigger::Other);
+        return Some(SnapshotTrigger::Other);
     }
     let is_large = status.log_bytes
         >= base.bytes.saturating_mul(SNAPSHOT_LOG_FACTOR).max(SNAPSHOT_LOG_BYTES_MIN);
-    (is_large && allows_size_trigger).then_some(Trigger::LogSize)
+    (is_large && allows_size_trigger).then_some(SnapshotTrigger::LogSize)
 }

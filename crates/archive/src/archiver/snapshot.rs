@@ -8,7 +8,7 @@
 use std::{pin::pin, sync::Arc};
 
 use kvstore_storage::{
-    Finding,
+    CheckFinding,
     background::{IoThrottle, first_finding, run_in_background_thread},
 };
 use kvstore_types::Timestamp;
@@ -83,8 +83,8 @@ pub(super) async fn take_snapshot(
     Ok(())
 }
 
-/// Uploads the files of a checkpoint, but aborts if free disk space falls to the threshold, because
-/// a checkpoint retains SST files that compaction has replaced.
+/// Uploads the files of a checkpoint, but aborts if free disk space falls to
+/// `--free-space-floor-mb`, because a checkpoint retains SST files that compaction has replaced.
 async fn upload_files_unless_disk_is_low(
     context: &Arc<ArchiverContext>,
     store: &Arc<str>,
@@ -130,7 +130,7 @@ fn upload_files(
     let mut throttle = IoThrottle::new(READ_BYTES_PER_SECOND, stop.clone());
     match first_finding(context.options.check_database, checkpoint.path(), &mut throttle) {
         _ if throttle.is_cancelled() => return Err(ArchiveError::local(CANCELED)),
-        Some(Finding { location, description: what, .. }) => {
+        Some(CheckFinding { location, description: what, .. }) => {
             let advice = "Check the data disk (dmesg) and restore the archive into a new \
                 directory. Keep the current directory, because it contains the writes that are \
                 not archived";
@@ -161,8 +161,12 @@ fn upload_files(
         ))?;
     }
     let abandoned = context.status.lock().abandoned.clone();
-    let manifest =
-        SnapshotManifest::new(context.source.origins(), &abandoned, context.keep(), files);
+    let manifest = SnapshotManifest::new(
+        context.source.origins(),
+        &abandoned,
+        context.retention_period(),
+        files,
+    );
     Ok(UploadedSnapshot {
         snapshot: ArchiveObject::new(
             store,

@@ -16,7 +16,7 @@ use kvstore_types::{backup::BackupFile, limits::BACKUP_PIECE_BYTES};
 use object_store::MultipartUpload;
 use tokio_util::sync::CancellationToken;
 
-use super::{backoff::Backoff, context::ArchiverContext};
+use super::{backoff::ArchiverBackoff, context::ArchiverContext};
 use crate::{
     archive::{count_request, parts},
     error::ArchiveError,
@@ -48,7 +48,7 @@ pub(super) async fn upload_file(
     file: &ManifestFile,
     (throttle, stop): (&mut IoThrottle, &CancellationToken),
 ) -> Result<(), ArchiveError> {
-    let mut backoff = Backoff::default();
+    let mut backoff = ArchiverBackoff::default();
     loop {
         let mut multipart = None;
         let attempt = async {

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use kvstore_storage::ArchiveRole;
 
 use super::{
-    assess::{Retention, rescan},
-    backoff::Backoff,
+    assess::{RetentionMode, rescan},
+    backoff::ArchiverBackoff,
     context::ArchiverContext,
     expected::ExpectedObjects,
 };
@@ -46,7 +46,7 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
         context.options.every.saturating_mul(VERIFY_EVERY_UPLOADS).min(VERIFY_INTERVAL);
     let (started, mut verified_record) = (clock.now(), context.status.lock().archived);
     let (mut verified_at, mut writer_checked_at, mut backoff) =
-        (started, started, Backoff::default());
+        (started, started, ArchiverBackoff::default());
     // Another server that keeps writing to this archive must not cause a full scan at every
     // verification, so the wait between such scans doubles.
     let (mut scanned_at, mut scan_wait) = (started, Duration::ZERO);
@@ -73,7 +73,7 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
                 ArchiveChange::None => scan_wait = Duration::ZERO,
                 ArchiveChange::OtherWriter if minus(now, scan_wait) < scanned_at => {}
                 ArchiveChange::OtherWriter => {
-                    rescan(context, store, Retention::Skip).await?;
+                    rescan(context, store, RetentionMode::Skip).await?;
                     (scanned_at, scan_wait) =
                         (now, (scan_wait * 2).clamp(busy_interval, SCAN_INTERVAL_MAX));
                 }
@@ -89,7 +89,7 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
                 tracing::error!(%error, next_try_in_seconds, "failed to verify the archive");
             }
         } else {
-            (writer_checked_at, backoff) = (now, Backoff::default());
+            (writer_checked_at, backoff) = (now, ArchiverBackoff::default());
             if is_full {
                 (verified_at, verified_record) = (now, archived);
             }
@@ -100,7 +100,7 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
 
 /// Verifies the archive after the last upload of a shutdown, because an operator may remove the
 /// data directory after a successful exit. If objects are missing, this waits for the snapshot that
-/// replaces them. An archive that cannot be reached now counts as intact.
+/// replaces them. If the archive is unreachable at this point, it is assumed to be intact.
 pub(super) async fn verify_before_exit(context: &ArchiverContext, store: &Arc<str>) {
     let compared =
         tokio::time::timeout(FINAL_VERIFICATION_MAX, compare(context, store, true)).await;
@@ -127,7 +127,7 @@ async fn assess_loss(
     if change == ArchiveChange::MarkerMissing {
         context.status.lock().report_deletion();
     }
-    rescan(context, store, Retention::Skip).await?;
+    rescan(context, store, RetentionMode::Skip).await?;
     if change == ArchiveChange::MarkerMissing {
         context.archive.put(MARKER.into(), Bytes::new()).await
     } else {
@@ -188,7 +188,8 @@ async fn compare_own_log(
     if needed.number >= expected.log_from {
         return Ok(ArchiveChange::ObjectMissing);
     }
-    // The other server's objects must stay within the listed range until a scan has examined them.
+    // If another server has uploaded objects, do not advance `log_from`, so that later
+    // verifications keep listing those objects until a scan has examined them.
     if change == ArchiveChange::None {
         expected.log_from = newest.unwrap_or(expected.log_from);
     }

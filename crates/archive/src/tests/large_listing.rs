@@ -8,7 +8,7 @@ use kvstore_types::{Revision, Timestamp};
 use object_store::memory::InMemory;
 
 use crate::{
-    archive::Archive,
+    archive::ArchiveHandle,
     history::histories,
     limits::UNMERGED_OBJECTS_MAX,
     object::{ArchiveObject, ObjectKind},
@@ -17,7 +17,7 @@ use crate::{
 #[tokio::test]
 async fn merged_log_objects_keep_their_holes_and_are_deleted_exactly() {
     let (archive, store) =
-        (Archive::new(Arc::new(InMemory::new()), "memory"), "cluster-00000001".into());
+        (ArchiveHandle::new(Arc::new(InMemory::new()), "memory"), "cluster-00000001".into());
     let id = |number| RecordId { number, incarnation: 7 };
     let position = |number: u64| Position {
         revision: Revision(number),

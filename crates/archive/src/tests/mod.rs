@@ -10,7 +10,7 @@ use kvstore_storage::RecordId;
 use kvstore_types::{Revision, Timestamp};
 use proptest::prelude::*;
 
-use self::simulation::{HOUR, Simulation, SimulationStep, steps};
+use self::simulation::{ArchiveSimulation, HOUR, SimulationStep, steps};
 use crate::{
     history::{HistoryId, histories, minus},
     object::ArchiveObject,
@@ -23,7 +23,7 @@ const WEEK: Duration = Duration::from_secs(7 * 86_400);
 /// Returns the last record of a restore, and asserts that its plan replays exactly the ancestors of
 /// that record.
 fn restored(
-    simulation: &Simulation,
+    simulation: &ArchiveSimulation,
     objects: &[ArchiveObject],
     request: RestoreRequest,
 ) -> Result<RecordId, String> {
@@ -45,7 +45,7 @@ fn restored(
     Ok(target.record)
 }
 
-fn expired_objects(simulation: &Simulation, keep: Duration) -> Vec<ArchiveObject> {
+fn expired_objects(simulation: &ArchiveSimulation, keep: Duration) -> Vec<ArchiveObject> {
     let context = RetentionContext {
         record: simulation.archived,
         stores: &[simulation.store.to_string()],
@@ -69,7 +69,7 @@ proptest! {
 
     #[test]
     fn newest_branch_is_selected_regardless_of_listing_order(steps in steps(), rotation in 0..100_usize) {
-        let mut simulation = Simulation::run(&steps);
+        let mut simulation = ArchiveSimulation::run(&steps);
         let rotation = rotation % simulation.objects.len();
         simulation.objects.rotate_left(rotation);
         prop_assert_eq!(restored(&simulation, &simulation.objects, RestoreRequest::default()), Ok(simulation.archived));
@@ -80,14 +80,14 @@ proptest! {
 
     #[test]
     fn point_in_time_selects_the_last_record_at_or_before_it(steps in steps()) {
-        let simulation = Simulation::run(&steps);
+        let simulation = ArchiveSimulation::run(&steps);
         let has_gaps = steps.iter().any(|step| matches!(step, SimulationStep::Gap));
         for history in histories(&simulation.objects) {
-            let line: Vec<_> = simulation.ancestry(history.end.last).collect();
-            for position in line.iter().map(|record| simulation.position(*record)) {
+            let ancestors: Vec<_> = simulation.ancestry(history.end.last).collect();
+            for position in ancestors.iter().map(|record| simulation.position(*record)) {
                 let (time, revision) = (position.stamp.next(), position.revision);
-                let by_time = line.iter().find(|record| simulation.position(**record).stamp <= time);
-                let by_revision = line.iter().find(|record| simulation.position(**record).revision <= revision);
+                let by_time = ancestors.iter().find(|record| simulation.position(**record).stamp <= time);
+                let by_revision = ancestors.iter().find(|record| simulation.position(**record).revision <= revision);
                 for (point, expected) in [(PointInTime::Time(time), by_time), (PointInTime::Revision(revision), by_revision)] {
                     match restored(&simulation, &simulation.objects, at(point, Some(history.id()))) {
                         Err(obstacle) => prop_assert!(has_gaps && obstacle == "InGap", "{point}: {obstacle}"),
@@ -100,7 +100,7 @@ proptest! {
 
     #[test]
     fn time_without_a_history_restores_the_served_state_or_fails(steps in steps()) {
-        let simulation = Simulation::run(&steps);
+        let simulation = ArchiveSimulation::run(&steps);
         for (time, served) in &simulation.served {
             match restored(&simulation, &simulation.objects, at(PointInTime::Time(*time), None)) {
                 Ok(record) => prop_assert_eq!(record, *served),
@@ -111,14 +111,14 @@ proptest! {
 
     #[test]
     fn retention_preserves_every_point_in_time_in_the_window(steps in steps(), hours in 1..200_u64, cut in 0..100_usize) {
-        let (simulation, keep) = (Simulation::run(&steps), Duration::from_secs(hours * 3_600));
+        let (simulation, keep) = (ArchiveSimulation::run(&steps), Duration::from_secs(hours * 3_600));
         let deleted = expired_objects(&simulation, keep);
         let (before, oldest) = (histories(&simulation.objects), minus(simulation.now, keep));
         // Also test a server that crashed partway through the deletions.
         for left in [deleted.len(), cut % (deleted.len() + 1)].map(|count| without(&simulation.objects, &deleted[..count])) {
             let served_at_oldest = simulation.served.iter().rfind(|(time, _)| *time <= oldest).map(|(_, record)| (oldest, *record));
             for (time, record) in simulation.served.iter().copied().filter(|(time, _)| *time >= oldest).chain(served_at_oldest) {
-                let request = |history: &crate::history::History<'_>| at(PointInTime::Time(time), Some(history.id()));
+                let request = |history: &crate::history::ArchivedHistory<'_>| at(PointInTime::Time(time), Some(history.id()));
                 let restores_record = |objects, history| restored(&simulation, objects, request(history)) == Ok(record);
                 let was_restorable = before.iter().any(|history| restores_record(&simulation.objects, history));
                 prop_assert!(!was_restorable || before.iter().any(|history| restores_record(&left, history)), "{record:?} is lost");
@@ -133,7 +133,7 @@ proptest! {
 
     #[test]
     fn lost_log_object_is_never_skipped(steps in steps(), lost in 0..100_usize) {
-        let simulation = Simulation::run(&steps);
+        let simulation = ArchiveSimulation::run(&steps);
         let log: Vec<_> = simulation.objects.iter().filter(|object| object.is_log()).cloned().collect();
         let left = without(&simulation.objects, std::slice::from_ref(&log[lost % log.len()]));
         // `restored` checks the replayed records against the true ancestry.
@@ -156,7 +156,7 @@ fn days(count: usize) -> Vec<SimulationStep> {
 #[test]
 fn retention_keeps_one_old_snapshot_and_deletes_an_old_abandoned_branch() {
     let simulation =
-        Simulation::run(&[days(3), vec![SimulationStep::Branch(2)], days(20)].concat());
+        ArchiveSimulation::run(&[days(3), vec![SimulationStep::Branch(2)], days(20)].concat());
     let left = without(&simulation.objects, &expired_objects(&simulation, WEEK));
     let histories = histories(&left);
     let old = left.iter().filter(|object| object.written < minus(simulation.now, WEEK));
@@ -168,7 +168,7 @@ fn retention_keeps_one_old_snapshot_and_deletes_an_old_abandoned_branch() {
 
 #[test]
 fn retention_ignores_one_wrong_clock_and_spares_other_stores() {
-    let simulation = || Simulation::run(&days(5));
+    let simulation = || ArchiveSimulation::run(&days(5));
     let years = 100_000 * HOUR;
     let mut store_ahead = simulation();
     store_ahead.now = Timestamp::from_micros(store_ahead.now.as_micros() + years);
@@ -178,7 +178,7 @@ fn retention_ignores_one_wrong_clock_and_spares_other_stores() {
     assert_eq!(expired_objects(&storage_ahead, WEEK), []);
 
     // Create a branch, and then a late upload to the history that it branched off.
-    let mut concurrent = Simulation::run(
+    let mut concurrent = ArchiveSimulation::run(
         &[
             days(20),
             vec![SimulationStep::Write(2), SimulationStep::Branch(1), SimulationStep::Write(1)],
@@ -194,7 +194,7 @@ fn retention_ignores_one_wrong_clock_and_spares_other_stores() {
         Err(SelectionError::AmbiguousNewestHistory(..))
     ));
 
-    let mut shared = Simulation::run(&days(30));
+    let mut shared = ArchiveSimulation::run(&days(30));
     let first = shared.objects.iter().filter(|object| object.is_snapshot()).nth(1).unwrap();
     let foreign = ArchiveObject {
         store: "another".into(),
@@ -208,7 +208,8 @@ fn retention_ignores_one_wrong_clock_and_spares_other_stores() {
 /// `cp -r` and `aws s3 sync` give all objects new modification times, one directory at a time.
 #[test]
 fn copied_archive_does_not_default_to_an_abandoned_branch() {
-    let mut copy = Simulation::run(&[days(3), vec![SimulationStep::Branch(2)], days(2)].concat());
+    let mut copy =
+        ArchiveSimulation::run(&[days(3), vec![SimulationStep::Branch(2)], days(2)].concat());
     let abandoned = histories(&copy.objects)[1].id();
     copy.objects
         .iter_mut()

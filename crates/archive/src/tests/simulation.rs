@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use crate::{
     object::{ArchiveObject, ObjectKind},
-    selection::Positions,
+    selection::LogObjectPositions,
 };
 
 /// One hour in microseconds.
@@ -46,9 +46,9 @@ pub(super) fn steps() -> impl Strategy<Value = Vec<SimulationStep>> {
     prop::collection::vec(step, 0..30)
 }
 
-pub(super) struct Simulation {
+pub(super) struct ArchiveSimulation {
     pub(super) objects: Vec<ArchiveObject>,
-    pub(super) positions: Positions,
+    pub(super) positions: LogObjectPositions,
     pub(super) store: Arc<str>,
     pub(super) now: Timestamp,
     pub(super) archived: RecordId,
@@ -60,7 +60,7 @@ pub(super) struct Simulation {
     incarnation: u64,
 }
 
-impl Simulation {
+impl ArchiveSimulation {
     /// Runs the steps. The simulation starts with a snapshot of an empty store, and ends with a
     /// write and a snapshot, which is when retention would run.
     pub(super) fn run(steps: &[SimulationStep]) -> Self {

@@ -14,15 +14,15 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_archive::{
-    Archive, ArchiveError, Archiver, ArchiverOptions, PointInTime, RestorableRange, RestoreRequest,
-    check, restore,
+    ArchiveError, ArchiveHandle, Archiver, ArchiverOptions, PointInTime, RestorableRange,
+    RestoreRequest, check, restore,
 };
 use kvstore_embedded::{
     ChangeRetention, EmbeddedConfig, TokenPolicy, begin_restore, check_database, open_embedded,
 };
 use kvstore_storage::{
-    ArchiveHealth, ArchiveRole, ArchiveSource, Budget, CheckObserver, CheckProgress, Checkpoint,
-    Clock as _, EngineError, Finding, LogRecord, ManualClock, MemoryPlan, OpenError, Position,
+    ArchiveHealth, ArchiveRole, ArchiveSource, Budget, CheckFinding, CheckObserver, CheckProgress,
+    Checkpoint, Clock as _, EngineError, LogRecord, ManualClock, MemoryPlan, OpenError, Position,
     RecordId, Store, StoreError,
 };
 use kvstore_types::{
@@ -37,7 +37,7 @@ pub(crate) const DAY: Duration = Duration::from_secs(86_400);
 const START: Timestamp = Timestamp::from_micros(1_800_000_000_000_000);
 
 /// The entries of a store, as a map from key to revision and value.
-pub(crate) type StoreContents = BTreeMap<String, (u64, Bytes)>;
+pub(crate) type EntriesByKey = BTreeMap<String, (u64, Bytes)>;
 
 pub(crate) struct ArchiveHarness {
     pub(crate) storage: MockObjectStore,
@@ -161,7 +161,7 @@ impl ArchiveHarness {
         &self,
         storage: &MockObjectStore,
         at: Option<PointInTime>,
-    ) -> Result<StoreContents, ArchiveError> {
+    ) -> Result<EntriesByKey, ArchiveError> {
         let name = format!("restored-{}", self.restores.fetch_add(1, Ordering::Relaxed));
         self.restore_into(storage, &name, at).await?;
         let state = state(&*self.open(&self.config(&name)).await).await;
@@ -169,11 +169,11 @@ impl ArchiveHarness {
         Ok(state)
     }
 
-    pub(crate) async fn restored(&self) -> StoreContents {
+    pub(crate) async fn restored(&self) -> EntriesByKey {
         self.restored_from(&self.storage, None).await.expect("restorable")
     }
 
-    pub(crate) async fn restored_at(&self, time: Timestamp) -> Result<StoreContents, ArchiveError> {
+    pub(crate) async fn restored_at(&self, time: Timestamp) -> Result<EntriesByKey, ArchiveError> {
         self.restored_from(&self.storage, Some(PointInTime::Time(time))).await
     }
 
@@ -182,8 +182,8 @@ impl ArchiveHarness {
     }
 }
 
-pub(crate) fn archive(storage: &MockObjectStore) -> Archive {
-    Archive::new(Arc::new(storage.clone()), "s3://bucket/path")
+pub(crate) fn archive(storage: &MockObjectStore) -> ArchiveHandle {
+    ArchiveHandle::new(Arc::new(storage.clone()), "s3://bucket/path")
 }
 
 pub(crate) async fn run_check(storage: &MockObjectStore) -> CheckReport {
@@ -193,8 +193,8 @@ pub(crate) async fn run_check(storage: &MockObjectStore) -> CheckReport {
     report
 }
 
-pub(crate) async fn state(store: &dyn Store) -> StoreContents {
-    let (mut state, mut query) = (StoreContents::new(), RangeQuery::of(KeyRange::all()));
+pub(crate) async fn state(store: &dyn Store) -> EntriesByKey {
+    let (mut state, mut query) = (EntriesByKey::new(), RangeQuery::of(KeyRange::all()));
     loop {
         let page = store.read_range(&query, Consistency::Linearizable).await.expect("a page").value;
         let copy = |value: Option<Bytes>| Bytes::copy_from_slice(&value.expect("a value"));
@@ -231,7 +231,7 @@ impl ArchivedNode {
         write(&*self.store, &[(key.into(), Some(value.into()))]).await;
     }
 
-    pub(crate) async fn state(&self) -> StoreContents {
+    pub(crate) async fn state(&self) -> EntriesByKey {
         state(&*self.store).await
     }
 
@@ -256,7 +256,7 @@ impl ArchivedNode {
 }
 
 impl CheckObserver for CheckReport {
-    fn finding(&mut self, finding: Finding) {
+    fn finding(&mut self, finding: CheckFinding) {
         self.findings.push(finding.description);
     }
 

@@ -18,7 +18,7 @@ async fn restart_during_an_outage(harness: &ArchiveHarness) {
     let node = harness.start("data").await;
     node.put("archived", "v").await;
     assert!(node.stop(DEADLINE).await);
-    harness.storage.set(RequestBehavior::Rejected);
+    harness.storage.set_behavior(RequestBehavior::Rejected);
     for key in ["a", "b", "c"] {
         harness.clock.advance(Duration::from_secs(10));
         let node = harness.start("data").await;
@@ -34,7 +34,7 @@ async fn startup_does_not_purge_unarchived_log() {
     let harness = ArchiveHarness::new();
     restart_during_an_outage(&harness).await;
     let node = harness.start("data").await;
-    harness.storage.set(RequestBehavior::Served);
+    harness.storage.set_behavior(RequestBehavior::Served);
     node.wait_until_archived().await;
     assert_eq!((node.health().problem, harness.storage.paths("/gaps/")), (None, Vec::new()));
     assert_eq!(harness.restored().await, node.state().await);
@@ -105,7 +105,7 @@ async fn restore_retries_only_after_the_object_store_has_responded() {
         }
     });
     assert_eq!(harness.restored().await, last);
-    harness.storage.set(RequestBehavior::Rejected);
+    harness.storage.set_behavior(RequestBehavior::Rejected);
     harness.storage.take_requests();
     assert!(matches!(
         harness.restored_from(&harness.storage, None).await,
@@ -116,9 +116,11 @@ async fn restore_retries_only_after_the_object_store_has_responded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn log_is_not_retained_if_archiving_is_disabled_or_disk_is_low() {
-    let off = |config| EmbeddedConfig { archive_retention_bytes: None, ..config };
-    let full = |config| EmbeddedConfig { min_free_space_bytes: u64::MAX, ..config };
-    for (change, keeps_archive_file) in [(&off as &dyn Fn(_) -> _, false), (&full, true)] {
+    let without_archiving = |config| EmbeddedConfig { archive_retention_bytes: None, ..config };
+    let with_low_disk_space = |config| EmbeddedConfig { min_free_space_bytes: u64::MAX, ..config };
+    for (change, keeps_archive_file) in
+        [(&without_archiving as &dyn Fn(_) -> _, false), (&with_low_disk_space, true)]
+    {
         let harness = ArchiveHarness::new();
         restart_during_an_outage(&harness).await;
         assert!(harness.log_files("data") >= 3);
@@ -127,7 +129,7 @@ async fn log_is_not_retained_if_archiving_is_disabled_or_disk_is_low() {
         assert_eq!(harness.path("data/ARCHIVE").exists(), keeps_archive_file);
         drop(store);
 
-        harness.storage.set(RequestBehavior::Served);
+        harness.storage.set_behavior(RequestBehavior::Served);
         let node = harness.start("data").await;
         node.wait_until_archived().await;
         assert_eq!(harness.restored().await, node.state().await);
@@ -191,13 +193,14 @@ async fn full_object_store_causes_a_reported_gap_instead_of_a_full_disk() {
         "{error}"
     );
 
-    harness.storage.set(RequestBehavior::Served);
+    harness.storage.set_behavior(RequestBehavior::Served);
     node.wait_until_archived().await;
     wait_until("the health problem is resolved", || node.health().problem.is_none()).await;
     assert_eq!(harness.restored().await, node.state().await);
     let report = run_check(&harness.storage).await;
     assert!(report.findings.is_empty() && report.ranges.len() == 2, "{report:?}");
-    // The archive does not know the time of the first lost write, so both times are rejected.
+    // The archive does not know the time of the first lost write, so it cannot rule out that even
+    // `time_before` is in the gap. Both times are therefore rejected.
     for time in [time_before, time_in_gap] {
         assert!(
             matches!(harness.restored_at(time).await, Err(ArchiveError::Rejected(text)) if text.contains("has a gap"))
@@ -216,12 +219,12 @@ async fn full_object_store_causes_a_reported_gap_instead_of_a_full_disk() {
 async fn hung_object_store_does_not_block_writes_startup_or_shutdown() {
     let harness = ArchiveHarness::new();
     assert!(harness.start("data").await.stop(DEADLINE).await);
-    harness.storage.set(RequestBehavior::Stalled);
+    harness.storage.set_behavior(RequestBehavior::Stalled);
     let node = harness.start("data").await;
     node.put("k", "v").await;
     let last = node.state().await;
     assert!(!node.stop(Duration::from_millis(50)).await);
-    harness.storage.set(RequestBehavior::Served);
+    harness.storage.set_behavior(RequestBehavior::Served);
     assert!(harness.start("data").await.stop(DEADLINE).await);
     assert_eq!(harness.restored().await, last);
 }

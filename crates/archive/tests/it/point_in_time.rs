@@ -10,14 +10,14 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::index::sample};
 
 use crate::{
     harness::{
-        ArchiveHarness, ArchivedNode, DAY, DEADLINE, StoreContents, run_check, wait_until, write,
+        ArchiveHarness, ArchivedNode, DAY, DEADLINE, EntriesByKey, run_check, wait_until, write,
     },
     storage::RequestBehavior,
 };
 
 /// Writes random batches concurrently, so that commit groups contain several batches, and applies
 /// the batches to a model.
-async fn write_batches(node: &ArchivedNode, random: &mut StdRng, model: &mut StoreContents) {
+async fn write_batches(node: &ArchivedNode, random: &mut StdRng, model: &mut EntriesByKey) {
     let mut batch = || {
         let count = random.random_range(1..5);
         let change = |key: usize| {
@@ -52,9 +52,9 @@ async fn write_batches(node: &ArchivedNode, random: &mut StdRng, model: &mut Sto
 #[tokio::test(flavor = "multi_thread")]
 async fn restores_to_random_points_in_time_match_the_model() {
     let (harness, mut random, mut model) =
-        (ArchiveHarness::new(), StdRng::seed_from_u64(42), StoreContents::new());
-    let mut journal: Vec<(Timestamp, StoreContents)> =
-        vec![(harness.clock.now(), StoreContents::new())];
+        (ArchiveHarness::new(), StdRng::seed_from_u64(42), EntriesByKey::new());
+    let mut journal: Vec<(Timestamp, EntriesByKey)> =
+        vec![(harness.clock.now(), EntriesByKey::new())];
     // Simulate three days, each with a restart and a snapshot.
     for _ in 0..3 {
         let node = harness.start("data").await;
@@ -102,7 +102,7 @@ async fn restores_to_random_points_in_time_match_the_model() {
 #[tokio::test(flavor = "multi_thread")]
 async fn random_upload_failures_lose_no_writes() {
     let (harness, mut random, mut model) =
-        (ArchiveHarness::new(), StdRng::seed_from_u64(1), StoreContents::new());
+        (ArchiveHarness::new(), StdRng::seed_from_u64(1), EntriesByKey::new());
     let node = harness.start("data").await;
     let mut failure_rng = StdRng::seed_from_u64(2);
     harness.storage.set_policy(move |operation, _| {
@@ -119,7 +119,7 @@ async fn random_upload_failures_lose_no_writes() {
         }
     }
     assert!(node.stop(DEADLINE).await);
-    harness.storage.set(RequestBehavior::Served);
+    harness.storage.set_behavior(RequestBehavior::Served);
     assert_eq!(harness.restored().await, model);
     let report = run_check(&harness.storage).await;
     assert!(report.findings.is_empty() && report.notes.is_empty(), "{report:?}");

@@ -14,7 +14,7 @@ use kvstore_storage::Clock as _;
 use kvstore_types::Timestamp;
 
 use crate::{
-    harness::{ArchiveHarness, ArchivedNode, DAY, DEADLINE, StoreContents, run_check, wait_until},
+    harness::{ArchiveHarness, ArchivedNode, DAY, DEADLINE, EntriesByKey, run_check, wait_until},
     storage::RequestBehavior,
 };
 
@@ -22,7 +22,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Writes a key, advances the clock by a day and waits for the snapshot. Returns a time just after
 /// the write and the state at that time.
-async fn simulate_day(harness: &ArchiveHarness, node: &ArchivedNode) -> (Timestamp, StoreContents) {
+async fn simulate_day(harness: &ArchiveHarness, node: &ArchivedNode) -> (Timestamp, EntriesByKey) {
     node.wait_until_archived().await;
     let newest = harness.storage.paths("/snapshots/").pop();
     node.put("k", format!("{:?}", harness.clock.now())).await;
@@ -109,8 +109,8 @@ async fn clock_years_ahead_deletes_nothing_and_all_states_stay_restorable() {
         harness.storage.paths("/snapshots/").len() == 4
     })
     .await;
-    // Give the scan after the snapshot time to run, while everything appears expired. A loaded
-    // machine can hide a bug during this wait but cannot fail the test.
+    // Wait so that the scan that follows the snapshot can run while everything appears expired. A
+    // loaded machine can hide a bug during this wait but cannot fail the test.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(node.stop(DEADLINE).await);
 
@@ -208,7 +208,7 @@ async fn unfinished_snapshot_files_are_deleted_but_foreign_files_are_kept() {
         .collect();
     assert!(node.stop(DEADLINE).await);
 
-    harness.storage.set(RequestBehavior::Served);
+    harness.storage.set_behavior(RequestBehavior::Served);
     let node = harness.start("data").await;
     for _ in 0..6 {
         simulate_day(&harness, &node).await;
@@ -290,8 +290,8 @@ async fn run_short_lived_server(harness: &ArchiveHarness, name: &str) -> usize {
         harness.storage.paths("/snapshots/").iter().any(|path| !known.contains(path))
     })
     .await;
-    // Give the scan after the snapshot time to finish. If it is interrupted on a loaded machine,
-    // the next server deletes the remaining objects.
+    // Wait so that the scan that follows the snapshot can finish. If it is interrupted on a loaded
+    // machine, the next server deletes the remaining objects.
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert!(node.stop(DEADLINE).await);
     harness.storage.take_requests().len()
@@ -358,7 +358,7 @@ async fn failed_deletions_are_reported_and_retried_with_a_long_wait() {
     );
     assert_eq!(node.health().problem_kinds, ["retention"]);
 
-    harness.storage.set(RequestBehavior::Served);
+    harness.storage.set_behavior(RequestBehavior::Served);
     harness.clock.advance(6 * HOUR);
     wait_until("the problem is resolved", || node.health().problem.is_none()).await;
 }

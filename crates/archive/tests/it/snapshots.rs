@@ -12,7 +12,7 @@ use kvstore_archive::ArchiveError;
 use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
-    harness::{ArchiveHarness, DAY, DEADLINE, StoreContents, run_check, wait_until},
+    harness::{ArchiveHarness, DAY, DEADLINE, EntriesByKey, run_check, wait_until},
     storage::RequestBehavior,
 };
 
@@ -22,7 +22,7 @@ async fn crash_after_any_request_leaves_no_partial_snapshot() {
     let harness = ArchiveHarness::new();
     harness.storage.take_states();
     let node = harness.start("data").await;
-    let mut states = vec![StoreContents::new()];
+    let mut states = vec![EntriesByKey::new()];
     for day in 1..3 {
         node.wait_until_archived().await;
         // Stall the log uploads so that they are slower than the snapshot.
@@ -42,7 +42,7 @@ async fn crash_after_any_request_leaves_no_partial_snapshot() {
         // Leave time for a manifest to be written too early. A loaded machine can hide a bug during
         // this wait but cannot fail the test.
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-        harness.storage.set(RequestBehavior::Served);
+        harness.storage.set_behavior(RequestBehavior::Served);
         wait_until("a snapshot", || harness.storage.paths("/snapshots/").len() > day).await;
     }
     assert!(node.stop(DEADLINE).await);
@@ -142,7 +142,7 @@ async fn snapshot_is_aborted_on_low_disk_space_and_retried_later() {
     assert!(!held.exists());
 
     node.is_short_of_space.store(false, Ordering::Relaxed);
-    harness.storage.set(RequestBehavior::Served);
+    harness.storage.set_behavior(RequestBehavior::Served);
     node.wait_until_archived().await;
     assert_eq!(harness.restored().await, node.state().await);
 }

@@ -29,7 +29,7 @@ pub(crate) enum RequestBehavior {
     Stalled,
 }
 
-type Policy = Box<dyn FnMut(&str, &str) -> RequestBehavior + Send>;
+type RequestPolicy = Box<dyn FnMut(&str, &str) -> RequestBehavior + Send>;
 
 #[derive(Clone)]
 pub(crate) struct MockObjectStore(Arc<MockState>);
@@ -38,7 +38,7 @@ struct MockState {
     objects: InMemory,
     clock: Arc<ManualClock>,
     modified_times: Mutex<BTreeMap<Path, u64>>,
-    policy: Mutex<Policy>,
+    policy: Mutex<RequestPolicy>,
     /// The operation and path of each request.
     requests: Mutex<Vec<(&'static str, String)>>,
     /// A copy of the object store after each upload, if recording is enabled.
@@ -56,7 +56,7 @@ impl MockObjectStore {
         clock: &Arc<ManualClock>,
     ) -> Self {
         let (policy, clock) = (
-            Mutex::new(Box::new(|_: &str, _: &str| RequestBehavior::Served) as Policy),
+            Mutex::new(Box::new(|_: &str, _: &str| RequestBehavior::Served) as RequestPolicy),
             Arc::clone(clock),
         );
         Self(Arc::new(MockState {
@@ -78,7 +78,7 @@ impl MockObjectStore {
         *self.0.policy.lock() = Box::new(policy);
     }
 
-    pub(crate) fn set(&self, behavior: RequestBehavior) {
+    pub(crate) fn set_behavior(&self, behavior: RequestBehavior) {
         self.set_policy(move |_, _| behavior);
     }
 

@@ -45,11 +45,11 @@ async fn an_idle_store_reports_that_it_cannot_verify_its_archive() {
     let harness = ArchiveHarness::new();
     let node = harness.start("data").await;
     node.wait_until_archived().await;
-    harness.storage.set(RequestBehavior::Rejected);
+    harness.storage.set_behavior(RequestBehavior::Rejected);
     harness.clock.advance(HOUR);
     wait_until("the problem is reported", || node.health().problem_kinds.contains(&"verification"))
         .await;
-    harness.storage.set(RequestBehavior::Served);
+    harness.storage.set_behavior(RequestBehavior::Served);
     wait_until("the problem is resolved", || node.health().problem.is_none()).await;
 }
 
@@ -94,11 +94,12 @@ async fn a_backlog_is_uploaded_in_large_objects_while_requests_compete_for_memor
     harness.budget = Budget::new(64 << 20);
     let node = harness.start("data").await;
     node.wait_until_archived().await;
-    harness.storage.set(RequestBehavior::Rejected);
+    harness.storage.set_behavior(RequestBehavior::Rejected);
     for _ in 0..160 {
         node.put("k", vec![0; 256 << 10]).await;
     }
-    // Requests take all free memory during every upload, and never return it.
+    // Simulate client requests that take all free memory during every log upload and never return
+    // it.
     let (budget, mut taken) = (harness.budget.clone(), Vec::new());
     harness.storage.set_policy(move |_, path| {
         taken.extend(

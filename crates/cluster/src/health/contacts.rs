@@ -12,39 +12,39 @@ use parking_lot::Mutex;
 use super::node_status::NodeStatus;
 
 /// A member's reply to a poll.
-pub(crate) struct Contact {
+pub(crate) struct MemberContact {
     pub(crate) at: Instant,
     pub(crate) round_trip: Duration,
     pub(crate) node: NodeStatus,
 }
 
 #[derive(Default)]
-pub(crate) struct Contacts {
-    last: Mutex<HashMap<u64, Arc<Contact>>>,
+pub(crate) struct MemberContacts {
+    last: Mutex<HashMap<u64, Arc<MemberContact>>>,
     /// The replies from the most recent polling round.
-    round: Mutex<Vec<Arc<Contact>>>,
+    round: Mutex<Vec<Arc<MemberContact>>>,
     /// The highest applied entry count of any member, in the previous round and in the latest
     /// round.
     max_applied: Mutex<Option<[u64; 2]>>,
 }
 
-impl Contacts {
-    pub(crate) fn record(&self, contact: &Arc<Contact>) {
+impl MemberContacts {
+    pub(crate) fn record(&self, contact: &Arc<MemberContact>) {
         self.last.lock().insert(contact.node.id, Arc::clone(contact));
     }
 
     /// Records the replies from a polling round and the highest applied entry count of any member.
-    pub(crate) fn end_round(&self, replies: Vec<Arc<Contact>>, max_applied: u64) {
+    pub(crate) fn end_round(&self, replies: Vec<Arc<MemberContact>>, max_applied: u64) {
         *self.round.lock() = replies;
         let mut rounds = self.max_applied.lock();
         *rounds = Some([rounds.map_or(max_applied, |[_, last]| last), max_applied]);
     }
 
-    pub(crate) fn last(&self, id: u64) -> Option<Arc<Contact>> {
+    pub(crate) fn last(&self, id: u64) -> Option<Arc<MemberContact>> {
         self.last.lock().get(&id).cloned()
     }
 
-    pub(crate) fn last_round(&self) -> Vec<Arc<Contact>> {
+    pub(crate) fn last_round(&self) -> Vec<Arc<MemberContact>> {
         self.round.lock().clone()
     }
 

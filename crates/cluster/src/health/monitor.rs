@@ -9,11 +9,11 @@ use kvstore_storage::{ClusterStatus, MemberRole};
 use metrics::gauge;
 use tokio::time::{sleep, timeout};
 
-use crate::{member::Member, raft::timing::POLL_INTERVAL};
+use crate::{member::LocalMember, raft::timing::POLL_INTERVAL};
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     /// Runs a background task until the node shuts down.
     pub(crate) fn spawn<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
@@ -118,8 +118,10 @@ pub(crate) fn describe_metrics() {
 /// A time series cannot be removed, so the series of a former member are set to NaN, which does not
 /// trigger alerts.
 fn publish(cluster: &ClusterStatus, sync_delay: Duration, published_urls: &mut BTreeSet<String>) {
-    let (leader, own_id) =
-        (cluster.leader().map(|leader| leader.id), cluster.nodes.first().map(|own_id| own_id.id));
+    let (leader, own_id) = (
+        cluster.leader().map(|leader| leader.id),
+        cluster.nodes.first().map(|own_node| own_node.id),
+    );
     gauge!("kvstore_cluster_has_leader").set(u8::from(leader.is_some()));
     gauge!("kvstore_cluster_is_leader").set(u8::from(leader.is_some() && leader == own_id));
     gauge!("kvstore_cluster_term").set(cluster.term as f64);

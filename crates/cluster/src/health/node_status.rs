@@ -15,7 +15,7 @@ use kvstore_types::{
 
 use crate::{
     raft::{
-        codec::{put_log_id, put_position, take_log_id, take_position, text},
+        codec::{decode_utf8, put_log_id, put_position, take_log_id, take_position},
         raft_types::LogId,
     },
     transport::messages::VERSION,
@@ -29,16 +29,16 @@ pub(crate) struct NodeStatus {
     /// The number of entries that the node has applied.
     pub(crate) applied: u64,
     /// The node URLs that the node was configured with.
-    pub(crate) nodes: Vec<String>,
+    pub(crate) configured_urls: Vec<String>,
     /// The node's cluster clock, if it is the leader.
-    pub(crate) time: Option<Timestamp>,
+    pub(crate) cluster_time: Option<Timestamp>,
     /// The number of the node's cluster, or 0 if it is not in one.
     pub(crate) cluster: u32,
     /// The members of that cluster, as far as the node knows.
     pub(crate) members: Vec<u64>,
     pub(crate) state: StoreState,
     pub(crate) problem: Option<String>,
-    pub(crate) eligibility: Eligibility,
+    pub(crate) eligibility: LeaderEligibility,
     pub(crate) term: u64,
     /// The node's system clock.
     pub(crate) wall: Timestamp,
@@ -68,7 +68,7 @@ pub(crate) struct PeerReport {
 /// How suitable a node is as the leader, from best to worst. The discriminants are part of the wire
 /// format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Eligibility {
+pub(crate) enum LeaderEligibility {
     Eligible = 0,
     /// The node can append to its log, but clients cannot reach it or it accepts only deletes.
     Impaired = 30,
@@ -83,7 +83,7 @@ fn put_text(out: &mut Vec<u8>, text: Option<&str>) {
 }
 
 fn take_text(body: &mut &[u8]) -> Result<Option<String>, DecodeError> {
-    Ok(Some(text(body.take_bytes()?)?.to_owned()).filter(|text| !text.is_empty()))
+    Ok(Some(decode_utf8(body.take_bytes()?)?.to_owned()).filter(|text| !text.is_empty()))
 }
 
 impl NodeStatus {
@@ -96,9 +96,9 @@ impl NodeStatus {
         out.put_varint(self.id);
         out.push(u8::from(self.is_member));
         out.put_varint(self.applied);
-        out.put_varint(self.nodes.len() as u64);
-        self.nodes.iter().for_each(|url| out.put_bytes(url.as_bytes()));
-        out.put_varint(self.time.map_or(0, |time| time.as_micros().cast_unsigned()));
+        out.put_varint(self.configured_urls.len() as u64);
+        self.configured_urls.iter().for_each(|url| out.put_bytes(url.as_bytes()));
+        out.put_varint(self.cluster_time.map_or(0, |time| time.as_micros().cast_unsigned()));
         out.put_varint(self.cluster.into());
         out.put_varint(self.members.len() as u64);
         self.members.iter().for_each(|id| out.put_varint(*id));
@@ -139,10 +139,10 @@ impl NodeStatus {
             id: body.take_varint()?,
             is_member: body.take_u8()? != 0,
             applied: body.take_varint()?,
-            nodes: (0..body.take_varint()?)
+            configured_urls: (0..body.take_varint()?)
                 .map(|_| Ok(take_text(body)?.unwrap_or_default()))
                 .collect::<Result<_, DecodeError>>()?,
-            time: Some(body.take_varint()?.cast_signed())
+            cluster_time: Some(body.take_varint()?.cast_signed())
                 .filter(|time| *time > 0)
                 .map(Timestamp::from_micros),
             cluster: u32::try_from(body.take_varint()?).map_err(|_| DecodeError::OutOfRange)?,
@@ -158,10 +158,10 @@ impl NodeStatus {
             problem: take_text(body)?,
             eligibility: match body.take_u8()? {
                 // Message version 2 reports a slow disk as 20.
-                0 | 20 => Eligibility::Eligible,
-                1..=30 => Eligibility::Impaired,
-                31..=60 => Eligibility::CannotWrite,
-                _ => Eligibility::Excluded,
+                0 | 20 => LeaderEligibility::Eligible,
+                1..=30 => LeaderEligibility::Impaired,
+                31..=60 => LeaderEligibility::CannotWrite,
+                _ => LeaderEligibility::Excluded,
             },
             term: body.take_varint()?,
             wall: body.take_time()?,

@@ -9,15 +9,15 @@ use kvstore_storage::{DiskShortage, StoreState};
 use kvstore_types::Timestamp;
 use tokio::time::{sleep, timeout};
 
-use super::{contacts::Contact, node_status::Eligibility};
+use super::{contacts::MemberContact, node_status::LeaderEligibility};
 use crate::{
     clock::{ClockReadings, micros},
-    member::Member,
+    member::LocalMember,
     membership::exclusion::ExclusionCause,
     raft::timing::{POLL_INTERVAL, POLL_TIMEOUT},
 };
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     /// Returns the ID and URL of every other member.
     fn other_members(&self) -> Vec<(u64, String)> {
         self.membership()
@@ -28,17 +28,19 @@ impl<E: Replica> Member<E> {
     }
 
     /// Polls all other members now, and returns the responses that arrive in time.
-    pub(crate) async fn poll_all(&self) -> Vec<Arc<Contact>> {
+    pub(crate) async fn poll_all(&self) -> Vec<Arc<MemberContact>> {
         let responses = join_all(self.other_members().into_iter().map(async |(id, url)| {
             let sent = Instant::now();
             let node = timeout(POLL_TIMEOUT, self.peers.poll(id, &url)).await.ok()?.ok()?;
             // A stale copy of a member's data directory has that member's ID. An alarm raised by
             // the copy must not be reported under the URL of the real member.
-            if node.eligibility == Eligibility::Excluded && self.peers.node_at(&url) != Some(id) {
+            if node.eligibility == LeaderEligibility::Excluded
+                && self.peers.node_at(&url) != Some(id)
+            {
                 return None;
             }
             let contact =
-                Arc::new(Contact { at: Instant::now(), round_trip: sent.elapsed(), node });
+                Arc::new(MemberContact { at: Instant::now(), round_trip: sent.elapsed(), node });
             self.contacts.record(&contact);
             Some(contact)
         }));
@@ -54,17 +56,17 @@ impl<E: Replica> Member<E> {
             .filter(|node| node.cluster == cluster || cluster == 0);
         self.record_log_ends(members.clone());
         // While there is no usable leader, also adopt the durable log positions that the other
-        // nodes report for their peers. This node's vote requests can then reveal a voter whose log
-        // was rolled back.
+        // nodes report for their peers. This node sends each voter its position in vote requests,
+        // so a voter whose log was rolled back can detect that it has lost entries.
         let reports = members
             .clone()
-            .filter(|node| node.eligibility < Eligibility::Excluded)
+            .filter(|node| node.eligibility < LeaderEligibility::Excluded)
             .flat_map(|node| &node.peers);
         reports
             .filter(|peer| peer.id != self.id && !self.is_ready())
             .for_each(|peer| self.log_ends.raise(peer.id, peer.durable));
         let applied = members
-            .filter(|node| node.eligibility < Eligibility::Excluded)
+            .filter(|node| node.eligibility < LeaderEligibility::Excluded)
             .map(|node| node.applied);
         self.contacts
             .end_round(contacts.clone(), applied.fold(self.engine.applied().number, u64::max));
@@ -76,8 +78,9 @@ impl<E: Replica> Member<E> {
     /// Corrects the cluster clock using the last round of polls.
     pub(crate) fn correct_clock(&self) {
         let (contacts, voters) = (self.contacts.last_round(), self.voters());
-        let current =
-            |time: Timestamp, contact: &Contact| time.as_micros() + micros(contact.at.elapsed());
+        let current = |time: Timestamp, contact: &MemberContact| {
+            time.as_micros() + micros(contact.at.elapsed())
+        };
         let other_members = contacts.iter().filter(|contact| voters.contains(&contact.node.id));
         let other_members = other_members
             .map(|contact| (current(contact.node.wall, contact), micros(contact.round_trip)));
@@ -90,7 +93,9 @@ impl<E: Replica> Member<E> {
                 .map(|(wall, uncertainty)| (wall, wall + uncertainty))
                 .collect(),
             majority: voters.len() / 2 + 1,
-            leader: members.filter_map(|contact| Some(current(contact.node.time?, contact))).max(),
+            leader: members
+                .filter_map(|contact| Some(current(contact.node.cluster_time?, contact)))
+                .max(),
             stamp: self.engine.position().stamp.as_micros(),
         };
         self.clock.correct(&readings, Instant::now());
@@ -99,14 +104,14 @@ impl<E: Replica> Member<E> {
     /// Reports a disk shortage if every majority of the responding voters includes a node that is
     /// low on disk space. Further puts would fill that disk, and then not even deletes could
     /// commit.
-    fn quorum_disk_shortage(&self, contacts: &[Arc<Contact>]) -> Option<DiskShortage> {
+    fn quorum_disk_shortage(&self, contacts: &[Arc<MemberContact>]) -> Option<DiskShortage> {
         let voters = self.voters();
         let responding =
             contacts.iter().map(|contact| &contact.node).filter(|node| voters.contains(&node.id));
         let low = responding.clone().filter(|node| node.state == StoreState::DiskFull).count();
         let with_space = 1 + responding
             .filter(|node| {
-                node.state != StoreState::DiskFull && node.eligibility < Eligibility::Excluded
+                node.state != StoreState::DiskFull && node.eligibility < LeaderEligibility::Excluded
             })
             .count();
         let count = voters.len();
@@ -120,7 +125,7 @@ impl<E: Replica> Member<E> {
 
     /// Detects that the cluster is running without this node, either because the node was removed
     /// or because the other nodes bootstrapped a new cluster.
-    async fn detect_exclusion(&self, contacts: &[Arc<Contact>]) -> Option<ExclusionCause> {
+    async fn detect_exclusion(&self, contacts: &[Arc<MemberContact>]) -> Option<ExclusionCause> {
         let (other_members, cluster, mut without_this_node) =
             (self.other_members(), self.cluster_number(), 0);
         for (id, url) in &other_members {
@@ -146,7 +151,7 @@ impl<E: Replica> Member<E> {
     pub(crate) async fn maintain_connections(self: Arc<Self>) {
         loop {
             join_all(self.other_members().into_iter().map(async |(id, url)| {
-                self.peers.locate(id, &url, &self.nodes).await;
+                self.peers.locate(id, &url, &self.configured_urls).await;
                 if self.contacts.last(id).is_some_and(|last| {
                     last.node.peer(self.id).is_some_and(|own| own.dial_error.is_some())
                 }) {

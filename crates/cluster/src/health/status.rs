@@ -7,16 +7,18 @@ use kvstore_embedded::{
     WriteAvailability,
     replication::{CommitLog as _, Replica, mutant},
 };
-use kvstore_storage::{ClusterStatus, MemberRole, MemberStatus, Reason, StoreError, StoreState};
+use kvstore_storage::{
+    ClusterStatus, MemberRole, MemberStatus, RejectionReason, StoreError, StoreState,
+};
 use openraft::async_runtime::WatchReceiver as _;
 
-use super::node_status::{Eligibility, NodeStatus, PeerReport};
-use crate::{member::Member, raft::leader::Leader};
+use super::node_status::{LeaderEligibility, NodeStatus, PeerReport};
+use crate::{member::LocalMember, raft::leader::KnownLeader};
 
 /// The sync duration at which the health report warns about the disk.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(300);
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     /// Returns this node's state and a description of its problems.
     pub(crate) fn health(&self) -> (StoreState, Option<String>) {
         let (disk_state, _, disk_problem) = self.disk_health();
@@ -65,30 +67,30 @@ impl<E: Replica> Member<E> {
         })
     }
 
-    pub(crate) fn eligibility(&self) -> Eligibility {
+    pub(crate) fn eligibility(&self) -> LeaderEligibility {
         let contacts = self.contacts.last_round();
         let mut views = contacts.iter().filter_map(|contact| contact.node.peer(self.id)).peekable();
         let is_unreachable = views.peek().is_some() && views.all(|view| view.dial_error.is_some())
             || self.listener_problem().is_some();
         match self.unavailable_reason() {
-            Some(Reason::ShuttingDown) => Eligibility::CannotWrite,
-            Some(_) => Eligibility::Excluded,
+            Some(RejectionReason::ShuttingDown) => LeaderEligibility::CannotWrite,
+            Some(_) => LeaderEligibility::Excluded,
             None if mutant::is_enabled("leads-without-room")
                 || mutant::is_enabled("gathers-unsynced-entries") =>
             {
-                Eligibility::Eligible
+                LeaderEligibility::Eligible
             }
             None => self.disk_health().1.max(if is_unreachable {
-                Eligibility::Impaired
+                LeaderEligibility::Impaired
             } else {
-                Eligibility::Eligible
+                LeaderEligibility::Eligible
             }),
         }
     }
 
-    fn disk_health(&self) -> (StoreState, Eligibility, Option<String>) {
+    fn disk_health(&self) -> (StoreState, LeaderEligibility, Option<String>) {
         let (delay, full) = (self.log.raft_log.sync_delay(), |problem| {
-            (StoreState::DiskFull, Eligibility::CannotWrite, Some(problem))
+            (StoreState::DiskFull, LeaderEligibility::CannotWrite, Some(problem))
         });
         let slow = (delay >= SLOW_SYNC_THRESHOLD).then(|| {
             format!("syncing the log takes {:.1} seconds; check the disk", delay.as_secs_f32())
@@ -98,7 +100,7 @@ impl<E: Replica> Member<E> {
                 let advice = "is corrupt or unreadable; check the disk and replace this node";
                 (
                     StoreState::Corrupt,
-                    Eligibility::CannotWrite,
+                    LeaderEligibility::CannotWrite,
                     Some(format!("{} {advice}", self.engine.corruption().unwrap_or_default())),
                 )
             }
@@ -109,12 +111,12 @@ impl<E: Replica> Member<E> {
                 full("no disk space for the Raft log; free up disk space".to_owned())
             }
             (WriteAvailability::Low(shortage), _) => {
-                (StoreState::DiskFull, Eligibility::Impaired, Some(shortage.to_string()))
+                (StoreState::DiskFull, LeaderEligibility::Impaired, Some(shortage.to_string()))
             }
             _ if delay >= self.timing.stall() => {
-                (StoreState::Stalled, Eligibility::CannotWrite, slow)
+                (StoreState::Stalled, LeaderEligibility::CannotWrite, slow)
             }
-            _ => (StoreState::Ready, Eligibility::Eligible, slow),
+            _ => (StoreState::Ready, LeaderEligibility::Eligible, slow),
         }
     }
 
@@ -147,24 +149,24 @@ impl<E: Replica> Member<E> {
 
     /// Returns the reason why this node cannot serve clients, regardless of which node is the
     /// leader.
-    pub(crate) fn unavailable_reason(&self) -> Option<Reason> {
+    pub(crate) fn unavailable_reason(&self) -> Option<RejectionReason> {
         if self.stopping.is_cancelled() {
-            return Some(Reason::ShuttingDown);
+            return Some(RejectionReason::ShuttingDown);
         }
         self.exclusion
             .rejection_reason()
-            .or_else(|| self.state.diverged_at().map(|_| Reason::NodeDiverged))
+            .or_else(|| self.state.diverged_at().map(|_| RejectionReason::NodeDiverged))
     }
 
     /// Returns the error for a request that timed out waiting for the leader.
     pub(crate) fn leader_timeout_error(&self) -> StoreError {
         let leader = self.leader.borrow().clone();
         match leader {
-            Leader::None => Reason::NoLeader.into(),
-            Leader::Remote { url, .. } if self.cluster_view(None).has_majority() => {
-                StoreError::from(Reason::LeaderUnreachable).at_node(&url)
+            KnownLeader::None => RejectionReason::NoLeader.into(),
+            KnownLeader::Remote { url, .. } if self.cluster_view(None).has_majority() => {
+                StoreError::from(RejectionReason::LeaderUnreachable).at_node(&url)
             }
-            _ => Reason::NoMajority.into(),
+            _ => RejectionReason::NoMajority.into(),
         }
     }
 
@@ -177,7 +179,7 @@ impl<E: Replica> Member<E> {
         let metrics = self.raft.server_metrics().borrow_watched().clone();
         let voter_sets = metrics.membership_config.membership().get_joint_config().clone();
         // Raft's own view of the leader is out of date while Raft waits for a stalled disk.
-        let leader = metrics.current_leader.filter(|_| *self.leader.borrow() != Leader::None);
+        let leader = metrics.current_leader.filter(|_| *self.leader.borrow() != KnownLeader::None);
         let nodes = metrics.membership_config.nodes().map(|(&id, node)| {
             let role = match leader {
                 Some(leader) if leader == id => MemberRole::Leader,
@@ -209,7 +211,7 @@ impl<E: Replica> Member<E> {
         match contact.as_ref().filter(|_| member.is_reachable()).map(|contact| &contact.node) {
             Some(node) => {
                 (member.state, member.is_excluded) =
-                    (Some(node.state), node.eligibility == Eligibility::Excluded);
+                    (Some(node.state), node.eligibility == LeaderEligibility::Excluded);
                 member.problem = node.problem.clone().or_else(|| {
                     (node.state == StoreState::Stopping)
                         .then(|| "the node is shutting down".to_owned())
@@ -241,8 +243,8 @@ impl<E: Replica> Member<E> {
             id: self.id,
             is_member: !self.log.raft_log.is_new(),
             applied,
-            nodes: self.nodes.clone(),
-            time: self.local_writer().map(|writer| writer.time.clock()),
+            configured_urls: self.configured_urls.clone(),
+            cluster_time: self.local_writer().map(|writer| writer.time.underlying_time()),
             cluster: self.cluster_number(),
             members: self.membership().nodes().map(|(id, _)| *id).collect(),
             state,

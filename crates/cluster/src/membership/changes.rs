@@ -23,11 +23,11 @@ use openraft::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    health::node_status::{Eligibility, NodeStatus},
-    member::Member,
+    health::node_status::{LeaderEligibility, NodeStatus},
+    member::LocalMember,
     raft::{
-        codec::{encoded, text},
-        leader::Leader,
+        codec::{decode_utf8, encoded},
+        leader::KnownLeader,
         raft_types::Types,
         timing::{POLL_INTERVAL, POLL_TIMEOUT, RETRY_PAUSE},
     },
@@ -54,7 +54,7 @@ pub(crate) fn decode_change(mut body: &[u8]) -> Result<MembershipChange, DecodeE
     match (body.take_u8()?, body.take_varint()?) {
         (0, id) => Ok(MembershipChange::Add {
             replaces: (id > 0).then_some(id),
-            url: text(body.take_bytes()?)?.to_owned(),
+            url: decode_utf8(body.take_bytes()?)?.to_owned(),
         }),
         (1, id) => Ok(MembershipChange::Remove { id }),
         (2, id) => Ok(MembershipChange::TransferLeadership { id }),
@@ -62,16 +62,16 @@ pub(crate) fn decode_change(mut body: &[u8]) -> Result<MembershipChange, DecodeE
     }
 }
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     /// Submits a membership change to the leader, which may be this node or another one.
     pub(crate) async fn change_members(&self, change: &MembershipChange) -> Result<(), StoreError> {
         let deadline = Instant::now() + self.timing.request();
         loop {
             let leader = self.leader.borrow().clone();
             let result = match leader {
-                Leader::Local(_) => Some(self.change_members_as_leader(change).await),
-                Leader::Remote { id, url, .. } => self.forward_change(id, &url, change).await,
-                Leader::None => None,
+                KnownLeader::Local(_) => Some(self.change_members_as_leader(change).await),
+                KnownLeader::Remote { id, url, .. } => self.forward_change(id, &url, change).await,
+                KnownLeader::None => None,
             };
             if let Some(result) = result {
                 return result.map_err(StoreError::Membership);
@@ -158,7 +158,8 @@ impl<E: Replica> Member<E> {
             _ => {}
         }
         if has_moved {
-            self.change(ChangeMembers::SetNodes([(node.id, BasicNode::new(url))].into())).await?;
+            self.commit_change(ChangeMembers::SetNodes([(node.id, BasicNode::new(url))].into()))
+                .await?;
         }
         if is_voter(node.id) {
             return Ok(());
@@ -187,7 +188,7 @@ impl<E: Replica> Member<E> {
         if !self.is_member(id) {
             Err(format!("there is no node {id:016x} in this cluster"))
         } else if !voters.contains(&id) {
-            self.change(ChangeMembers::RemoveNodes([id].into())).await
+            self.commit_change(ChangeMembers::RemoveNodes([id].into())).await
         } else if voters.len() == 1 {
             Err("the last node cannot be removed".into())
         } else if id == self.id {
@@ -204,11 +205,11 @@ impl<E: Replica> Member<E> {
         let mut leader = self.leader.subscribe();
         let next = timeout(self.timing.request(), async {
             leader
-                .wait_for(|leader| matches!(leader, Leader::Remote { .. }))
+                .wait_for(|leader| matches!(leader, KnownLeader::Remote { .. }))
                 .await
                 .map(|next| next.clone())
         });
-        let Ok(Ok(Leader::Remote { id, url, .. })) = next.await else {
+        let Ok(Ok(KnownLeader::Remote { id, url, .. })) = next.await else {
             return Err("the node to be removed is the leader, and no other node took over \
                 leadership; see `kvstore cluster status`"
                 .into());
@@ -229,10 +230,10 @@ impl<E: Replica> Member<E> {
             .nodes()
             .filter(|(former, node)| node.addr == url && **former != id && !voters.contains(former))
         {
-            self.change(ChangeMembers::RemoveNodes([*former].into())).await?;
+            self.commit_change(ChangeMembers::RemoveNodes([*former].into())).await?;
         }
         if !self.is_member(id) {
-            self.change(ChangeMembers::AddNodes([(id, BasicNode::new(url))].into())).await?;
+            self.commit_change(ChangeMembers::AddNodes([(id, BasicNode::new(url))].into())).await?;
         }
         let deadline = Instant::now() + CATCH_UP_MAX;
         loop {
@@ -281,7 +282,7 @@ impl<E: Replica> Member<E> {
         let _guard = self.changing_voters.lock().await;
         self.check_majorities(added, removed).await?;
         let add = ChangeMembers::AddVoterIds(added.iter().copied().collect());
-        self.change(ChangeMembers::Batch(vec![
+        self.commit_change(ChangeMembers::Batch(vec![
             add,
             ChangeMembers::RemoveVoters(removed.into_iter().collect()),
         ]))
@@ -301,13 +302,14 @@ impl<E: Replica> Member<E> {
             .copied()
             .filter(|id| Some(*id) != removed)
             .collect();
-        // A node with corrupt data still acknowledges entries for a while, which may be long enough
-        // to replace another node.
+        // A node with corrupt data counts toward the majority of the current voters. It still
+        // acknowledges entries for a while, which may be long enough to commit the replacement of
+        // another node.
         let sets =
             current.iter().map(|voters| (voters, Some(StoreState::Corrupt))).chain([(&next, None)]);
         for (voters, tolerated) in sets {
             let is_writable = |node: &NodeStatus| {
-                node.eligibility < Eligibility::CannotWrite || Some(node.state) == tolerated
+                node.eligibility < LeaderEligibility::CannotWrite || Some(node.state) == tolerated
             };
             let can_write = |id: u64| {
                 id == self.id
@@ -352,7 +354,7 @@ impl<E: Replica> Member<E> {
 
     /// Proposes a membership change and waits until it is committed. Retries while the previous
     /// change is still uncommitted.
-    async fn change(&self, change: ChangeMembers<u64, BasicNode>) -> Result<(), String> {
+    async fn commit_change(&self, change: ChangeMembers<u64, BasicNode>) -> Result<(), String> {
         let leadership_lost = "the leader changed or lost its majority during the operation; see \
             `kvstore cluster status` and try again";
         let committed = async {

@@ -23,10 +23,10 @@ use openraft::{
 
 use crate::{
     health::node_status::NodeStatus,
-    member::Member,
+    member::LocalMember,
     raft::{
         codec::{encoded, put_log_id, put_position, take_log_id, take_position},
-        raft_types::{LogId, Types, Vote, entry_id},
+        raft_types::{LogId, RaftVote, Types, entry_id},
         term_starts,
     },
     transport::{messages::HAS_ENTRY, peers::ConnectionPurpose},
@@ -36,7 +36,7 @@ use crate::{
 /// contain no write.
 const LOOK_BACK_MAX: usize = 64;
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     /// Raises the alarm if this node's log ends before an entry that it once had on disk.
     pub(crate) fn check_log_end(&self, known: Option<LogId>) -> Result<(), String> {
         // Raft may truncate the log just before it installs a snapshot.
@@ -84,7 +84,7 @@ impl<E: Replica> Member<E> {
 
     /// Raises the alarm if a leader lacks this node's last committed entry. Each leader is asked
     /// once.
-    pub(crate) async fn check_leader(&self, leader: Vote) -> Result<(), String> {
+    pub(crate) async fn check_leader(&self, leader: RaftVote) -> Result<(), String> {
         if *self.checked_leader.lock() == Some(leader) {
             return Ok(());
         }
@@ -93,8 +93,8 @@ impl<E: Replica> Member<E> {
                 put_log_id(out, Some(&entry));
                 out.put_varint(self.log.raft_log.term());
             });
-            // A leader that joined while this node was down has no URL here yet, so the call uses
-            // the leader's own connection.
+            // This node does not know the URL of a leader that joined while this node was down. In
+            // that case, the call uses a connection that the leader has opened to this node.
             let id = leader.leader_id.voted_for;
             let url =
                 self.membership().get_node(&id).map(|node| node.addr.clone()).unwrap_or_default();
@@ -169,7 +169,7 @@ impl<E: Replica> Member<E> {
         (flushed.leader_id == committed.leader_id).then(|| flushed.min(committed))
     }
 
-    /// Records the log ends that the members report, and this node's own log end.
+    /// Records the last durable committed entry that each member reports, and that of this node.
     pub(crate) fn record_log_ends<'a>(&self, members: impl Iterator<Item = &'a NodeStatus>) {
         members
             .map(|node| (node.id, node.durable))
@@ -184,8 +184,8 @@ impl<E: Replica> Member<E> {
             .filter(|_| !mutant::is_enabled("takes-back-a-reverted-log"))
     }
 
-    /// Returns the position of the last write at or before `up_to`, if the log contains both
-    /// entries. Installing a snapshot may have removed them.
+    /// Returns the position of the last write at or before the entry `up_to`, if the log contains
+    /// both `up_to` and the entry of that write. Installing a snapshot may have removed them.
     fn last_write(&self, up_to: LogId) -> Option<Position> {
         let read = |index| {
             tokio::task::block_in_place(|| self.log.raft_log.read_chunk(index..index + 1))

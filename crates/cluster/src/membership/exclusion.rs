@@ -10,7 +10,7 @@ use std::{
 };
 
 use kvstore_embedded::replication::write_atomically;
-use kvstore_storage::Reason;
+use kvstore_storage::RejectionReason;
 use tokio::sync::watch;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -29,13 +29,13 @@ pub(crate) enum ExclusionCause {
     Diverged(String),
 }
 
-pub(crate) struct Exclusion {
+pub(crate) struct ExclusionState {
     cause: watch::Sender<Option<ExclusionCause>>,
     file: PathBuf,
     id: u64,
 }
 
-impl Exclusion {
+impl ExclusionState {
     /// Loads the stored alarm if it belongs to the node with this ID. `cluster recover` clears the
     /// alarm by changing the ID.
     pub(crate) fn open(root: &Path, id: u64) -> Self {
@@ -53,16 +53,16 @@ impl Exclusion {
     }
 
     /// Returns the reason for rejecting client requests, if the node must not serve them.
-    pub(crate) fn rejection_reason(&self) -> Option<Reason> {
+    pub(crate) fn rejection_reason(&self) -> Option<RejectionReason> {
         match *self.cause.borrow() {
-            Some(ExclusionCause::Removed) => Some(Reason::NodeRemoved),
-            Some(ExclusionCause::Diverged(_)) => Some(Reason::NodeDiverged),
+            Some(ExclusionCause::Removed) => Some(RejectionReason::NodeRemoved),
+            Some(ExclusionCause::Diverged(_)) => Some(RejectionReason::NodeDiverged),
             Some(ExclusionCause::AnotherCluster(_)) | None => None,
         }
     }
 
     /// Waits until the node must stop serving, and returns the reason.
-    pub(crate) async fn wait_for_rejection(&self) -> Reason {
+    pub(crate) async fn wait_for_rejection(&self) -> RejectionReason {
         let mut cause = self.cause.subscribe();
         loop {
             if let Some(reason) = self.rejection_reason() {
@@ -76,7 +76,7 @@ impl Exclusion {
     /// Returns whether the node has diverged, in which case it must neither vote nor acknowledge
     /// entries.
     pub(crate) fn has_diverged(&self) -> bool {
-        self.rejection_reason() == Some(Reason::NodeDiverged)
+        self.rejection_reason() == Some(RejectionReason::NodeDiverged)
     }
 
     /// Raises the divergence alarm, and returns its text.

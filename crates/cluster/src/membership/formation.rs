@@ -11,9 +11,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use kvstore_embedded::replication::Replica;
 use openraft::BasicNode;
 
-use crate::{health::node_status::NodeStatus, member::Member, raft::timing::POLL_INTERVAL};
+use crate::{health::node_status::NodeStatus, member::LocalMember, raft::timing::POLL_INTERVAL};
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     /// Waits until this node is a member of a cluster, and bootstraps the cluster if this node has
     /// the lowest ID. If `bootstrap_blocker` is set, it gives the reason why this node must not
     /// bootstrap.
@@ -25,8 +25,8 @@ impl<E: Replica> Member<E> {
                 .and_then(|all| bootstrap_blocker.clone().map_or(Ok(all), Err))
             {
                 Ok(all) if all.keys().next() == Some(&self.id) => {
-                    tracing::info!(nodes = ?self.nodes, "all nodes are reachable and empty, so \
-                        this node is bootstrapping the cluster");
+                    tracing::info!(nodes = ?self.configured_urls, "all nodes are reachable and \
+                        empty, so this node is bootstrapping the cluster");
                     if let Err(error) = self.raft.initialize(all).await {
                         tracing::warn!(%error, "failed to bootstrap the cluster; retrying");
                     }
@@ -52,7 +52,7 @@ impl<E: Replica> Member<E> {
     /// could not tolerate any failure.
     pub(crate) async fn add_configured_nodes(self: Arc<Self>) {
         let mut last_logged = String::new();
-        while self.nodes.len() > 1 {
+        while self.configured_urls.len() > 1 {
             let voters = self.voters();
             // The voter list is empty before the cluster is bootstrapped, and briefly after each
             // startup.
@@ -62,8 +62,8 @@ impl<E: Replica> Member<E> {
             if self.local_writer().is_some() {
                 match self.try_add_configured_nodes().await {
                     Ok(()) => {
-                        tracing::info!(nodes = ?self.nodes, "the other nodes have joined the \
-                            cluster")
+                        tracing::info!(nodes = ?self.configured_urls, "the other nodes have \
+                            joined the cluster")
                     }
                     Err(reason) if reason != last_logged => {
                         tracing::info!(
@@ -92,8 +92,9 @@ impl<E: Replica> Member<E> {
 
     /// Runs [`Self::discover_nodes`] twice to confirm that all nodes were reachable and empty at
     /// the same time. A single pass is not enough, because the first reply may be stale by the time
-    /// of the last one. A node that has accepted writes since its reply could then be counted
-    /// together with the empty replacement of a lost node.
+    /// of the last one. In between, the first node may have joined a cluster and accepted writes,
+    /// and a member of that cluster may have been replaced by an empty node. All replies would then
+    /// still report an empty node.
     async fn discover_nodes_consistently(&self) -> Result<BTreeMap<u64, BasicNode>, String> {
         let all = self.discover_nodes().await?;
         if self.discover_nodes().await? == all {
@@ -107,7 +108,7 @@ impl<E: Replica> Member<E> {
     /// and has the same node list.
     async fn discover_nodes(&self) -> Result<BTreeMap<u64, BasicNode>, String> {
         let mut all = BTreeMap::new();
-        for url in &self.nodes {
+        for url in &self.configured_urls {
             let status = self.peers.identify(url).await?;
             if status.is_member && status.id != self.id && !self.is_member(status.id) {
                 return Err(format!(
@@ -115,10 +116,10 @@ impl<E: Replica> Member<E> {
                     join_hint(&status)
                 ));
             }
-            if status.nodes != self.nodes {
+            if status.configured_urls != self.configured_urls {
                 return Err(format!(
                     "{url} is configured with a different node list: {}",
-                    status.nodes.join(", ")
+                    status.configured_urls.join(", ")
                 ));
             }
             if all.insert(status.id, BasicNode::new(url)).is_some() {

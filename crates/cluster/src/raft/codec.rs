@@ -25,7 +25,9 @@ use kvstore_types::{
 };
 use openraft::{BasicNode, EntryPayload, entry::RaftEntry as _, impls::leader_id_std::LeaderId};
 
-use super::raft_types::{Entry, LogId, Membership, Proposal, StoredMembership, Vote, log_id};
+use super::raft_types::{
+    LogId, Membership, RaftLogEntry, RaftProposal, RaftVote, StoredMembership, log_id,
+};
 
 /// The engine metadata key for the membership.
 pub(crate) const MEMBERSHIP_META_KEY: &str = "membership";
@@ -74,24 +76,24 @@ pub(crate) fn take_position(bytes: &mut &[u8]) -> Result<Position, DecodeError> 
     Ok(Position { revision: Revision(bytes.take_varint()?), stamp: bytes.take_time()? })
 }
 
-pub(crate) fn put_vote(out: &mut Vec<u8>, vote: Option<&Vote>) {
+pub(crate) fn put_vote(out: &mut Vec<u8>, vote: Option<&RaftVote>) {
     out.push(vote.map_or(0, |vote| 1 + u8::from(vote.committed)));
     out.put_varint(vote.map_or(0, |vote| vote.leader_id.term));
     out.put_varint(vote.map_or(0, |vote| vote.leader_id.voted_for));
 }
 
-pub(crate) fn take_vote(bytes: &mut &[u8]) -> Result<Option<Vote>, DecodeError> {
+pub(crate) fn take_vote(bytes: &mut &[u8]) -> Result<Option<RaftVote>, DecodeError> {
     let kind = bytes.take_u8()?;
     let leader_id = LeaderId { term: bytes.take_varint()?, voted_for: bytes.take_varint()? };
     match kind {
         0 => Ok(None),
-        1 | 2 => Ok(Some(Vote { leader_id, committed: kind == 2 })),
+        1 | 2 => Ok(Some(RaftVote { leader_id, committed: kind == 2 })),
         _ => Err(DecodeError::OutOfRange),
     }
 }
 
 /// Reads a vote and fails if it is encoded as none.
-pub(crate) fn take_required_vote(bytes: &mut &[u8]) -> Result<Vote, DecodeError> {
+pub(crate) fn take_required_vote(bytes: &mut &[u8]) -> Result<RaftVote, DecodeError> {
     take_vote(bytes)?.ok_or(DecodeError::OutOfRange)
 }
 
@@ -114,7 +116,7 @@ fn take_membership(bytes: &mut &[u8]) -> Result<Membership, DecodeError> {
     });
     let configs = configs.collect::<Result<Vec<_>, _>>()?;
     let nodes = (0..bytes.take_varint()?)
-        .map(|_| Ok((bytes.take_varint()?, BasicNode::new(text(bytes.take_bytes()?)?))));
+        .map(|_| Ok((bytes.take_varint()?, BasicNode::new(decode_utf8(bytes.take_bytes()?)?))));
     let nodes = nodes.collect::<Result<BTreeMap<_, _>, DecodeError>>()?;
     Membership::new(configs, nodes).map_err(|_| DecodeError::OutOfRange)
 }
@@ -134,7 +136,7 @@ pub(crate) fn decode_stored_membership(mut bytes: &[u8]) -> Result<StoredMembers
 
 /// Appends an entry without its values. The index is not encoded, because it follows from the
 /// entry's position.
-pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
+pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &RaftLogEntry) {
     out.put_varint(entry.log_id.leader_id.term);
     match &entry.payload {
         EntryPayload::Blank => out.push(BLANK),
@@ -152,7 +154,7 @@ pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
 }
 
 /// Returns the values of an entry, in the order of their headers.
-pub(crate) fn values(entry: &Entry) -> impl Iterator<Item = &Bytes> + Clone {
+pub(crate) fn values(entry: &RaftLogEntry) -> impl Iterator<Item = &Bytes> + Clone {
     let record = if let EntryPayload::Normal(proposal) = &entry.payload {
         Some(&proposal.record)
     } else {
@@ -195,13 +197,13 @@ impl<'a> EncodedEntry<'a> {
     }
 
     /// Decodes the entry. `values` must start with this entry's values, which are removed from it.
-    pub(crate) fn decode(self, values: &mut Bytes) -> Result<Entry, DecodeError> {
+    pub(crate) fn decode(self, values: &mut Bytes) -> Result<RaftLogEntry, DecodeError> {
         let own_values = take_values(values, self.values_len())?;
         let payload = match self.payload {
             EncodedPayload::Blank => EntryPayload::Blank,
             EncodedPayload::Data { evaluated_on, headers, .. } => {
                 let record = Arc::new(CommitRecord::decode(headers, own_values)?);
-                EntryPayload::Normal(Proposal {
+                EntryPayload::Normal(RaftProposal {
                     evaluated_on,
                     headers: Bytes::copy_from_slice(headers),
                     record,
@@ -209,7 +211,7 @@ impl<'a> EncodedEntry<'a> {
             }
             EncodedPayload::Membership(membership) => EntryPayload::Membership(membership),
         };
-        Ok(Entry::new(self.id, payload))
+        Ok(RaftLogEntry::new(self.id, payload))
     }
 }
 
@@ -222,6 +224,6 @@ pub(crate) fn take_values(values: &mut Bytes, length: u64) -> Result<Bytes, Deco
     Ok(values.split_to(length))
 }
 
-pub(crate) fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
+pub(crate) fn decode_utf8(bytes: &[u8]) -> Result<&str, DecodeError> {
     std::str::from_utf8(bytes).map_err(|_| DecodeError::OutOfRange)
 }

@@ -10,9 +10,9 @@ use kvstore_embedded::replication::Replica;
 use openraft::{Instant as _, TokioInstant};
 use tokio::time::sleep;
 
-use crate::{health::node_status::Eligibility, member::Member};
+use crate::{health::node_status::LeaderEligibility, member::LocalMember};
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     /// Starts a pre-vote whenever the timer expires. Raft ignores the trigger on a leader and on a
     /// learner.
     pub(crate) async fn run_election_timer(self: Arc<Self>) {
@@ -32,12 +32,13 @@ impl<E: Replica> Member<E> {
             // Wait longer after an unsuccessful election, because a candidate needs time to sync
             // its vote. An impaired node lets the others try first, but still campaigns because its
             // log may be the only one that can win.
-            let timeouts =
-                1 + u32::from(!had_leader) + 2 * u32::from(eligibility > Eligibility::Eligible);
+            let timeout_multiplier = 1
+                + u32::from(!had_leader)
+                + 2 * u32::from(eligibility > LeaderEligibility::Eligible);
             let is_sole_voter_at_startup =
                 last_attempt.is_none() && self.membership().voter_ids().eq([self.id]);
-            if eligibility < Eligibility::Excluded
-                && (is_sole_voter_at_startup || silence > timeout * timeouts + jitter)
+            if eligibility < LeaderEligibility::Excluded
+                && (is_sole_voter_at_startup || silence > timeout * timeout_multiplier + jitter)
             {
                 last_attempt = Some(TokioInstant::now());
                 // If Raft has stopped, the next iteration ends the loop.

@@ -36,7 +36,7 @@ pub(crate) struct LogDemand {
 }
 
 #[derive(Default)]
-pub(crate) struct Followers {
+pub(crate) struct FollowerTracker {
     /// For each node ID, the catch-up mode, the first missing entry, and the time of the last
     /// progress.
     progress: Mutex<BTreeMap<u64, (CatchUpMode, u64, Instant)>>,
@@ -50,7 +50,7 @@ pub(crate) struct Followers {
 /// guard is dropped.
 pub(crate) struct SnapshotTransferGuard(Arc<u64>);
 
-impl Followers {
+impl FollowerTracker {
     /// Records that a follower has accepted an append request.
     pub(crate) fn record_accepted(&self, id: u64, request: &AppendEntriesRequest<Types>) {
         let (Some(last), mut progress) = (request.entries.last(), self.progress.lock()) else {

@@ -4,17 +4,19 @@
 use std::{collections::VecDeque, io};
 
 use bytes::{Bytes, BytesMut};
-use kvstore_embedded::replication::{CommitRecord, History, HistoryReader, LogOffset, Record};
+use kvstore_embedded::replication::{
+    CommitRecord, HistoryReader, LogOffset, RawWalRecord, ReadableLog,
+};
 use kvstore_types::FeedCursor;
 use openraft::EntryPayload;
 
 use super::{
     codec::encoded,
     raft_log::{RaftLog, is_purged},
-    raft_types::{Entry, record_id},
+    raft_types::{RaftLogEntry, record_id},
 };
 
-impl History for RaftLog {
+impl ReadableLog for RaftLog {
     fn records(&self) -> Box<dyn HistoryReader + '_> {
         Box::new(RaftHistoryReader { log: self, buffered: VecDeque::new() })
     }
@@ -23,13 +25,13 @@ impl History for RaftLog {
 struct RaftHistoryReader<'a> {
     log: &'a RaftLog,
     /// Entries that have been read ahead.
-    buffered: VecDeque<Entry>,
+    buffered: VecDeque<RaftLogEntry>,
 }
 
 impl RaftHistoryReader<'_> {
     /// Returns the entry at `index` if the log contains it, and drops earlier entries from the
     /// buffer.
-    fn entry(&mut self, index: u64) -> io::Result<Option<&Entry>> {
+    fn entry(&mut self, index: u64) -> io::Result<Option<&RaftLogEntry>> {
         while self.buffered.pop_front_if(|entry| entry.log_id.index < index).is_some() {}
         if self.buffered.front().is_none_or(|entry| entry.log_id.index != index) {
             self.buffered = match self.log.read_chunk(index..u64::MAX) {
@@ -52,8 +54,8 @@ impl HistoryReader for RaftHistoryReader<'_> {
     fn record_after(
         &mut self,
         from: &FeedCursor,
-        wants_values: &mut dyn FnMut(&Record) -> bool,
-    ) -> io::Result<Option<(Record, LogOffset)>> {
+        wants_values: &mut dyn FnMut(&RawWalRecord) -> bool,
+    ) -> io::Result<Option<(RawWalRecord, LogOffset)>> {
         // Records are numbered from 1 and entries from 0, so this is the index of the next record.
         let index = from.record;
         let Some(predecessor_incarnation) = self.term_before(index)? else { return Ok(None) };
@@ -62,7 +64,7 @@ impl HistoryReader for RaftHistoryReader<'_> {
             if let EntryPayload::Normal(proposal) = &entry.payload { Some(proposal) } else { None };
         let no_changes = || encoded(|headers| CommitRecord::default().encode_headers(headers));
         let values = proposal.into_iter().flat_map(|proposal| proposal.record.values());
-        let mut record = Record {
+        let mut record = RawWalRecord {
             id: record_id(&entry.log_id),
             predecessor_incarnation,
             entry_headers: proposal.map_or_else(no_changes, |proposal| proposal.headers.clone()),

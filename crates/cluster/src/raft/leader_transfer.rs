@@ -10,15 +10,15 @@ use tokio::time::sleep;
 
 use super::timing::POLL_INTERVAL;
 use crate::{
-    health::node_status::{Eligibility, NodeStatus},
-    member::Member,
+    health::node_status::{LeaderEligibility, NodeStatus},
+    member::LocalMember,
 };
 
 /// The maximum number of entries that a successor may lack. The leader accepts no writes until the
 /// successor has caught up.
 const LAG_MAX: u64 = 16;
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     /// Transfers leadership whenever two consecutive checks find a node that is healthier than this
     /// one and whose disk is fast enough.
     pub(crate) async fn transfer_when_impaired(self: Arc<Self>) {
@@ -29,7 +29,7 @@ impl<E: Replica> Member<E> {
             let healthier =
                 contacts.iter().map(|contact| &contact.node).filter(|node| node.eligibility < own);
             let next = self.best_successor(
-                healthier.filter(|node| self.timing.supports_sync(node.sync_delay)),
+                healthier.filter(|node| self.timing.tolerates_sync_delay(node.sync_delay)),
             );
             let next = next.filter(|(_, lag)| *lag <= LAG_MAX && self.is_leader());
             if let (true, Some((id, _))) =
@@ -95,13 +95,18 @@ impl<E: Replica> Member<E> {
         let (matched, end) = (metrics.replication?, metrics.last_log_index?);
         let voters = metrics.membership_config.membership().get_joint_config().last()?;
         let eligible = nodes.filter(|node| {
-            voters.contains(&node.id) && node.eligibility < Eligibility::CannotWrite
+            voters.contains(&node.id) && node.eligibility < LeaderEligibility::CannotWrite
         });
         let lags = eligible.filter_map(|node| {
             Some((node, end.saturating_sub(matched.get(&node.id)?.as_ref()?.index)))
         });
         let best = lags.min_by_key(|(node, lag)| {
-            (*lag > LAG_MAX, node.eligibility, !self.timing.supports_sync(node.sync_delay), *lag)
+            (
+                *lag > LAG_MAX,
+                node.eligibility,
+                !self.timing.tolerates_sync_delay(node.sync_delay),
+                *lag,
+            )
         });
         best.map(|(node, lag)| (node.id, lag))
     }

@@ -6,13 +6,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_embedded::replication::{Replica, StoreClock, Writer, mutant};
+use kvstore_embedded::replication::{EngineWriter, Replica, StoreClock, mutant};
 use openraft::{ServerState, async_runtime::WatchReceiver as _};
 
-use super::{leader::Leader, timing::RETRY_PAUSE};
-use crate::member::Member;
+use super::{leader::KnownLeader, timing::RETRY_PAUSE};
+use crate::member::LocalMember;
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     /// Tracks the current leader until the node shuts down.
     pub(crate) async fn track_leader(self: Arc<Self>) {
         let (mut metrics, mut voted) = (self.raft.server_metrics(), self.log.raft_log.watch_vote());
@@ -20,23 +20,23 @@ impl<E: Replica> Member<E> {
             let current = metrics.borrow_watched().clone();
             let term = current.vote.leader_id.term;
             // Raft's metrics do not change while it waits for a stalled disk to store a vote. The
-            // log has the new term before the sync.
+            // log reports the new term even before the vote is synced, so a higher term there means
+            // that the leader in the metrics is out of date.
             let leader = match current.current_leader.filter(|_| self.log.raft_log.term() <= term) {
                 Some(id) if id == self.id => {
-                    (current.state == ServerState::Leader).then_some(Leader::Local(term))
+                    (current.state == ServerState::Leader).then_some(KnownLeader::Local(term))
                 }
-                Some(id) => current.membership_config.get_node(&id).map(|node| Leader::Remote {
-                    id,
-                    url: node.addr.clone(),
-                    term,
-                }),
+                Some(id) => current
+                    .membership_config
+                    .get_node(&id)
+                    .map(|node| KnownLeader::Remote { id, url: node.addr.clone(), term }),
                 None => None,
             };
-            let leader = leader.unwrap_or(Leader::None);
+            let leader = leader.unwrap_or(KnownLeader::None);
             if *self.leader.borrow() != leader {
                 let node = current
                     .current_leader
-                    .filter(|_| leader != Leader::None)
+                    .filter(|_| leader != KnownLeader::None)
                     .and_then(|id| current.membership_config.get_node(&id));
                 tracing::info!(
                     leader = node.map_or("none", |node| &node.addr),
@@ -44,7 +44,7 @@ impl<E: Replica> Member<E> {
                     "the cluster leader changed"
                 );
                 metrics::counter!("kvstore_cluster_leader_changes_total")
-                    .increment((leader != Leader::None).into());
+                    .increment((leader != KnownLeader::None).into());
                 self.leader.send_replace(leader);
             }
             tokio::select! {
@@ -62,8 +62,8 @@ impl<E: Replica> Member<E> {
             let term = tokio::select! {
                 biased;
                 () = self.stopping.cancelled() => return,
-                became_leader = leader.wait_for(|leader| matches!(leader, Leader::Local(_))) => match became_leader.as_deref() {
-                    Ok(Leader::Local(term)) => *term,
+                became_leader = leader.wait_for(|leader| matches!(leader, KnownLeader::Local(_))) => match became_leader.as_deref() {
+                    Ok(KnownLeader::Local(term)) => *term,
                     _ => return,
                 },
             };
@@ -86,7 +86,7 @@ impl<E: Replica> Member<E> {
                 StoreClock::new(Arc::clone(&self.clock.local_clock), self.engine.position().stamp),
             );
             let started = tokio::task::spawn_blocking(move || {
-                Writer::start(&engine, time, None, reclaim_every)
+                EngineWriter::start(&engine, time, None, reclaim_every)
             })
             .await;
             // A leader without a writer would block the cluster, so the node exits and another one
@@ -97,7 +97,7 @@ impl<E: Replica> Member<E> {
             let writer = Arc::new(writer);
             self.writer.send_replace(Some(Arc::clone(&writer)));
             tokio::select! {
-                _ = leader.wait_for(|leader| *leader != Leader::Local(term)) => {}
+                _ = leader.wait_for(|leader| *leader != KnownLeader::Local(term)) => {}
                 _ = writer.committer.failed() => {}
                 _ = self.exclusion.wait_for_rejection() => {}
                 () = self.stopping.cancelled() => {}
@@ -111,7 +111,7 @@ impl<E: Replica> Member<E> {
 }
 
 /// Waits until no request is using the writer, and then joins its threads on a blocking thread.
-async fn stop_writer<E: Replica>(mut writer: Arc<Writer<E>>) {
+async fn stop_writer<E: Replica>(mut writer: Arc<EngineWriter<E>>) {
     writer.committer.close();
     loop {
         match Arc::try_unwrap(writer) {

@@ -29,7 +29,7 @@ use super::{
     followers::{CatchUpMode, LogDemand},
     raft_log::LogFile,
 };
-use crate::member::Member;
+use crate::member::LocalMember;
 
 /// The minimum amount of log that may be retained for a follower in addition to the change
 /// retention, even if the store is small.
@@ -91,7 +91,7 @@ impl RetentionInputs {
     }
 }
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     /// Purges the log files that are no longer needed, and removes the leftovers of failed snapshot
     /// transfers. Stops the node if its log has failed.
     pub(crate) async fn enforce_log_retention(&self) {

@@ -19,9 +19,9 @@ pub(crate) enum ProposalOutcome {
 /// The proposal that this node is waiting for. Only one proposal is in flight at a time, so its
 /// term identifies it.
 #[derive(Default)]
-pub(crate) struct Proposals(Mutex<Option<(u64, oneshot::Sender<ProposalOutcome>)>>);
+pub(crate) struct ProposalTracker(Mutex<Option<(u64, oneshot::Sender<ProposalOutcome>)>>);
 
-impl Proposals {
+impl ProposalTracker {
     /// Registers a proposal and returns a receiver for its outcome. Call this before proposing.
     pub(crate) fn register(&self, term: u64) -> oneshot::Receiver<ProposalOutcome> {
         let (sender, receiver) = oneshot::channel();

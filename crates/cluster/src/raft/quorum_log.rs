@@ -12,7 +12,7 @@ use std::sync::{
 use bytes::Bytes;
 use kvstore_embedded::{
     ChangeFeed, ChangeRetention,
-    replication::{CommitLog, CommitRecord, LogStats, NewState, State},
+    replication::{AppliedState, CommitLog, CommitRecord, LogStats, NewState},
 };
 use kvstore_storage::EngineError;
 use openraft::{errors::ClientWriteError, impls::ProgressResponder};
@@ -20,9 +20,9 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    proposals::{ProposalOutcome, Proposals},
+    proposals::{ProposalOutcome, ProposalTracker},
     raft_log::RaftLog,
-    raft_types::{Proposal, committed_leader},
+    raft_types::{RaftProposal, committed_leader},
     state_machine::Raft,
 };
 
@@ -30,7 +30,7 @@ use super::{
 pub(crate) struct QuorumLog {
     pub(crate) feed: Arc<ChangeFeed>,
     pub(crate) raft_log: RaftLog,
-    pub(crate) proposals: Arc<Proposals>,
+    pub(crate) proposals: Arc<ProposalTracker>,
     raft: OnceLock<(Raft, Handle)>,
     /// The term in which this node is the leader, if it is the leader.
     term: AtomicU64,
@@ -38,7 +38,11 @@ pub(crate) struct QuorumLog {
 }
 
 impl QuorumLog {
-    pub(crate) fn new(feed: Arc<ChangeFeed>, raft_log: RaftLog, proposals: Arc<Proposals>) -> Self {
+    pub(crate) fn new(
+        feed: Arc<ChangeFeed>,
+        raft_log: RaftLog,
+        proposals: Arc<ProposalTracker>,
+    ) -> Self {
         Self {
             feed,
             raft_log,
@@ -69,7 +73,7 @@ impl QuorumLog {
         &self,
         raft: &Raft,
         term: u64,
-        proposal: Proposal,
+        proposal: RaftProposal,
     ) -> Result<ProposalOutcome, EngineError> {
         // The followers can commit without this node's disk, so this is the only backpressure on a
         // leader whose disk sync has stalled.
@@ -111,7 +115,11 @@ impl QuorumLog {
 }
 
 impl CommitLog for QuorumLog {
-    fn commit(&self, mut record: CommitRecord, state: &dyn State) -> Result<(), EngineError> {
+    fn commit(
+        &self,
+        mut record: CommitRecord,
+        state: &dyn AppliedState,
+    ) -> Result<(), EngineError> {
         let (raft, runtime) = self.raft.get().ok_or(EngineError::NotLeader)?;
         let evaluated_on = state.position();
         if record.position == evaluated_on {
@@ -128,7 +136,7 @@ impl CommitLog for QuorumLog {
                 );
             }
         }
-        let proposal = Proposal::new(evaluated_on, record);
+        let proposal = RaftProposal::new(evaluated_on, record);
         match runtime.block_on(self.propose(raft, self.term.load(Ordering::Acquire), proposal))? {
             ProposalOutcome::Applied => Ok(()),
             ProposalOutcome::Discarded => Err(EngineError::NotLeader),
@@ -151,8 +159,9 @@ impl CommitLog for QuorumLog {
     }
 
     fn purge(&self, persisted: u64, _: &ChangeRetention, missing_bytes: u64) -> bool {
-        // `log_retention.rs` deletes the log files. A flush only lets it delete more if a closed
-        // file contains entries that are not in SST files yet.
+        // Nothing is deleted here, because `log_retention.rs` deletes the log files. Only report
+        // whether flushing the storage engine would let it delete more, which is the case if a
+        // closed file contains entries that are not in SST files yet.
         missing_bytes > 0 && self.raft_log.has_closed_file_from(persisted)
     }
 

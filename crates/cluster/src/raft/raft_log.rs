@@ -35,7 +35,7 @@ use std::{
 };
 
 use kvstore_embedded::replication::{
-    AppliedPosition, HighWaterMark, LogReader, LogStats, Recovery, StoredHighWaterMark,
+    AppliedPosition, HighWaterMark, LogReader, LogStats, StoredHighWaterMark, WalRecovery,
     WriteAheadLog, mutant,
 };
 use kvstore_storage::MemoryPlan;
@@ -43,14 +43,14 @@ use openraft::{LogIdOptionExt as _, impls::leader_id_std::LeaderId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-pub(crate) use self::{backlog::Backlog, contents::LogFile, storage::is_purged};
+pub(crate) use self::{backlog::BacklogCause, contents::LogFile, storage::is_purged};
 use self::{
     contents::LogContents, files::LogFiles, log_state::LogState, update::LogUpdate,
-    writer::LogWriter,
+    writer::RaftLogWriter,
 };
 use super::{
-    followers::Followers,
-    raft_types::{LogId, Vote},
+    followers::FollowerTracker,
+    raft_types::{LogId, RaftVote},
 };
 
 /// The maximum memory used to cache synced entries, regardless of the memory budget.
@@ -58,17 +58,17 @@ const RECENT_BYTES_MAX: u64 = 16 << 20;
 
 /// A handle to this node's Raft log.
 #[derive(Clone)]
-pub(crate) struct RaftLog(Arc<OpenLog>);
+pub(crate) struct RaftLog(Arc<RaftLogGuard>);
 
 /// Dropping this stops the writer thread.
-struct OpenLog {
+struct RaftLogGuard {
     state: Arc<LogState>,
     files: LogFiles,
     stats: Arc<LogStats>,
-    followers: Followers,
+    followers: FollowerTracker,
 }
 
-impl Drop for OpenLog {
+impl Drop for RaftLogGuard {
     fn drop(&mut self) {
         self.state.contents.lock().is_stopping = true;
         self.state.changed.notify_all();
@@ -77,8 +77,8 @@ impl Drop for OpenLog {
 
 /// Checks that a log is intact and finds its end. A node that has lost an entry or its vote would
 /// violate Raft's safety guarantees, so unlike a standalone node, it must not start.
-fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(Recovery, AppliedPosition)> {
-    let recovery = Recovery::read_all(dir, identity)?;
+fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(WalRecovery, AppliedPosition)> {
+    let recovery = WalRecovery::read_all(dir, identity)?;
     let corrupt = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
     if let Some(corruption) =
         recovery.corruption().filter(|corruption| corruption.has_later_records)
@@ -142,9 +142,14 @@ impl RaftLog {
             Arc::new(LogState { contents: Mutex::new(contents), ..LogState::default() }),
             wal.stats(),
         );
-        let writer = LogWriter::new(Arc::clone(&state), wal, high_water_mark);
+        let writer = RaftLogWriter::new(Arc::clone(&state), wal, high_water_mark);
         std::thread::Builder::new().name("raft-log".into()).spawn(move || writer.run())?;
-        Ok(Self(Arc::new(OpenLog { state, files, stats, followers: Followers::default() })))
+        Ok(Self(Arc::new(RaftLogGuard {
+            state,
+            files,
+            stats,
+            followers: FollowerTracker::default(),
+        })))
     }
 
     fn contents(&self) -> MutexGuard<'_, LogContents> {
@@ -161,7 +166,7 @@ impl RaftLog {
     /// `node` as the leader.
     pub(crate) fn start_after(&self, last: LogId, node: u64) {
         let mut contents = self.contents();
-        contents.vote = Some(Vote {
+        contents.vote = Some(RaftVote {
             leader_id: LeaderId { term: last.leader_id.term, voted_for: node },
             committed: true,
         });
@@ -204,7 +209,7 @@ impl RaftLog {
 
     /// Returns a receiver that is notified of each vote since the log was opened, before that vote
     /// is synced.
-    pub(crate) fn watch_vote(&self) -> watch::Receiver<Option<Vote>> {
+    pub(crate) fn watch_vote(&self) -> watch::Receiver<Option<RaftVote>> {
         self.0.state.vote.subscribe()
     }
 
@@ -232,7 +237,7 @@ impl RaftLog {
     }
 
     /// Returns the followers to which the log is replicated.
-    pub(crate) fn followers(&self) -> &Followers {
+    pub(crate) fn followers(&self) -> &FollowerTracker {
         &self.0.followers
     }
 

@@ -16,24 +16,24 @@ use openraft::{
 };
 
 openraft::declare_raft_types!(
-    /// Terms and node IDs are integers, and the payload of an entry is a [`Proposal`].
+    /// Terms and node IDs are integers, and the payload of an entry is a [`RaftProposal`].
     pub(crate) Types:
-        D = Proposal,
+        D = RaftProposal,
         R = (),
         Node = BasicNode,
         LeaderId = LeaderId<u64, u64>,
 );
 
 pub(crate) type LogId = LogIdOf<Types>;
-pub(crate) type Vote = VoteOf<Types>;
-pub(crate) type Entry = EntryOf<Types>;
+pub(crate) type RaftVote = VoteOf<Types>;
+pub(crate) type RaftLogEntry = EntryOf<Types>;
 pub(crate) type Membership = openraft::Membership<u64, BasicNode>;
 pub(crate) type StoredMembership = StoredMembershipOf<Types>;
 pub(crate) type SnapshotMeta = SnapshotMetaOf<Types>;
 
 /// The changes made by one commit group on the leader.
 #[derive(Clone)]
-pub(crate) struct Proposal {
+pub(crate) struct RaftProposal {
     /// The position of the state against which the group was evaluated. A node whose state is at
     /// any other position has diverged.
     pub(crate) evaluated_on: Position,
@@ -42,7 +42,7 @@ pub(crate) struct Proposal {
     pub(crate) record: Arc<CommitRecord>,
 }
 
-impl Proposal {
+impl RaftProposal {
     pub(crate) fn new(evaluated_on: Position, record: CommitRecord) -> Self {
         let mut headers =
             Vec::with_capacity(128 * (record.keys.len() + record.idempotency_changes.len()) + 64);
@@ -57,13 +57,13 @@ impl Proposal {
     }
 }
 
-impl fmt::Debug for Proposal {
+impl fmt::Debug for RaftProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl fmt::Display for Proposal {
+impl fmt::Display for RaftProposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,

@@ -9,8 +9,8 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
-use kvstore_embedded::replication::{Replica, Writer, mutant};
-use kvstore_storage::{EngineError, Reason, StoreError};
+use kvstore_embedded::replication::{EngineWriter, Replica, mutant};
+use kvstore_storage::{EngineError, RejectionReason, StoreError};
 use kvstore_types::encoding::Reader as _;
 use openraft::ReadPolicy;
 use tokio::{
@@ -19,15 +19,15 @@ use tokio::{
 };
 
 use super::{
-    leader::Leader,
+    leader::KnownLeader,
     timing::{POLL_INTERVAL, RETRY_PAUSE},
 };
 use crate::{
-    member::Member,
+    member::LocalMember,
     transport::{messages::READ_INDEX, peers::ConnectionPurpose},
 };
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     /// Waits until this node has applied every entry that was committed before the call.
     pub(crate) async fn wait_for_read_barrier(&self) -> Result<(), StoreError> {
         let check_available =
@@ -48,7 +48,7 @@ impl<E: Replica> Member<E> {
     pub(crate) fn read_error(&self) -> StoreError {
         let is_behind =
             *self.state.applied().borrow() < self.read_rounds.committed.load(Ordering::Relaxed);
-        if is_behind { Reason::NodeBehind.into() } else { self.leader_timeout_error() }
+        if is_behind { RejectionReason::NodeBehind.into() } else { self.leader_timeout_error() }
     }
 
     pub(crate) async fn run_read_rounds(self: Arc<Self>) {
@@ -58,9 +58,9 @@ impl<E: Replica> Member<E> {
                 (self.read_rounds.start(), leader.borrow_and_update().clone());
             let request = async {
                 match current_leader {
-                    Leader::Local(_) => self.read_index().await,
-                    Leader::Remote { id, url, .. } => self.request_read_index(id, &url).await,
-                    Leader::None => None,
+                    KnownLeader::Local(_) => self.read_index().await,
+                    KnownLeader::Remote { id, url, .. } => self.request_read_index(id, &url).await,
+                    KnownLeader::None => None,
                 }
             };
             let committed = tokio::select! {
@@ -92,16 +92,16 @@ impl<E: Replica> Member<E> {
 
     /// Confirms this node's leadership with a majority. Returns the node's writer and the number of
     /// committed entries.
-    pub(crate) async fn confirm_leadership(&self) -> Option<(Arc<Writer<E>>, u64)> {
+    pub(crate) async fn confirm_leadership(&self) -> Option<(Arc<EngineWriter<E>>, u64)> {
         // Until the writer exists, entries from earlier leaders may not have been applied.
         let writer = self.local_writer()?;
         let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
         Some((writer, linearizer.read_log_id().index() + 1))
     }
 
-    /// Returns the number of committed entries that a read must wait for, including an entry that
-    /// advances the store clock if any key has expired. Returns `None` if this node is not the
-    /// leader.
+    /// Returns the number of committed entries that a read must wait for, or `None` if this node is
+    /// not the leader. If a key is due to expire, this first commits an entry that advances the
+    /// store clock, and the result includes that entry.
     pub(crate) async fn read_index(&self) -> Option<u64> {
         let (writer, committed) = self.confirm_leadership().await?;
         if writer.time.now() < self.state.next_expiry() {

@@ -17,11 +17,11 @@ use tokio::{
 };
 
 use super::{
-    raft_log::{Backlog, RaftLog},
-    raft_types::{Types, Vote},
+    raft_log::{BacklogCause, RaftLog},
+    raft_types::{RaftVote, Types},
     state_machine::Raft,
 };
-use crate::snapshot::Snapshot;
+use crate::snapshot::RaftSnapshot;
 
 /// How long an append request waits for a backlog to clear. It is then rejected, so that the leader
 /// does not have to retain its log for this node.
@@ -81,7 +81,11 @@ impl ReplicationReceiver {
     /// would acknowledge a redundant snapshot while the entries that make it redundant are only in
     /// memory. Second, if a snapshot were queued behind log writes, openraft would apply entries
     /// that were never committed.
-    pub(crate) async fn install(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, String> {
+    pub(crate) async fn install(
+        &self,
+        vote: RaftVote,
+        snapshot: RaftSnapshot,
+    ) -> Result<RaftVote, String> {
         let synced = async {
             let guard = self.snapshot_lock.write().await;
             // Raft replies to a heartbeat only after everything that it accepted earlier is on
@@ -135,10 +139,10 @@ impl ReplicationReceiver {
     fn rejection_message(&self) -> String {
         let applied = *self.applied.borrow();
         match self.log.backlog(applied) {
-            Some(backlog @ (Backlog::Full | Backlog::Unapplied)) => {
+            Some(backlog @ (BacklogCause::Full | BacklogCause::Unapplied)) => {
                 format!("the node is not accepting entries: {backlog}")
             }
-            Some(Backlog::Unsynced) | None => {
+            Some(BacklogCause::Unsynced) | None => {
                 format!("the node is busy; syncing its log takes {:.1?}", self.log.sync_delay())
             }
         }

@@ -25,11 +25,11 @@ use super::{
         CLUSTER_NUMBER_META_KEY, MEMBERSHIP_META_KEY, cluster_number, decode_cluster_number,
         decode_stored_membership, encode_stored_membership,
     },
-    proposals::Proposals,
-    raft_types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, entry_id, record_id},
+    proposals::ProposalTracker,
+    raft_types::{LogId, RaftLogEntry, SnapshotMeta, StoredMembership, Types, entry_id, record_id},
     term_starts,
 };
-use crate::snapshot::{Snapshot, SnapshotData, Snapshots};
+use crate::snapshot::{RaftSnapshot, SnapshotData, SnapshotManager};
 
 /// This node's Raft instance.
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
@@ -42,9 +42,9 @@ pub(crate) struct StateMachine(Arc<StateMachineInner>);
 
 struct StateMachineInner {
     replica: Arc<dyn Replica>,
-    snapshots: Snapshots,
+    snapshots: SnapshotManager,
     feed: Arc<ChangeFeed>,
-    proposals: Arc<Proposals>,
+    proposals: Arc<ProposalTracker>,
     membership: Mutex<StoredMembership>,
     /// The number of applied entries.
     applied: watch::Sender<u64>,
@@ -65,7 +65,7 @@ impl StateMachine {
     pub(crate) fn new(
         replica: Arc<dyn Replica>,
         feed: Arc<ChangeFeed>,
-        proposals: Arc<Proposals>,
+        proposals: Arc<ProposalTracker>,
     ) -> Result<Self, EngineError> {
         // A data directory from an earlier version may list entries that were skipped because of a
         // state mismatch. Watchers must not see those entries as changes.
@@ -77,7 +77,7 @@ impl StateMachine {
             .for_each(|index| feed.invalidate_until(index + 1));
         let inner = StateMachineInner {
             membership: Default::default(),
-            snapshots: Snapshots::new(Arc::clone(&replica)),
+            snapshots: SnapshotManager::new(Arc::clone(&replica)),
             replica,
             feed,
             proposals,
@@ -125,7 +125,7 @@ impl StateMachine {
     /// Applies entries without going through Raft. A node uses this at startup for its committed
     /// entries. After a permanent loss of quorum, `recover_cluster` also uses it for entries that
     /// other nodes may not have.
-    pub(crate) fn apply_all(&self, entries: &[Entry]) -> Result<(), EngineError> {
+    pub(crate) fn apply_all(&self, entries: &[RaftLogEntry]) -> Result<(), EngineError> {
         entries.iter().try_for_each(|entry| self.0.apply(entry))
     }
 
@@ -168,7 +168,7 @@ impl StateMachineInner {
         self.applied.send_replace(applied);
     }
 
-    fn apply(&self, entry: &Entry) -> Result<(), EngineError> {
+    fn apply(&self, entry: &RaftLogEntry) -> Result<(), EngineError> {
         let (id, term) = (record_id(&entry.log_id), entry.log_id.leader_id.term);
         if matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.evaluated_on != self.replica.position())
             && self.diverged_at.set(entry.log_id.index).is_ok()
@@ -226,7 +226,7 @@ impl StateMachineInner {
         Ok(())
     }
 
-    fn update_next_expiry(&self, entry: &Entry) -> Result<(), EngineError> {
+    fn update_next_expiry(&self, entry: &RaftLogEntry) -> Result<(), EngineError> {
         let mut next = self.next_expiry.lock();
         if self.replica.position().stamp >= *next {
             *next = next_expiry(&*self.replica)?;
@@ -285,12 +285,12 @@ impl RaftStateMachine<Types> for StateMachine {
         inner.load().map_err(io::Error::other)
     }
 
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         let meta = self.meta();
         Ok(meta
             .last_log_id
             .is_some()
-            .then(|| Snapshot { meta, snapshot: SnapshotData::Live(self.0.snapshots.clone()) }))
+            .then(|| RaftSnapshot { meta, snapshot: SnapshotData::Live(self.0.snapshots.clone()) }))
     }
 }
 
@@ -298,7 +298,10 @@ impl RaftStateMachine<Types> for StateMachine {
 impl RaftSnapshotBuilder<Types> for StateMachine {
     type SnapshotData = SnapshotData;
 
-    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        Ok(Snapshot { meta: self.meta(), snapshot: SnapshotData::Live(self.0.snapshots.clone()) })
+    async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
+        Ok(RaftSnapshot {
+            meta: self.meta(),
+            snapshot: SnapshotData::Live(self.0.snapshots.clone()),
+        })
     }
 }

@@ -1,4 +1,4 @@
-//! Timeouts that depend on network and disk latency. `Timing` derives them from the election
+//! Timeouts that depend on network and disk latency. `RaftTiming` derives them from the election
 //! timeout.
 
 use std::{sync::Arc, time::Duration};
@@ -15,11 +15,11 @@ pub(crate) const POLL_TIMEOUT: Duration = Duration::from_millis(900);
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy)]
-pub(crate) struct Timing {
+pub(crate) struct RaftTiming {
     pub(crate) election: Duration,
 }
 
-impl Timing {
+impl RaftTiming {
     /// The interval between heartbeats. openraft also uses it as the timeout of each heartbeat.
     pub(crate) fn heartbeat(self) -> Duration {
         self.election / 4
@@ -42,7 +42,7 @@ impl Timing {
 
     /// Returns whether elections succeed reliably on a disk with this sync time. An election needs
     /// three consecutive syncs.
-    pub(crate) fn supports_sync(self, sync: Duration) -> bool {
+    pub(crate) fn tolerates_sync_delay(self, sync: Duration) -> bool {
         sync <= self.election / 2
     }
 
@@ -50,7 +50,7 @@ impl Timing {
     /// election timeout.
     pub(crate) fn problem(self, round_trip: Duration, sync: Duration) -> Option<String> {
         let (name, measured, factor) = match round_trip > self.election / 5 {
-            _ if !self.supports_sync(sync) => ("the sync time of the log", sync, "twice"),
+            _ if !self.tolerates_sync_delay(sync) => ("the sync time of the log", sync, "twice"),
             true => ("the round-trip time to another node", round_trip, "five times"),
             false => return None,
         };
@@ -66,8 +66,8 @@ impl Timing {
         let config = Config {
             cluster_name: "kvstore".into(),
             heartbeat_interval: millis(self.heartbeat()),
-            // `election.rs` starts the elections, so these two only set the timeout of a vote
-            // request and the leader's lease.
+            // `election.rs` starts the elections, so the two election timeouts below only set the
+            // timeout of a vote request and the leader's lease.
             enable_elect: false,
             election_timeout_min: millis(self.election).saturating_sub(1),
             election_timeout_max: millis(self.election),

@@ -16,7 +16,7 @@ use kvstore_types::encoding::Reader as _;
 use parking_lot::Mutex;
 
 use super::snapshot_dir::{SnapshotDir, invalid_data};
-use crate::raft::codec::text;
+use crate::raft::codec::decode_utf8;
 
 /// Both sides abandon a transfer if no chunk arrives for this long.
 pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,18 +27,18 @@ const CATCHING_UP_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// files after the last chunk.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-pub(crate) struct Inbox {
+pub(crate) struct SnapshotInbox {
     replica: Arc<dyn Replica>,
     dir: PathBuf,
     /// Locked while a chunk is being written.
-    transfers: Mutex<Transfers>,
+    transfers: Mutex<SnapshotTransfers>,
     /// The required space and the arrival time of the last offer, if it was rejected for lack of
     /// disk space.
     rejected_offer: Mutex<Option<(u64, Instant)>>,
 }
 
 #[derive(Default)]
-struct Transfers {
+struct SnapshotTransfers {
     /// The active transfer and the arrival time of its last chunk.
     current: Option<(SnapshotDir, Instant)>,
     /// The number of applied entries when the last chunk arrived.
@@ -47,7 +47,7 @@ struct Transfers {
     ended: PathBuf,
 }
 
-impl Transfers {
+impl SnapshotTransfers {
     fn end(&mut self) -> Option<SnapshotDir> {
         let (snapshot, _) = self.current.take()?;
         self.ended.clone_from(&snapshot.path);
@@ -59,7 +59,7 @@ impl Transfers {
     }
 }
 
-impl Inbox {
+impl SnapshotInbox {
     pub(super) fn new(replica: Arc<dyn Replica>, dir: PathBuf) -> Self {
         Self { replica, dir, transfers: Mutex::default(), rejected_offer: Mutex::default() }
     }
@@ -83,8 +83,8 @@ impl Inbox {
                 needed,
                 free,
                 "not enough disk space to receive a snapshot; this node cannot catch up until \
-                 space is freed. Make sure that the number of bytes in `needed` is free, or \
-                 replace the node with an empty one"
+                 space is freed. Free up disk space until at least `needed` bytes are available, \
+                 or replace the node with an empty one"
             );
         }
         let reason = format!(
@@ -182,7 +182,7 @@ fn transfer_abandoned() -> io::Error {
 
 /// Reads a file name and rejects names that could escape the directory.
 fn read_file_name<'a>(body: &mut &'a [u8]) -> io::Result<&'a str> {
-    let name = text(body.take_bytes().map_err(invalid_data)?).map_err(invalid_data)?;
+    let name = decode_utf8(body.take_bytes().map_err(invalid_data)?).map_err(invalid_data)?;
     let is_plain =
         Path::new(name).components().count() == 1 && !name.starts_with('.') && !name.contains('/');
     if is_plain { Ok(name) } else { Err(io::ErrorKind::InvalidInput.into()) }

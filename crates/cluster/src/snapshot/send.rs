@@ -25,7 +25,7 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::fro
 const LOG_EVERY: u32 = 8;
 
 /// A node that needs a snapshot.
-pub(crate) struct Recipient<'a> {
+pub(crate) struct SnapshotRecipient<'a> {
     pub(crate) peers: &'a Peers,
     pub(crate) id: u64,
     pub(crate) url: &'a str,
@@ -33,7 +33,7 @@ pub(crate) struct Recipient<'a> {
     pub(crate) failures: &'a mut u32,
 }
 
-impl Recipient<'_> {
+impl SnapshotRecipient<'_> {
     /// Sends a request to the node. The timeout allows for the node to read `bytes` bytes before it
     /// replies.
     pub(super) async fn call(&self, kind: u8, body: Bytes, bytes: u64) -> io::Result<Bytes> {

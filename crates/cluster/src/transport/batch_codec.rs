@@ -1,7 +1,7 @@
 //! The wire format of writes that are forwarded to the leader, and of the leader's replies.
 
 use bytes::Bytes;
-use kvstore_storage::{Reason, RejectionClass, StoreError};
+use kvstore_storage::{RejectionClass, RejectionReason, StoreError};
 use kvstore_types::{
     Applied, Condition, DecodeError, FailedCondition, IdempotencyKey, Item, ItemOutcome, Kind,
     Mutation, Outcome, RequestHash, RestoreBatch, RestoreItem, RestoreOutcome, Revision, Ttl,
@@ -10,7 +10,7 @@ use kvstore_types::{
 };
 
 use super::parts_codec::{
-    BodyReader, Decoded, put_optional_header, put_patch, put_patch_conflict, put_value,
+    BodyReader, DecodeResult, put_optional_header, put_patch, put_patch_conflict, put_value,
     take_optional_header, take_patch, take_patch_conflict, take_ttl,
 };
 
@@ -72,9 +72,9 @@ pub(crate) fn encode_batch(batch: &WriteBatch) -> Bytes {
     out.into()
 }
 
-pub(crate) fn decode_batch(body: &Bytes) -> Decoded<WriteBatch> {
+pub(crate) fn decode_batch(body: &Bytes) -> DecodeResult<WriteBatch> {
     let body = &mut BodyReader::new(body);
-    let request = match body.tag()? {
+    let idempotency = match body.tag()? {
         0 => None,
         _ => {
             let key = IdempotencyKey::new(body.string()?).map_err(|_| DecodeError::OutOfRange)?;
@@ -102,7 +102,7 @@ pub(crate) fn decode_batch(body: &Bytes) -> Decoded<WriteBatch> {
         Ok(Item { key, mutation, condition })
     })?;
     let build = |key| WriteBatch::new(items, key).map_err(|_| DecodeError::OutOfRange);
-    match request {
+    match idempotency {
         None => build(None),
         Some((key, hash)) => Ok(build(Some(key))?.for_request(hash)),
     }
@@ -120,7 +120,7 @@ pub(crate) fn encode_restore(batch: &RestoreBatch) -> Bytes {
     out.into()
 }
 
-pub(crate) fn decode_restore(body: &Bytes) -> Decoded<RestoreBatch> {
+pub(crate) fn decode_restore(body: &Bytes) -> DecodeResult<RestoreBatch> {
     let body = &mut BodyReader::new(body);
     let expected = Revision(body.varint()?);
     let items = body.list(|body| {
@@ -137,7 +137,7 @@ fn put_failed(out: &mut Vec<u8>, failed: &[FailedCondition]) {
     }
 }
 
-fn take_failed(body: &mut BodyReader<'_>) -> Decoded<Vec<FailedCondition>> {
+fn take_failed(body: &mut BodyReader<'_>) -> DecodeResult<Vec<FailedCondition>> {
     body.list(|body| {
         Ok(FailedCondition { index: body.size()?, current: take_optional_header(body)? })
     })
@@ -146,7 +146,7 @@ fn take_failed(body: &mut BodyReader<'_>) -> Decoded<Vec<FailedCondition>> {
 /// An outcome that can be encoded in a reply.
 pub(crate) trait WireOutcome: Sized {
     fn encode(&self, out: &mut Vec<u8>);
-    fn decode(body: &mut BodyReader<'_>) -> Decoded<Self>;
+    fn decode(body: &mut BodyReader<'_>) -> DecodeResult<Self>;
 }
 
 impl WireOutcome for Outcome {
@@ -184,7 +184,7 @@ impl WireOutcome for Outcome {
         }
     }
 
-    fn decode(body: &mut BodyReader<'_>) -> Decoded<Self> {
+    fn decode(body: &mut BodyReader<'_>) -> DecodeResult<Self> {
         match body.tag()? {
             tag @ (0 | 1) => {
                 let (revision, stamp) = (Revision(body.varint()?), body.rest.take_time()?);
@@ -229,7 +229,7 @@ impl WireOutcome for RestoreOutcome {
         }
     }
 
-    fn decode(body: &mut BodyReader<'_>) -> Decoded<Self> {
+    fn decode(body: &mut BodyReader<'_>) -> DecodeResult<Self> {
         match body.tag()? {
             0 => Ok(Self::Restored { applied: Revision(body.varint()?) }),
             1 => Ok(Self::Moved { applied: Revision(body.varint()?) }),
@@ -259,7 +259,9 @@ pub(crate) fn encode_write_reply<T: WireOutcome>(reply: &WriteReply<T>, applied:
     out.into()
 }
 
-pub(crate) fn decode_write_reply<T: WireOutcome>(body: &Bytes) -> Decoded<(WriteReply<T>, u64)> {
+pub(crate) fn decode_write_reply<T: WireOutcome>(
+    body: &Bytes,
+) -> DecodeResult<(WriteReply<T>, u64)> {
     let mut body = BodyReader::new(body);
     let applied = u64::from_le_bytes(body.rest.take_array()?);
     let reply = match body.tag()? {
@@ -271,15 +273,17 @@ pub(crate) fn decode_write_reply<T: WireOutcome>(body: &Bytes) -> Decoded<(Write
     Ok((reply, applied))
 }
 
-/// Encodes an error as a tag, a number, a message and, for a rejection, the reason code. A node
-/// that does not recognize the code falls back to the tag.
+/// Encodes an error as a tag, a number (the limit for `TooLarge`, otherwise 0), a message and, for
+/// a rejection, the reason code. A node that does not recognize the code falls back to the tag.
 fn put_error(out: &mut Vec<u8>, error: &StoreError) {
     let (tag, number, text, code) = match error {
         StoreError::Rejected(rejection) | StoreError::Unknown(rejection) => {
             let tag = match rejection.class {
                 RejectionClass::OutcomeUnknown => 0,
                 RejectionClass::RateLimited | RejectionClass::Overloaded => 1,
-                RejectionClass::Unavailable if rejection.reason == Reason::DataDamaged => 7,
+                RejectionClass::Unavailable if rejection.reason == RejectionReason::DataDamaged => {
+                    7
+                }
                 RejectionClass::Unavailable => 2,
                 RejectionClass::NoSpace => 6,
             };
@@ -292,7 +296,7 @@ fn put_error(out: &mut Vec<u8>, error: &StoreError) {
         | StoreError::Membership(_)
         | StoreError::Purged
         | StoreError::NotSupported(_) => {
-            (0, 0, "the leader returned an unexpected error", Reason::StoreFailed.code())
+            (0, 0, "the leader returned an unexpected error", RejectionReason::StoreFailed.code())
         }
     };
     out.push(tag);
@@ -301,21 +305,21 @@ fn put_error(out: &mut Vec<u8>, error: &StoreError) {
     out.put_bytes(code.as_bytes());
 }
 
-fn take_error(body: &mut BodyReader<'_>) -> Decoded<StoreError> {
+fn take_error(body: &mut BodyReader<'_>) -> DecodeResult<StoreError> {
     let (tag, number) = (body.tag()?, body.varint()?);
     let cause = body.string()?.to_owned();
     let code = body.string()?;
-    let reason = Reason::ALL
+    let reason = RejectionReason::ALL
         .iter()
         .copied()
         .find(|reason| reason.code() == code)
-        .unwrap_or(Reason::Unspecified);
+        .unwrap_or(RejectionReason::Unspecified);
     Ok(match tag {
         0 => reason.outcome_unknown(cause),
         1 | 2 if cause.is_empty() => reason.into(),
         1 | 2 => reason.caused_by(cause),
-        6 => Reason::DiskFull.caused_by(cause),
-        7 => Reason::DataDamaged.into(),
+        6 => RejectionReason::DiskFull.caused_by(cause),
+        7 => RejectionReason::DataDamaged.into(),
         8 => StoreError::Corrupt(cause),
         9 => StoreError::Read(cause),
         10 => StoreError::TooLarge { limit: number },

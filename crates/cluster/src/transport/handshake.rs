@@ -18,12 +18,12 @@ const GREETING: &[u8; 14] = b"kvstore link 1";
 
 /// The handshake keys. While the secret is being rotated, the initiator also accepts a proof based
 /// on a second key.
-pub(crate) struct Secrets {
+pub(crate) struct HandshakeSecrets {
     primary: [u8; 32],
     secondary: Option<[u8; 32]>,
 }
 
-impl Secrets {
+impl HandshakeSecrets {
     pub(crate) fn new(primary: &str, secondary: Option<&str>) -> Self {
         let derive = |text: &str| {
             blake3::derive_key("kvstore 2026 links between the nodes of a cluster", text.as_bytes())
@@ -62,7 +62,7 @@ fn parse_hello(hello: &[u8]) -> io::Result<u64> {
 pub(crate) async fn initiate(
     stream: &mut BoxStream,
     own_id: u64,
-    secrets: &Secrets,
+    secrets: &HandshakeSecrets,
 ) -> io::Result<u64> {
     let ours = hello(own_id)?;
     stream.write_all(&ours).await?;
@@ -85,7 +85,7 @@ pub(crate) async fn initiate(
 pub(crate) async fn respond(
     stream: &mut BoxStream,
     own_id: u64,
-    secrets: &Secrets,
+    secrets: &HandshakeSecrets,
 ) -> io::Result<u64> {
     let secret = &secrets.primary;
     let ours = hello(own_id)?;

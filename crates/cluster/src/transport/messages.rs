@@ -26,7 +26,7 @@ pub(crate) const FAILED: u8 = 1;
 pub(crate) const APPEND: u8 = 2;
 pub(crate) const VOTE: u8 = 3;
 pub(crate) const PRE_VOTE: u8 = 4;
-pub(crate) const TRANSFER: u8 = 5;
+pub(crate) const TRANSFER_LEADER: u8 = 5;
 pub(crate) const SNAPSHOT_CHUNK: u8 = 6;
 pub(crate) const SNAPSHOT_END: u8 = 7;
 pub(crate) const SNAPSHOT_OFFER: u8 = 8;
@@ -40,8 +40,8 @@ pub(crate) const HAS_ENTRY: u8 = 22;
 pub(crate) const REQUEST_LEADERSHIP_TRANSFER: u8 = 21;
 pub(crate) const TIMED_WRITE: u8 = 23;
 
-/// Encodes an append request. `known_end` is the recipient's log end as the sender knows it (see
-/// `log_ends.rs`). It comes last because version 2 does not send it.
+/// Encodes an append request. `known_end` is the last committed entry that the recipient is known
+/// to have had on disk (see `log_ends.rs`). It comes last because version 2 does not send it.
 pub(crate) fn encode_append(
     request: &AppendEntriesRequest<Types>,
     known_end: Option<LogId>,

@@ -17,7 +17,7 @@ use openraft::{
 use tokio::time::timeout;
 
 use super::{
-    messages::{self, APPEND, PRE_VOTE, TRANSFER, VOTE},
+    messages::{self, APPEND, PRE_VOTE, TRANSFER_LEADER, VOTE},
     peer_connection::CallError,
     peers::{ConnectionPurpose, Peers},
 };
@@ -25,21 +25,21 @@ use crate::{
     membership::log_ends::LogEnds,
     raft::{
         raft_log::RaftLog,
-        raft_types::{Types, Vote},
+        raft_types::{RaftVote, Types},
     },
-    snapshot::{Recipient, Snapshot, SnapshotData, Snapshots},
+    snapshot::{RaftSnapshot, SnapshotData, SnapshotManager, SnapshotRecipient},
 };
 
 /// Creates a [`RaftClient`] for each peer.
 #[derive(Clone)]
-pub(crate) struct Network {
+pub(crate) struct PeerNetwork {
     pub(crate) peers: Arc<Peers>,
-    pub(crate) snapshots: Snapshots,
+    pub(crate) snapshots: SnapshotManager,
     pub(crate) log: RaftLog,
     pub(crate) log_ends: Arc<LogEnds>,
 }
 
-impl RaftNetworkFactory<Types> for Network {
+impl RaftNetworkFactory<Types> for PeerNetwork {
     type Network = RaftClient;
 
     async fn new_client(&mut self, id: u64, node: &BasicNode) -> RaftClient {
@@ -49,7 +49,7 @@ impl RaftNetworkFactory<Types> for Network {
 
 /// Sends Raft RPCs to one peer.
 pub(crate) struct RaftClient {
-    network: Network,
+    network: PeerNetwork,
     /// The number of consecutive failed attempts to send a snapshot to the peer.
     snapshot_failures: u32,
     id: u64,
@@ -96,7 +96,7 @@ impl RaftNetworkV2<Types> for RaftClient {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        let Network { peers, log, log_ends, .. } = &self.network;
+        let PeerNetwork { peers, log, log_ends, .. } = &self.network;
         // Do not send a request whose term has ended. openraft reads the commit index after it has
         // checked its term, so the request's commit index may belong to a later term.
         if log.term() > request.vote.leader_id.term {
@@ -153,14 +153,18 @@ impl RaftNetworkV2<Types> for RaftClient {
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote,
-        snapshot: Snapshot,
+        vote: RaftVote,
+        snapshot: RaftSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let Network { peers, snapshots, log, .. } = &self.network;
-        let recipient =
-            Recipient { peers, id: self.id, url: &self.url, failures: &mut self.snapshot_failures };
+        let PeerNetwork { peers, snapshots, log, .. } = &self.network;
+        let recipient = SnapshotRecipient {
+            peers,
+            id: self.id,
+            url: &self.url,
+            failures: &mut self.snapshot_failures,
+        };
         tokio::select! {
             sent = snapshots.send(vote, snapshot.meta.last_log_id, log, recipient) => {
                 sent.map(SnapshotResponse::new).map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))
@@ -174,6 +178,6 @@ impl RaftNetworkV2<Types> for RaftClient {
         request: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        self.call(TRANSFER, messages::encode_transfer(&request)).await.map(|_| Ok(()))
+        self.call(TRANSFER_LEADER, messages::encode_transfer(&request)).await.map(|_| Ok(()))
     }
 }

@@ -7,9 +7,9 @@ use kvstore_types::{
     encoding::{Reader as _, Writer as _},
 };
 
-use crate::raft::codec::text;
+use crate::raft::codec::decode_utf8;
 
-pub(crate) type Decoded<T> = Result<T, DecodeError>;
+pub(crate) type DecodeResult<T> = Result<T, DecodeError>;
 
 /// Reads a message body from front to back. Decoded values are slices of the body, not copies.
 pub(crate) struct BodyReader<'a> {
@@ -22,32 +22,32 @@ impl<'a> BodyReader<'a> {
         Self { bytes, rest: bytes }
     }
 
-    pub(crate) fn string(&mut self) -> Decoded<&'a str> {
-        text(self.rest.take_bytes()?)
+    pub(crate) fn string(&mut self) -> DecodeResult<&'a str> {
+        decode_utf8(self.rest.take_bytes()?)
     }
 
-    pub(crate) fn varint(&mut self) -> Decoded<u64> {
+    pub(crate) fn varint(&mut self) -> DecodeResult<u64> {
         self.rest.take_varint()
     }
 
     /// Reads a varint as a `usize`, such as a length or an index.
-    pub(crate) fn size(&mut self) -> Decoded<usize> {
+    pub(crate) fn size(&mut self) -> DecodeResult<usize> {
         usize::try_from(self.varint()?).map_err(|_| DecodeError::OutOfRange)
     }
 
-    pub(crate) fn tag(&mut self) -> Decoded<u8> {
+    pub(crate) fn tag(&mut self) -> DecodeResult<u8> {
         self.rest.take_u8()
     }
 
-    pub(crate) fn key(&mut self) -> Decoded<Key> {
+    pub(crate) fn key(&mut self) -> DecodeResult<Key> {
         Key::from_stored(self.rest.take_bytes()?).map_err(|_| DecodeError::OutOfRange)
     }
 
-    pub(crate) fn header(&mut self) -> Decoded<Header> {
+    pub(crate) fn header(&mut self) -> DecodeResult<Header> {
         Header::decode(&mut self.rest)
     }
 
-    pub(crate) fn value(&mut self) -> Decoded<Value> {
+    pub(crate) fn value(&mut self) -> DecodeResult<Value> {
         let media_type = match self.string()? {
             "" => None,
             name => Some(MediaType::new(name).map_err(|_| DecodeError::OutOfRange)?),
@@ -57,8 +57,8 @@ impl<'a> BodyReader<'a> {
 
     pub(crate) fn list<T>(
         &mut self,
-        mut read_item: impl FnMut(&mut Self) -> Decoded<T>,
-    ) -> Decoded<Vec<T>> {
+        mut read_item: impl FnMut(&mut Self) -> DecodeResult<T>,
+    ) -> DecodeResult<Vec<T>> {
         let count = self.varint()?;
         (0..count).map(|_| read_item(self)).collect()
     }
@@ -77,12 +77,12 @@ pub(crate) fn put_optional_header(out: &mut Vec<u8>, header: Option<&Header>) {
     }
 }
 
-pub(crate) fn take_optional_header(body: &mut BodyReader<'_>) -> Decoded<Option<Header>> {
+pub(crate) fn take_optional_header(body: &mut BodyReader<'_>) -> DecodeResult<Option<Header>> {
     if body.tag()? == 0 { Ok(None) } else { body.header().map(Some) }
 }
 
 /// Reads an optional TTL. Zero means no TTL.
-pub(crate) fn take_ttl(body: &mut BodyReader<'_>) -> Decoded<Option<Ttl>> {
+pub(crate) fn take_ttl(body: &mut BodyReader<'_>) -> DecodeResult<Option<Ttl>> {
     let ttl = Some(body.varint()?).filter(|ttl| *ttl > 0).map(Ttl::from_code).transpose();
     ttl.map_err(|_| DecodeError::OutOfRange)
 }
@@ -114,7 +114,7 @@ pub(crate) fn put_patch(out: &mut Vec<u8>, Patch { edit, expiry, value_bytes_max
     out.put_varint(*value_bytes_max as u64);
 }
 
-pub(crate) fn take_patch(body: &mut BodyReader<'_>) -> Decoded<Patch> {
+pub(crate) fn take_patch(body: &mut BodyReader<'_>) -> DecodeResult<Patch> {
     let edit = match body.tag()? {
         0 => Edit::Keep,
         1 => Edit::Increment(i64::from_le_bytes(body.rest.take_array()?)),
@@ -145,7 +145,7 @@ pub(crate) fn put_patch_conflict(out: &mut Vec<u8>, reason: Unfit) {
     out.put_varint(bytes);
 }
 
-pub(crate) fn take_patch_conflict(body: &mut BodyReader<'_>) -> Decoded<Unfit> {
+pub(crate) fn take_patch_conflict(body: &mut BodyReader<'_>) -> DecodeResult<Unfit> {
     let (tag, bytes) = (body.tag()?, body.size()?);
     Ok(match tag {
         0 => Unfit::Absent,

@@ -39,11 +39,11 @@ use tokio_util::sync::CancellationToken;
 use super::messages::FAILED;
 
 /// A byte stream over any transport.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+pub trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerStream for T {}
 
 /// A connection to another node.
-pub type BoxStream = Box<dyn Stream>;
+pub type BoxStream = Box<dyn PeerStream>;
 
 const FRAME_HEADER_BYTES: usize = 13;
 /// This is larger than any commit group.
@@ -57,7 +57,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request or a reply.
-struct Frame {
+struct PeerFrame {
     call: u64,
     kind: u8,
     body: Bytes,
@@ -89,7 +89,7 @@ pub(crate) trait PeerRequestHandler: Send + Sync {
 
 /// State shared by all of this node's peer connections.
 #[derive(Default)]
-pub(crate) struct Endpoint {
+pub(crate) struct PeerEndpoint {
     /// Set after the node has been created, because creating it already requires connections.
     pub(crate) handler: OnceLock<Weak<dyn PeerRequestHandler>>,
     /// Closes all connections when canceled.
@@ -105,13 +105,13 @@ pub(crate) struct PeerConnection {
 }
 
 struct PeerConnectionState {
-    frames: mpsc::Sender<Frame>,
+    frames: mpsc::Sender<PeerFrame>,
     /// Calls that await their responses.
-    pending: Mutex<HashMap<u64, oneshot::Sender<Frame>>>,
+    pending: Mutex<HashMap<u64, oneshot::Sender<PeerFrame>>>,
     next_call: AtomicU64,
     /// The top bit of this end's call numbers.
     direction: u64,
-    offer: OnceLock<u8>,
+    offered_purpose: OnceLock<u8>,
     closed: CancellationToken,
 }
 
@@ -121,13 +121,14 @@ impl PeerConnection {
         stream: BoxStream,
         peer: u64,
         purpose: Option<u8>,
-        endpoint: Arc<Endpoint>,
+        endpoint: Arc<PeerEndpoint>,
     ) -> Self {
         let (reader, writer) = tokio::io::split(stream);
         let (frames, queue) = mpsc::channel(QUEUE_MAX);
         if let Some(purpose) = purpose {
             // This cannot fail, because the queue is empty.
-            let _ = frames.try_send(Frame { call: 0, kind: KEEPALIVE, body: vec![purpose].into() });
+            let _ =
+                frames.try_send(PeerFrame { call: 0, kind: KEEPALIVE, body: vec![purpose].into() });
         }
         let direction = if purpose.is_some() { 0 } else { REVERSE };
         let (pending, next_call) = (Mutex::default(), AtomicU64::new(direction + 1));
@@ -136,7 +137,7 @@ impl PeerConnection {
             pending,
             next_call,
             direction,
-            offer: OnceLock::new(),
+            offered_purpose: OnceLock::new(),
             closed: CancellationToken::new(),
         });
         let (mut task, shared, guard) =
@@ -163,7 +164,7 @@ impl PeerConnection {
     /// Returns the purpose for which the dialing end has offered to serve calls over this accepted
     /// connection, if it has.
     pub(crate) fn offered_for(&self) -> Option<u8> {
-        self.state.offer.get().copied()
+        self.state.offered_purpose.get().copied()
     }
 
     /// Sends a request to the peer and waits for the reply.
@@ -179,13 +180,13 @@ impl PeerConnection {
         let (call, (sender, reply)) =
             (self.state.next_call.fetch_add(1, Ordering::Relaxed), oneshot::channel());
         self.state.pending.lock().insert(call, sender);
-        permit.send(Frame { call, kind, body });
+        permit.send(PeerFrame { call, kind, body });
         let reply = tokio::select! {
             biased;
             reply = reply => reply.ok(),
             () = self.closed() => None,
         };
-        let Frame { kind, body, .. } = reply.ok_or(CallError::Lost)?;
+        let PeerFrame { kind, body, .. } = reply.ok_or(CallError::Lost)?;
         if kind == FAILED {
             Err(CallError::Rejected(String::from_utf8_lossy(&body).into_owned()))
         } else {
@@ -200,7 +201,7 @@ impl PeerConnectionState {
     async fn receive(
         &self,
         mut reader: ReadHalf<BoxStream>,
-        endpoint: &Endpoint,
+        endpoint: &PeerEndpoint,
     ) -> io::Result<()> {
         let mut buffer = BytesMut::with_capacity(64 << 10);
         let mut calls = JoinSet::new();
@@ -213,7 +214,7 @@ impl PeerConnectionState {
             }
             if kind == KEEPALIVE {
                 if let Some(purpose) = read_bytes(&mut reader, &mut buffer, length).await?.first() {
-                    self.offer.get_or_init(|| *purpose);
+                    self.offered_purpose.get_or_init(|| *purpose);
                 }
             } else if call & REVERSE == self.direction {
                 let body = read_bytes(&mut reader, &mut buffer, length).await?;
@@ -222,7 +223,7 @@ impl PeerConnectionState {
                     .pending
                     .lock()
                     .remove(&call)
-                    .map(|caller| caller.send(Frame { call, kind, body }));
+                    .map(|caller| caller.send(PeerFrame { call, kind, body }));
             } else {
                 let handler = endpoint.handler.get().and_then(Weak::upgrade);
                 let reservation = if let Some(handler) = &handler {
@@ -242,7 +243,7 @@ impl PeerConnectionState {
                     let (kind, body) =
                         reply.map_or_else(|reason| (FAILED, reason.into()), |body| (kind, body));
                     // The connection may have closed.
-                    let _ = frames.send(Frame { call, kind, body }).await;
+                    let _ = frames.send(PeerFrame { call, kind, body }).await;
                 });
                 while calls.try_join_next().is_some() {}
             }
@@ -264,14 +265,17 @@ async fn read_bytes(
     Ok(buffer.split_to(length).freeze())
 }
 
-async fn send(writer: WriteHalf<BoxStream>, mut queue: mpsc::Receiver<Frame>) -> io::Result<()> {
+async fn send(
+    writer: WriteHalf<BoxStream>,
+    mut queue: mpsc::Receiver<PeerFrame>,
+) -> io::Result<()> {
     let mut writer = BufWriter::with_capacity(64 << 10, writer);
     loop {
         if queue.is_empty() {
             writer.flush().await?;
         }
-        let keepalive = Some(Frame { call: 0, kind: KEEPALIVE, body: Bytes::new() });
-        let Some(Frame { call, kind, body }) =
+        let keepalive = Some(PeerFrame { call: 0, kind: KEEPALIVE, body: Bytes::new() });
+        let Some(PeerFrame { call, kind, body }) =
             timeout(KEEPALIVE_INTERVAL, queue.recv()).await.unwrap_or(keepalive)
         else {
             return Ok(());

@@ -16,14 +16,15 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::{
-    handshake::{self, Secrets},
+    handshake::{self, HandshakeSecrets},
     messages::NODE_STATUS,
-    peer_connection::{BoxStream, CallError, Endpoint, PeerConnection},
+    peer_connection::{BoxStream, CallError, PeerConnection, PeerEndpoint},
 };
 use crate::health::node_status::NodeStatus;
 
 /// Connects to the node at a URL.
-pub type Connect = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<BoxStream>> + Send + Sync>;
+pub type PeerConnector =
+    Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<BoxStream>> + Send + Sync>;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -56,10 +57,10 @@ struct PeerState {
 pub(crate) struct Peers {
     /// The ID of this node.
     id: u64,
-    secrets: Secrets,
-    connect: Connect,
+    secrets: HandshakeSecrets,
+    connect: PeerConnector,
     connect_timeout: Duration,
-    pub(crate) endpoint: Arc<Endpoint>,
+    pub(crate) endpoint: Arc<PeerEndpoint>,
     outbound: Mutex<HashMap<(String, ConnectionPurpose), ConnectionSlot>>,
     known: Mutex<HashMap<u64, PeerState>>,
     last_warning: Mutex<Option<Instant>>,
@@ -68,8 +69,8 @@ pub(crate) struct Peers {
 impl Peers {
     pub(crate) fn new(
         id: u64,
-        secrets: Secrets,
-        connect: Connect,
+        secrets: HandshakeSecrets,
+        connect: PeerConnector,
         connect_timeout: Duration,
     ) -> Self {
         let (outbound, known, last_warning) = Default::default();

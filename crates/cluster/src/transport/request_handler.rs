@@ -15,16 +15,16 @@ use super::{
     messages::{
         self, APPEND, CHANGE_MEMBERS, HAS_ENTRY, NODE_STATUS, PRE_VOTE, READ_INDEX,
         REQUEST_LEADERSHIP_TRANSFER, RESTORE, SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_OFFER,
-        TIMED_WRITE, TRANSFER, VOTE, WRITE,
+        TIMED_WRITE, TRANSFER_LEADER, VOTE, WRITE,
     },
     peer_connection::PeerRequestHandler,
 };
 use crate::{
-    member::Member,
+    member::LocalMember,
     membership::changes::decode_change,
     raft::{
         codec::{encoded, put_vote},
-        raft_types::{LogId, Vote},
+        raft_types::{LogId, RaftVote},
     },
 };
 
@@ -34,7 +34,7 @@ const MEMORY_WAIT_MAX: Duration = Duration::from_secs(1);
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 #[async_trait]
-impl<E: Replica> PeerRequestHandler for Member<E> {
+impl<E: Replica> PeerRequestHandler for LocalMember<E> {
     async fn handle(&self, kind: u8, body: Bytes) -> Result<Bytes, String> {
         match kind {
             WRITE | TIMED_WRITE => {
@@ -80,7 +80,7 @@ impl<E: Replica> PeerRequestHandler for Member<E> {
     }
 }
 
-impl<E: Replica> Member<E> {
+impl<E: Replica> LocalMember<E> {
     async fn handle_raft_request(&self, kind: u8, body: Bytes) -> Result<Bytes, String> {
         let inbox = &self.snapshots.inbox;
         match kind {
@@ -116,7 +116,7 @@ impl<E: Replica> Member<E> {
                 };
                 Ok(messages::encode_vote_reply(&reply.map_err(error_text)?))
             }
-            TRANSFER => {
+            TRANSFER_LEADER => {
                 let request = messages::decode_transfer(&body).map_err(malformed_request)?;
                 self.raft
                     .handle_transfer_leader(request)
@@ -143,9 +143,10 @@ impl<E: Replica> Member<E> {
 
     /// Resolves if a heartbeat can be acknowledged without waiting for Raft, which replies only
     /// after all pending entries have been synced. Without this shortcut, a slow disk on one of the
-    /// nodes that the leader needs for a quorum would make the leader lose its lease. The vote is
-    /// read in Raft's own task, after the heartbeat has arrived.
-    async fn wait_for_early_heartbeat_ack(&self, vote: Vote, previous: Option<LogId>) {
+    /// nodes that the leader needs for a quorum would make the leader lose its lease. This node's
+    /// vote is read in Raft's own task after the heartbeat has arrived, so the heartbeat is not
+    /// acknowledged if this node has already voted in a later term.
+    async fn wait_for_early_heartbeat_ack(&self, vote: RaftVote, previous: Option<LogId>) {
         tokio::time::sleep(self.timing.heartbeat() / 16).await;
         let flushed = self.raft.watch_log_progress().get();
         let is_flushed =

@@ -13,7 +13,9 @@ use std::{
 };
 
 use async_trait::async_trait;
-use kvstore_cluster::{Accept, BoxStream, Connect, MembershipSettings, open_cluster_with_timeout};
+use kvstore_cluster::{
+    BoxStream, MembershipSettings, PeerAcceptor, PeerConnector, open_cluster_with_timeout,
+};
 use kvstore_conformance::{
     CaseError, Fixture, START,
     data_dirs::{config, copy_dir},
@@ -38,14 +40,14 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// An in-memory network that connects nodes by URL.
 #[derive(Clone, Default)]
-pub(crate) struct PipeNetwork(Arc<Mutex<HashMap<String, Accept>>>);
+pub(crate) struct PipeNetwork(Arc<Mutex<HashMap<String, PeerAcceptor>>>);
 
 impl PipeNetwork {
-    pub(crate) fn listen(&self, url: &str, accept: Accept) {
+    pub(crate) fn listen(&self, url: &str, accept: PeerAcceptor) {
         self.0.lock().expect("no panic").insert(url.to_owned(), accept);
     }
 
-    pub(crate) fn connect(&self) -> Connect {
+    pub(crate) fn connect(&self) -> PeerConnector {
         let accepts = self.clone();
         Arc::new(move |url| {
             let accept = accepts.0.lock().expect("no panic").get(&url).cloned();
@@ -64,7 +66,7 @@ pub(crate) fn shared_clocks(clock: &Arc<ManualClock>) -> [Arc<dyn Clock>; 3] {
     [0; 3].map(|_| Arc::clone(clock) as _)
 }
 
-pub(crate) struct Cluster {
+pub(crate) struct InProcessCluster {
     pub(crate) nodes: Vec<Arc<dyn Store>>,
 }
 
@@ -78,7 +80,7 @@ pub(crate) fn open_node(
     config: &EmbeddedConfig,
     clock: Arc<dyn Clock>,
     pipes: &PipeNetwork,
-    connect: Connect,
+    connect: PeerConnector,
     url: &str,
 ) -> Result<Arc<dyn Store>, OpenError> {
     let membership = MembershipSettings {
@@ -94,7 +96,7 @@ pub(crate) fn open_node(
     Ok(store)
 }
 
-impl Cluster {
+impl InProcessCluster {
     /// Opens all nodes and waits until they serve reads.
     pub(crate) async fn open(
         root: &Path,
@@ -162,7 +164,8 @@ pub(crate) fn put(key: &str, value: &str) -> Arc<WriteBatch> {
 async fn write_to_any_node_is_readable_on_all_nodes() {
     let dir = TempDir::new().expect("a directory");
     let clock = Arc::new(ManualClock::at(START));
-    let cluster = Cluster::open(dir.path(), shared_clocks(&clock), None).await.expect("a cluster");
+    let cluster =
+        InProcessCluster::open(dir.path(), shared_clocks(&clock), None).await.expect("a cluster");
     for (number, node) in cluster.nodes.iter().enumerate() {
         let key = format!("k{number}");
         let outcome = node.write(put(&key, "v")).await.expect("a write");
@@ -210,10 +213,11 @@ impl Clock for WrongClock {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_wrong_clock_does_not_expire_entries() {
     let dir = TempDir::new().expect("a directory");
-    let mut nodes = Cluster::open(dir.path(), [0, 48, -48].map(WrongClock::by_hours), None)
-        .await
-        .expect("a cluster")
-        .nodes;
+    let mut nodes =
+        InProcessCluster::open(dir.path(), [0, 48, -48].map(WrongClock::by_hours), None)
+            .await
+            .expect("a cluster")
+            .nodes;
     let key = Key::new("lease").expect("a key");
     let mutation = Mutation::Put {
         value: b"held".to_vec().into(),
@@ -292,10 +296,10 @@ async fn wrong_clock_does_not_set_cluster_time_after_full_restart() {
 pub(crate) struct ClusterFixture {
     reclaim_every: Option<Duration>,
     clock: Arc<ManualClock>,
-    cluster: AsyncMutex<Option<Cluster>>,
+    cluster: AsyncMutex<Option<InProcessCluster>>,
     copies: AtomicUsize,
     /// Clusters opened from copied directories. Their other nodes must be kept running.
-    others: AsyncMutex<Vec<Cluster>>,
+    others: AsyncMutex<Vec<InProcessCluster>>,
     dir: TempDir,
 }
 
@@ -319,7 +323,12 @@ impl ClusterFixture {
         let mut slot = self.cluster.lock().await;
         if slot.is_none() {
             *slot = Some(
-                Cluster::open(&self.root(), shared_clocks(&self.clock), self.reclaim_every).await?,
+                InProcessCluster::open(
+                    &self.root(),
+                    shared_clocks(&self.clock),
+                    self.reclaim_every,
+                )
+                .await?,
             );
         }
         Ok(slot
@@ -363,7 +372,8 @@ impl Fixture for ClusterFixture {
         // entries that an earlier copy lacks.
         (0..NODES.len())
             .for_each(|node| drop(fs::remove_file(data_dir(&copy, node).join("LOG_ENDS"))));
-        let cluster = Cluster::open(&copy, shared_clocks(&self.clock), self.reclaim_every).await?;
+        let cluster =
+            InProcessCluster::open(&copy, shared_clocks(&self.clock), self.reclaim_every).await?;
         let store = cluster.nodes.first().map(Arc::clone);
         self.others.lock().await.push(cluster);
         Ok(store)

@@ -38,7 +38,7 @@ async fn nodes_that_all_moved_find_each_other_through_node_list() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_serves_throughout_secret_rotation() {
     let mut harness = ClusterHarness::with_three_nodes().await;
-    for (secret, also) in [
+    for (secret, secondary_secret) in [
         ("of all three", Some("the new one")),
         ("the new one", Some("of all three")),
         ("the new one", None),
@@ -48,7 +48,7 @@ async fn every_node_serves_throughout_secret_rotation() {
             harness
                 .start_with(node, |launch| {
                     (launch.membership.secret, launch.membership.secondary_secret) =
-                        (secret.into(), also.map(Into::into))
+                        (secret.into(), secondary_secret.map(Into::into))
                 })
                 .await;
             harness.write(node, "secret", secret).await;

@@ -6,8 +6,8 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use kvstore_cluster::{BoxStream, Connect};
-use kvstore_storage::{MembershipChange, Reason, StoreError, StoreState};
+use kvstore_cluster::{BoxStream, PeerConnector};
+use kvstore_storage::{MembershipChange, RejectionReason, StoreError, StoreState};
 use kvstore_types::{
     Consistency, IdempotencyKey, Item, Key, Mutation, Outcome, Projection, WriteBatch,
 };
@@ -22,9 +22,11 @@ fn without_disk_space(launch: &mut NodeOptions) {
     launch.config.min_free_space_bytes = u64::MAX;
 }
 
-/// Starts a three-node cluster whose initial leader is configured by `launch`. Returns the harness
-/// and the index of that leader.
-async fn cluster_with_initial_leader(launch: impl Fn(&mut NodeOptions)) -> (ClusterHarness, usize) {
+/// Starts a three-node cluster whose initial leader is configured by `configure`. Returns the
+/// harness and the index of that leader.
+async fn cluster_with_initial_leader(
+    configure: impl Fn(&mut NodeOptions),
+) -> (ClusterHarness, usize) {
     let mut harness = ClusterHarness::with_three_nodes().await;
     let node = harness.leader().await;
     let [behind, other] = [(node + 1) % 3, (node + 2) % 3];
@@ -33,7 +35,7 @@ async fn cluster_with_initial_leader(launch: impl Fn(&mut NodeOptions)) -> (Clus
     harness.stop(other).await;
     harness.stop(node).await;
     // This node has the only log that can win an election.
-    harness.start_with(node, launch).await;
+    harness.start_with(node, configure).await;
     harness.start(behind).await;
     assert_eq!(harness.read(behind, "later").await.as_deref(), Some("2"));
     harness.start(other).await;
@@ -103,7 +105,7 @@ async fn cluster_with_all_disks_full_has_leader_and_accepts_deletes() {
             .await
             .expect_err("no node has disk space")
             .rejection_reason()
-            == Some(Reason::DiskFull)
+            == Some(RejectionReason::DiskFull)
     })
     .await;
     let item = Item {
@@ -198,7 +200,10 @@ async fn node_without_quorum_is_not_ready_and_reports_why() {
     let write = harness.node(survivor).write(put("k", "v")).await.expect_err("no majority");
     for error in [read, write] {
         assert!(
-            matches!(error.rejection_reason(), Some(Reason::NoMajority | Reason::NoLeader)),
+            matches!(
+                error.rejection_reason(),
+                Some(RejectionReason::NoMajority | RejectionReason::NoLeader)
+            ),
             "{error}"
         );
     }
@@ -229,11 +234,11 @@ async fn healthy_nodes_report_no_lag_under_load() {
 }
 
 /// Wraps `connect` so that the first reply to a forwarded write is dropped.
-fn drop_first_write_reply(connect: Connect) -> Connect {
+fn drop_first_write_reply(connect: PeerConnector) -> PeerConnector {
     const WRITE: u8 = 16;
-    let has_lost = Arc::new(AtomicBool::new(false));
+    let has_dropped_reply = Arc::new(AtomicBool::new(false));
     Arc::new(move |url| {
-        let (connected, has_lost) = (connect(url), Arc::clone(&has_lost));
+        let (connected, has_dropped_reply) = (connect(url), Arc::clone(&has_dropped_reply));
         Box::pin(async move {
             let (near, far) = tokio::io::duplex(256 << 10);
             let ((mut calls, mut replies), (mut from, mut to)) =
@@ -250,7 +255,7 @@ fn drop_first_write_reply(connect: Connect) -> Connect {
                             as usize
                     ];
                     from.read_exact(&mut body).await?;
-                    if header[12] != WRITE || has_lost.swap(true, Ordering::SeqCst) {
+                    if header[12] != WRITE || has_dropped_reply.swap(true, Ordering::SeqCst) {
                         replies.write_all(&[&header[..], &body].concat()).await?;
                     }
                 }

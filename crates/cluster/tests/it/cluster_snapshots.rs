@@ -12,12 +12,12 @@ use crate::{
     log::{
         FILE_MIB, bootstrap_with, file_names, is_purged, retain_no_changes, single_node, write_log,
     },
-    valve::{Flow, Valve},
+    valve::{Valve, ValveFlow},
 };
 
 const VALUES: u64 = 16;
 /// Slows the connection down after the transfer has started but long before it ends.
-const SLOW: Flow = Flow::SlowAfter(3 << 20);
+const SLOW: ValveFlow = ValveFlow::SlowAfter(3 << 20);
 
 /// Returns a 1 MiB value that is hard to compress.
 fn value(number: u64) -> String {
@@ -52,7 +52,7 @@ async fn add_second(harness: &mut ClusterHarness, valve: &Valve) -> JoinSet<()> 
     harness
         .start_with(1, |launch| {
             launch.membership.connect =
-                Valve::new(Flow::Cut).wrap(&launch.membership.connect, |_| true)
+                Valve::new(ValveFlow::Cut).wrap(&launch.membership.connect, |_| true)
         })
         .await;
     let (leader, mut adding) = (Arc::clone(harness.node(0)), JoinSet::new());
@@ -68,7 +68,7 @@ async fn add_second(harness: &mut ClusterHarness, valve: &Valve) -> JoinSet<()> 
     adding
 }
 
-fn received(harness: &ClusterHarness) -> Vec<String> {
+fn received_snapshot_dirs(harness: &ClusterHarness) -> Vec<String> {
     file_names(&harness.data(1).join("checkpoints"), "received-")
 }
 
@@ -93,7 +93,10 @@ async fn expect_values_from_one_snapshot(harness: &ClusterHarness) {
 async fn log_is_retained_during_snapshot_transfer() {
     let (mut harness, valve) = (store_with_values().await, Valve::new(SLOW));
     let _adding = add_second(&mut harness, &valve).await;
-    until("a snapshot transfer is in progress", async || !received(&harness).is_empty()).await;
+    until("a snapshot transfer is in progress", async || {
+        !received_snapshot_dirs(&harness).is_empty()
+    })
+    .await;
     let cursor = harness.node(0).changes_end().expect("a cursor");
     write_log(&harness, 0, FILE_MIB + 24).await;
     // No event confirms that the log is retained, so wait for three retention rounds.
@@ -102,7 +105,7 @@ async fn log_is_retained_during_snapshot_transfer() {
         until("never", async || is_purged(harness.node(0), cursor).await),
     );
     assert!(purged.await.is_err(), "the entries after the snapshot were purged");
-    valve.set(Flow::Open);
+    valve.set(ValveFlow::Open);
     expect_values_from_one_snapshot(&harness).await;
     until("the log is purged", async || is_purged(harness.node(0), cursor).await).await;
 }
@@ -115,25 +118,25 @@ async fn interrupted_transfers_leave_no_files() {
     let mut interrupted = Vec::new();
     for _ in 0..2 {
         until("the next snapshot transfer is in progress", async || {
-            received(&harness).iter().any(|name| !interrupted.contains(name))
+            received_snapshot_dirs(&harness).iter().any(|name| !interrupted.contains(name))
         })
         .await;
         assert!(
-            received(&harness).iter().all(|name| !interrupted.contains(name)),
+            received_snapshot_dirs(&harness).iter().all(|name| !interrupted.contains(name)),
             "found {:?} after {interrupted:?} were interrupted",
-            received(&harness)
+            received_snapshot_dirs(&harness)
         );
-        interrupted.extend(received(&harness));
-        valve.set(Flow::Cut);
+        interrupted.extend(received_snapshot_dirs(&harness));
+        valve.set(ValveFlow::Cut);
         until("the sender removes its checkpoint", async || {
             file_names(&harness.data(0).join("checkpoints"), "").is_empty()
         })
         .await;
         valve.set(SLOW);
     }
-    valve.set(Flow::Open);
+    valve.set(ValveFlow::Open);
     expect_values_from_one_snapshot(&harness).await;
-    assert_eq!(received(&harness), [""; 0]);
+    assert_eq!(received_snapshot_dirs(&harness), [""; 0]);
 }
 
 /// If the leader sent a snapshot, the corrupt block would spread to every new node.
@@ -143,7 +146,7 @@ async fn leader_with_corrupt_file_sends_no_snapshot_and_reports_it() {
     // With a single SST file, no compaction detects the corruption first.
     bootstrap_with(&harness, [("cold".to_owned(), value(0))].into_iter()).await;
     corrupt_large_value(&harness);
-    let _adding = add_second(&mut harness, &Valve::new(Flow::Open)).await;
+    let _adding = add_second(&mut harness, &Valve::new(ValveFlow::Open)).await;
     let has_snapshot = || file_names(&harness.data(1), "db-") != ["db-000001"];
     until("the snapshot has been verified or installed", async || {
         has_snapshot() || harness.node(0).status().state == StoreState::Corrupt
@@ -190,9 +193,10 @@ fn corrupt_large_value(harness: &ClusterHarness) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_corrupted_in_transit_is_resent() {
-    let (mut harness, valve) = (store_with_values().await, Valve::new(Flow::FlipAt(5_500_000)));
+    let (mut harness, valve) =
+        (store_with_values().await, Valve::new(ValveFlow::FlipAt(5_500_000)));
     let _adding = add_second(&mut harness, &valve).await;
     expect_values_from_one_snapshot(&harness).await;
-    assert_eq!(valve.flow(), Flow::Open, "a byte should have been flipped");
+    assert_eq!(valve.flow(), ValveFlow::Open, "a byte should have been flipped");
     assert_ne!(harness.node(0).status().state, StoreState::Corrupt, "the sender's data is intact");
 }

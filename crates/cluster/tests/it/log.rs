@@ -12,7 +12,7 @@ use kvstore_types::{FeedCursor, FeedQuery, Item, Key, Mutation, Projection, Writ
 use crate::{
     cluster::put,
     cluster_harness::{ClusterHarness, NodeOptions, retry_while_in_use, until, url},
-    valve::{Flow, Valve},
+    valve::{Valve, ValveFlow},
 };
 
 /// The size at which a log file is closed.
@@ -81,7 +81,7 @@ fn log_mib(harness: &ClusterHarness, node: usize) -> u64 {
 /// The watcher must not silently continue with the next change.
 #[tokio::test(flavor = "multi_thread")]
 async fn watcher_gets_purged_error_when_its_node_installs_snapshot() {
-    let (mut harness, valve) = (ClusterHarness::empty(), Valve::new(Flow::Open));
+    let (mut harness, valve) = (ClusterHarness::empty(), Valve::new(ValveFlow::Open));
     for node in 0..3 {
         let through_valve = |launch: &mut NodeOptions| {
             retain_no_changes(launch);
@@ -91,7 +91,7 @@ async fn watcher_gets_purged_error_when_its_node_installs_snapshot() {
         harness.start_with(node, through_valve).await;
     }
     harness.write(2, "first", "1").await;
-    valve.set(Flow::Cut);
+    valve.set(ValveFlow::Cut);
     let (watcher, cursor) =
         (Arc::clone(harness.node(2)), harness.node(2).changes_end().expect("a cursor"));
     let waiting = tokio::spawn(async move {
@@ -103,7 +103,7 @@ async fn watcher_gets_purged_error_when_its_node_installs_snapshot() {
         is_purged(harness.node(0), cursor).await && is_purged(harness.node(1), cursor).await
     })
     .await;
-    valve.set(Flow::Open);
+    valve.set(ValveFlow::Open);
     assert_eq!(harness.read(2, "watched/missed").await.as_deref(), Some("1"));
     let after_snapshot = harness.node(2).changes_end().expect("a cursor");
     harness.write(0, "watched/next", "1").await;

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use kvstore_cluster::{Connect, bootstrap_cluster};
+use kvstore_cluster::{PeerConnector, bootstrap_cluster};
 use kvstore_conformance::{
     START,
     data_dirs::{config, copy_dir},
@@ -21,7 +21,9 @@ use kvstore_storage::{ManualClock, MemberRole, MembershipChange, OpenError, Stor
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-use crate::cluster::{Cluster, NODES, PipeNetwork, data_dir, open_node, put, shared_clocks};
+use crate::cluster::{
+    InProcessCluster, NODES, PipeNetwork, data_dir, open_node, put, shared_clocks,
+};
 
 async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let wait = async {
@@ -51,9 +53,9 @@ fn voters(node: &Arc<dyn Store>) -> Vec<String> {
 /// connections wait until `may_pass` is true.
 fn delay_connections_to(
     url: &'static str,
-    connect: Connect,
+    connect: PeerConnector,
     may_pass: watch::Receiver<bool>,
-) -> Connect {
+) -> PeerConnector {
     let connection_count = AtomicUsize::new(0);
     Arc::new(move |to| {
         let must_wait = to == url && connection_count.fetch_add(1, Ordering::SeqCst) > 0;
@@ -135,7 +137,8 @@ fn fails_to_open_without_log(data: &Path, url: &str, clock: &Arc<ManualClock>) -
 #[tokio::test(flavor = "multi_thread")]
 async fn new_node_that_lost_only_its_log_does_not_start() {
     let (dir, clock) = (TempDir::new().expect("a directory"), Arc::new(ManualClock::at(START)));
-    let cluster = Cluster::open(dir.path(), shared_clocks(&clock), None).await.expect("a cluster");
+    let cluster =
+        InProcessCluster::open(dir.path(), shared_clocks(&clock), None).await.expect("a cluster");
     cluster.nodes[1].write(put("a", "1")).await.expect("a write");
     eventually("a node without its log fails to start", || {
         fails_to_open_without_log(&data_dir(dir.path(), 1), NODES[1], &clock)

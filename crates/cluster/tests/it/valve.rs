@@ -3,7 +3,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use kvstore_cluster::{BoxStream, Connect};
+use kvstore_cluster::{BoxStream, PeerConnector};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::watch,
@@ -13,7 +13,7 @@ const CHUNK_BYTES: usize = 16 << 10;
 
 /// What happens to the bytes that the dialing node sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Flow {
+pub(crate) enum ValveFlow {
     Open,
     /// Each connection passes this many bytes, and then only enough to stay alive.
     SlowAfter(usize),
@@ -25,18 +25,18 @@ pub(crate) enum Flow {
 }
 
 #[derive(Clone)]
-pub(crate) struct Valve(Arc<watch::Sender<Flow>>);
+pub(crate) struct Valve(Arc<watch::Sender<ValveFlow>>);
 
 impl Valve {
-    pub(crate) fn new(flow: Flow) -> Self {
+    pub(crate) fn new(flow: ValveFlow) -> Self {
         Self(Arc::new(watch::Sender::new(flow)))
     }
 
-    pub(crate) fn set(&self, flow: Flow) {
+    pub(crate) fn set(&self, flow: ValveFlow) {
         self.0.send_replace(flow);
     }
 
-    pub(crate) fn flow(&self) -> Flow {
+    pub(crate) fn flow(&self) -> ValveFlow {
         *self.0.borrow()
     }
 
@@ -44,9 +44,9 @@ impl Valve {
     /// `matches_url`.
     pub(crate) fn wrap(
         &self,
-        connect: &Connect,
+        connect: &PeerConnector,
         matches_url: impl Fn(&str) -> bool + Send + Sync + 'static,
-    ) -> Connect {
+    ) -> PeerConnector {
         let (valve, connect) = (self.clone(), Arc::clone(connect));
         Arc::new(move |url| {
             if !matches_url(&url) {
@@ -54,7 +54,7 @@ impl Valve {
             }
             let (valve, connect) = (valve.clone(), Arc::clone(&connect));
             Box::pin(async move {
-                if valve.flow() == Flow::Cut {
+                if valve.flow() == ValveFlow::Cut {
                     return Err(io::ErrorKind::ConnectionRefused.into());
                 }
                 let (near, middle) = tokio::io::duplex(256 << 10);
@@ -72,12 +72,12 @@ impl Valve {
             while let read @ 1.. = from_caller.read(&mut chunk).await? {
                 passed += read;
                 match self.flow() {
-                    Flow::SlowAfter(bytes) if passed > bytes => {
+                    ValveFlow::SlowAfter(bytes) if passed > bytes => {
                         tokio::time::sleep(Duration::from_millis(200)).await
                     }
-                    Flow::FlipAt(bytes) if passed > bytes && read == CHUNK_BYTES => {
+                    ValveFlow::FlipAt(bytes) if passed > bytes && read == CHUNK_BYTES => {
                         chunk.iter_mut().skip(read / 2).take(1).for_each(|byte| *byte ^= 1);
-                        self.set(Flow::Open);
+                        self.set(ValveFlow::Open);
                     }
                     _ => {}
                 }
@@ -89,7 +89,7 @@ impl Valve {
         tokio::select! {
             _ = forward => {}
             _ = tokio::io::copy(&mut from_callee, &mut to_caller) => {}
-            _ = flow.wait_for(|flow| *flow == Flow::Cut) => {}
+            _ = flow.wait_for(|flow| *flow == ValveFlow::Cut) => {}
         }
     }
 }

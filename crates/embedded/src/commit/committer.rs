@@ -16,7 +16,7 @@ use std::{
 };
 
 use kvstore_storage::{
-    EngineError, Reason, StoreError,
+    EngineError, RejectionReason, StoreError,
     limits::{COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX, QUEUE_WAIT_MS_MAX},
     metrics::CommitterMetrics,
 };
@@ -28,20 +28,20 @@ use tokio::{
 };
 
 use super::{
-    delivery::{Delivery, Waiters},
-    progress::Progress,
-    queue::{EnqueueError, Queue},
+    delivery::{GroupWaiters, OutcomeDelivery},
+    progress::CommitterProgress,
+    queue::{EnqueueError, JobQueue},
 };
 use crate::{
-    engine::{Engine, Proposal},
+    engine::{Engine, WriteProposal},
     limits::CLOSE_MS_MAX,
     store_clock::StoreClock,
 };
 
 /// The handle used to submit batches to the committer thread.
 pub struct Committer {
-    queue: Arc<Queue<Job>>,
-    progress: Arc<Progress>,
+    queue: Arc<JobQueue<CommitterJob>>,
+    progress: Arc<CommitterProgress>,
     stopping: AtomicBool,
     /// The number of batch items submitted to the engine since the last call to `take_written`.
     written: Arc<AtomicUsize>,
@@ -51,19 +51,19 @@ pub struct Committer {
     metrics: CommitterMetrics,
 }
 
-enum Job {
+enum CommitterJob {
     Write(PendingWrite),
     Restore(PendingRestore),
-    Task(Task),
+    Task(CommitterTask),
 }
 
 /// Work that runs on the committer thread between two groups. A fatal error stops the store.
-pub(crate) type Task = Box<dyn FnOnce() -> Result<(), EngineError> + Send>;
+pub(crate) type CommitterTask = Box<dyn FnOnce() -> Result<(), EngineError> + Send>;
 
 struct PendingWrite {
-    proposal: Proposal,
+    proposal: WriteProposal,
     weight: usize,
-    reply: oneshot::Sender<Delivery>,
+    reply: oneshot::Sender<OutcomeDelivery>,
 }
 
 /// Entries to restore. They are never grouped with other jobs, because a store receives no other
@@ -104,12 +104,15 @@ impl Committer {
     }
 
     /// Queues a batch and waits for its outcome.
-    pub(crate) async fn submit(&self, proposal: Proposal) -> Result<Outcome, StoreError> {
+    pub(crate) async fn submit(&self, proposal: WriteProposal) -> Result<Outcome, StoreError> {
         let (reply, response) = oneshot::channel();
         let weight = proposal.weight();
-        self.enqueue_and_wait(Job::Write(PendingWrite { proposal, weight, reply }), response)
-            .await?
-            .outcome
+        self.enqueue_and_wait(
+            CommitterJob::Write(PendingWrite { proposal, weight, reply }),
+            response,
+        )
+        .await?
+        .outcome
     }
 
     /// Queues entries to restore and waits for the outcome.
@@ -118,34 +121,39 @@ impl Committer {
         batch: Arc<RestoreBatch>,
     ) -> Result<RestoreOutcome, StoreError> {
         let (reply, response) = oneshot::channel();
-        self.enqueue_and_wait(Job::Restore(PendingRestore { batch, reply }), response).await?
+        self.enqueue_and_wait(CommitterJob::Restore(PendingRestore { batch, reply }), response)
+            .await?
     }
 
     async fn enqueue_and_wait<A>(
         &self,
-        job: Job,
+        job: CommitterJob,
         mut response: oneshot::Receiver<A>,
     ) -> Result<A, StoreError> {
         self.check_open()?;
         let mut slot = self.queue.push(job).map_err(|error| match error {
-            EnqueueError::Full => StoreError::from(Reason::WriteQueueFull),
+            EnqueueError::Full => StoreError::from(RejectionReason::WriteQueueFull),
             EnqueueError::Closed => self.rejection(),
         })?;
         let _waiting = self.metrics.track_queued();
         // A job that is rejected while queued receives an explicit error. If the channel closes
         // without a reply, the committer had already started the job.
-        let committer_stopped = |_| Reason::StoreFailed.outcome_unknown("the committer stopped");
+        let committer_stopped =
+            |_| RejectionReason::StoreFailed.outcome_unknown("the committer stopped");
         match timeout(Duration::from_millis(QUEUE_WAIT_MS_MAX), &mut response).await {
             Ok(received) => {
                 slot.detach();
                 return received.map_err(committer_stopped);
             }
-            Err(_) if slot.withdraw() => return Err(Reason::WriteQueueTimeout.into()),
+            Err(_) if slot.withdraw() => return Err(RejectionReason::WriteQueueTimeout.into()),
             Err(_) => {}
         }
         match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), response).await {
             Ok(received) => received.map_err(committer_stopped),
-            Err(_) => Err(Reason::WriteStalled.outcome_unknown("the disk did not respond in time")),
+            Err(_) => {
+                Err(RejectionReason::WriteStalled
+                    .outcome_unknown("the disk did not respond in time"))
+            }
         }
     }
 
@@ -159,14 +167,14 @@ impl Committer {
 
     fn rejection(&self) -> StoreError {
         match self.failure() {
-            Some(reason) => Reason::StoreFailed.caused_by(reason),
-            None => Reason::ShuttingDown.into(),
+            Some(reason) => RejectionReason::StoreFailed.caused_by(reason),
+            None => RejectionReason::ShuttingDown.into(),
         }
     }
 
     /// Queues a task to run on the committer thread, in order with the writes.
-    pub fn submit_task(&self, task: Task) -> Result<(), EnqueueError> {
-        self.queue.push(Job::Task(task)).map(|mut slot| slot.detach())
+    pub fn submit_task(&self, task: CommitterTask) -> Result<(), EnqueueError> {
+        self.queue.push(CommitterJob::Task(task)).map(|mut slot| slot.detach())
     }
 
     /// Returns the number of items written since the previous call.
@@ -195,7 +203,7 @@ impl Committer {
     }
 
     #[inline]
-    pub(crate) fn progress(&self) -> &Progress {
+    pub(crate) fn progress(&self) -> &CommitterProgress {
         &self.progress
     }
 
@@ -210,14 +218,14 @@ impl Committer {
     /// Fails if a job does not finish in time. The thread is then detached.
     pub(crate) async fn stop(&self) -> Result<(), StoreError> {
         self.close();
-        let enqueue_and_wait = if self.progress.is_stalled() { 0 } else { CLOSE_MS_MAX };
+        let timeout_ms = if self.progress.is_stalled() { 0 } else { CLOSE_MS_MAX };
         let mut failure = self.failure.clone();
         // The thread holds the sender until it exits.
-        let result =
-            timeout(Duration::from_millis(enqueue_and_wait), failure.wait_for(|_| false)).await;
+        let result = timeout(Duration::from_millis(timeout_ms), failure.wait_for(|_| false)).await;
         result.map(drop).map_err(|_| {
             drop(self.thread.lock().take());
-            Reason::WriteStalled.outcome_unknown("a write that is in progress did not finish")
+            RejectionReason::WriteStalled
+                .outcome_unknown("a write that is in progress did not finish")
         })
     }
 
@@ -237,8 +245,8 @@ impl Committer {
 struct CommitWorker<E> {
     engine: Arc<E>,
     time: Arc<StoreClock>,
-    queue: Arc<Queue<Job>>,
-    progress: Arc<Progress>,
+    queue: Arc<JobQueue<CommitterJob>>,
+    progress: Arc<CommitterProgress>,
     metrics: CommitterMetrics,
     written: Arc<AtomicUsize>,
     /// Must be dropped last, because dropping it signals that the thread has exited and the data
@@ -256,7 +264,7 @@ impl<E: Engine> CommitWorker<E> {
         self.failure_sender.send_replace(Some(reason.clone()));
         self.queue.close();
         while let Some(job) = self.queue.next() {
-            job.reject(Reason::StoreFailed.caused_by(&reason));
+            job.reject(RejectionReason::StoreFailed.caused_by(&reason));
         }
     }
 
@@ -264,9 +272,9 @@ impl<E: Engine> CommitWorker<E> {
         while let Some(job) = self.queue.next() {
             let _job_guard = self.progress.begin();
             match job {
-                Job::Write(first) => self.commit(self.gather(first))?,
-                Job::Restore(pending) => self.restore(pending)?,
-                Job::Task(task) => task().or_else(|error| stop_if_fatal(&error))?,
+                CommitterJob::Write(first) => self.commit(self.gather(first))?,
+                CommitterJob::Restore(pending) => self.restore(pending)?,
+                CommitterJob::Task(task) => task().or_else(|error| stop_if_fatal(&error))?,
             }
         }
         Ok(())
@@ -279,9 +287,9 @@ impl<E: Engine> CommitWorker<E> {
         group.push(first);
         while group.len() < GROUP_BATCHES_MAX {
             let next = self.queue.next_if(
-                |job| matches!(job, Job::Write(next) if bytes + next.weight <= GROUP_BYTES_MAX),
+                |job| matches!(job, CommitterJob::Write(next) if bytes + next.weight <= GROUP_BYTES_MAX),
             );
-            let Some(Job::Write(next)) = next else { break };
+            let Some(CommitterJob::Write(next)) = next else { break };
             bytes += next.weight;
             group.push(next);
         }
@@ -296,7 +304,7 @@ impl<E: Engine> CommitWorker<E> {
         );
         let (proposals, replies) =
             group.into_iter().map(|pending| (pending.proposal, pending.reply)).unzip();
-        let waiters = Waiters { proposals, replies };
+        let waiters = GroupWaiters { proposals, replies };
         let applied = self.engine.apply(&waiters.proposals, self.time.begin_group());
         // `begin_group` froze the store clock. After a failed write it stays frozen, because the
         // next startup may find that the group was applied after all.
@@ -318,7 +326,7 @@ impl<E: Engine> CommitWorker<E> {
     }
 
     fn restore(&self, PendingRestore { batch, reply }: PendingRestore) -> Result<(), String> {
-        let outcome = self.engine.restore(&batch, self.time.clock());
+        let outcome = self.engine.restore(&batch, self.time.underlying_time());
         self.time.advance_to(self.engine.position().stamp);
         let stop_result = outcome.as_ref().err().map_or(Ok(()), stop_if_fatal);
         // Sending fails only if the caller is no longer waiting.
@@ -338,13 +346,13 @@ fn stop_if_fatal(error: &EngineError) -> Result<(), String> {
     }
 }
 
-impl Job {
+impl CommitterJob {
     /// Sends an error to the caller of a job that was never started.
     fn reject(self, error: StoreError) {
         // Sending fails only if the caller is no longer waiting.
         match self {
             Self::Write(PendingWrite { proposal, reply, .. }) => {
-                drop(reply.send(Delivery::new(proposal, Err(error))));
+                drop(reply.send(OutcomeDelivery::new(proposal, Err(error))));
             }
             Self::Restore(PendingRestore { reply, .. }) => drop(reply.send(Err(error))),
             Self::Task(_) => {}

@@ -10,34 +10,34 @@ use kvstore_types::{
 
 use super::recent_changes::RecentChanges;
 use crate::{
-    engine::{PrefetchedHeaders, Proposal},
+    engine::{PrefetchedHeaders, WriteProposal},
     log::commit_record::{
         CommitRecord, IdempotencyChange, KeyChange, NewState, PreviousEntry, idempotency_bytes,
         is_out_of_line,
     },
-    state::State,
+    state::AppliedState,
 };
 
-type Outcomes = Vec<Result<Outcome, EngineError>>;
+type GroupOutcomes = Vec<Result<Outcome, EngineError>>;
 
 pub(crate) struct GroupEvaluation {
     /// One outcome per batch, in the order of the batches.
-    pub(crate) outcomes: Outcomes,
+    pub(crate) outcomes: GroupOutcomes,
     pub(crate) record: CommitRecord,
     /// The timestamp at which the last batch was evaluated.
     pub(crate) decided_at: Timestamp,
 }
 
-pub(crate) fn evaluate_group<S: State>(
+pub(crate) fn evaluate_group<S: AppliedState>(
     state: &S,
-    proposals: &[Proposal],
+    proposals: &[WriteProposal],
     proposed_stamp: Timestamp,
 ) -> GroupEvaluation {
     let mut group = GroupBuilder::new(state);
     let items = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();
     group.change_indexes.reserve(items);
     group.record.keys.reserve(items);
-    let outcomes: Outcomes =
+    let outcomes: GroupOutcomes =
         proposals.iter().map(|proposal| group.add(proposal, proposed_stamp)).collect();
     GroupEvaluation { outcomes, record: group.record, decided_at: group.decided_at }
 }
@@ -52,7 +52,7 @@ struct GroupBuilder<'a, S> {
     decided_at: Timestamp,
 }
 
-impl<'a, S: State> GroupBuilder<'a, S> {
+impl<'a, S: AppliedState> GroupBuilder<'a, S> {
     fn new(state: &'a S) -> Self {
         let (position, idempotency_bytes) = (state.position(), state.idempotency_bytes());
         let record = CommitRecord { position, idempotency_bytes, ..CommitRecord::default() };
@@ -69,7 +69,7 @@ impl<'a, S: State> GroupBuilder<'a, S> {
     /// none of its changes are added.
     fn add(
         &mut self,
-        proposal: &'a Proposal,
+        proposal: &'a WriteProposal,
         proposed_stamp: Timestamp,
     ) -> Result<Outcome, EngineError> {
         let current_headers = self.current_headers(proposal)?;
@@ -129,7 +129,10 @@ impl<'a, S: State> GroupBuilder<'a, S> {
     }
 
     /// Returns the current header of each item's key, including the group's changes so far.
-    fn current_headers(&self, proposal: &'a Proposal) -> Result<Vec<Option<Header>>, EngineError> {
+    fn current_headers(
+        &self,
+        proposal: &'a WriteProposal,
+    ) -> Result<Vec<Option<Header>>, EngineError> {
         let recent = self.state.recent_changes();
         let items = proposal.batch.items().iter().enumerate();
         items
@@ -151,7 +154,7 @@ impl<'a, S: State> GroupBuilder<'a, S> {
     }
 
     /// Returns the current value of a key, including the group's changes so far.
-    fn value(&self, proposal: &Proposal, key: &Key) -> Result<Value, EngineError> {
+    fn value(&self, proposal: &WriteProposal, key: &Key) -> Result<Value, EngineError> {
         if let Some(NewState::Put(_, value)) = self.changed(key) {
             return Ok(value.clone());
         }
@@ -173,13 +176,14 @@ impl<'a, S: State> GroupBuilder<'a, S> {
     /// key.
     fn prefetched<'b>(
         &self,
-        proposal: &'b Proposal,
+        proposal: &'b WriteProposal,
         key: &Key,
         recent: &RecentChanges,
     ) -> Option<&'b PrefetchedHeaders> {
         // Prefetched data is invalid if the store's contents have since been replaced.
-        let is_valid = |read: &&PrefetchedHeaders| {
-            read.generation == self.state.generation() && recent.unchanged_since(key, read.as_of)
+        let is_valid = |prefetched: &&PrefetchedHeaders| {
+            prefetched.generation == self.state.generation()
+                && recent.unchanged_since(key, prefetched.as_of)
         };
         proposal.headers.as_ref().filter(is_valid)
     }

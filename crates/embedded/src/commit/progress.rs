@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::limits::WRITE_STALL_SECONDS;
 
 #[derive(Default)]
-pub(crate) struct Progress {
+pub(crate) struct CommitterProgress {
     /// Incremented when a job starts and when it finishes, so the value is odd while a job is
     /// running.
     steps: AtomicU64,
@@ -13,7 +13,7 @@ pub(crate) struct Progress {
     stalled_at: AtomicU64,
 }
 
-impl Progress {
+impl CommitterProgress {
     /// Marks a job as running until the returned guard is dropped.
     pub(crate) fn begin(&self) -> JobGuard<'_> {
         self.steps.fetch_add(1, Ordering::Relaxed);
@@ -28,7 +28,7 @@ impl Progress {
     }
 }
 
-pub(crate) struct JobGuard<'a>(&'a Progress);
+pub(crate) struct JobGuard<'a>(&'a CommitterProgress);
 
 impl Drop for JobGuard<'_> {
     fn drop(&mut self) {
@@ -46,7 +46,7 @@ pub(crate) struct StallDetector {
 
 impl StallDetector {
     /// Checks for progress. Must be called once per second.
-    pub(crate) fn check(&mut self, progress: &Progress) {
+    pub(crate) fn check(&mut self, progress: &CommitterProgress) {
         let steps = progress.steps.load(Ordering::Relaxed);
         self.unchanged_checks =
             if steps == self.last_steps { self.unchanged_checks + 1 } else { 0 };
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn long_job_is_reported_as_stalled_until_it_finishes() {
-        let (progress, mut detector) = (Progress::default(), StallDetector::default());
+        let (progress, mut detector) = (CommitterProgress::default(), StallDetector::default());
         (0..=WRITE_STALL_SECONDS).for_each(|_| detector.check(&progress));
         assert!(!progress.is_stalled(), "no job was running");
         let slow = progress.begin();

@@ -10,7 +10,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::fifo::Fifo;
 
 /// A job queue with a single consumer thread.
-pub(crate) struct Queue<J> {
+pub(crate) struct JobQueue<J> {
     state: Mutex<QueueState<J>>,
     not_empty: Condvar,
 }
@@ -20,7 +20,7 @@ struct QueueState<J> {
     is_closed: bool,
 }
 
-impl<J> Default for Queue<J> {
+impl<J> Default for JobQueue<J> {
     fn default() -> Self {
         Self {
             state: Mutex::new(QueueState { jobs: Fifo::default(), is_closed: false }),
@@ -35,8 +35,8 @@ pub enum EnqueueError {
     Closed,
 }
 
-impl<J> Queue<J> {
-    pub(crate) fn push(&self, job: J) -> Result<QueueSlot<'_, J>, EnqueueError> {
+impl<J> JobQueue<J> {
+    pub(crate) fn push(&self, job: J) -> Result<QueuedJobHandle<'_, J>, EnqueueError> {
         let mut state = self.state.lock();
         if state.is_closed {
             return Err(EnqueueError::Closed);
@@ -47,7 +47,7 @@ impl<J> Queue<J> {
         let number = state.jobs.push(job);
         drop(state);
         self.not_empty.notify_one();
-        Ok(QueueSlot { queue: self, number: Some(number) })
+        Ok(QueuedJobHandle { queue: self, number: Some(number) })
     }
 
     /// Waits for the next job. Returns `None` once the queue is closed and empty.
@@ -76,13 +76,13 @@ impl<J> Queue<J> {
 
 /// A handle to a queued job. Dropping it withdraws the job, unless the job has already been
 /// dequeued.
-pub(crate) struct QueueSlot<'q, J> {
-    queue: &'q Queue<J>,
+pub(crate) struct QueuedJobHandle<'q, J> {
+    queue: &'q JobQueue<J>,
     /// `None` once the job is known to have left the queue.
     number: Option<u64>,
 }
 
-impl<J> QueueSlot<'_, J> {
+impl<J> QueuedJobHandle<'_, J> {
     /// Removes the job from the queue. Returns `false` if it has already been dequeued.
     pub(crate) fn withdraw(&mut self) -> bool {
         // The job is dropped after the lock is released, because its body may be large.
@@ -96,7 +96,7 @@ impl<J> QueueSlot<'_, J> {
     }
 }
 
-impl<J> Drop for QueueSlot<'_, J> {
+impl<J> Drop for QueuedJobHandle<'_, J> {
     fn drop(&mut self) {
         self.withdraw();
     }
@@ -111,7 +111,7 @@ mod tests {
     /// If abandoned writes stayed queued during a disk stall, memory use would exceed the budget.
     #[test]
     fn withdrawing_a_job_frees_its_memory_and_slot() {
-        let queue = Queue::default();
+        let queue = JobQueue::default();
         let body = Arc::new(());
         let mut slots: Vec<_> = (0..QUEUE_BATCHES_MAX)
             .map(|_| queue.push(Arc::clone(&body)).expect("a queue slot"))
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn closed_queue_drains_remaining_jobs() {
-        let queue = Queue::default();
+        let queue = JobQueue::default();
         let mut slot = queue.push(1).expect("a queue slot");
         queue.close();
         assert_eq!(queue.push(2).err(), Some(EnqueueError::Closed));

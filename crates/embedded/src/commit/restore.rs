@@ -6,10 +6,10 @@ use kvstore_types::{RestoreBatch, RestoreItem, RestoreOutcome, Timestamp, evalua
 
 use crate::{
     log::commit_record::{CommitRecord, KeyChange, NewState},
-    state::State,
+    state::AppliedState,
 };
 
-pub(crate) fn restore<S: State>(
+pub(crate) fn restore<S: AppliedState>(
     state: &S,
     batch: &RestoreBatch,
     proposed_stamp: Timestamp,

@@ -38,9 +38,13 @@ impl CurrentFile {
 
     fn parse(text: &str) -> Option<Self> {
         let mut lines = text.lines().map(str::trim_end);
-        let database = lines.next().filter(|name| number(name).is_some())?.to_owned();
+        let database = lines.next().filter(|name| database_number(name).is_some())?.to_owned();
         let removable = lines.map(|line| {
-            Some(line.strip_prefix(REMOVABLE).filter(|name| number(name).is_some())?.to_owned())
+            Some(
+                line.strip_prefix(REMOVABLE)
+                    .filter(|name| database_number(name).is_some())?
+                    .to_owned(),
+            )
         });
         Some(Self { database, removable: removable.collect::<Option<_>>()? })
     }
@@ -105,18 +109,18 @@ pub(super) fn databases(root: &Path) -> io::Result<Vec<String>> {
         .map(|file| Ok(file?.file_name().into_string().ok()))
         .collect::<io::Result<Vec<_>>>()?;
     let mut names: Vec<String> =
-        names.into_iter().flatten().filter(|name| number(name).is_some()).collect();
-    names.sort_by_key(|name| number(name));
+        names.into_iter().flatten().filter(|name| database_number(name).is_some()).collect();
+    names.sort_by_key(|name| database_number(name));
     Ok(names)
 }
 
 /// Returns the next unused database name.
 pub(super) fn next_name(root: &Path) -> io::Result<String> {
-    let last = databases(root)?.last().and_then(|name| number(name)).unwrap_or(0);
+    let last = databases(root)?.last().and_then(|name| database_number(name)).unwrap_or(0);
     Ok(format!("{PREFIX}{:0DIGITS_MIN$}", last + 1))
 }
 
-fn number(name: &str) -> Option<u64> {
+fn database_number(name: &str) -> Option<u64> {
     let digits = name.strip_prefix(PREFIX)?;
     let is_number = digits.len() >= DIGITS_MIN && digits.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then(|| digits.parse().ok())?

@@ -11,8 +11,9 @@
 //! ARCHIVE       the archive location and the last archived record
 //! damaged/      tails cut from a corrupt log, and the Raft log from before `cluster recover`
 //! raft/         the Raft log of a cluster node
-//! LOG_ENDS      used with EXCLUDED to detect a diverged node
+//! LOG_ENDS      the last known log position of each member, used to detect a diverged node
 //!               (`crates/cluster/src/membership/divergence.rs`)
+//! EXCLUDED      records why this node is excluded from its cluster after a divergence
 //! RESERVE       disk space reserved for startup; RESERVED_INODES/ reserves inodes
 //! checkpoints/  checkpoints that are being read; leftovers are deleted at startup
 //! RESTORING     marks a restore that is in progress or was interrupted
@@ -196,8 +197,8 @@ impl DataDirectory {
     }
 
     /// Converts the directory into that of a node that bootstraps a cluster under `id`. `origin` is
-    /// the store's archive name up to now, and `end` is its last record. The change takes effect
-    /// when the new identity file is durable.
+    /// the name under which the store has been archived so far, and `end` is the store's last
+    /// record. The change takes effect when the new identity file is durable.
     pub(crate) fn bootstrap_cluster(
         &self,
         id: &str,

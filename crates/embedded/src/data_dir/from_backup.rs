@@ -48,7 +48,7 @@ pub struct RestoredStore {
 }
 
 /// A data directory that is being restored. Dropping it before `finish` deletes the restored files.
-pub(crate) struct RestoreTarget {
+pub(crate) struct RestoreDestination {
     root: PathBuf,
     /// The contents of the new identity file, and the new store ID.
     identity: (String, String),
@@ -58,7 +58,7 @@ pub(crate) struct RestoreTarget {
     _lock: lock::DirectoryLock,
 }
 
-impl RestoreTarget {
+impl RestoreDestination {
     /// Prepares a directory for a restore. The directory must be new or empty, or contain only a
     /// store that was never written to or the remains of an interrupted restore.
     pub(crate) fn begin<T: StorageEngine>(root: &Path) -> Result<Self, OpenError> {
@@ -150,7 +150,7 @@ fn contains_data(root: &Path) -> io::Result<bool> {
         || (!root.join(RESTORING).exists() && data_directory::contains_foreign_files(root)?))
 }
 
-impl Drop for RestoreTarget {
+impl Drop for RestoreDestination {
     fn drop(&mut self) {
         if self.finished {
             return;

@@ -73,8 +73,8 @@ impl Lineage {
         });
         Self {
             origins: origins.map(str::to_owned).collect(),
-            continued: record_after(text, CONTINUES),
-            abandoned: record_after(text, ABANDONS),
+            continued: parse_record_id(text, CONTINUES),
+            abandoned: parse_record_id(text, ABANDONS),
             revision_floor: text
                 .lines()
                 .find_map(|line| line.strip_prefix(REVISION_FLOOR)?.trim().parse().ok())
@@ -152,10 +152,10 @@ pub(crate) fn bootstrap_identity(id: &str, RecordId { number, incarnation }: Rec
 
 /// Returns the last log record that the data contained when a cluster was bootstrapped from it.
 pub(crate) fn bootstrap_record(text: &str) -> Option<RecordId> {
-    record_after(text, BOOTSTRAPPED_AT)
+    parse_record_id(text, BOOTSTRAPPED_AT)
 }
 
-fn record_after(text: &str, prefix: &str) -> Option<RecordId> {
+fn parse_record_id(text: &str, prefix: &str) -> Option<RecordId> {
     let (number, incarnation) =
         text.lines().find_map(|line| line.strip_prefix(prefix))?.trim().split_once(' ')?;
     Some(RecordId { number: number.parse().ok()?, incarnation: incarnation.parse().ok()? })

@@ -10,7 +10,7 @@ mod lock;
 pub(crate) mod open_errors;
 mod unwritten;
 
-pub(crate) use self::from_backup::{RestoreTarget, contains_store};
+pub(crate) use self::from_backup::{RestoreDestination, contains_store};
 pub use self::{
     from_backup::RestoredStore,
     identity::{TokenPolicy, new_id},

@@ -64,7 +64,8 @@ fn check_unwritten<T: StorageEngine>(root: &Path) -> Option<bool> {
     let high_water_mark = StoredHighWaterMark::read(root, &store, &database).ok()?;
     let opened = ReadOnlyDatabase::<T>::open(&database, &store, CHECK_MEMORY_MB).ok()?;
     let reached = opened.applied_position().ok()?;
-    // Every write advances the revision, and the revision never decreases.
+    // Every write advances the revision, and the revision never decreases. If no data is missing,
+    // revision 0 therefore proves that nothing was ever written.
     let is_intact =
         opened.log.corruption().is_none() && high_water_mark.describe_missing(reached).is_none();
     Some(is_intact && reached.position.revision == Revision(0))

@@ -2,8 +2,8 @@
 //! feed, as a watcher would read it.
 //!
 //! An archive needs the `incarnation` of each record ID to be unique across histories. A standalone
-//! node's incarnations are random. A cluster uses Raft terms, so they are combined with the cluster
-//! number.
+//! node's incarnations are random. A cluster's incarnations are Raft terms, which other clusters
+//! use too, so they are combined with the number that identifies the cluster.
 
 use std::{io, sync::Arc};
 
@@ -16,7 +16,7 @@ use kvstore_types::FeedCursor;
 use parking_lot::Mutex;
 
 use super::{
-    database::{Database, EngineContext},
+    database::{DatabaseGeneration, EngineContext},
     read_only,
 };
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
         archive_retention::{ArchiveProgress, ArchiveRetention},
         change_feed::ChangeFeed,
         commit_record::CommitRecord,
-        wal::{LogOffset, Record, RecordId},
+        wal::{LogOffset, RawWalRecord, RecordId},
     },
     storage_engine::StorageEngine,
 };
@@ -38,7 +38,7 @@ const RECORD_OVERHEAD_BYTES: u64 = 128;
 pub(super) struct EngineArchiveSource<E, T> {
     /// Must be dropped before `engine`, so that the data directory stays locked until the database
     /// is closed.
-    database: Arc<ArcSwap<Database<T>>>,
+    database: Arc<ArcSwap<DatabaseGeneration<T>>>,
     feed: Arc<ChangeFeed>,
     engine: Arc<E>,
     retention: Arc<ArchiveRetention>,
@@ -54,7 +54,7 @@ pub(super) struct EngineArchiveSource<E, T> {
 impl<E: Engine, T: StorageEngine> EngineArchiveSource<E, T> {
     pub(super) fn new(
         engine: &Arc<E>,
-        database: &Arc<ArcSwap<Database<T>>>,
+        database: &Arc<ArcSwap<DatabaseGeneration<T>>>,
         context: &EngineContext,
         role: ArchiveRoleFn,
     ) -> Option<Self> {
@@ -71,13 +71,13 @@ impl<E: Engine, T: StorageEngine> EngineArchiveSource<E, T> {
         })
     }
 
-    fn cluster(&self) -> Option<u32> {
+    fn cluster_number(&self) -> Option<u32> {
         (self.owner == DirectoryOwner::Cluster).then(|| self.feed.end().store)
     }
 
     /// Returns a function that maps local record IDs to the IDs used in the archive.
     fn id_mapper(&self) -> impl Fn(RecordId) -> RecordId + use<E, T> {
-        let (cluster, continued) = (self.cluster(), self.lineage.continued);
+        let (cluster, continued) = (self.cluster_number(), self.lineage.continued);
         move |id| match (cluster, continued) {
             (Some(cluster), _) => {
                 RecordId { incarnation: (u64::from(cluster) << 32) ^ id.incarnation, ..id }
@@ -92,7 +92,7 @@ impl<E: Engine, T: StorageEngine> EngineArchiveSource<E, T> {
 
 impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
     fn name(&self) -> Option<String> {
-        match self.cluster() {
+        match self.cluster_number() {
             None => self.engine.identity(),
             Some(number) => (number != 0).then(|| cluster_name(number)),
         }
@@ -137,7 +137,8 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
     }
 
     fn resume_points(&self) -> Vec<RecordId> {
-        let opened_at = self.cluster().is_none().then(|| self.id_mapper()(self.feed.opened_at()));
+        let opened_at =
+            self.cluster_number().is_none().then(|| self.id_mapper()(self.feed.opened_at()));
         let saved = self.retention.progress().and_then(|progress| progress.archived);
         [saved, opened_at, self.lineage.continued].into_iter().flatten().collect()
     }
@@ -172,7 +173,7 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
                 place: (offset.segment, offset.offset),
                 ..FeedCursor::default()
             };
-            let follows = |record: &Record| {
+            let follows = |record: &RawWalRecord| {
                 record.id.number == last.number + 1
                     && to_archive_id(RecordId {
                         incarnation: record.predecessor_incarnation,
@@ -231,7 +232,7 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
 
 fn to_log_record(
     id: RecordId,
-    Record { entry_headers: headers, values, .. }: Record,
+    RawWalRecord { entry_headers: headers, values, .. }: RawWalRecord,
 ) -> Result<LogRecord, EngineError> {
     let position = CommitRecord::position_from_headers(&headers)?;
     // In a cluster, a log entry that changed no data appears as an empty record without a position.

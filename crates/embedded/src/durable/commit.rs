@@ -1,11 +1,11 @@
-//! Commits records to a `Database`. The commit log makes each record durable and then applies it
-//! through the `State` trait.
+//! Commits records to a `DatabaseGeneration`. The commit log makes each record durable and then
+//! applies it through the `AppliedState` trait.
 
 use kvstore_storage::{EngineError, Position};
 use kvstore_types::{Header, IdempotencyKey, IdempotencyRecord, Key, Revision, Timestamp, Value};
 use parking_lot::MutexGuard;
 
-use super::database::Database;
+use super::database::DatabaseGeneration;
 use crate::{
     commit::recent_changes::RecentChanges,
     engine::ReadTier,
@@ -13,11 +13,11 @@ use crate::{
         commit_record::{CommitRecord, KeyChange, NewState, PreviousEntry, is_out_of_line},
         wal::RecordId,
     },
-    state::State,
-    storage_engine::{StorageEngine, layout::Tip},
+    state::AppliedState,
+    storage_engine::{StorageEngine, layout::AppliedLogTip},
 };
 
-impl<T: StorageEngine> Database<T> {
+impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Advances the revision counter past `lost` by a margin of `revisions`. Lost writes may have
     /// used revisions up to `lost` or slightly beyond, and those revisions must not be reused.
     pub(crate) fn skip_revisions(&self, lost: Position, revisions: u64) -> Result<(), EngineError> {
@@ -77,7 +77,7 @@ impl<T: StorageEngine> Database<T> {
     /// Applies a logged record in memory, which makes it visible to readers and queues it for
     /// `write_back`.
     pub(crate) fn apply_logged(&self, id: RecordId, record: &CommitRecord) {
-        let tip = Tip {
+        let tip = AppliedLogTip {
             position: record.position,
             record: id,
             idempotency_bytes: record.idempotency_bytes,
@@ -95,9 +95,9 @@ impl<T: StorageEngine> Database<T> {
         }
         drop(dirty);
         self.record_recent_changes(record);
-        // Publish before the keys become visible in the cache, which happens when `write` is
-        // dropped. A client that has read one of the keys then finds all of them in a later range
-        // read.
+        // Publish the new tip before the keys become visible in the cache, which happens when
+        // `write` is dropped. This guarantees that once a client has read one of the keys, a later
+        // range read finds all of them.
         self.publish(tip, record);
     }
 
@@ -110,8 +110,8 @@ impl<T: StorageEngine> Database<T> {
                 NewState::Deleted(revision) => *revision,
                 NewState::Expired => before,
             };
-            // If the change used no revision, record the next one, so that a header prefetched
-            // before the change is read again.
+            // If the change did not advance the revision, record it under the next revision, so
+            // that a header prefetched before the change is read again.
             recent.record(
                 key,
                 if revision > before {
@@ -124,7 +124,7 @@ impl<T: StorageEngine> Database<T> {
     }
 }
 
-impl<T: StorageEngine> State for Database<T> {
+impl<T: StorageEngine> AppliedState for DatabaseGeneration<T> {
     fn generation(&self) -> u64 {
         self.generation
     }

@@ -1,5 +1,5 @@
-//! A `Database` combines an open storage engine with its log, entry cache, position and recent
-//! changes. Installing a Raft snapshot replaces all of them atomically.
+//! A `DatabaseGeneration` combines an open storage engine with its log, entry cache, position and
+//! recent changes. Installing a Raft snapshot replaces all of them atomically.
 //!
 //! The flushed data always equals the state after some log record. Later records are replayed at
 //! startup.
@@ -30,7 +30,7 @@ use crate::{
     },
     storage_engine::{
         ReadMode, StorageEngine, Table,
-        layout::{POSITION_KEY, Tip, meta_key},
+        layout::{AppliedLogTip, POSITION_KEY, meta_key},
     },
     write_back::{
         entry_cache::EntryCache,
@@ -60,7 +60,7 @@ pub(crate) struct EngineContext {
     pub(crate) archive: Option<Arc<ArchiveRetention>>,
 }
 
-pub(crate) struct Database<T> {
+pub(crate) struct DatabaseGeneration<T> {
     pub(crate) generation: u64,
     pub(crate) storage: T,
     pub(crate) log: Arc<dyn CommitLog>,
@@ -78,7 +78,7 @@ pub(crate) struct Database<T> {
     /// The amount of dirty data that triggers an immediate write-back.
     pub(crate) dirty_bytes_max: usize,
     pub(crate) recent: Mutex<RecentChanges>,
-    tip: RwLock<Tip>,
+    tip: RwLock<AppliedLogTip>,
     /// The timestamp up to which idempotency records have been deleted since the database was
     /// opened.
     pub(crate) idempotency_deleted_until: AtomicI64,
@@ -95,13 +95,13 @@ struct DatabaseDir {
     is_obsolete: AtomicBool,
 }
 
-impl<T: StorageEngine> Database<T> {
+impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Creates a database. `tip` is the position of the data in `storage`, and `log` contains any
     /// later records.
     pub(crate) fn new(
         storage: T,
         path: PathBuf,
-        tip: Tip,
+        tip: AppliedLogTip,
         log: Arc<dyn CommitLog>,
         context: &EngineContext,
     ) -> Self {
@@ -138,7 +138,7 @@ impl<T: StorageEngine> Database<T> {
         self.tip.read().idempotency_bytes
     }
 
-    pub(crate) fn tip(&self) -> Tip {
+    pub(crate) fn tip(&self) -> AppliedLogTip {
         *self.tip.read()
     }
 
@@ -150,12 +150,12 @@ impl<T: StorageEngine> Database<T> {
 
     /// Returns a record that changes nothing if it is applied next.
     pub(crate) fn empty_record(&self) -> CommitRecord {
-        let Tip { position, idempotency_bytes, .. } = self.tip();
+        let AppliedLogTip { position, idempotency_bytes, .. } = self.tip();
         CommitRecord { position, idempotency_bytes, ..CommitRecord::default() }
     }
 
     /// Advances the tip past `record`, whose changes must already be readable.
-    pub(crate) fn publish(&self, tip: Tip, record: &CommitRecord) {
+    pub(crate) fn publish(&self, tip: AppliedLogTip, record: &CommitRecord) {
         let before = std::mem::replace(&mut *self.tip.write(), tip);
         if tip.position.stamp < before.position.stamp {
             // The clock moved back, so new idempotency records may sort before the ones that were
@@ -194,7 +194,7 @@ impl<T: StorageEngine> Database<T> {
     /// change retention limits, plus as many others as are needed to free `missing_bytes`. Returns
     /// whether the log has files with unflushed records.
     pub(crate) fn purge_log(&self, missing_bytes: u64) -> bool {
-        let flushed = self.persisted().map(|record| record.number);
+        let flushed = self.last_flushed_record().map(|record| record.number);
         let flushed = flushed.inspect_err(|error| tracing::warn!(%error, "keeping all log files, because the flushed position could not be read"));
         let Ok(flushed) = flushed else { return false };
         self.log.purge(flushed, &self.change_retention, missing_bytes)
@@ -258,7 +258,7 @@ impl<T: StorageEngine> Database<T> {
     }
 
     /// Returns the last record that the storage engine has flushed.
-    pub(crate) fn persisted(&self) -> Result<RecordId, EngineError> {
+    pub(crate) fn last_flushed_record(&self) -> Result<RecordId, EngineError> {
         Ok(decode_tip(self.storage.get_flushed(Table::Meta, POSITION_KEY)?.as_deref())?.record)
     }
 
@@ -280,7 +280,7 @@ impl Drop for DatabaseDir {
 }
 
 /// Returns the tip as of the last write to the storage engine.
-pub(crate) fn stored_tip(storage: &impl StorageEngine) -> Result<Tip, EngineError> {
+pub(crate) fn stored_tip(storage: &impl StorageEngine) -> Result<AppliedLogTip, EngineError> {
     decode_tip(storage.get(Table::Meta, POSITION_KEY, None, ReadMode::Cached)?.as_deref())
 }
 
@@ -296,6 +296,6 @@ pub(crate) fn stored_meta(
 
 /// Decodes a stored tip. A storage engine that was never written to has none, which yields the
 /// default.
-pub(crate) fn decode_tip(stored: Option<&[u8]>) -> Result<Tip, EngineError> {
-    Ok(stored.map(Tip::decode).transpose()?.unwrap_or_default())
+pub(crate) fn decode_tip(stored: Option<&[u8]>) -> Result<AppliedLogTip, EngineError> {
+    Ok(stored.map(AppliedLogTip::decode).transpose()?.unwrap_or_default())
 }

@@ -9,20 +9,20 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 use kvstore_storage::{EngineError, Position, limits::GROUP_BYTES_MAX};
 use kvstore_types::Timestamp;
 
-use super::{database::Database, write_back::WhenFull};
+use super::{database::DatabaseGeneration, write_back::WhenFull};
 use crate::{
     engine::{ExpiredEntry, ReclaimCounts},
     log::commit_record::{CommitRecord, KeyChange, NewState, PreviousEntry},
     storage_engine::{
-        ReadMode, Span, StorageEngine, Table,
+        ReadMode, ScanRange, StorageEngine, Table,
         layout::{
-            Placement, decode_expiry, expiry_key, first_expiry_key_after, key_after,
+            ValuePlacement, decode_expiry, expiry_key, first_expiry_key_after, key_after,
             parse_expiry_key,
         },
     },
 };
 
-impl<T: StorageEngine> Database<T> {
+impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Returns expired entries in order of expiry. Stops early if their keys reach the size limit
     /// of a commit group.
     pub(super) fn expired_entries(
@@ -36,7 +36,7 @@ impl<T: StorageEngine> Database<T> {
             tracing::debug!(%error, "the latest writes are not in the expiry index yet");
         }
         let lower = after.map(|after| key_after(&expiry_index_key(after))).unwrap_or_default();
-        let span = Span { lower, upper: Some(first_expiry_key_after(now)), reverse: false };
+        let span = ScanRange { lower, upper: Some(first_expiry_key_after(now)), reverse: false };
         let (mut expired_entries, mut bytes) = (Vec::new(), 0);
         self.storage.scan(Table::Expiry, span, None, ReadMode::Cached, |index_key, _| {
             if expired_entries.len() == limit || bytes >= GROUP_BYTES_MAX {
@@ -53,7 +53,7 @@ impl<T: StorageEngine> Database<T> {
     /// Returns the earliest expiry time later than `after`, if any.
     pub(super) fn next_expiry(&self, after: Timestamp) -> Result<Option<Timestamp>, EngineError> {
         self.write_back(WhenFull::Wait)?;
-        let span = Span { lower: first_expiry_key_after(after), ..Span::default() };
+        let span = ScanRange { lower: first_expiry_key_after(after), ..ScanRange::default() };
         self.storage.scan(Table::Expiry, span, None, ReadMode::Cached, |index_key, _| {
             Ok(ControlFlow::Break(parse_expiry_key(index_key)?.0))
         })
@@ -80,14 +80,14 @@ impl<T: StorageEngine> Database<T> {
         let keys = self.deletions_for_indexed(
             expired_entries.iter().filter(|expired| expired.expires_at <= position.stamp),
         )?;
-        let (requests, bytes) = self.expired_idempotency_records(confirmed)?;
-        let counts = ReclaimCounts { entries: keys.len(), idempotency_records: requests.len() };
+        let (evictions, bytes) = self.expired_idempotency_records(confirmed)?;
+        let counts = ReclaimCounts { entries: keys.len(), idempotency_records: evictions.len() };
         let idempotency_bytes = self.idempotency_bytes().saturating_sub(bytes);
         let record = CommitRecord {
             position,
             idempotency_bytes,
             keys,
-            idempotency_changes: requests,
+            idempotency_changes: evictions,
             meta: Vec::new(),
         };
         if !record.is_empty() {
@@ -110,7 +110,7 @@ impl<T: StorageEngine> Database<T> {
         else {
             return Ok(keys);
         };
-        let span = Span { lower: first.clone(), upper: Some(key_after(last)), reverse: false };
+        let span = ScanRange { lower: first.clone(), upper: Some(key_after(last)), reverse: false };
         self.storage.scan(
             Table::Expiry,
             span,
@@ -120,7 +120,7 @@ impl<T: StorageEngine> Database<T> {
                 if let Some(ExpiredEntry { key, revision, expires_at }) =
                     expired_entries.get(index_key)
                 {
-                    let is_out_of_line = decode_expiry(placement)? == Placement::OutOfLine;
+                    let is_out_of_line = decode_expiry(placement)? == ValuePlacement::OutOfLine;
                     let before = Some(PreviousEntry {
                         revision: *revision,
                         expires_at: Some(*expires_at),

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use kvstore_storage::EngineError;
 
-use super::{database::Database, write_back::WhenFull};
+use super::{database::DatabaseGeneration, write_back::WhenFull};
 use crate::{limits::FLUSHES_MAX, storage_engine::StorageEngine};
 
-impl<T: StorageEngine> Database<T> {
+impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Flushes everything so that the next startup has nothing to replay. Succeeds without flushing
     /// if the disk is full or the data is corrupt.
     pub(crate) fn flush(&self) -> Result<(), EngineError> {
@@ -26,7 +26,7 @@ impl<T: StorageEngine> Database<T> {
         let applied = self.tip().record;
         self.write_back(WhenFull::Wait)?;
         let mut flushes = 0;
-        while self.persisted()?.number < applied.number {
+        while self.last_flushed_record()?.number < applied.number {
             if flushes == FLUSHES_MAX {
                 return Err(EngineError::Write(
                     "the latest writes could not be flushed to SST files".into(),

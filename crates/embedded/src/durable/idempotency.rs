@@ -10,16 +10,16 @@ use kvstore_types::{
     IdempotencyKey, IdempotencyRecord, Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS,
 };
 
-use super::database::Database;
+use super::database::DatabaseGeneration;
 use crate::{
     log::commit_record::IdempotencyChange,
     storage_engine::{
-        ReadMode, Span, StorageEngine, Table,
+        ReadMode, ScanRange, StorageEngine, Table,
         layout::{idempotency_record_key, parse_queue_key, queue_key},
     },
 };
 
-impl<T: StorageEngine> Database<T> {
+impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Returns the idempotency record for `key`. Does not trigger a write-back, because the
     /// committer must not block on a full disk.
     pub(crate) fn idempotency_record(
@@ -47,7 +47,7 @@ impl<T: StorageEngine> Database<T> {
         &self,
         now: Timestamp,
     ) -> Result<(Vec<IdempotencyChange>, u64), EngineError> {
-        let (kept_bytes, mut expired, mut bytes) = (self.idempotency_bytes(), Vec::new(), 0);
+        let (total_bytes, mut expired, mut bytes) = (self.idempotency_bytes(), Vec::new(), 0);
         // Skip the tombstones of records that were already deleted.
         let lower = queue_key(
             Timestamp::from_micros(self.idempotency_deleted_until.load(Ordering::Relaxed)),
@@ -55,14 +55,14 @@ impl<T: StorageEngine> Database<T> {
         );
         self.storage.scan(
             Table::Idempotency,
-            Span { lower, ..Span::default() },
+            ScanRange { lower, ..ScanRange::default() },
             None,
             ReadMode::Cached,
             |queued, size| {
                 let corrupt = || EngineError::Corrupt("the queue of idempotency records".into());
                 let (stamp, key) = queued.get(1..).and_then(parse_queue_key).ok_or_else(corrupt)?;
                 let should_keep = now < stamp.plus_seconds(IDEMPOTENCY_KEPT_SECONDS)
-                    && kept_bytes.saturating_sub(bytes) <= IDEMPOTENCY_BYTES_MAX;
+                    && total_bytes.saturating_sub(bytes) <= IDEMPOTENCY_BYTES_MAX;
                 if should_keep || expired.len() == RECLAIM_ITEMS_MAX {
                     return Ok(ControlFlow::Break(()));
                 }

@@ -27,7 +27,9 @@ use std::{
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use kvstore_storage::{ArchiveSource, DiskShortage, EngineError, OpenError, Position, Reserved};
+use kvstore_storage::{
+    ArchiveSource, DiskShortage, EngineError, OpenError, Position, ReservedRead,
+};
 use kvstore_types::{
     Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome, Timestamp,
     WriteBatch,
@@ -36,7 +38,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::{
     archive_source::EngineArchiveSource,
-    database::{Database, EngineContext, stored_tip},
+    database::{DatabaseGeneration, EngineContext, stored_tip},
     write_back::WriteBack,
 };
 use crate::{
@@ -50,8 +52,8 @@ use crate::{
     },
     disk::{free_space::FreeSpaceMonitor, reserve},
     engine::{
-        ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, Proposal,
-        ReadTier, ReclaimCounts, WriteAvailability,
+        ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PrefetchedHeaders, ReadTier,
+        ReclaimCounts, WriteAvailability, WriteProposal,
     },
     log::{
         CommitLog,
@@ -73,16 +75,17 @@ pub struct OpenLogParams<'a> {
     pub is_bootstrap: bool,
 }
 
-pub(crate) type OpenLog<'a> =
+pub(crate) type OpenLogFn<'a> =
     dyn FnMut(OpenLogParams<'_>) -> Result<Arc<dyn CommitLog>, OpenError> + 'a;
 
-/// Builds a `Database` from a newly opened storage engine.
-type BuildDatabase<'a, T> = dyn FnMut(T, &EngineContext) -> Result<Database<T>, OpenError> + 'a;
+/// Builds a `DatabaseGeneration` from a newly opened storage engine.
+type BuildDatabase<'a, T> =
+    dyn FnMut(T, &EngineContext) -> Result<DatabaseGeneration<T>, OpenError> + 'a;
 
 pub struct DurableEngine<T: StorageEngine> {
     // Must be dropped first, so that the thread exits before the data directory is unlocked.
     _write_back: WriteBack,
-    pub(crate) database: Arc<ArcSwap<Database<T>>>,
+    pub(crate) database: Arc<ArcSwap<DatabaseGeneration<T>>>,
     /// Held by every call that writes.
     write_lock: Mutex<()>,
     context: EngineContext,
@@ -100,7 +103,7 @@ impl<T: StorageEngine> DurableEngine<T> {
     /// log.
     pub fn open_cluster_node(
         config: &EmbeddedConfig,
-        log: &mut OpenLog<'_>,
+        log: &mut OpenLogFn<'_>,
     ) -> Result<Self, OpenError> {
         Self::open_as(config, DirectoryOwner::Cluster, &mut |storage, context| {
             let (directory, tip) =
@@ -117,7 +120,7 @@ impl<T: StorageEngine> DurableEngine<T> {
                 path: config.data_dir.clone(),
                 reason: error.to_string(),
             })?;
-            Ok(Database::new(storage, directory.current(), tip, log, context))
+            Ok(DatabaseGeneration::new(storage, directory.current(), tip, log, context))
         })
     }
 
@@ -191,7 +194,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
 
     fn apply(
         &self,
-        group: &[Proposal],
+        group: &[WriteProposal],
         proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
         let _writer = self.lock_writer();
@@ -277,7 +280,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         &self,
         keys: &[Key],
         now: Timestamp,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
         self.database.load().get_many(keys, now, &self.context.config.budget)
     }
 
@@ -286,7 +289,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         keys: &[Key],
         now: Timestamp,
         tier: ReadTier,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
         self.database.load().get_many_from_memory(keys, now, tier, &self.context.config.budget)
     }
 
@@ -295,7 +298,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         scan: &RangeQuery,
         now: Timestamp,
         tier: ReadTier,
-    ) -> Result<Reserved<Page>, EngineError> {
+    ) -> Result<ReservedRead<Page>, EngineError> {
         self.database.load().read_range(scan, now, tier, &self.context.config.budget)
     }
 

@@ -9,27 +9,27 @@ use std::{
 use bytes::Bytes;
 use foldhash::HashMap;
 use kvstore_storage::{
-    Budget, EngineError, Reserved, ResponseReservation, ValueReservation, limits::SCAN_TIME_MS_MAX,
-    reserve_for_patch,
+    Budget, EngineError, ReservedRead, ResponseReservation, ValueReservation,
+    limits::SCAN_TIME_MS_MAX, reserve_for_patch,
 };
 use kvstore_types::{
     Entry, Header, Key, Page, Projection, RangeQuery, Timestamp, Value, WriteBatch,
     limits::{INLINE_VALUE_BYTES_MAX, PAGE_ENTRIES_MAX},
 };
 
-use super::database::{Database, decode_tip};
+use super::database::{DatabaseGeneration, decode_tip};
 use crate::{
     engine::{PrefetchedHeaders, ReadTier},
     limits::SCAN_CACHED_RECORDS_MAX,
     mapped,
     storage_engine::{
-        ReadMode, Span, StorageEngine, Table,
+        ReadMode, ScanRange, StorageEngine, Table,
         layout::{EntryRecord, POSITION_KEY, key_after, value_key},
     },
     write_back::{
-        entry_cache::{CachedEntry, FillTicket, Lookup},
+        entry_cache::{CachedEntry, EntryCacheLookup, FillTicket},
         overlay,
-        write_set::Overlay,
+        write_set::DirtyKeyOverlay,
     },
 };
 
@@ -60,7 +60,7 @@ pub(super) fn read_stored_value<T: StorageEngine>(
         .transpose()
 }
 
-impl<T: StorageEngine> Database<T> {
+impl<T: StorageEngine> DatabaseGeneration<T> {
     pub(super) fn visit_cached(
         &self,
         keys: &[&str],
@@ -99,7 +99,7 @@ impl<T: StorageEngine> Database<T> {
         budget: &Budget,
     ) -> Result<Option<Entry>, EngineError> {
         let ticket = match self.cache.find(key, tier)? {
-            Lookup::Hit(known) => {
+            EntryCacheLookup::Hit(known) => {
                 let Some(CachedEntry { header, value }) =
                     known.entry.as_ref().filter(|cached| cached.header.is_live(now))
                 else {
@@ -119,7 +119,7 @@ impl<T: StorageEngine> Database<T> {
                     value: bytes,
                 }));
             }
-            Lookup::Miss(ticket) => ticket,
+            EntryCacheLookup::Miss(ticket) => ticket,
         };
         let stored = self.storage.get(Table::Entries, key.as_bytes(), None, read_mode(tier))?;
         let Some(record) = decode_live_record(key, stored.as_deref(), now)? else {
@@ -236,7 +236,7 @@ impl<T: StorageEngine> Database<T> {
         &self,
         now: Timestamp,
         tier: ReadTier,
-    ) -> Result<(ReadView<'_, T>, Overlay, Timestamp), EngineError> {
+    ) -> Result<(ReadView<'_, T>, DirtyKeyOverlay, Timestamp), EngineError> {
         let (snapshot, dirty) = self.snapshot(tier)?;
         let view = ReadView { storage: &self.storage, snapshot, mode: read_mode(tier) };
         if !dirty.is_empty() {
@@ -255,7 +255,7 @@ impl<T: StorageEngine> Database<T> {
         keys: &[Key],
         now: Timestamp,
         budget: &Budget,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
         let (view, dirty, now) = self.view(now, ReadTier::Disk)?;
         let mut reservation = ResponseReservation::new(budget);
         let mut entries = Vec::with_capacity(keys.len());
@@ -289,7 +289,7 @@ impl<T: StorageEngine> Database<T> {
         now: Timestamp,
         tier: ReadTier,
         budget: &Budget,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, EngineError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
         let read = || {
             let (now, mut reservation) =
                 (now.max(self.position().stamp), ResponseReservation::new(budget));
@@ -316,7 +316,7 @@ impl<T: StorageEngine> Database<T> {
         now: Timestamp,
         tier: ReadTier,
         budget: &Budget,
-    ) -> Result<Reserved<Page>, EngineError> {
+    ) -> Result<ReservedRead<Page>, EngineError> {
         let applied = self.position().revision;
         let (view, dirty, now) = self.view(now, tier)?;
         let mut page = view.page(scan, now, budget)?;
@@ -385,7 +385,7 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
         scan: &RangeQuery,
         now: Timestamp,
         budget: &Budget,
-    ) -> Result<Reserved<Page>, EngineError> {
+    ) -> Result<ReservedRead<Page>, EngineError> {
         let (mut page, mut reservation) = (Page::default(), ResponseReservation::new(budget));
         let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
         let deadline = Instant::now() + Duration::from_millis(SCAN_TIME_MS_MAX);
@@ -455,7 +455,7 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
 }
 
 /// Returns the part of a query's range that remains after the key `after`.
-fn remaining_span(scan: &RangeQuery, after: Option<&[u8]>) -> Span {
+fn remaining_span(scan: &RangeQuery, after: Option<&[u8]>) -> ScanRange {
     let (mut lower, mut upper) = (scan.range.lower().to_vec(), scan.range.upper());
     match (after, scan.reverse) {
         (Some(after), false) => lower = lower.max(key_after(after)),
@@ -464,7 +464,7 @@ fn remaining_span(scan: &RangeQuery, after: Option<&[u8]>) -> Span {
         }
         (None, _) => {}
     }
-    Span { lower, upper, reverse: scan.reverse }
+    ScanRange { lower, upper, reverse: scan.reverse }
 }
 
 fn decode_stored_key(bytes: &[u8]) -> Result<Key, EngineError> {

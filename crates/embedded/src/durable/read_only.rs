@@ -14,8 +14,8 @@ use super::{
 use crate::{
     data_dir::{data_directory, open_errors::file_error},
     limits::CHECK_MEMORY_MB,
-    log::wal::{RecordId, Recovery, mark::AppliedPosition},
-    storage_engine::{StorageEngine, layout::Tip},
+    log::wal::{RecordId, WalRecovery, mark::AppliedPosition},
+    storage_engine::{StorageEngine, layout::AppliedLogTip},
 };
 
 /// The memory needed to read a single record, in MiB.
@@ -24,7 +24,7 @@ const TIP_MEMORY_MB: u64 = 32;
 /// A read-only storage engine and the log that startup would replay.
 pub(crate) struct ReadOnlyDatabase<T> {
     pub(crate) storage: T,
-    pub(crate) log: Recovery,
+    pub(crate) log: WalRecovery,
 }
 
 impl<T: StorageEngine> ReadOnlyDatabase<T> {
@@ -34,7 +34,7 @@ impl<T: StorageEngine> ReadOnlyDatabase<T> {
         // An unreadable tip means that the storage engine is corrupt, not the log, so the log is
         // still read.
         let applied = stored_tip(&storage).unwrap_or_default().record;
-        let log = Recovery::read(&path.join(WAL_DIR), identity, applied)
+        let log = WalRecovery::read(&path.join(WAL_DIR), identity, applied)
             .map_err(|error| file_error("the log", &error))?;
         Ok(Self { storage, log })
     }
@@ -55,7 +55,7 @@ pub(crate) fn applied_position<T: StorageEngine>(
 }
 
 /// Returns the tip of the storage engine in this directory, ignoring any log.
-pub(crate) fn tip<T: StorageEngine>(path: &Path) -> Result<Tip, OpenError> {
+pub(crate) fn tip<T: StorageEngine>(path: &Path) -> Result<AppliedLogTip, OpenError> {
     stored_tip(&T::open_read_only(path, TIP_MEMORY_MB)?)
         .map_err(|error| OpenError::Corrupt(error.to_string()))
 }

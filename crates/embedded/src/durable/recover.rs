@@ -6,7 +6,7 @@ use std::{path::Path, sync::Arc};
 use kvstore_storage::{EngineError, OpenError, Position};
 
 use super::{
-    database::{Database, EngineContext, WAL_DIR, stored_tip},
+    database::{DatabaseGeneration, EngineContext, WAL_DIR, stored_tip},
     write_back::WhenFull,
 };
 use crate::{
@@ -18,17 +18,17 @@ use crate::{
         commit_record::CommitRecord,
         local::LocalLog,
         wal::{
-            Record, Recovery, WriteAheadLog,
+            RawWalRecord, WalRecovery, WriteAheadLog,
             mark::{self, AppliedPosition, StoredHighWaterMark, missing_writes_error},
         },
     },
-    storage_engine::{StorageEngine, layout::Tip},
+    storage_engine::{StorageEngine, layout::AppliedLogTip},
     write_back::write_set::FillLevel,
 };
 
 /// A database whose log has been replayed.
 pub(super) struct RecoveredDatabase<T> {
-    pub(super) database: Database<T>,
+    pub(super) database: DatabaseGeneration<T>,
     pub(super) log: Arc<LocalLog>,
     /// Whether the log had an unreadable tail that was truncated.
     pub(super) was_truncated: bool,
@@ -48,7 +48,7 @@ pub(super) fn recover<T: StorageEngine>(
     let unreadable = |error: std::io::Error| {
         file_error(format_args!("the log in {}", path.join(WAL_DIR).display()), &error)
     };
-    let log = Recovery::read(&path.join(WAL_DIR), directory.identity(), tip.record)
+    let log = WalRecovery::read(&path.join(WAL_DIR), directory.identity(), tip.record)
         .map_err(unreadable)?;
     let position = position_after_replay(tip, &log).map_err(startup_error)?;
     if !mark::accepts_loss(directory.root()) {
@@ -67,7 +67,8 @@ pub(super) fn recover<T: StorageEngine>(
         config.budget.sub_budget(config.budget.limit() / 2),
     );
     let local = Arc::new(LocalLog::new(wal, feed, context.archive.clone()));
-    let database = Database::new(storage, path.clone(), tip, Arc::clone(&local) as _, context);
+    let database =
+        DatabaseGeneration::new(storage, path.clone(), tip, Arc::clone(&local) as _, context);
     log.replay(|record| replay(&database, record))
         .and_then(|()| database.write_back(WhenFull::Fail))
         .map_err(startup_error)?;
@@ -80,7 +81,7 @@ fn check_no_loss(
     database: &Path,
     high_water_mark: Option<&StoredHighWaterMark>,
     position: AppliedPosition,
-    log: &Recovery,
+    log: &WalRecovery,
 ) -> Result<(), OpenError> {
     let corruption =
         log.corruption().map(|corruption| (corruption.has_later_records, corruption.to_string()));
@@ -110,7 +111,10 @@ fn add_archive_hint(root: &Path, error: OpenError) -> OpenError {
     }
 }
 
-fn replay<T: StorageEngine>(database: &Database<T>, record: Record) -> Result<(), EngineError> {
+fn replay<T: StorageEngine>(
+    database: &DatabaseGeneration<T>,
+    record: RawWalRecord,
+) -> Result<(), EngineError> {
     database.apply_logged(record.id, &CommitRecord::decode(&record.entry_headers, record.values)?);
     if database.dirty.lock().fill_level(database.dirty_bytes_max) != FillLevel::BelowLimit {
         database.storage.wait_for_capacity();
@@ -121,8 +125,8 @@ fn replay<T: StorageEngine>(database: &Database<T>, record: Record) -> Result<()
 
 /// Returns the position that the state at `tip` reaches after `log` is replayed.
 pub(crate) fn position_after_replay(
-    tip: Tip,
-    log: &Recovery,
+    tip: AppliedLogTip,
+    log: &WalRecovery,
 ) -> Result<AppliedPosition, EngineError> {
     let (last, headers) = log.last();
     let position =
@@ -130,7 +134,7 @@ pub(crate) fn position_after_replay(
     Ok(AppliedPosition { record: last.number, position })
 }
 
-fn log_truncation(log: &Recovery, quarantined: &Path, last: Position) {
+fn log_truncation(log: &WalRecovery, quarantined: &Path, last: Position) {
     let Some(corruption) = log.corruption() else { return };
     let (quarantined, last_revision) = (quarantined.display(), last.revision.0);
     if corruption.has_later_records {

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     DurableEngine,
-    database::{Database, stored_meta, stored_tip},
+    database::{DatabaseGeneration, stored_meta, stored_tip},
     verify::verify,
     write_back::WhenFull,
 };
@@ -18,7 +18,7 @@ use crate::{
     limits::CHECK_MEMORY_MB,
     log::{archive_retention::RetainedLog, commit_record::CommitRecord, wal::RecordId},
     replica::{Replica, SnapshotOrigin},
-    state::State as _,
+    state::AppliedState as _,
     storage_engine::StorageEngine,
 };
 
@@ -28,7 +28,7 @@ impl<T: StorageEngine> DurableEngine<T> {
     }
 
     /// Prepares the data to bootstrap a cluster under `id` the next time it is opened. `origin` is
-    /// the store's archive name up to now.
+    /// the name under which the store has been archived so far.
     pub fn bootstrap_cluster(&self, id: &str, origin: &str) -> Result<(), EngineError> {
         let database = self.database.load();
         database.write_back(WhenFull::Fail)?;
@@ -60,7 +60,7 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
     }
 
     fn persisted(&self) -> Result<RecordId, EngineError> {
-        self.database.load().persisted()
+        self.database.load().last_flushed_record()
     }
 
     fn inspect_snapshot(
@@ -106,7 +106,7 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
             .and_then(|storage| Ok((stored_tip(&storage)?, storage)))
             .inspect_err(|_| directory.discard(&next))?;
         directory.switch_to(&next).map_err(|error| EngineError::Write(error.to_string()))?;
-        self.database.store(Arc::new(Database::new(
+        self.database.store(Arc::new(DatabaseGeneration::new(
             storage,
             next,
             tip,

@@ -4,7 +4,7 @@
 use kvstore_storage::{OpenError, Position};
 
 use super::{
-    database::{Database, EngineContext},
+    database::{DatabaseGeneration, EngineContext},
     recover::{RecoveredDatabase, recover},
 };
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
 pub(super) fn start_standalone<T: StorageEngine>(
     storage: T,
     context: &EngineContext,
-) -> Result<Database<T>, OpenError> {
+) -> Result<DatabaseGeneration<T>, OpenError> {
     let directory = &context.directory;
     let (root, path) = (directory.root(), directory.current());
     let high_water_mark = StoredHighWaterMark::read(root, directory.identity(), &path);
@@ -54,14 +54,14 @@ pub(super) fn start_standalone<T: StorageEngine>(
         );
     }
     let floor = directory.lineage().revision_floor;
-    let is_restored = directory
+    let is_newly_restored = directory
         .restored_at()
         .is_some_and(|at| (at.0 > 0 || floor.is_some()) && at == applied.position.revision);
     let skipped = match lost {
         Some(lost) => Some((lost, RESTORED_REVISIONS_SKIPPED)),
-        // Even if the data reaches the high-water mark, later writes may have been lost, so their
-        // revisions are skipped too.
-        None if accepts_loss || is_restored => Some((
+        // After a restore or an accepted data loss, later writes may have been lost even if the
+        // data reaches the high-water mark. Skip the revisions that they may have used.
+        None if accepts_loss || is_newly_restored => Some((
             Position { revision: floor.unwrap_or_default(), ..Position::default() },
             RESTORED_REVISIONS_SKIPPED,
         )),
@@ -71,7 +71,7 @@ pub(super) fn start_standalone<T: StorageEngine>(
     if let Some((lost, revisions)) = skipped {
         database.skip_revisions(lost, revisions).map_err(startup_error)?;
     }
-    if is_restored && directory.lineage().tokens == TokenPolicy::Drop {
+    if is_newly_restored && directory.lineage().tokens == TokenPolicy::Drop {
         database.delete_access_document().map_err(startup_error)?;
     }
     if accepts_loss {

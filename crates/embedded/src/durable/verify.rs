@@ -6,7 +6,7 @@ use std::{ops::ControlFlow, path::Path};
 use kvstore_storage::{EngineError, OpenError};
 use tokio_util::sync::CancellationToken;
 
-use crate::storage_engine::{ReadMode, Span, StorageEngine, Table};
+use crate::storage_engine::{ReadMode, ScanRange, StorageEngine, Table};
 
 /// Verification runs while the node serves requests, so it uses very little cache.
 const MEMORY_MB: u64 = 32;
@@ -34,6 +34,6 @@ pub(super) fn verify<T: StorageEngine>(
     [Table::Entries, Table::Values, Table::Expiry, Table::Idempotency, Table::Meta]
         .into_iter()
         .try_for_each(|table| {
-            storage.scan(table, Span::default(), None, ReadMode::Uncached, visit).map(drop)
+            storage.scan(table, ScanRange::default(), None, ReadMode::Uncached, visit).map(drop)
         })
 }

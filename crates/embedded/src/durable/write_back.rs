@@ -16,13 +16,13 @@ use std::{
 use arc_swap::ArcSwap;
 use kvstore_storage::EngineError;
 
-use super::database::Database;
+use super::database::DatabaseGeneration;
 use crate::{
     engine::ReadTier,
     storage_engine::StorageEngine,
     write_back::{
         signal::WriteBackSignal,
-        write_set::{DirtyQueue, FillLevel, Overlay, WriteSet},
+        write_set::{DirtyKeyOverlay, DirtyQueue, FillLevel, WriteSet},
     },
 };
 
@@ -40,12 +40,13 @@ const NICENESS: i32 = 5;
 pub(crate) enum WhenFull {
     /// Wait until the storage engine accepts writes again.
     Wait,
-    /// Return an error. The write-back thread then waits for space instead of the caller. At
-    /// startup, the reserve is released and the database is opened again.
+    /// Return an error, and leave it to the write-back thread to wait for space. If the error
+    /// occurs during startup, the engine releases the disk space reserve and opens the database
+    /// again.
     Fail,
 }
 
-impl<T: StorageEngine> Database<T> {
+impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Writes all dirty data to the storage engine.
     pub(crate) fn write_back(&self, when_full: WhenFull) -> Result<(), EngineError> {
         let until = self.tip().record.number;
@@ -134,16 +135,16 @@ impl<T: StorageEngine> Database<T> {
     pub(crate) fn snapshot(
         &self,
         tier: ReadTier,
-    ) -> Result<(T::Snapshot<'_>, Overlay), EngineError> {
+    ) -> Result<(T::Snapshot<'_>, DirtyKeyOverlay), EngineError> {
         *self.last_scan_at.lock() = Some(Instant::now());
         if self.written_back.load(Ordering::Acquire) >= self.tip().record.number {
-            return Ok((self.storage.snapshot(), Overlay::new()));
+            return Ok((self.storage.snapshot(), DirtyKeyOverlay::new()));
         }
         if tier != ReadTier::Disk {
             return Err(EngineError::WouldBlock);
         }
         if self.try_write_back() {
-            return Ok((self.storage.snapshot(), Overlay::new()));
+            return Ok((self.storage.snapshot(), DirtyKeyOverlay::new()));
         }
         // Holding the lock prevents data from leaving the dirty queue between taking the snapshot
         // and building the overlay.
@@ -163,7 +164,7 @@ pub(crate) struct WriteBack {
 
 impl WriteBack {
     pub(crate) fn start<T: StorageEngine>(
-        database: &Arc<ArcSwap<Database<T>>>,
+        database: &Arc<ArcSwap<DatabaseGeneration<T>>>,
         signal: &Arc<WriteBackSignal>,
     ) -> std::io::Result<Self> {
         let (database, thread_signal) = (Arc::clone(database), Arc::clone(signal));

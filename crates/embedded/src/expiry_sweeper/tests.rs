@@ -9,7 +9,7 @@ use super::*;
 use crate::{
     clock_discipline::tests::SimulatedClock,
     config::EmbeddedConfig,
-    engine::{Proposal, ReadTier},
+    engine::{ReadTier, WriteProposal},
     memory::MemoryEngine,
     rocksdb::{RocksEngine, deletes_skipped_by},
 };
@@ -45,7 +45,7 @@ impl<E: Engine> SweeperHarness<E> {
         };
         let batch = Arc::new(WriteBatch::new(keys.map(item).collect(), None).expect("a batch"));
         let outcome =
-            self.committer.submit(Proposal { batch, headers: None }).await.expect("a write");
+            self.committer.submit(WriteProposal { batch, headers: None }).await.expect("a write");
         assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}");
     }
 

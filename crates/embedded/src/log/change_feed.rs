@@ -19,16 +19,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_storage::{Budget, EngineError, Reserved};
+use kvstore_storage::{Budget, EngineError, ReservedRead};
 use kvstore_types::{FeedCursor, FeedPage, FeedQuery};
 use parking_lot::RwLock;
 use tokio::sync::oneshot;
 
 pub use self::waiters::MatchingRecords;
-pub(crate) use self::waiters::Wakeup;
+pub(crate) use self::waiters::WatcherWakeup;
 use self::{
     applied::{AppliedRecord, cursor_after},
-    history::History,
+    history::ReadableLog,
     latest::LatestRecords,
     page::FeedPageBuilder,
     waiters::FeedWaiters,
@@ -46,7 +46,7 @@ use crate::{
 /// The change feed of one log.
 pub struct ChangeFeed {
     budget: Budget,
-    history: Arc<dyn History>,
+    history: Arc<dyn ReadableLog>,
     tail: RwLock<FeedTail>,
     opened_at: RecordId,
 }
@@ -60,8 +60,9 @@ pub(crate) struct ReadableRange {
 /// The state at the end of the applied log.
 struct FeedTail {
     end: FeedCursor,
-    /// The last record covered by an installed Raft snapshot. Local log entries up to this point
-    /// may never have been committed.
+    /// The last record covered by an installed Raft snapshot. The feed must not serve local log
+    /// entries up to this record, because they might be uncommitted entries that the snapshot
+    /// replaced.
     snapshot_record: u64,
     latest: LatestRecords,
     waiters: FeedWaiters,
@@ -74,7 +75,7 @@ pub(crate) struct WatchRegistration {
     id: u64,
     /// The end of the feed when the wait began.
     since: FeedCursor,
-    woken: oneshot::Receiver<Wakeup>,
+    woken: oneshot::Receiver<WatcherWakeup>,
 }
 
 impl WatchRegistration {
@@ -83,7 +84,7 @@ impl WatchRegistration {
     pub(crate) async fn wait_until(
         &mut self,
         deadline: tokio::time::Instant,
-    ) -> Result<Wakeup, FeedCursor> {
+    ) -> Result<WatcherWakeup, FeedCursor> {
         if let Ok(woken) = tokio::time::timeout_at(deadline, &mut self.woken).await {
             // A closed feed may still receive records without waking anyone, so the cursor must not
             // advance.
@@ -132,7 +133,7 @@ impl ChangeFeed {
     }
 
     /// Creates the feed for a log that has been applied up to `end`.
-    pub fn new(history: Arc<dyn History>, end: FeedCursor, budget: Budget) -> Self {
+    pub fn new(history: Arc<dyn ReadableLog>, end: FeedCursor, budget: Budget) -> Self {
         let tail = FeedTail {
             end,
             snapshot_record: 0,
@@ -184,7 +185,7 @@ impl ChangeFeed {
     }
 
     /// Returns the underlying log and its readable range, for callers that read entire records.
-    pub(crate) fn history(&self) -> (&dyn History, ReadableRange) {
+    pub(crate) fn history(&self) -> (&dyn ReadableLog, ReadableRange) {
         let tail = self.tail.read();
         (&*self.history, ReadableRange { after: tail.snapshot_record, end: tail.end })
     }
@@ -219,7 +220,10 @@ impl ChangeFeed {
 
     /// Registers a watcher that has read everything. Returns `None` if there are records after its
     /// cursor.
-    pub(crate) fn wait(self: &Arc<Self>, query: &FeedQuery) -> Option<WatchRegistration> {
+    pub(crate) fn register_watcher(
+        self: &Arc<Self>,
+        query: &FeedQuery,
+    ) -> Option<WatchRegistration> {
         let mut tail = self.tail.write();
         if tail.end.record != query.after.record {
             return None;
@@ -245,7 +249,7 @@ impl ChangeFeed {
         query: &FeedQuery,
         matches: &MatchingRecords,
         tier: ReadTier,
-    ) -> Result<Reserved<FeedPage>, EngineError> {
+    ) -> Result<ReservedRead<FeedPage>, EngineError> {
         self.read_until(
             query,
             matches,
@@ -260,7 +264,7 @@ impl ChangeFeed {
         matches: &MatchingRecords,
         tier: ReadTier,
         deadline: Instant,
-    ) -> Result<Reserved<FeedPage>, EngineError> {
+    ) -> Result<ReservedRead<FeedPage>, EngineError> {
         let (end, snapshot_record) = {
             let tail = self.tail.read();
             (tail.end, tail.snapshot_record)
@@ -298,7 +302,7 @@ impl ChangeFeed {
         // Use the canonical end cursor, which differs from `next` if the log continues in a new
         // file.
         let next = if next.record == end.record { end } else { next };
-        Ok(Reserved {
+        Ok(ReservedRead {
             value: FeedPage { events: page.events, next },
             reservation: page.reservation,
         })

@@ -15,7 +15,7 @@ use super::{
         mark::{AppliedPosition, HighWaterMark},
     },
 };
-use crate::{config::ChangeRetention, state::State};
+use crate::{config::ChangeRetention, state::AppliedState};
 
 /// The log of one database.
 pub(crate) struct LocalLog {
@@ -66,7 +66,7 @@ impl LocalLog {
 }
 
 impl CommitLog for LocalLog {
-    fn commit(&self, record: CommitRecord, state: &dyn State) -> Result<(), EngineError> {
+    fn commit(&self, record: CommitRecord, state: &dyn AppliedState) -> Result<(), EngineError> {
         let id = self.append(&record)?;
         state.apply(id, &record)?;
         let end = self.wal.lock().end();

@@ -1,9 +1,9 @@
 //! The [`CommitLog`] trait makes the result of each commit group durable and defines the order in
 //! which records are applied.
 //!
-//! 1. `commit/` evaluates a group against a `State` and produces a `CommitRecord`.
-//! 2. The commit log makes the record durable and applies it to the `State` (`state.rs`), which
-//!    `durable/` implements.
+//! 1. `commit/` evaluates a group against a `AppliedState` and produces a `CommitRecord`.
+//! 2. The commit log makes the record durable and applies it to the `AppliedState` (`state.rs`),
+//!    which `durable/` implements.
 //! 3. The change feed (`change_feed.rs`) publishes the record to watchers.
 //!
 //! On a standalone node, the commit log is the write-ahead log (`local.rs`).
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use kvstore_storage::EngineError;
 
 use self::{change_feed::ChangeFeed, commit_record::CommitRecord, wal::LogStats};
-use crate::{config::ChangeRetention, state::State};
+use crate::{config::ChangeRetention, state::AppliedState};
 
 /// Orders commit records, makes them durable and applies them.
 pub trait CommitLog: Send + Sync {
@@ -29,7 +29,7 @@ pub trait CommitLog: Send + Sync {
     /// # Errors
     /// After [`EngineError::Write`], it is unknown whether the record will be applied, and nothing
     /// more may be committed. After any other error, the record will never be applied.
-    fn commit(&self, record: CommitRecord, state: &dyn State) -> Result<(), EngineError>;
+    fn commit(&self, record: CommitRecord, state: &dyn AppliedState) -> Result<(), EngineError>;
 
     /// Returns whether a group that changed nothing, for example because its conditions failed,
     /// must still be logged. A cluster needs this. Once a client has seen its write rejected, a

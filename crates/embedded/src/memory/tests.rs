@@ -7,10 +7,10 @@ use kvstore_types::{IdempotencyKey, Item, Mutation, Outcome, limits::IDEMPOTENCY
 
 use super::{records::IdempotencyRecords, *};
 
-fn put(key: &str, idempotency: Option<&str>) -> Proposal {
+fn put(key: &str, idempotency: Option<&str>) -> WriteProposal {
     let mutation = Mutation::Put { value: "value".into(), ttl: None };
     let item = Item { key: Key::new(key).unwrap(), mutation, condition: None };
-    Proposal {
+    WriteProposal {
         batch: Arc::new(WriteBatch::one(
             item,
             idempotency.map(|key| IdempotencyKey::new(key).unwrap()),
@@ -19,7 +19,7 @@ fn put(key: &str, idempotency: Option<&str>) -> Proposal {
     }
 }
 
-fn apply(engine: &MemoryEngine, proposal: Proposal, at: i64) -> Outcome {
+fn apply(engine: &MemoryEngine, proposal: WriteProposal, at: i64) -> Outcome {
     let at = Timestamp::from_micros(at);
     engine.apply(&[proposal], at).unwrap().remove(0).unwrap()
 }

@@ -9,9 +9,9 @@ use crate::storage_engine::Table;
 pub(super) const ENTRIES: &str = "default";
 pub(super) const VALUES: &str = "values";
 pub(super) const EXPIRY: &str = "expiry";
-pub(super) const REQUESTS: &str = "requests";
+pub(super) const IDEMPOTENCY: &str = "requests";
 pub(super) const META: &str = "meta";
-pub(super) const COLUMN_FAMILIES: [&str; 5] = [ENTRIES, VALUES, EXPIRY, REQUESTS, META];
+pub(super) const COLUMN_FAMILIES: [&str; 5] = [ENTRIES, VALUES, EXPIRY, IDEMPOTENCY, META];
 
 /// The property that holds the total size of all blob files.
 pub(super) const BLOB_BYTES: &str = "rocksdb.total-blob-file-size";

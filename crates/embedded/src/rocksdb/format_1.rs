@@ -27,7 +27,7 @@ use rocksdb::{DB, Direction, ErrorKind, IteratorMode, ReadOptions, WriteBatch};
 
 use super::{
     backpressure,
-    column_families::{ENTRIES, EXPIRY, META, REQUESTS, column_family, flush},
+    column_families::{ENTRIES, EXPIRY, IDEMPOTENCY, META, column_family, flush},
     corruption::{CorruptionState, data_file_in_error},
     errors::{open_error, read_error, write_error},
     options::{SharedResources, without_wal},
@@ -47,8 +47,8 @@ use crate::{
         wal::mark::{self, ACCEPT_LOSS_FILE},
     },
     storage_engine::layout::{
-        EntryRecord, POSITION_KEY, Placement, QUEUE_PREFIX, Tip, encode_expiry, expiry_key,
-        idempotency_record_key, parse_queue_key,
+        AppliedLogTip, EntryRecord, POSITION_KEY, QUEUE_PREFIX, ValuePlacement, encode_expiry,
+        expiry_key, idempotency_record_key, parse_queue_key,
     },
 };
 
@@ -246,7 +246,7 @@ pub(crate) fn is_format_1(db: &DB) -> Result<bool, EngineError> {
     Ok(db
         .get_cf(column_family(db, META)?, POSITION_KEY)
         .map_err(read_error)?
-        .is_some_and(|position| Tip::is_format_1(&position)))
+        .is_some_and(|position| AppliedLogTip::is_format_1(&position)))
 }
 
 /// Migrates a database to format 2. Does nothing if it already has that format, or if it has a
@@ -262,7 +262,7 @@ pub(crate) fn convert(
     if corruption.description().is_some() || !is_format_1(db).unwrap_or_default() {
         return Ok(());
     }
-    match (Migration { db, resources, corruption })
+    match (Format1Migration { db, resources, corruption })
         .run(log_quarantine_dir(directory, path).exists())
     {
         Err(EngineError::Corrupt(_)) if corruption.description().is_some() => Ok(()),
@@ -272,13 +272,13 @@ pub(crate) fn convert(
 
 type KeyAndValue = (Box<[u8]>, Box<[u8]>);
 
-struct Migration<'a> {
+struct Format1Migration<'a> {
     db: &'a DB,
     resources: &'a SharedResources,
     corruption: &'a CorruptionState,
 }
 
-impl Migration<'_> {
+impl Format1Migration<'_> {
     fn run(&self, has_lost_writes: bool) -> Result<(), EngineError> {
         let mut tip = decode_tip(
             self.db
@@ -324,7 +324,7 @@ impl Migration<'_> {
                 write.put_cf(
                     expiry,
                     expiry_key(&key, header.revision, at),
-                    encode_expiry(Placement::of(header.value_len)),
+                    encode_expiry(ValuePlacement::of(header.value_len)),
                 );
                 self.put_if_large(&mut write)?;
             }
@@ -334,10 +334,10 @@ impl Migration<'_> {
 
     /// Adds each idempotency record's size to its queue entry, and returns the total size.
     fn migrate_idempotency_queue(&self) -> Result<u64, EngineError> {
-        let requests = column_family(self.db, REQUESTS)?;
+        let requests = column_family(self.db, IDEMPOTENCY)?;
         let (mut write, mut bytes) = (WriteBatch::default(), 0);
         for queued in
-            self.records(REQUESTS, IteratorMode::From(&[QUEUE_PREFIX], Direction::Forward))?
+            self.records(IDEMPOTENCY, IteratorMode::From(&[QUEUE_PREFIX], Direction::Forward))?
         {
             let (queued, _) = queued?;
             let corrupt = || EngineError::Corrupt("the queue of idempotency records".into());

@@ -173,8 +173,9 @@ impl SharedResources {
         // Writes continue in another buffer while earlier ones are being flushed. The write buffer
         // manager bounds the total memory.
         options.set_max_write_buffer_number(6);
-        // With few compaction threads, files accumulate at level 0. `backpressure.rs` throttles
-        // writers instead of RocksDB, whose stalls have no time limit and also delay flushes.
+        // With few compaction threads, files accumulate at level 0. RocksDB's own write stalls have
+        // no time limit and also delay flushes, so they are disabled, and `backpressure.rs`
+        // throttles writers instead.
         options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_UNLIMITED);
         options.set_level_zero_stop_writes_trigger(LEVEL_0_FILES_UNLIMITED);
         // Compact files with many tombstones early, because range scans and the expiry sweeper must

@@ -28,7 +28,7 @@ use crate::{
     durable::DurableEngine,
     engine::EngineStats,
     limits::SCAN_CACHED_RECORDS_MAX,
-    storage_engine::{ReadMode, Span, StorageEngine, Table},
+    storage_engine::{ReadMode, ScanRange, StorageEngine, Table},
     write_back::write_set::WriteSet,
 };
 
@@ -142,7 +142,7 @@ impl StorageEngine for RocksStorage {
     fn scan<B>(
         &self,
         table: Table,
-        span: Span,
+        span: ScanRange,
         snapshot: Option<&Self::Snapshot<'_>>,
         mode: ReadMode,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<B>, EngineError>,
@@ -150,7 +150,7 @@ impl StorageEngine for RocksStorage {
         if span.is_empty() {
             return Ok(None);
         }
-        let Span { lower, upper, reverse } = span;
+        let ScanRange { lower, upper, reverse } = span;
         let mut options = read_options(snapshot, mode);
         options.set_iterate_lower_bound(lower);
         if let Some(upper) = upper {

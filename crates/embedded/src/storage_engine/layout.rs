@@ -5,8 +5,8 @@
 //! | `entries` | key | entry record |
 //! | `values` | key, 0, revision | out-of-line value |
 //! | `expiry` | expiry time, revision, key | whether the value is inline |
-//! | `requests` | `k`, idempotency key | idempotency record |
-//! | `requests` | `q`, timestamp, idempotency key | size of the record and this queue entry |
+//! | `idempotency` | `k`, idempotency key | idempotency record |
+//! | `idempotency` | `q`, timestamp, idempotency key | size of the record and this queue entry |
 //! | `meta` | name | applied position, clock state or cluster state |
 //!
 //! Numbers in keys are big-endian, so they sort in numeric order. Keys never contain a zero byte,
@@ -49,12 +49,12 @@ const POSITION_FORMAT: u8 = 2;
 const FIRST_POSITION_FORMAT: u8 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Placement {
+pub(crate) enum ValuePlacement {
     Inline = 0,
     OutOfLine = 1,
 }
 
-impl Placement {
+impl ValuePlacement {
     pub(crate) const fn of(value_len: u64) -> Self {
         if is_out_of_line(value_len) { Self::OutOfLine } else { Self::Inline }
     }
@@ -72,7 +72,7 @@ pub(crate) struct EntryRecord<'a> {
 impl<'a> EntryRecord<'a> {
     pub(crate) fn encode(header: &Header, value: &Value, out: &mut Vec<u8>) {
         let (bytes, media_type) = (&value.bytes, &value.media_type);
-        let placement = Placement::of(header.value_len);
+        let placement = ValuePlacement::of(header.value_len);
         out.clear();
         out.extend_from_slice(&[
             if media_type.is_some() { TYPED_RECORD_FORMAT } else { RECORD_FORMAT },
@@ -84,7 +84,7 @@ impl<'a> EntryRecord<'a> {
             out.push(media_type.as_str().len() as u8);
             out.extend_from_slice(media_type.as_str().as_bytes());
         }
-        if placement == Placement::Inline {
+        if placement == ValuePlacement::Inline {
             out.extend_from_slice(bytes);
         }
     }
@@ -125,7 +125,7 @@ fn take_media_type<'a>(rest: &mut &'a [u8]) -> Result<&'a str, DecodeError> {
 }
 
 /// The key prefix of an idempotency record.
-pub(crate) const RECORD_PREFIX: u8 = b'k';
+pub(crate) const IDEMPOTENCY_RECORD_PREFIX: u8 = b'k';
 /// The key prefix of an entry in the idempotency eviction queue.
 pub(crate) const QUEUE_PREFIX: u8 = b'q';
 
@@ -139,7 +139,7 @@ pub(crate) fn key_after(key: &[u8]) -> Vec<u8> {
 }
 
 pub(crate) fn idempotency_record_key(key: &str) -> Vec<u8> {
-    [&[RECORD_PREFIX], key.as_bytes()].concat()
+    [&[IDEMPOTENCY_RECORD_PREFIX], key.as_bytes()].concat()
 }
 
 pub(crate) fn queue_key(stamp: Timestamp, key: &str) -> Vec<u8> {
@@ -189,29 +189,29 @@ pub(crate) fn parse_expiry_key(bytes: &[u8]) -> Result<(Timestamp, Revision, Key
 }
 
 /// Encodes the value of an expiry index record.
-pub(crate) const fn encode_expiry(placement: Placement) -> [u8; 1] {
+pub(crate) const fn encode_expiry(placement: ValuePlacement) -> [u8; 1] {
     [placement as u8]
 }
 
-pub(crate) const fn decode_expiry(bytes: &[u8]) -> Result<Placement, DecodeError> {
+pub(crate) const fn decode_expiry(bytes: &[u8]) -> Result<ValuePlacement, DecodeError> {
     match bytes {
         [] => Err(DecodeError::Truncated),
-        [0] => Ok(Placement::Inline),
-        [1] => Ok(Placement::OutOfLine),
+        [0] => Ok(ValuePlacement::Inline),
+        [1] => Ok(ValuePlacement::OutOfLine),
         _ => Err(DecodeError::OutOfRange),
     }
 }
 
 /// The position up to which a state has applied the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Tip {
+pub(crate) struct AppliedLogTip {
     pub(crate) position: Position,
     /// The last applied log record.
     pub(crate) record: RecordId,
     pub(crate) idempotency_bytes: u64,
 }
 
-impl Tip {
+impl AppliedLogTip {
     pub(crate) fn is_format_1(stored: &[u8]) -> bool {
         stored.first() == Some(&FIRST_POSITION_FORMAT)
     }
@@ -328,7 +328,7 @@ mod tests {
         }
         written[0] = 9;
         assert_eq!(EntryRecord::decode(&written), Err(DecodeError::UnknownFormat(9)));
-        assert_eq!(Tip::decode(&[9]), Err(DecodeError::UnknownFormat(9)));
+        assert_eq!(AppliedLogTip::decode(&[9]), Err(DecodeError::UnknownFormat(9)));
     }
 
     #[test]
@@ -336,27 +336,30 @@ mod tests {
         let stored = [1, 7, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0];
         let position = Position { revision: Revision(7), stamp: Timestamp::from_micros(8) };
         assert_eq!(
-            Tip::decode(&stored),
-            Ok(Tip { position, record: RecordId::default(), idempotency_bytes: 9 })
+            AppliedLogTip::decode(&stored),
+            Ok(AppliedLogTip { position, record: RecordId::default(), idempotency_bytes: 9 })
         );
-        assert_eq!(Tip::decode(&stored[..24]), Err(DecodeError::Truncated));
-        assert_eq!(Tip::decode(&[&stored[..], &[0]].concat()), Err(DecodeError::TrailingBytes));
+        assert_eq!(AppliedLogTip::decode(&stored[..24]), Err(DecodeError::Truncated));
+        assert_eq!(
+            AppliedLogTip::decode(&[&stored[..], &[0]].concat()),
+            Err(DecodeError::TrailingBytes)
+        );
     }
 
     #[test]
     fn positions_and_expiry_keys_round_trip() {
         let position = Position { revision: Revision(7), stamp: Timestamp::from_micros(8) };
-        let tip = Tip {
+        let tip = AppliedLogTip {
             position,
             record: RecordId { number: 9, incarnation: u64::MAX },
             idempotency_bytes: 10,
         };
-        assert_eq!(Tip::decode(&tip.encode()), Ok(tip));
+        assert_eq!(AppliedLogTip::decode(&tip.encode()), Ok(tip));
         let key = Key::new("k").expect("a key");
         let stored = expiry_key(&key, Revision(5), Timestamp::from_micros(6));
         assert_eq!(parse_value_key(&value_key(&key, Revision(5))), Ok((key.clone(), Revision(5))));
         assert_eq!(parse_expiry_key(&stored), Ok((Timestamp::from_micros(6), Revision(5), key)));
-        for placement in [Placement::Inline, Placement::OutOfLine] {
+        for placement in [ValuePlacement::Inline, ValuePlacement::OutOfLine] {
             assert_eq!(decode_expiry(&encode_expiry(placement)), Ok(placement));
         }
         assert_eq!(decode_expiry(&[2]), Err(DecodeError::OutOfRange));

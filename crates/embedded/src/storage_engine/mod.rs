@@ -42,15 +42,16 @@ pub enum ReadMode {
 
 /// The key range and direction of a scan. Keys are compared as bytes.
 #[derive(Debug, Default)]
-pub struct Span {
+pub struct ScanRange {
     /// The inclusive lower bound.
     pub lower: Vec<u8>,
-    /// The exclusive upper bound. It may be less than or equal to `lower` (see [`Span::is_empty`]).
+    /// The exclusive upper bound. It may be less than or equal to `lower` (see
+    /// [`ScanRange::is_empty`]).
     pub upper: Option<Vec<u8>>,
     pub reverse: bool,
 }
 
-impl Span {
+impl ScanRange {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.upper.as_ref().is_some_and(|upper| *upper <= self.lower)
@@ -101,7 +102,7 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
     fn scan<B>(
         &self,
         table: Table,
-        span: Span,
+        span: ScanRange,
         snapshot: Option<&Self::Snapshot<'_>>,
         mode: ReadMode,
         visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<B>, EngineError>,

@@ -10,8 +10,9 @@
 //! stripes, each with a write counter. On a miss, a reader gets a ticket with the current count,
 //! checks the cache again, and then reads from the storage engine. The fill is rejected if any key
 //! in the stripe was written after the ticket was issued. This follows the lease tokens in "Scaling
-//! Memcache at Facebook" (NSDI 2013). The cache library's placeholders are not used, so that
-//! correctness does not depend on its internals and loom can test the real code.
+//! Memcache at Facebook" (NSDI 2013). `quick_cache` has its own mechanism for coordinating fills,
+//! called placeholders. It is not used, so that correctness does not depend on the library's
+//! internals and loom can test the real code.
 
 use std::{
     hash::BuildHasher,
@@ -42,7 +43,7 @@ pub(crate) struct CachedEntry {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct KeyState {
+pub(crate) struct CachedKeyState {
     /// The log record that last changed the key, or 0 if the entry was read from the storage
     /// engine.
     record: u64,
@@ -50,7 +51,7 @@ pub(crate) struct KeyState {
     pub(crate) entry: Option<CachedEntry>,
 }
 
-impl KeyState {
+impl CachedKeyState {
     /// The state of a key that is written to the storage engine without passing through the cache.
     pub(crate) fn uncached(entry: Option<(Header, Value)>) -> Self {
         Self { record: 0, entry: entry.map(|(header, value)| CachedEntry { header, value }) }
@@ -63,8 +64,8 @@ impl KeyState {
     }
 }
 
-pub(crate) enum Lookup {
-    Hit(Arc<KeyState>),
+pub(crate) enum EntryCacheLookup {
+    Hit(Arc<CachedKeyState>),
     /// The ticket allows the caller to fill the cache from the storage engine.
     Miss(FillTicket),
 }
@@ -72,8 +73,8 @@ pub(crate) enum Lookup {
 #[derive(Debug, Clone)]
 struct ByteWeighter;
 
-impl Weighter<Key, Arc<KeyState>> for ByteWeighter {
-    fn weight(&self, key: &Key, state: &Arc<KeyState>) -> u64 {
+impl Weighter<Key, Arc<CachedKeyState>> for ByteWeighter {
+    fn weight(&self, key: &Key, state: &Arc<CachedKeyState>) -> u64 {
         // Cap the weight of large values. They are evicted right after write-back and must not push
         // out everything else before then.
         let value =
@@ -86,16 +87,16 @@ impl Weighter<Key, Arc<KeyState>> for ByteWeighter {
 #[derive(Debug, Clone)]
 struct PinPolicy(Arc<AtomicU64>);
 
-impl Lifecycle<Key, Arc<KeyState>> for PinPolicy {
+impl Lifecycle<Key, Arc<CachedKeyState>> for PinPolicy {
     type RequestState = ();
 
-    fn is_pinned(&self, _: &Key, state: &Arc<KeyState>) -> bool {
+    fn is_pinned(&self, _: &Key, state: &Arc<CachedKeyState>) -> bool {
         state.record > self.0.load(Ordering::Acquire)
     }
 }
 
 pub(crate) struct EntryCache {
-    entries: Cache<Key, Arc<KeyState>, ByteWeighter, RandomState, PinPolicy>,
+    entries: Cache<Key, Arc<CachedKeyState>, ByteWeighter, RandomState, PinPolicy>,
     gate: FillGate<Mutex<u64>>,
     hasher: RandomState,
     /// Held by a write until all of its changes are visible.
@@ -136,13 +137,13 @@ impl EntryCache {
     ///
     /// # Errors
     /// Returns [`EngineError::WouldBlock`] if the lookup cannot be completed within `tier`.
-    pub(crate) fn find(&self, key: &Key, tier: ReadTier) -> Result<Lookup, EngineError> {
+    pub(crate) fn find(&self, key: &Key, tier: ReadTier) -> Result<EntryCacheLookup, EngineError> {
         let mut ticket = None;
         loop {
             match self.entries.get(key) {
                 Some(state) if state.record <= self.visible.load(Ordering::Acquire) => {
                     self.hits.increment(1);
-                    return Ok(Lookup::Hit(state));
+                    return Ok(EntryCacheLookup::Hit(state));
                 }
                 // Wait for the write to finish, because its other keys may not be in the cache yet.
                 Some(_) if tier == ReadTier::Disk => drop(self.write_lock.lock()),
@@ -155,7 +156,7 @@ impl EntryCache {
                 // Get the ticket and then check the cache again. A concurrent write is then either
                 // found here or invalidates the ticket.
                 None => match ticket.take() {
-                    Some(ticket) => return Ok(Lookup::Miss(ticket)),
+                    Some(ticket) => return Ok(EntryCacheLookup::Miss(ticket)),
                     None => ticket = Some(self.gate.ticket(self.stripe(key))),
                 },
             }
@@ -168,8 +169,8 @@ impl EntryCache {
         &self,
         keys: &[&str],
         value_bytes_max: usize,
-    ) -> Vec<Arc<KeyState>> {
-        let is_small = |state: &KeyState| {
+    ) -> Vec<Arc<CachedKeyState>> {
+        let is_small = |state: &CachedKeyState| {
             state.entry.as_ref().is_none_or(|cached| cached.value.len() <= value_bytes_max)
         };
         let find = |key: &&str| {
@@ -193,8 +194,10 @@ impl EntryCache {
     /// ticket was issued.
     pub(crate) fn fill(&self, ticket: &FillTicket, key: &Key, header: Header, value: &Value) {
         if value.len() <= VALUE_BYTES_MAX {
-            let state =
-                KeyState { record: 0, entry: Some(CachedEntry { header, value: value.clone() }) };
+            let state = CachedKeyState {
+                record: 0,
+                entry: Some(CachedEntry { header, value: value.clone() }),
+            };
             self.gate.fill(ticket, || self.entries.insert(key.clone(), Arc::new(state)));
         }
     }
@@ -216,7 +219,7 @@ impl EntryCache {
 
     /// Evicts a state that has been written back and is not worth caching, unless the key has
     /// changed again.
-    pub(crate) fn evict_transient(&self, key: &Key, transient: &Arc<KeyState>) {
+    pub(crate) fn evict_transient(&self, key: &Key, transient: &Arc<CachedKeyState>) {
         drop(self.entries.remove_if(key, |state| Arc::ptr_eq(state, transient)));
     }
 
@@ -242,7 +245,7 @@ pub(crate) struct CacheWrite<'a> {
 
 impl CacheWrite<'_> {
     /// Stores the new state of a key.
-    pub(crate) fn put(&self, key: &Key, entry: Option<(Header, &Value)>) -> Arc<KeyState> {
+    pub(crate) fn put(&self, key: &Key, entry: Option<(Header, &Value)>) -> Arc<CachedKeyState> {
         let entry = entry.map(|(header, value)| {
             // Copy the value, because a slice of the request would keep the entire body and its
             // memory reservation alive.
@@ -251,7 +254,7 @@ impl CacheWrite<'_> {
                 value: Value::from_stored(mapped::copy(&value.bytes), value.media_type.clone()),
             }
         });
-        let state = Arc::new(KeyState { record: self.record, entry });
+        let state = Arc::new(CachedKeyState { record: self.record, entry });
         self.cache.gate.write(self.cache.stripe(key), || {
             self.cache.entries.insert(key.clone(), Arc::clone(&state))
         });

@@ -4,12 +4,12 @@ use kvstore_types::{
     Entry, Key, Page, Projection, RangeQuery, Timestamp, limits::PAGE_ENTRIES_MAX,
 };
 
-use super::{entry_cache::KeyState, write_set::Overlay};
+use super::{entry_cache::CachedKeyState, write_set::DirtyKeyOverlay};
 
 /// Returns the entry for a dirty key, or `None` if it was deleted or has expired.
 pub(crate) fn live_entry(
     key: &Key,
-    state: &KeyState,
+    state: &CachedKeyState,
     projection: Projection,
     now: Timestamp,
 ) -> Option<Entry> {
@@ -26,7 +26,7 @@ pub(crate) fn live_entry(
 /// Updates a page with the dirty changes in its key range.
 pub(crate) fn merge_into_page(
     page: &mut Page,
-    overlay: &Overlay,
+    overlay: &DirtyKeyOverlay,
     scan: &RangeQuery,
     now: Timestamp,
 ) {

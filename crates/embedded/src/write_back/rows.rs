@@ -5,7 +5,7 @@ use super::{entry_cache::CachedEntry, write_set::WriteSet};
 use crate::{
     log::commit_record::{IdempotencyChange, PreviousEntry, idempotency_bytes},
     storage_engine::layout::{
-        EntryRecord, POSITION_KEY, Placement, Table, encode_expiry, expiry_key,
+        EntryRecord, POSITION_KEY, Table, ValuePlacement, encode_expiry, expiry_key,
         idempotency_record_key, meta_key, queue_key, value_key,
     },
 };
@@ -32,8 +32,8 @@ impl WriteSet {
             };
             EntryRecord::encode(header, value, &mut encoded);
             row(Table::Entries, key.as_bytes(), Some(&encoded));
-            let placement = Placement::of(header.value_len);
-            if placement == Placement::OutOfLine {
+            let placement = ValuePlacement::of(header.value_len);
+            if placement == ValuePlacement::OutOfLine {
                 row(Table::Values, &value_key(key, header.revision), Some(&value.bytes));
             }
             if let Some(at) = header.expires_at {

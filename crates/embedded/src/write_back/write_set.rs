@@ -6,17 +6,17 @@ use std::{collections::BTreeMap, sync::Arc};
 use foldhash::HashMap;
 use kvstore_types::{IdempotencyKey, Key};
 
-use super::entry_cache::KeyState;
+use super::entry_cache::CachedKeyState;
 use crate::{
     log::commit_record::{CommitRecord, IdempotencyChange, KeyChange, PreviousEntry},
-    storage_engine::layout::Tip,
+    storage_engine::layout::AppliedLogTip,
 };
 
 /// The approximate memory overhead of a change, excluding its key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 200;
 
 /// The latest state of each dirty key, in key order.
-pub(crate) type Overlay = BTreeMap<Key, Arc<KeyState>>;
+pub(crate) type DirtyKeyOverlay = BTreeMap<Key, Arc<CachedKeyState>>;
 
 /// The changes of a sequence of log records.
 #[derive(Default)]
@@ -24,11 +24,11 @@ pub struct WriteSet {
     /// In log order.
     keys: Vec<DirtyKey>,
     pub(super) idempotency_changes: Vec<IdempotencyChange>,
-    /// The index in `requests` of the last change of each key.
+    /// For each idempotency key, the index of its last change in `idempotency_changes`.
     latest_idempotency_changes: HashMap<IdempotencyKey, usize>,
     pub(super) meta: Vec<(String, Vec<u8>)>,
     /// The tip after the last record, or `None` if the set is empty.
-    pub(crate) tip: Option<Tip>,
+    pub(crate) tip: Option<AppliedLogTip>,
     bytes: usize,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct DirtyKey {
     /// The previous entry. For a key's first change in the set, this is what the storage engine
     /// contains.
     pub(crate) before: Option<PreviousEntry>,
-    pub(crate) state: Arc<KeyState>,
+    pub(crate) state: Arc<CachedKeyState>,
 }
 
 impl WriteSet {
@@ -48,7 +48,7 @@ impl WriteSet {
     }
 
     /// Adds everything in a record except its key changes.
-    pub(crate) fn add_record(&mut self, record: &CommitRecord, tip: Tip) {
+    pub(crate) fn add_record(&mut self, record: &CommitRecord, tip: AppliedLogTip) {
         self.keys.reserve(record.keys.len());
         for change in &record.idempotency_changes {
             let (IdempotencyChange::Inserted { key, .. } | IdempotencyChange::Evicted { key, .. }) =
@@ -67,7 +67,7 @@ impl WriteSet {
     pub(crate) fn add_key(
         &mut self,
         KeyChange { key, before, .. }: &KeyChange,
-        state: Arc<KeyState>,
+        state: Arc<CachedKeyState>,
     ) {
         let value = state.entry.as_ref().map_or(0, |cached| cached.value.len());
         self.bytes += CHANGE_OVERHEAD_BYTES + key.as_bytes().len() + value;
@@ -98,7 +98,7 @@ impl WriteSet {
     }
 
     /// Returns the keys and states to evict from the cache after write-back.
-    pub(crate) fn transient(&self) -> impl Iterator<Item = (&Key, &Arc<KeyState>)> {
+    pub(crate) fn transient(&self) -> impl Iterator<Item = (&Key, &Arc<CachedKeyState>)> {
         self.keys
             .iter()
             .filter(|change| change.state.is_transient())
@@ -160,8 +160,8 @@ impl DirtyQueue {
     }
 
     /// Returns the latest state of all dirty keys.
-    pub(crate) fn overlay(&self) -> Overlay {
-        let mut overlay = Overlay::new();
+    pub(crate) fn overlay(&self) -> DirtyKeyOverlay {
+        let mut overlay = DirtyKeyOverlay::new();
         overlay.extend(
             self.sets()
                 .flat_map(|set| &set.keys)

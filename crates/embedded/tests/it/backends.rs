@@ -32,7 +32,7 @@ fn embedded_conforms() {
     );
     let skipped: Vec<_> = report.skipped().collect();
     assert!(
-        skipped.iter().all(|(_, why)| *why == "one node owns the data"),
+        skipped.iter().all(|(_, why)| *why == "a second node cannot share the data"),
         "the embedded store may skip only cases that need two nodes: {skipped:?}"
     );
 }

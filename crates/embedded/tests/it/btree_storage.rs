@@ -13,7 +13,8 @@ use std::{
 use bytes::Bytes;
 use kvstore_conformance::{run_suite, unproven_store_clauses};
 use kvstore_embedded::{
-    DataDirectory, EmbeddedConfig, ReadMode, Span, StorageEngine, Table, WriteSet, open_embedded_on,
+    DataDirectory, EmbeddedConfig, ReadMode, ScanRange, StorageEngine, Table, WriteSet,
+    open_embedded_on,
 };
 use kvstore_storage::{EngineError, OpenError};
 use kvstore_types::encoding::{Reader as _, Writer as _};
@@ -35,20 +36,20 @@ fn minimal_storage_engine_conforms() {
 const FILE: &str = "ROWS";
 
 /// Each key starts with the number of its table.
-type Rows = Arc<BTreeMap<Vec<u8>, Bytes>>;
+type BTreeRows = Arc<BTreeMap<Vec<u8>, Bytes>>;
 
 struct BTreeStorage {
     path: PathBuf,
     /// Copied on write if a snapshot still references the map.
-    rows: Mutex<Rows>,
-    flushed: Mutex<Rows>,
+    rows: Mutex<BTreeRows>,
+    flushed: Mutex<BTreeRows>,
 }
 
 fn row_key(table: Table, key: &[u8]) -> Vec<u8> {
     [&[table as u8], key].concat()
 }
 
-fn save(rows: &Rows, dir: &Path) -> io::Result<()> {
+fn save(rows: &BTreeRows, dir: &Path) -> io::Result<()> {
     let mut bytes = Vec::new();
     for (key, value) in rows.iter() {
         bytes.put_bytes(key);
@@ -61,7 +62,7 @@ fn save(rows: &Rows, dir: &Path) -> io::Result<()> {
     fs::File::open(dir)?.sync_all()
 }
 
-fn load(dir: &Path) -> Result<Rows, EngineError> {
+fn load(dir: &Path) -> Result<BTreeRows, EngineError> {
     let (bytes, mut rows) = (fs::read(dir.join(FILE))?, BTreeMap::new());
     let mut rest = &bytes[..];
     while !rest.is_empty() {
@@ -71,7 +72,7 @@ fn load(dir: &Path) -> Result<Rows, EngineError> {
 }
 
 impl StorageEngine for BTreeStorage {
-    type Snapshot<'a> = Rows;
+    type Snapshot<'a> = BTreeRows;
     type Value<'a> = Bytes;
 
     fn open(
@@ -82,7 +83,7 @@ impl StorageEngine for BTreeStorage {
     ) -> Result<Self, OpenError> {
         if directory.is_new() && !path.join(FILE).exists() {
             fs::create_dir_all(path)
-                .and_then(|()| save(&Rows::default(), path))
+                .and_then(|()| save(&BTreeRows::default(), path))
                 .map_err(|error| OpenError::Other(error.to_string()))?;
         }
         Self::open_read_only(path, 0)
@@ -97,7 +98,7 @@ impl StorageEngine for BTreeStorage {
         })
     }
 
-    fn snapshot(&self) -> Rows {
+    fn snapshot(&self) -> BTreeRows {
         Arc::clone(&self.rows.lock().expect("no panic"))
     }
 
@@ -105,18 +106,18 @@ impl StorageEngine for BTreeStorage {
         &self,
         table: Table,
         key: &[u8],
-        snapshot: Option<&Rows>,
+        snapshot: Option<&BTreeRows>,
         _: ReadMode,
     ) -> Result<Option<Bytes>, EngineError> {
-        let get = |rows: &Rows| rows.get(&row_key(table, key)).cloned();
+        let get = |rows: &BTreeRows| rows.get(&row_key(table, key)).cloned();
         Ok(snapshot.map_or_else(|| get(&self.rows.lock().expect("no panic")), get))
     }
 
     fn scan<B>(
         &self,
         table: Table,
-        span: Span,
-        snapshot: Option<&Rows>,
+        span: ScanRange,
+        snapshot: Option<&BTreeRows>,
         _: ReadMode,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<B>, EngineError>,
     ) -> Result<Option<B>, EngineError> {

@@ -25,12 +25,12 @@ async fn put_at(store: &dyn Store, key: &str, value: Value) {
         .expect("written");
 }
 
-fn after(after: FeedCursor) -> FeedQuery {
+fn query_after(after: FeedCursor) -> FeedQuery {
     FeedQuery { after, prefix: "".into(), limit: 1_000, projection: Projection::Full }
 }
 
 async fn count(store: &dyn Store, cursor: FeedCursor) -> usize {
-    store.read_changes(after(cursor), Duration::ZERO).await.expect("kept").value.events.len()
+    store.read_changes(query_after(cursor), Duration::ZERO).await.expect("kept").value.events.len()
 }
 
 #[tokio::test]
@@ -60,7 +60,8 @@ async fn purged_foreign_or_future_cursor_is_rejected() {
         FeedCursor { changes: 1, ..end },
         FeedCursor { record: 0, ..end },
     ] {
-        let result = store.read_changes(after(cursor), Duration::ZERO).await.map(|page| page.value);
+        let result =
+            store.read_changes(query_after(cursor), Duration::ZERO).await.map(|page| page.value);
         assert!(matches!(result, Err(StoreError::Purged)), "{cursor}: {result:?}");
     }
     assert_eq!(count(&*store, start).await, 1);
@@ -75,7 +76,7 @@ async fn purged_foreign_or_future_cursor_is_rejected() {
     };
     tokio::time::timeout(TIMEOUT, purged).await.expect("old files should be deleted");
     assert!(matches!(
-        store.read_changes(after(start), Duration::ZERO).await,
+        store.read_changes(query_after(start), Duration::ZERO).await,
         Err(StoreError::Purged)
     ));
     assert_eq!(count(&*store, end).await, 0);
@@ -97,8 +98,11 @@ async fn rate_limited_watchers_get_every_change_exactly_once() {
             tokio::spawn(async move {
                 let (mut cursor, mut seen) = (start, Vec::new());
                 while seen.len() < CHANGES {
-                    let query =
-                        FeedQuery { prefix: prefix.as_str().into(), limit: 5, ..after(cursor) };
+                    let query = FeedQuery {
+                        prefix: prefix.as_str().into(),
+                        limit: 5,
+                        ..query_after(cursor)
+                    };
                     let page = match store.read_changes(query, TIMEOUT).await {
                         // The memory budget is exhausted, so retry as the service layer would.
                         Err(StoreError::Rejected(rejection))

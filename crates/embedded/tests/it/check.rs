@@ -9,7 +9,7 @@ use kvstore_conformance::{
 };
 use kvstore_embedded::{check_embedded, open_embedded};
 use kvstore_storage::{
-    CheckObserver, CheckProgress, CheckSummary, Finding, ManualClock, OpenError, Store,
+    CheckFinding, CheckObserver, CheckProgress, CheckSummary, ManualClock, OpenError, Store,
 };
 use kvstore_types::{
     Header, IdempotencyKey, Item, Key, Mutation, Revision, Timestamp, Ttl, WriteBatch,
@@ -21,13 +21,13 @@ const LARGE: usize = 10_000;
 
 #[derive(Default)]
 struct RecordingObserver {
-    findings: Vec<Finding>,
+    findings: Vec<CheckFinding>,
     notes: Vec<String>,
     last: CheckProgress,
 }
 
 impl CheckObserver for RecordingObserver {
-    fn finding(&mut self, finding: Finding) {
+    fn finding(&mut self, finding: CheckFinding) {
         self.findings.push(finding);
     }
 
@@ -170,9 +170,9 @@ async fn directory_in_use_is_not_checked() {
 
 /// A corruption, followed by the location, key and message of the single finding that it must
 /// produce.
-type Case = (fn(&DB), &'static str, &'static [u8], &'static str);
+type CorruptionCase = (fn(&DB), &'static str, &'static [u8], &'static str);
 
-const CASES: &[Case] = &[
+const CASES: &[CorruptionCase] = &[
     (|db| set(db, "default", "alien", [9, 0, 1]), "default", b"alien", "format 9"),
     (|db| set(db, "default", "\u{1b}[2J", [1]), "default", b"\x1b[2J", "is truncated"),
     (|db| set(db, "default", [0xff], record(1, 1, START)), "default", b"\xff", "UTF-8"),

@@ -204,12 +204,12 @@ async fn old_or_missing_high_water_mark_does_not_prevent_startup() {
     for missing in [true, false] {
         let (_dir, data) = crashed_store().await;
         let mark = data.join("MARK");
-        let newest = fs::read(&mark).expect("a high-water mark");
+        let old_mark = fs::read(&mark).expect("a high-water mark");
         close(open(&data).expect("the store should open")).await;
         let store = open(&data).expect("the store should open");
         put(&store, "later").await;
         close(store).await;
-        if missing { fs::remove_file(&mark) } else { fs::write(&mark, &newest) }
+        if missing { fs::remove_file(&mark) } else { fs::write(&mark, &old_mark) }
             .expect("the high-water mark should be reverted or deleted");
         let store = open(&data)
             .expect("the store should open although the log is ahead of the high-water mark");

@@ -18,7 +18,7 @@ use proptest::{
 };
 use tempfile::TempDir;
 
-use self::history::{Op, RequestBuilder, op};
+use self::history::{HistoryStep, RequestBuilder, op};
 
 const HISTORIES: u32 = 64;
 const OPS: usize = 60;
@@ -75,10 +75,10 @@ impl StorePair {
         }
     }
 
-    async fn step(&mut self, step: usize, op: Op) -> Result<(), TestCaseError> {
+    async fn step(&mut self, step: usize, op: HistoryStep) -> Result<(), TestCaseError> {
         let at = format!("step {step}, {op:?}");
         match op {
-            Op::Batch(write) => {
+            HistoryStep::Batch(write) => {
                 let batch = self.requests.batch(&write);
                 let expected = self
                     .model
@@ -99,7 +99,7 @@ impl StorePair {
                     at
                 );
             }
-            Op::Read(key, projection) => {
+            HistoryStep::Read(key, projection) => {
                 let key = history::key(key);
                 let expected = self
                     .model
@@ -113,7 +113,7 @@ impl StorePair {
                     .expect("a read");
                 prop_assert_eq!(found, expected, "the entry at {}", at);
             }
-            Op::ReadMany(keys) => {
+            HistoryStep::ReadMany(keys) => {
                 let keys: Vec<_> = keys.into_iter().map(history::key).collect();
                 let expected = self
                     .model
@@ -129,14 +129,14 @@ impl StorePair {
                     .value;
                 prop_assert_eq!(found, expected, "the entries at {}", at);
             }
-            Op::RangeQuery(scan) => {
+            HistoryStep::RangeQuery(scan) => {
                 self.compare_page(&self.requests.read_range(&scan), &at).await?
             }
-            Op::Clock(micros) => {
+            HistoryStep::Clock(micros) => {
                 self.now = Timestamp::from_micros(self.now.as_micros() + micros);
                 self.clocks.iter().for_each(|clock| clock.set(self.now));
             }
-            Op::Reopen => self.reopen().await?,
+            HistoryStep::Reopen => self.reopen().await?,
         }
         Ok(())
     }
@@ -163,9 +163,9 @@ impl StorePair {
         Ok(())
     }
 
-    /// Closes and reopens the embedded store. The model cannot be reopened, so both stores first
-    /// receive a write that persists the store clock. Time that was observed only by reads is not
-    /// saved.
+    /// Closes and reopens the embedded store. Reopening loses any store clock time that only reads
+    /// have observed, while the model keeps that time because it is never reopened. To keep the two
+    /// in step, both stores first receive a write, which persists the current time.
     async fn reopen(&mut self) -> Result<(), TestCaseError> {
         let batch = self.requests.marker();
         let expected =

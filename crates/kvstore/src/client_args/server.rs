@@ -14,14 +14,14 @@ use kvstore_client::{Client, ClientError, ClientOptions, HttpsProxy, Retries, Wr
 use kvstore_types::{IdempotencyKey, Key, limits};
 
 use crate::{
-    error::CliError,
+    error::RequestError,
     exit::Exit,
     settings::{self, SettingsArgs},
 };
 
 /// Options that select the server and authenticate with it.
 #[derive(Debug, Args)]
-pub(crate) struct Server {
+pub(crate) struct ServerArgs {
     /// URL of the server
     ///
     /// If `KVSTORE_LISTEN`, `KVSTORE_PORT`, `KVSTORE_TLS_CERT` or `KVSTORE_CONFIG` is set, the
@@ -69,7 +69,7 @@ pub(crate) struct Server {
     retries: Option<u32>,
 }
 
-impl Server {
+impl ServerArgs {
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         let options = ClientOptions {
             token: self.token.clone().filter(|token| !token.is_empty()),
@@ -156,7 +156,7 @@ fn erase_type<'a>(
 
 /// Converts a client error to a CLI error that includes a hint.
 pub(crate) fn explain(error: ClientError) -> anyhow::Error {
-    CliError::from_client_error(&error, message_with_hint(&error))
+    RequestError::from_client_error(&error, message_with_hint(&error))
 }
 
 pub(crate) fn message_with_hint(error: &ClientError) -> String {
@@ -241,7 +241,7 @@ pub(crate) fn explain_write(error: ClientError) -> anyhow::Error {
                 "{explained:#}; the write may have taken effect, so read the data before you \
                  retry"
             );
-            CliError::with_message(&explained, text)
+            RequestError::with_message(&explained, text)
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use kvstore_transfer::Dialect;
+use kvstore_transfer::CsvDialect;
 
 use crate::limits::TRANSFER_RETRY_SECONDS_DEFAULT;
 
@@ -30,14 +30,14 @@ pub(crate) struct DialectArgs {
 
     /// CSV decimal separator [default: a comma if the delimiter is a semicolon, otherwise a point]
     #[arg(long, value_name = "CHAR", help_heading = "CSV options")]
-    pub(crate) decimal: Option<Decimal>,
+    pub(crate) decimal: Option<DecimalSeparatorArg>,
 }
 
-impl From<DialectArgs> for Dialect {
+impl From<DialectArgs> for CsvDialect {
     fn from(args: DialectArgs) -> Self {
         let decimal = args.decimal.map(|decimal| match decimal {
-            Decimal::Point => kvstore_transfer::DecimalSeparator::Point,
-            Decimal::Comma => kvstore_transfer::DecimalSeparator::Comma,
+            DecimalSeparatorArg::Point => kvstore_transfer::DecimalSeparator::Point,
+            DecimalSeparatorArg::Comma => kvstore_transfer::DecimalSeparator::Comma,
         });
         Self { delimiter: args.delimiter, decimal }
     }
@@ -45,7 +45,7 @@ impl From<DialectArgs> for Dialect {
 
 /// The decimal separator in a CSV file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Decimal {
+pub(crate) enum DecimalSeparatorArg {
     #[value(name = ".", alias = "point")]
     Point,
     #[value(name = ",", alias = "comma")]

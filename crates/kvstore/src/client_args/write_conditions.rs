@@ -8,9 +8,9 @@ use super::server::parse_idempotency_key;
 
 /// Preconditions for `put`.
 #[derive(Debug, Args)]
-pub(crate) struct PutConditions {
+pub(crate) struct PutConditionArgs {
     #[command(flatten)]
-    conditions: Conditions,
+    conditions: WriteConditionArgs,
 
     /// Write only if the key does not exist
     #[arg(long, conflicts_with = "if_match")]
@@ -19,7 +19,7 @@ pub(crate) struct PutConditions {
 
 /// Options shared by `put` and `delete` that make a write conditional or safe to retry.
 #[derive(Debug, Args)]
-pub(crate) struct Conditions {
+pub(crate) struct WriteConditionArgs {
     /// Require the key to have this revision; `*` only requires that the key exists
     #[arg(long, value_name = "REVISION", value_parser = parse_match)]
     if_match: Option<Condition>,
@@ -31,22 +31,22 @@ pub(crate) struct Conditions {
     idempotency_key: Option<IdempotencyKey>,
 }
 
-impl PutConditions {
+impl PutConditionArgs {
     pub(crate) fn condition(&self) -> Option<Condition> {
         if self.if_absent { Some(Condition::Absent) } else { self.conditions.condition() }
     }
 
-    pub(crate) fn idempotency(&self) -> Option<IdempotencyKey> {
-        self.conditions.idempotency()
+    pub(crate) fn idempotency_key(&self) -> Option<IdempotencyKey> {
+        self.conditions.idempotency_key()
     }
 }
 
-impl Conditions {
+impl WriteConditionArgs {
     pub(crate) const fn condition(&self) -> Option<Condition> {
         self.if_match
     }
 
-    pub(crate) fn idempotency(&self) -> Option<IdempotencyKey> {
+    pub(crate) fn idempotency_key(&self) -> Option<IdempotencyKey> {
         self.idempotency_key.clone()
     }
 }

@@ -15,27 +15,27 @@ const HELP: &str = "Exit codes: 0 success; 2 invalid usage, a failed snapshot, o
 /// Show the status of an archive, take a snapshot, or discard a history
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
-pub(super) struct Archive {
+pub(super) struct ArchiveCommand {
     #[command(subcommand)]
-    action: Action,
+    action: ArchiveSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Action {
+enum ArchiveSubcommand {
     #[command(after_help = HELP)]
-    Status(status::Status),
+    Status(status::ArchiveStatusCommand),
     #[command(after_help = HELP)]
-    Snapshot(snapshot::Snapshot),
+    Snapshot(snapshot::ArchiveSnapshotCommand),
     #[command(after_help = HELP)]
-    Discard(discard::Discard),
+    Discard(discard::ArchiveDiscardCommand),
 }
 
-impl Archive {
+impl ArchiveCommand {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         match self.action {
-            Action::Status(command) => block_on(command.run()),
-            Action::Snapshot(command) => block_on(command.run()),
-            Action::Discard(command) => block_on(command.run()),
+            ArchiveSubcommand::Status(command) => block_on(command.run()),
+            ArchiveSubcommand::Snapshot(command) => block_on(command.run()),
+            ArchiveSubcommand::Discard(command) => block_on(command.run()),
         }
     }
 }

@@ -27,14 +27,14 @@ use kvstore_types::{
 use tokio::sync::mpsc::{Sender, channel};
 
 use crate::{
-    client_args::server::{Server, explain},
-    error::Fatal,
+    client_args::server::{ServerArgs, explain},
+    error::FatalError,
     exit::{BACKUP_HELP, Exit},
     resources::keep_files_private,
-    serve::shutdown::Signals,
+    serve::shutdown::ShutdownSignals,
     terminal::{
         output::{self, OutputArgs},
-        progress::{Progress, ProgressMode},
+        progress::{ProgressMode, TerminalProgress},
     },
 };
 
@@ -45,7 +45,7 @@ use crate::{
 /// restore it.
 #[derive(Debug, Args)]
 #[command(after_help = BACKUP_HELP)]
-pub(super) struct Backup {
+pub(super) struct BackupCommand {
     /// Directory for the backup, which must be empty or not exist yet
     dir: PathBuf,
 
@@ -61,16 +61,17 @@ pub(super) struct Backup {
     output_args: OutputArgs,
 
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
-impl Backup {
+impl BackupCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let started = Instant::now();
         keep_files_private();
         check_target(&self.dir)?;
         check_not_nested(&self.dir)?;
-        let mut signals = Signals::register().context("failed to register signal handlers")?;
+        let mut signals =
+            ShutdownSignals::register().context("failed to register signal handlers")?;
         let client = self.server.client()?;
         // Create the directory before sending the request. The server runs one backup at a time and
         // takes a while to notice an abandoned one.
@@ -79,7 +80,7 @@ impl Backup {
             response = client.backup(self.rate_mb) => response.map_err(explain)?,
             signal = signals.next() => return Err(interrupted(signal).into()),
         };
-        let progress = Progress::start(
+        let progress = TerminalProgress::start(
             self.progress,
             ProgressUnit::BytesOnly,
             ProgressTotal::Unknown,
@@ -106,8 +107,8 @@ impl Backup {
 }
 
 /// Rejects a target directory that is not empty or cannot be replaced by a rename.
-fn check_target(dir: &Path) -> Result<(), Fatal> {
-    let reject = |reason: String| Err(Fatal::new(Exit::DataDir, reason));
+fn check_target(dir: &Path) -> Result<(), FatalError> {
+    let reject = |reason: String| Err(FatalError::new(Exit::DataDir, reason));
     match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => {
@@ -129,7 +130,7 @@ fn check_target(dir: &Path) -> Result<(), Fatal> {
 }
 
 /// Rejects a directory that is inside a data directory or a backup.
-pub(super) fn check_not_nested(dir: &Path) -> Result<(), Fatal> {
+pub(super) fn check_not_nested(dir: &Path) -> Result<(), FatalError> {
     let (description, parent) = match find_enclosing_dir(dir) {
         None => return Ok(()),
         Some(EnclosingDir::DataDir(parent)) => ("the data directory", parent),
@@ -141,7 +142,7 @@ pub(super) fn check_not_nested(dir: &Path) -> Result<(), Fatal> {
         dir.display(),
         parent.display()
     );
-    Err(Fatal::new(Exit::DataDir, message))
+    Err(FatalError::new(Exit::DataDir, message))
 }
 
 /// Returns whether `dir` is a symbolic link or a mount point. In both cases, a sibling directory
@@ -156,8 +157,8 @@ fn is_symlink_or_mount_point(dir: &Path) -> bool {
     device(dir).is_none_or(|own| device(&dir.join("..")) != Some(own))
 }
 
-fn interrupted(signal: &str) -> Fatal {
-    Fatal::new(
+fn interrupted(signal: &str) -> FatalError {
+    FatalError::new(
         Exit::Interrupted,
         format!("the backup was interrupted by {signal}; the partial backup was removed"),
     )
@@ -168,8 +169,8 @@ fn interrupted(signal: &str) -> Fatal {
 async fn receive(
     mut stream: BackupStream,
     dir: &Path,
-    mut progress: Progress,
-    mut signals: Signals,
+    mut progress: TerminalProgress,
+    mut signals: ShutdownSignals,
 ) -> anyhow::Result<(Manifest, Position)> {
     let (sender, chunks) = channel(BACKUP_PIECES_MAX);
     let unpacking = tokio::task::spawn_blocking({
@@ -192,7 +193,7 @@ async fn receive(
             progress.end(ProgressAmount { entries: 0, bytes: received });
             let manifest = unpacked?;
             let position = verify_database(&dir.join(FOLDER), &manifest)?;
-            Ok::<_, Fatal>((manifest, position))
+            Ok::<_, FatalError>((manifest, position))
         }
     });
     let forwarded = tokio::select! {
@@ -227,9 +228,9 @@ async fn forward_chunks(
 
 /// Opens the downloaded database read-only and checks that it contains the revision in the
 /// manifest.
-fn verify_database(database: &Path, manifest: &Manifest) -> Result<Position, Fatal> {
+fn verify_database(database: &Path, manifest: &Manifest) -> Result<Position, FatalError> {
     let position = kvstore_embedded::read_position(database).map_err(|error| {
-        Fatal::new(Exit::Corrupt, format!("cannot open the backup: {error}; try again"))
+        FatalError::new(Exit::Corrupt, format!("cannot open the backup: {error}; try again"))
     })?;
     if position.revision < manifest.revision() {
         let (found, expected) = (position.revision, manifest.revision());
@@ -237,7 +238,7 @@ fn verify_database(database: &Path, manifest: &Manifest) -> Result<Position, Fat
             "the backup ends at revision {found}, but the server reported revision {expected}; \
              try again"
         );
-        return Err(Fatal::new(Exit::Corrupt, message));
+        return Err(FatalError::new(Exit::Corrupt, message));
     }
     Ok(position)
 }
@@ -246,8 +247,8 @@ fn verify_database(database: &Path, manifest: &Manifest) -> Result<Position, Fat
 struct PartialBackupDir(PathBuf);
 
 impl PartialBackupDir {
-    fn create(dir: &Path) -> Result<Self, Fatal> {
-        let reject = |message: String| Fatal::new(Exit::DataDir, message);
+    fn create(dir: &Path) -> Result<Self, FatalError> {
+        let reject = |message: String| FatalError::new(Exit::DataDir, message);
         let Some(name) = dir.file_name() else {
             return Err(reject(format!(
                 "{} is not a valid name for a new directory",
@@ -270,9 +271,9 @@ impl PartialBackupDir {
     }
 
     /// Syncs the directory entries and renames the directory to its final name.
-    fn publish(self, dir: &Path) -> Result<(), Fatal> {
+    fn publish(self, dir: &Path) -> Result<(), FatalError> {
         publish_backup(&self.0, dir).map_err(|error| {
-            Fatal::new(
+            FatalError::new(
                 Exit::DataDir,
                 format!("cannot rename the backup to {}: {error}", dir.display()),
             )

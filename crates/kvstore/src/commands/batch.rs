@@ -19,7 +19,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::{
-    client_args::server::{Server, explain_write, parse_idempotency_key},
+    client_args::server::{ServerArgs, explain_write, parse_idempotency_key},
     exit::Exit,
     terminal::output::{self, OutputArgs},
 };
@@ -32,7 +32,7 @@ use crate::{
 /// revision or `"*"`) and `"if_none_match": "*"`. If any item fails, nothing is written. For more
 /// than 10,000 items, use `kvstore import`.
 #[derive(Debug, Args)]
-pub(super) struct Batch {
+pub(super) struct BatchCommand {
     /// Input file, or `-` for stdin
     #[arg(default_value = "-")]
     file: PathBuf,
@@ -47,7 +47,7 @@ pub(super) struct Batch {
     output_args: OutputArgs,
 
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 #[derive(Deserialize)]
@@ -57,11 +57,11 @@ struct BatchDocument<'a> {
     items: Vec<&'a RawValue>,
 }
 
-impl Batch {
+impl BatchCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
         let text = self.read()?;
-        let raw = items(&text)?;
+        let raw = parse_items(&text)?;
         ensure!(
             !raw.is_empty(),
             "the input contains no items; provide one {{\"key\": ..., \"value\": ...}} object per \
@@ -123,7 +123,7 @@ impl Batch {
 /// Adds the key of the affected item to each validation error.
 fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
     #[derive(Deserialize)]
-    struct Keyed {
+    struct BatchItemKey {
         key: String,
     }
     let (ClientError::ConditionFailed { problem, .. } | ClientError::Refused { problem }) =
@@ -137,8 +137,8 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
         });
         let item = at
             .and_then(|at| items.get(at))
-            .and_then(|item| serde_json::from_str::<Keyed>(item.get()).ok());
-        if let Some(Keyed { key }) = item {
+            .and_then(|item| serde_json::from_str::<BatchItemKey>(item.get()).ok());
+        if let Some(BatchItemKey { key }) = item {
             item_error.detail = format!("{key:?}: {}", item_error.detail);
         }
     }
@@ -149,7 +149,7 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
 }
 
 /// Parses the input as a JSON array, an object with an `items` field, or NDJSON.
-fn items(text: &str) -> anyhow::Result<Vec<&RawValue>> {
+fn parse_items(text: &str) -> anyhow::Result<Vec<&RawValue>> {
     let trimmed = text.trim();
     let raw: Vec<&RawValue> = if trimmed.starts_with('[') {
         serde_json::from_str(trimmed)
@@ -181,18 +181,25 @@ mod tests {
     fn array_object_and_ndjson_parse_to_the_same_items() {
         let (a, b) = (r#"{"key":"a","value":"1"}"#, r#"{"key":"b","value":"2","if_match":3}"#);
         let texts = |text: &str| {
-            items(text).expect("items").iter().map(|item| item.get().to_owned()).collect::<Vec<_>>()
+            parse_items(text)
+                .expect("items")
+                .iter()
+                .map(|item| item.get().to_owned())
+                .collect::<Vec<_>>()
         };
         for text in
             [format!("{a}\n\n{b}"), format!("[{a},\n{b}]"), format!("{{\"items\": [{a}, {b}]}}\n")]
         {
             assert_eq!(texts(&text), [a, b], "{text}");
         }
-        let one = items(a).expect("one line is one item");
+        let one = parse_items(a).expect("one line is one item");
         assert_eq!(one.len(), 1);
-        assert_eq!(items(" \n").expect("no items").len(), 0);
+        assert_eq!(parse_items(" \n").expect("no items").len(), 0);
         assert!(
-            items(&format!("{a}\n{{")).expect_err("a bad line").to_string().starts_with("line 2: ")
+            parse_items(&format!("{a}\n{{"))
+                .expect_err("a bad line")
+                .to_string()
+                .starts_with("line 2: ")
         );
     }
 }

@@ -15,19 +15,21 @@ use indicatif::HumanBytes;
 use kvstore_archive::{CheckedArchive, is_archive};
 use kvstore_embedded::{CHECK_MEMORY_MB, check_database, check_embedded};
 use kvstore_objects::ArchiveLocation;
-use kvstore_storage::{BackupDir, CheckObserver, CheckProgress, CheckSummary, Finding, OpenError};
+use kvstore_storage::{
+    BackupDir, CheckFinding, CheckObserver, CheckProgress, CheckSummary, OpenError,
+};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 
 use self::report::{FindingPrinter, print_summary};
 use super::{restore::parse_location, wrong_directory};
 use crate::{
     client_args::server::block_on_multi_thread,
-    error::Fatal,
+    error::FatalError,
     exit::Exit,
     serve::archive,
     terminal::{
         output::{self, OutputArgs},
-        progress::{Progress, ProgressMode},
+        progress::{ProgressMode, TerminalProgress},
     },
 };
 
@@ -45,7 +47,7 @@ const HELP: &str = "Exit codes: 0 no corruption was found; 2 invalid usage; 3 th
 /// directory. An archive can be checked while it is in use.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
-pub(super) struct Check {
+pub(super) struct CheckCommand {
     /// Backup, data directory or archive location (`s3://BUCKET/PATH` or a directory)
     dir: Option<PathBuf>,
 
@@ -72,16 +74,16 @@ pub(super) struct Check {
     output_args: OutputArgs,
 }
 
-impl Check {
+impl CheckCommand {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         let started = Instant::now();
         let dir = self.dir.or(self.data_dir).unwrap_or_default();
         let location = parse_location(&dir)?;
         let is_archive = location.directory().is_none_or(is_archive);
-        let items = if is_archive { ProgressUnit::BytesOnly } else { ProgressUnit::Records };
-        let progress = Progress::start(
+        let unit = if is_archive { ProgressUnit::BytesOnly } else { ProgressUnit::Records };
+        let progress = TerminalProgress::start(
             self.progress,
-            items,
+            unit,
             ProgressTotal::Items(0),
             ProgressAmount::default(),
         );
@@ -115,7 +117,7 @@ impl Check {
                 {
                     wrong_directory::error_for(&dir, "data directory, backup or archive")
                 }
-                error => Fatal::from(error),
+                error => FatalError::from(error),
             };
             Ok(check_embedded(&dir, kvstore_cluster::check_log, &mut observer).map_err(to_fatal)?)
         };
@@ -132,14 +134,14 @@ impl Check {
             }))?;
             return Ok(if is_intact { Exit::Ok } else { Exit::Corrupt });
         }
-        let read = format!(
+        let read_summary = format!(
             "{items} records, {}, in {:.1} s",
             HumanBytes(bytes),
             started.elapsed().as_secs_f64()
         );
         let upto = position
             .map_or(String::new(), |position| format!(", up to revision {}", position.revision));
-        print_summary(&dir.display(), observer.findings, &format!("{read}{upto}"))?;
+        print_summary(&dir.display(), observer.findings, &format!("{read_summary}{upto}"))?;
         Ok(if observer.findings == 0 { Exit::Ok } else { Exit::Corrupt })
     }
 }
@@ -157,7 +159,7 @@ async fn check_archive(
         return Err(error.into());
     }
     let CheckedArchive { read: CheckProgress { items, bytes, .. }, ranges: spans } =
-        checked.map_err(Fatal::from)?;
+        checked.map_err(FatalError::from)?;
     let (findings, seconds) = (observer.findings, started.elapsed().as_secs_f64());
     if observer.is_json {
         output::print_json_line(&serde_json::json!({
@@ -180,11 +182,11 @@ fn check_backup(dir: &Path, observer: &mut FindingPrinter) -> anyhow::Result<Che
     let backup = match BackupDir::open_metadata(dir) {
         Ok(backup) => backup,
         Err(error) => {
-            let fatal = Fatal::from(error);
+            let fatal = FatalError::from(error);
             if fatal.exit() != Exit::Corrupt {
                 return Err(fatal.into());
             }
-            observer.finding(Finding {
+            observer.finding(CheckFinding {
                 location: "the backup".into(),
                 key: None,
                 description: fatal.to_string(),
@@ -202,7 +204,7 @@ fn check_backup(dir: &Path, observer: &mut FindingPrinter) -> anyhow::Result<Che
     observer.progress.begin_phase(ProgressUnit::Records, ProgressTotal::Items(0));
     observer.processed = ProgressAmount::default();
     for fault in errors {
-        observer.finding(Finding {
+        observer.finding(CheckFinding {
             location: "the backup".into(),
             key: None,
             description: fault.to_string(),

@@ -13,11 +13,11 @@ use kvstore_embedded::EmbeddedConfig;
 use kvstore_transfer::escape;
 
 use crate::{
-    client_args::server::{Server, block_on, explain},
-    error::Fatal,
+    client_args::server::{ServerArgs, block_on, explain},
+    error::FatalError,
     exit::Exit,
-    serve::banner::reachable,
-    settings::{Settings, SettingsArgs},
+    serve::banner::local_client_address,
+    settings::{ServerSettings, SettingsArgs},
 };
 
 /// How long `status --check` waits for every member to respond.
@@ -26,24 +26,24 @@ const CONTACT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Show and change cluster membership
 #[derive(Debug, Args)]
-pub(super) struct Cluster {
+pub(super) struct ClusterCommand {
     #[command(subcommand)]
-    action: Action,
+    action: ClusterSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Action {
+enum ClusterSubcommand {
     /// List the cluster nodes and their state
     ///
     /// Each line shows a node's ID, URL, role, lag in log entries, milliseconds since its last
-    /// response, and either "ok" or a problem.
-    Status(Status),
+    /// response, and either "ok" or a problem. The command exits with 1 if there is no leader.
+    Status(ClusterStatusCommand),
     /// Add an empty node, or change the address of a member
     ///
     /// The command waits until the new node has received the data.
-    Add(Add),
+    Add(ClusterAddCommand),
     /// Replace a lost node with an empty one
-    Replace(Replace),
+    Replace(ClusterReplaceCommand),
     /// Remove a node from the cluster
     Remove(MemberArgs),
     /// Transfer leadership to a node
@@ -69,7 +69,7 @@ fn hide_irrelevant_setting(setting: Arg) -> Arg {
 }
 
 #[derive(Debug, Args)]
-struct Status {
+struct ClusterStatusCommand {
     /// Exit with 1 unless it is safe to restart one node
     ///
     /// A restart is safe if every node responds and is healthy, and the cluster can tolerate a
@@ -77,27 +77,27 @@ struct Status {
     #[arg(long)]
     check: bool,
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 #[derive(Debug, Args)]
-struct Add {
+struct ClusterAddCommand {
     /// URL at which the other nodes can reach the node
     #[arg(value_name = "NODE_URL")]
     node: String,
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 #[derive(Debug, Args)]
-struct Replace {
+struct ClusterReplaceCommand {
     /// ID or URL of the lost node
     lost: String,
     /// URL at which the other nodes can reach the new node
     #[arg(value_name = "NODE_URL")]
     node: String,
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 #[derive(Debug, Args)]
@@ -105,30 +105,32 @@ struct MemberArgs {
     /// ID or URL of the node
     id: String,
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
-impl Cluster {
+impl ClusterCommand {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         match self.action {
-            Action::Status(Status { check, server }) => {
+            ClusterSubcommand::Status(ClusterStatusCommand { check, server }) => {
                 block_on(async { status(&server.client()?, check).await })
             }
-            Action::Add(Add { node, server }) => block_on(async {
+            ClusterSubcommand::Add(ClusterAddCommand { node, server }) => block_on(async {
                 let client = server.client()?;
                 client.add_member(&node, None).await.map_err(explain)?;
                 warn_about_unreachable_members(&client).await?;
                 print_result(&format!("{node} is a part of the cluster"))
             }),
-            Action::Replace(Replace { lost, node, server }) => block_on(async {
-                let client = server.client()?;
-                client
-                    .add_member(&node, Some(&resolve_member_id(&client, &lost).await?))
-                    .await
-                    .map_err(explain)?;
-                print_result(&format!("{node} has taken the place of {lost}"))
-            }),
-            Action::Lead(MemberArgs { id, server }) => block_on(async {
+            ClusterSubcommand::Replace(ClusterReplaceCommand { lost, node, server }) => {
+                block_on(async {
+                    let client = server.client()?;
+                    client
+                        .add_member(&node, Some(&resolve_member_id(&client, &lost).await?))
+                        .await
+                        .map_err(explain)?;
+                    print_result(&format!("{node} has taken the place of {lost}"))
+                })
+            }
+            ClusterSubcommand::Lead(MemberArgs { id, server }) => block_on(async {
                 let client = server.client()?;
                 client
                     .transfer_leadership(&resolve_member_id(&client, &id).await?)
@@ -136,7 +138,7 @@ impl Cluster {
                     .map_err(explain)?;
                 print_result(&format!("{id} leads the cluster"))
             }),
-            Action::Remove(MemberArgs { id, server }) => block_on(async {
+            ClusterSubcommand::Remove(MemberArgs { id, server }) => block_on(async {
                 let client = server.client()?;
                 client
                     .remove_member(&resolve_member_id(&client, &id).await?)
@@ -144,8 +146,8 @@ impl Cluster {
                     .map_err(explain)?;
                 print_result(&format!("{id} is not a part of the cluster any more"))
             }),
-            Action::Init(args) => init(*args),
-            Action::Recover(args) => recover(*args),
+            ClusterSubcommand::Init(args) => init(*args),
+            ClusterSubcommand::Recover(args) => recover(*args),
         }
     }
 }
@@ -157,7 +159,7 @@ fn print_result(message: &str) -> anyhow::Result<Exit> {
 
 async fn status(client: &Client, is_strict: bool) -> anyhow::Result<Exit> {
     let cluster = if is_strict {
-        fresh_health(client).await?
+        poll_health_until_members_respond(client).await?
     } else {
         client.cluster_health().await.map_err(explain)?
     };
@@ -195,7 +197,7 @@ async fn status(client: &Client, is_strict: bool) -> anyhow::Result<Exit> {
 /// Polls the cluster health until every member has responded since this call started. A single
 /// health request is not enough, because it takes several seconds before a member is reported as
 /// unreachable.
-async fn fresh_health(client: &Client) -> anyhow::Result<ClusterHealth> {
+async fn poll_health_until_members_respond(client: &Client) -> anyhow::Result<ClusterHealth> {
     let started = Instant::now();
     loop {
         let waited = started.elapsed();
@@ -284,8 +286,8 @@ async fn warn_about_unreachable_members(client: &Client) -> io::Result<()> {
 /// set.
 fn offline_config(
     args: SettingsArgs,
-) -> anyhow::Result<(Settings, EmbeddedConfig, Option<String>)> {
-    let settings: Settings = args.resolve()?;
+) -> anyhow::Result<(ServerSettings, EmbeddedConfig, Option<String>)> {
+    let settings: ServerSettings = args.resolve()?;
     #[cfg(feature = "mutants")]
     settings.mutant.clone().into_iter().for_each(kvstore_embedded::mutate);
     let url = settings
@@ -301,7 +303,7 @@ fn offline_config(
 
 fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
     let (settings, config, url) = offline_config(args)?;
-    if let Some(weakness) = settings.weak_secret() {
+    if let Some(weakness) = settings.weak_secret_message() {
         bail!(weakness);
     }
     let url = match url {
@@ -313,9 +315,9 @@ fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
                 settings.scheme()
             )
         }
-        None => format!("{}://{}", settings.scheme(), reachable(settings.listen)),
+        None => format!("{}://{}", settings.scheme(), local_client_address(settings.listen)),
     };
-    kvstore_cluster::bootstrap_cluster(&config, &url).map_err(Fatal::from)?;
+    kvstore_cluster::bootstrap_cluster(&config, &url).map_err(FatalError::from)?;
     print_result(&format!(
         "{}: it is the first node of a cluster, at {url}; start it with REPLICA_NODES",
         settings.data_dir.display()
@@ -324,7 +326,7 @@ fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
 
 fn recover(args: SettingsArgs) -> anyhow::Result<Exit> {
     let (settings, config, url) = offline_config(args)?;
-    kvstore_cluster::recover_cluster(&config, url.as_deref()).map_err(Fatal::from)?;
+    kvstore_cluster::recover_cluster(&config, url.as_deref()).map_err(FatalError::from)?;
     let dir = settings.data_dir.display();
     print_result(&format!(
         "{dir}: it is the only node of a new cluster; start it with REPLICA_NODES, and the others \

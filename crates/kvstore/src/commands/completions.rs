@@ -9,12 +9,12 @@ use crate::{exit::Exit, terminal::output};
 ///
 /// For example: kvstore completions bash > /etc/bash_completion.d/kvstore
 #[derive(Debug, Args)]
-pub(super) struct Completions {
+pub(super) struct CompletionsCommand {
     /// Shell to generate the script for
     shell: Shell,
 }
 
-impl Completions {
+impl CompletionsCommand {
     pub(super) fn run(&self, mut cli: Command) -> anyhow::Result<Exit> {
         let mut text = Vec::new();
         clap_complete::generate(self.shell, &mut cli, "kvstore", &mut text);

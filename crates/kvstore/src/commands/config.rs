@@ -19,7 +19,7 @@ const NONE: &str = "-";
 ///
 /// This command validates the settings in the same way as `kvstore serve`. It hides secrets.
 #[derive(Debug, Args)]
-pub(super) struct Config {
+pub(super) struct ConfigCommand {
     /// Output format [default: table on a terminal, otherwise plain]
     #[arg(long, short, value_name = "FORMAT")]
     output: Option<ConfigFormat>,
@@ -38,7 +38,7 @@ enum ConfigFormat {
     Json,
 }
 
-impl Config {
+impl ConfigCommand {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         for name in settings::find_unknown_variables()? {
             writeln!(

@@ -14,20 +14,20 @@ use kvstore_types::Key;
 use super::get::key_not_found;
 use crate::{
     client_args::{
-        server::{Server, explain, explain_write, parse_key},
-        write_conditions::Conditions,
+        server::{ServerArgs, explain, explain_write, parse_key},
+        write_conditions::WriteConditionArgs,
     },
     exit::Exit,
     terminal::{
         confirm::confirm,
         output::{self, OutputArgs, counted},
-        progress::{Progress, ProgressMode},
+        progress::{ProgressMode, TerminalProgress},
     },
 };
 
 /// Delete a key, or all keys with a prefix
 #[derive(Debug, Args)]
-pub(super) struct Delete {
+pub(super) struct DeleteCommand {
     /// Key to delete
     #[arg(value_parser = parse_key, required_unless_present = "prefix")]
     key: Option<Key>,
@@ -41,25 +41,25 @@ pub(super) struct Delete {
     yes: bool,
 
     #[command(flatten)]
-    conditions: Conditions,
+    conditions: WriteConditionArgs,
 
     #[command(flatten)]
     output_args: OutputArgs,
 
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
-impl Delete {
+impl DeleteCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
         if let Some(prefix) = &self.prefix {
-            return self.delete_all(&client, prefix).await;
+            return self.delete_prefix(&client, prefix).await;
         }
         let Some(key) = &self.key else { bail!("specify a key or --prefix") };
         let options = DeleteOptions {
             condition: self.conditions.condition(),
-            idempotency: self.conditions.idempotency(),
+            idempotency: self.conditions.idempotency_key(),
         };
         if !client.delete(key, &options).await.map_err(explain_write)? {
             return Err(key_not_found(key).into());
@@ -72,7 +72,7 @@ impl Delete {
         Ok(Exit::Ok)
     }
 
-    async fn delete_all(&self, client: &Client, prefix: &str) -> anyhow::Result<Exit> {
+    async fn delete_prefix(&self, client: &Client, prefix: &str) -> anyhow::Result<Exit> {
         ensure!(
             !prefix.is_empty(),
             "--prefix must not be empty, because that would delete every key"
@@ -86,7 +86,7 @@ impl Delete {
             writeln!(io::stdout(), "nothing deleted")?;
             return Ok(Exit::Ok);
         }
-        let mut progress = Progress::start(
+        let mut progress = TerminalProgress::start(
             ProgressMode::Auto,
             ProgressUnit::Entries,
             ProgressTotal::Items(total),
@@ -117,9 +117,9 @@ impl Delete {
 /// Asks the user to confirm the deletion.
 fn confirm_deletion(total: u64, prefix: &str) -> anyhow::Result<bool> {
     let keys = counted(total, "key", "keys");
-    let unattended = format!(
+    let no_terminal_error = format!(
         "this would delete {keys}, but there is no terminal to ask for confirmation; add --yes to \
          proceed"
     );
-    confirm(&format!("delete {keys} with the prefix {prefix:?}?"), &unattended)
+    confirm(&format!("delete {keys} with the prefix {prefix:?}?"), &no_terminal_error)
 }

@@ -22,11 +22,11 @@ use clap::Args;
 use kvstore_transfer::escape;
 use serde_json::json;
 
-use self::diagnosis::{Diagnosis, Level};
+use self::diagnosis::{Diagnosis, DiagnosisLevel};
 
 use crate::{
     exit::Exit,
-    settings::{self, Settings, SettingsArgs, Storage},
+    settings::{self, ServerSettings, SettingsArgs, StorageBackend},
     terminal::output,
 };
 
@@ -39,7 +39,7 @@ const HELP: &str = "Exit codes: 0 no problems were found, although there may be 
 /// disturb a running server.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
-pub(super) struct Doctor {
+pub(super) struct DoctorCommand {
     /// Output format [default: plain]
     #[arg(long, short, value_name = "FORMAT")]
     output: Option<DoctorFormat>,
@@ -56,7 +56,7 @@ enum DoctorFormat {
     Json,
 }
 
-impl Doctor {
+impl DoctorCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let diagnoses = match resolve(&self.settings_args) {
             Ok((settings, unknown_variables)) => run_checks(&settings, unknown_variables).await,
@@ -69,7 +69,7 @@ impl Doctor {
             }
         };
         let count = |level| diagnoses.iter().filter(|diagnosis| diagnosis.level == level).count();
-        let (problems, warnings) = (count(Level::Problem), count(Level::Warning));
+        let (problems, warnings) = (count(DiagnosisLevel::Problem), count(DiagnosisLevel::Warning));
         if self.output == Some(DoctorFormat::Json) {
             output::print_document(
                 &json!({ "problems": problems, "warnings": warnings, "checks": diagnoses }),
@@ -82,12 +82,12 @@ impl Doctor {
     }
 }
 
-fn resolve(given: &SettingsArgs) -> anyhow::Result<(Settings, Vec<String>)> {
+fn resolve(given: &SettingsArgs) -> anyhow::Result<(ServerSettings, Vec<String>)> {
     let unknown_variables = settings::find_unknown_variables()?;
     Ok((given.resolve()?, unknown_variables))
 }
 
-async fn run_checks(settings: &Settings, unknown_variables: Vec<String>) -> Vec<Diagnosis> {
+async fn run_checks(settings: &ServerSettings, unknown_variables: Vec<String>) -> Vec<Diagnosis> {
     let mut diagnoses = vec![if unknown_variables.is_empty() {
         Diagnosis::ok("settings", "they can be used")
     } else {
@@ -106,12 +106,12 @@ async fn run_checks(settings: &Settings, unknown_variables: Vec<String>) -> Vec<
     diagnoses.push(access::diagnose(settings));
     diagnoses.extend(tls::diagnose(settings));
     match settings.storage {
-        Storage::Embedded => {
+        StorageBackend::Embedded => {
             diagnoses.push(data_dir::diagnose(&settings.data_dir, is_serving));
             diagnoses.extend(disk::diagnose(settings));
             diagnoses.extend(archive::diagnose(settings).await);
         }
-        Storage::Postgres => {
+        StorageBackend::Postgres => {
             diagnoses.extend(database::diagnose(settings).await);
             diagnoses.extend(redis::diagnose(settings).await);
         }
@@ -119,8 +119,8 @@ async fn run_checks(settings: &Settings, unknown_variables: Vec<String>) -> Vec<
     diagnoses.push(files::diagnose(settings.max_connections));
     diagnoses.extend(budget::diagnose(settings.memory_mb));
     let last_write = match settings.storage {
-        Storage::Embedded => kvstore_embedded::last_write(&settings.data_dir),
-        Storage::Postgres => None,
+        StorageBackend::Embedded => kvstore_embedded::last_write(&settings.data_dir),
+        StorageBackend::Postgres => None,
     };
     diagnoses.push(clock::diagnose(last_write));
     diagnoses
@@ -128,9 +128,9 @@ async fn run_checks(settings: &Settings, unknown_variables: Vec<String>) -> Vec<
 
 fn format_diagnosis(diagnosis: &Diagnosis) -> String {
     let level = match diagnosis.level {
-        Level::Ok => "ok",
-        Level::Warning => "WARNING",
-        Level::Problem => "PROBLEM",
+        DiagnosisLevel::Ok => "ok",
+        DiagnosisLevel::Warning => "WARNING",
+        DiagnosisLevel::Problem => "PROBLEM",
     };
     let detail = escape(diagnosis.detail.as_bytes());
     let mut lines = format!("{level:8} {:10} {detail}\n", diagnosis.check);

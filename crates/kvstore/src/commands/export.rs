@@ -7,16 +7,16 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
-use kvstore_transfer::{ExportFormat, Exported, PassOutcome};
+use kvstore_transfer::{ExportFormat, ExportOutput, PassOutcome};
 use kvstore_types::Key;
 
 use super::transfer_frontend::{TerminalFrontend, explain_transfer};
 use crate::{
     client_args::{
-        server::{Server, check_connection, parse_key},
+        server::{ServerArgs, check_connection, parse_key},
         transfer::{DialectArgs, RetryArgs},
     },
-    error::{CliError, is_closed_pipe},
+    error::{RequestError, is_closed_pipe},
     exit::Exit,
     terminal::{output, progress::ProgressMode},
 };
@@ -24,10 +24,11 @@ use crate::{
 /// Export entries as NDJSON or CSV
 ///
 /// Each NDJSON line has a `key` and a `value`, plus `"encoding": "base64"` for binary values and
-/// `expires_at` for entries that expire. The export is not a consistent snapshot, although each
-/// page is. It includes every key that exists for the whole export.
+/// `expires_at` for entries that expire. The export reads the keys in pages. Each page is
+/// consistent, but the export as a whole is not a snapshot. It includes every key that exists from
+/// the start of the export to its end.
 #[derive(Debug, Args)]
-pub(super) struct Export {
+pub(super) struct ExportCommand {
     /// Output file, or `-` for stdout [default: stdout]
     ///
     /// Files named `*.gz` or `*.zst` are compressed. The file has the suffix `.part` until it is
@@ -48,7 +49,7 @@ pub(super) struct Export {
 
     /// Output format
     #[arg(long, value_name = "FORMAT", default_value = "ndjson")]
-    format: Format,
+    format: ExportFormatArg,
 
     /// Write a CSV column for each field of the JSON values, which requires reading the range twice
     #[arg(long, help_heading = "CSV options")]
@@ -95,11 +96,11 @@ pub(super) struct Export {
     retry_args: RetryArgs,
 
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Format {
+enum ExportFormatArg {
     /// One JSON object per line
     Ndjson,
     /// CSV for spreadsheets. Strings that a spreadsheet would evaluate or convert are escaped with
@@ -107,7 +108,7 @@ enum Format {
     Csv,
 }
 
-impl Export {
+impl ExportCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let export = self.options();
         export.validate()?;
@@ -129,15 +130,15 @@ impl Export {
         self.finish(result, &exported, &export)
     }
 
-    fn options(&self) -> kvstore_transfer::Export {
-        kvstore_transfer::Export {
+    fn options(&self) -> kvstore_transfer::ExportOptions {
+        kvstore_transfer::ExportOptions {
             file: self.file.clone(),
             prefix: self.prefix.clone(),
             start: self.start.clone(),
             end: self.end.clone(),
             format: match self.format {
-                Format::Ndjson => ExportFormat::Ndjson,
-                Format::Csv => ExportFormat::Csv,
+                ExportFormatArg::Ndjson => ExportFormat::Ndjson,
+                ExportFormatArg::Csv => ExportFormat::Csv,
             },
             columns: self.columns,
             dialect: self.dialect.into(),
@@ -154,19 +155,19 @@ impl Export {
     fn finish(
         &self,
         result: anyhow::Result<PassOutcome>,
-        exported: &Exported,
-        export: &kvstore_transfer::Export,
+        exported: &ExportOutput,
+        export: &kvstore_transfer::ExportOptions,
     ) -> anyhow::Result<Exit> {
-        let interruption_message = || exported.suspend();
+        let suspend_and_describe = || exported.suspend();
         let end = result.map_err(explain_transfer).map_err(|error| {
             if is_closed_pipe(&error) {
                 error
             } else {
-                CliError::with_message(&error, format!("{error:#}; {}", interruption_message()))
+                RequestError::with_message(&error, format!("{error:#}; {}", suspend_and_describe()))
             }
         })?;
         if end == PassOutcome::Interrupted {
-            writeln!(io::stderr(), "interrupted; {}", interruption_message())?;
+            writeln!(io::stderr(), "interrupted; {}", suspend_and_describe())?;
             return Ok(Exit::Interrupted);
         }
         exported.publish()?;
@@ -176,7 +177,11 @@ impl Export {
     }
 
     /// Prints the summary to stdout, or to stderr if the entries are written to stdout.
-    fn print_summary(&self, export: &kvstore_transfer::Export, text: &str) -> io::Result<()> {
+    fn print_summary(
+        &self,
+        export: &kvstore_transfer::ExportOptions,
+        text: &str,
+    ) -> io::Result<()> {
         if export.to_stdout() && !self.dry_run {
             writeln!(io::stderr(), "{text}")
         } else {
@@ -186,7 +191,7 @@ impl Export {
 
     /// Returns the progress mode. The progress bar is disabled by default if the entries are
     /// printed to the terminal, because it would be mixed with them.
-    fn progress_mode(&self, export: &kvstore_transfer::Export) -> ProgressMode {
+    fn progress_mode(&self, export: &kvstore_transfer::ExportOptions) -> ProgressMode {
         let shows_entries = export.to_stdout() && !self.dry_run && output::stdout_is_terminal();
         if self.progress == ProgressMode::Auto && shows_entries {
             ProgressMode::None

@@ -8,22 +8,22 @@ use kvstore_transfer::{escape_lines, write_error_message};
 use kvstore_types::Key;
 
 use crate::{
-    client_args::server::{Server, explain, parse_key},
-    error::Fatal,
+    client_args::server::{ServerArgs, explain, parse_key},
+    error::FatalError,
     exit::Exit,
     terminal::output,
 };
 
 /// Read the value of a key
 #[derive(Debug, Args)]
-pub(super) struct Get {
+pub(super) struct GetCommand {
     /// Key to read
     #[arg(value_parser = parse_key)]
     key: Key,
 
     /// Output format [default: the raw value, with control characters escaped on a terminal]
     #[arg(long, short, value_name = "FORMAT")]
-    output: Option<EntryFormat>,
+    output: Option<GetOutputFormat>,
 
     /// Alias for `-o json`, kept for compatibility with existing scripts
     #[arg(long, hide = true, conflicts_with = "output")]
@@ -34,22 +34,22 @@ pub(super) struct Get {
     file: Option<PathBuf>,
 
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 /// The output format of `get`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum EntryFormat {
+enum GetOutputFormat {
     /// The unmodified bytes of the value, even on a terminal
     Raw,
     /// The entry and its metadata as JSON
     Json,
 }
 
-impl Get {
+impl GetCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
-        if self.json || self.output == Some(EntryFormat::Json) {
+        if self.json || self.output == Some(GetOutputFormat::Json) {
             let entry = client
                 .get(&self.key)
                 .await
@@ -79,8 +79,8 @@ impl Get {
 }
 
 /// Returns the error for a key that does not exist.
-pub(super) fn key_not_found(key: &Key) -> Fatal {
-    Fatal::new(
+pub(super) fn key_not_found(key: &Key) -> FatalError {
+    FatalError::new(
         Exit::NotFoundOrUnhealthy,
         format!("the key {key:?} does not exist; run `kvstore list` to see the existing keys"),
     )

@@ -8,14 +8,14 @@ use kvstore_transfer::escape;
 use serde_json::Value;
 
 use crate::{
-    client_args::server::{Server, explain},
+    client_args::server::{ServerArgs, explain},
     exit::Exit,
     terminal::output,
 };
 
 /// Check the health of a node
 #[derive(Debug, Args)]
-pub(super) struct Health {
+pub(super) struct HealthCommand {
     /// Output format [default: text on a terminal, otherwise json]
     #[arg(long, short, value_name = "FORMAT")]
     output: Option<HealthFormat>,
@@ -25,7 +25,7 @@ pub(super) struct Health {
     verbose: bool,
 
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -36,7 +36,7 @@ enum HealthFormat {
     Json,
 }
 
-impl Health {
+impl HealthCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let health = self.fetch().await?;
         match self.output.unwrap_or(if self.verbose || output::stdout_is_terminal() {
@@ -45,7 +45,7 @@ impl Health {
             HealthFormat::Json
         }) {
             HealthFormat::Text if self.verbose => {
-                writeln!(io::stdout(), "{}", lines(&health.document))?
+                writeln!(io::stdout(), "{}", format_lines(&health.document))?
             }
             HealthFormat::Text => {
                 let status =
@@ -58,8 +58,9 @@ impl Health {
     }
 
     /// Requests the node's health. After a TLS-related error, retries the local server over TLS
-    /// without verification, because a container health check does not know the server's flags or a
-    /// recently renewed certificate.
+    /// without verifying its certificate. A container health check needs this, because it cannot
+    /// see whether the server's flags enabled TLS, and the certificate file may have been renewed
+    /// since the server loaded it.
     async fn fetch(&self) -> anyhow::Result<kvstore_client::Health> {
         let error = match self.server.client()?.health().await {
             Ok(health) => return Ok(health),
@@ -75,9 +76,9 @@ impl Health {
 }
 
 /// Flattens the health document into aligned lines, each with a dotted path and a value.
-fn lines(document: &Value) -> String {
+fn format_lines(document: &Value) -> String {
     let mut lines = Vec::new();
-    collect(document, "", &mut lines);
+    flatten_into(document, "", &mut lines);
     let width = lines.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     lines
         .iter()
@@ -86,17 +87,17 @@ fn lines(document: &Value) -> String {
         .join("\n")
 }
 
-fn collect(value: &Value, name: &str, lines: &mut Vec<(String, String)>) {
+fn flatten_into(value: &Value, name: &str, lines: &mut Vec<(String, String)>) {
     let child_path =
         |part: &str| if name.is_empty() { part.to_owned() } else { format!("{name}.{part}") };
     match value {
-        Value::Object(fields) => fields
-            .iter()
-            .for_each(|(part, value)| collect(value, &child_path(&escape(part.as_bytes())), lines)),
+        Value::Object(fields) => fields.iter().for_each(|(part, value)| {
+            flatten_into(value, &child_path(&escape(part.as_bytes())), lines)
+        }),
         Value::Array(elements) => elements
             .iter()
             .enumerate()
-            .for_each(|(at, value)| collect(value, &child_path(&at.to_string()), lines)),
+            .for_each(|(at, value)| flatten_into(value, &child_path(&at.to_string()), lines)),
         Value::String(text) => lines.push((name.to_owned(), escape(text.as_bytes()))),
         other => lines.push((name.to_owned(), other.to_string())),
     }

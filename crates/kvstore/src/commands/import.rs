@@ -9,16 +9,16 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
-use kvstore_transfer::{ImportFormat, ImportOutcome, ImportTotals, Imported};
+use kvstore_transfer::{ImportFormat, ImportOutcome, ImportReport, ImportTotals};
 
 use self::row_args::RowArgs;
 use super::transfer_frontend::{TerminalFrontend, explain_transfer};
 use crate::{
     client_args::{
-        server::{Server, check_connection},
+        server::{ServerArgs, check_connection},
         transfer::RetryArgs,
     },
-    error::{CliError, Fatal},
+    error::{FatalError, RequestError},
     exit::Exit,
     terminal::{
         output::{self, OutputArgs},
@@ -33,14 +33,14 @@ use crate::{
 /// the columns `key` and `value` unless you use `--key`. Input compressed with gzip or zstd is
 /// detected by name or content. Invalid entries are reported and cause exit code 2.
 #[derive(Debug, Args)]
-pub(super) struct Import {
+pub(super) struct ImportCommand {
     /// Input file, or `-` for stdin
     #[arg(required_unless_present = "from_redis")]
     file: Option<PathBuf>,
 
     /// Input format [default: detected from the content]
     #[arg(long, value_name = "FORMAT", help_heading = "Input options")]
-    format: Option<Format>,
+    format: Option<ImportFormatArg>,
 
     #[command(flatten)]
     rows: RowArgs,
@@ -87,12 +87,12 @@ pub(super) struct Import {
     retry_args: RetryArgs,
 
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 /// The format of an import file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Format {
+enum ImportFormatArg {
     /// One JSON object per line, as written by `kvstore export`, or an array of such objects
     Ndjson,
     /// The output of `etcdctl get --prefix "" -w json`
@@ -105,7 +105,7 @@ enum Format {
     Csv,
 }
 
-impl Import {
+impl ImportCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let (import, frontend) = (self.options(), TerminalFrontend(self.progress));
         let source = import.open()?;
@@ -117,15 +117,15 @@ impl Import {
         self.finish(import.run(source, client, &frontend).await?)
     }
 
-    fn options(&self) -> kvstore_transfer::Import {
-        kvstore_transfer::Import {
+    fn options(&self) -> kvstore_transfer::ImportOptions {
+        kvstore_transfer::ImportOptions {
             file: self.file.clone(),
             format: self.format.map(|format| match format {
-                Format::Ndjson => ImportFormat::Ndjson,
-                Format::Etcd => ImportFormat::Etcd,
-                Format::Consul => ImportFormat::Consul,
-                Format::Map => ImportFormat::Map,
-                Format::Csv => ImportFormat::Csv,
+                ImportFormatArg::Ndjson => ImportFormat::Ndjson,
+                ImportFormatArg::Etcd => ImportFormat::Etcd,
+                ImportFormatArg::Consul => ImportFormat::Consul,
+                ImportFormatArg::Map => ImportFormat::Map,
+                ImportFormatArg::Csv => ImportFormat::Csv,
             }),
             rows: (&self.rows).into(),
             detects_documents: self.finds_documents,
@@ -141,7 +141,7 @@ impl Import {
 
     fn finish(
         &self,
-        Imported { outcome, stored_totals: progress, can_resume }: Imported,
+        ImportReport { outcome, stored_totals: progress, can_resume }: ImportReport,
     ) -> anyhow::Result<Exit> {
         let stored = progress.entries;
         let retry_hint = if can_resume {
@@ -150,7 +150,7 @@ impl Import {
             "it is safe to run the import again"
         };
         let stopped = |error| {
-            CliError::with_message(
+            RequestError::with_message(
                 &error,
                 format!(
                     "{error:#}; the import stopped after {} stored; {retry_hint}",
@@ -183,7 +183,7 @@ impl Import {
                     entries_were(totals.entries)
                 );
                 if self.output_args.is_json() {
-                    return Err(Fatal::new(Exit::Interrupted, message).into());
+                    return Err(FatalError::new(Exit::Interrupted, message).into());
                 }
                 writeln!(io::stderr(), "{message}")?;
                 Ok(Exit::Interrupted)

@@ -11,7 +11,7 @@ use kvstore_transfer::{escape, escape_json};
 use kvstore_types::{Key, limits};
 
 use crate::{
-    client_args::server::{Server, explain, parse_key},
+    client_args::server::{ServerArgs, explain, parse_key},
     exit::Exit,
     terminal::output::{self, OutputFormat},
 };
@@ -26,7 +26,7 @@ const METADATA_COLUMNS: &[&str] = &["VERSION", "REVISION", "UPDATED"];
 
 /// List entries in key order
 #[derive(Debug, Args)]
-pub(super) struct List {
+pub(super) struct ListCommand {
     /// List only keys with this prefix
     #[arg(value_name = "PREFIX")]
     below: Option<String>,
@@ -70,7 +70,7 @@ pub(super) struct List {
     output: Option<OutputFormat>,
 
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 /// Parses `--limit`, rejecting 0 as the API does.
@@ -83,7 +83,7 @@ fn parse_limit(text: &str) -> Result<usize, String> {
     }
 }
 
-impl List {
+impl ListCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         // Check this here, so that the error refers to the flags instead of the API parameters.
         ensure!(

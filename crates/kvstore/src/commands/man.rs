@@ -24,12 +24,12 @@ const EXAMPLE: &str = "For example: ";
 ///
 /// For example: kvstore man /usr/local/share/man/man1
 #[derive(Debug, Args)]
-pub(super) struct Man {
+pub(super) struct ManCommand {
     /// Output directory, which is created if necessary
     dir: PathBuf,
 }
 
-impl Man {
+impl ManCommand {
     pub(super) fn run(&self, cli: Command) -> anyhow::Result<Exit> {
         let written = fs::create_dir_all(&self.dir).and_then(|()| write_all(cli, &self.dir));
         written.with_context(|| {
@@ -65,14 +65,14 @@ fn write(command: &Command, dir: &Path) -> io::Result<()> {
     }
     page.render_options_section(&mut text)?;
     let mut extra_sections = Roff::new();
-    environment(command, &mut extra_sections);
+    add_environment_section(command, &mut extra_sections);
     sections_from_help(command, &mut extra_sections);
     extra_sections.to_writer(&mut text)?;
     fs::write(dir.join(page.get_filename()), text)
 }
 
 /// Adds the ENVIRONMENT section, which lists the variables that correspond to flags.
-fn environment(command: &Command, roff: &mut Roff) {
+fn add_environment_section(command: &Command, roff: &mut Roff) {
     let variables =
         command.get_arguments().filter_map(|argument| Some((argument.get_env()?, argument)));
     for (at, (name, argument)) in variables.enumerate() {

@@ -7,7 +7,7 @@ use kvstore_postgres::DistributeOutcome;
 use crate::{
     exit::Exit,
     serve::database,
-    settings::{self, SettingsArgs, Storage},
+    settings::{self, SettingsArgs, StorageBackend},
     terminal::output,
 };
 
@@ -16,7 +16,7 @@ use crate::{
 /// Use the same settings as for `kvstore serve`. It is safe to migrate while servers or other
 /// migrations are running.
 #[derive(Debug, Args)]
-pub(super) struct Migrate {
+pub(super) struct MigrateCommand {
     #[command(flatten)]
     settings_args: SettingsArgs,
 
@@ -27,16 +27,16 @@ pub(super) struct Migrate {
     distribute: bool,
 }
 
-impl Migrate {
+impl MigrateCommand {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         settings::find_unknown_variables()?;
         let settings = self.settings_args.resolve()?;
         match settings.storage {
-            Storage::Embedded => anyhow::bail!(
+            StorageBackend::Embedded => anyhow::bail!(
                 "the embedded store needs no migration; use --storage postgres to migrate a \
                  PostgreSQL database"
             ),
-            Storage::Postgres => {}
+            StorageBackend::Postgres => {}
         }
         let (ran, distributed) = if self.distribute {
             let (ran, distributed) = database::distribute(&settings)?;

@@ -41,50 +41,50 @@ use crate::{
 #[command(name = "kvstore", version, max_term_width = 120, after_help = exit::HELP)]
 pub(crate) struct Cli {
     #[command(subcommand)]
-    command: CliCommand,
+    command: CliSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum CliCommand {
-    Serve(Box<serve::Serve>),
+enum CliSubcommand {
+    Serve(Box<serve::ServeCommand>),
     #[command(after_help = exit::GET_HELP)]
-    Get(get::Get),
+    Get(get::GetCommand),
     #[command(after_help = exit::WRITE_HELP, visible_alias = "set")]
-    Put(put::Put),
+    Put(put::PutCommand),
     #[command(after_help = exit::DELETE_HELP, visible_aliases = ["del", "rm"])]
-    Delete(delete::Delete),
+    Delete(delete::DeleteCommand),
     #[command(after_help = exit::REQUEST_HELP, visible_alias = "ls")]
-    List(list::List),
+    List(list::ListCommand),
     #[command(after_help = exit::WATCH_HELP)]
-    Watch(watch::Watch),
+    Watch(watch::WatchCommand),
     #[command(after_help = exit::WRITE_HELP)]
-    Batch(batch::Batch),
-    Bench(bench::Bench),
+    Batch(batch::BatchCommand),
+    Bench(bench::BenchCommand),
     #[command(after_help = exit::TRANSFER_HELP)]
-    Import(import::Import),
+    Import(import::ImportCommand),
     #[command(after_help = exit::TRANSFER_HELP)]
-    Export(export::Export),
+    Export(export::ExportCommand),
     #[command(after_help = exit::HEALTH_HELP)]
-    Health(health::Health),
-    Backup(backup::Backup),
-    Restore(restore::Restore),
-    Check(check::Check),
-    Archive(archive::Archive),
+    Health(health::HealthCommand),
+    Backup(backup::BackupCommand),
+    Restore(restore::RestoreCommand),
+    Check(check::CheckCommand),
+    Archive(archive::ArchiveCommand),
     #[command(after_help = exit::REQUEST_HELP)]
-    Token(token::Token),
+    Token(token::TokenCommand),
     #[command(after_help = exit::CLUSTER_HELP)]
-    Cluster(cluster::Cluster),
+    Cluster(cluster::ClusterCommand),
     #[command(after_help = exit::SETTINGS_HELP)]
-    Config(Box<config::Config>),
-    Doctor(Box<doctor::Doctor>),
+    Config(Box<config::ConfigCommand>),
+    Doctor(Box<doctor::DoctorCommand>),
     #[command(after_help = exit::SETTINGS_HELP)]
-    Migrate(Box<migrate::Migrate>),
+    Migrate(Box<migrate::MigrateCommand>),
     #[command(after_help = exit::LOCAL_HELP)]
-    Version(version::Version),
+    Version(version::VersionCommand),
     #[command(after_help = exit::LOCAL_HELP)]
-    Completions(completions::Completions),
+    Completions(completions::CompletionsCommand),
     #[command(after_help = exit::LOCAL_HELP)]
-    Man(man::Man),
+    Man(man::ManCommand),
 }
 
 /// Returns whether JSON output was requested, in which case errors are also printed as JSON.
@@ -128,28 +128,28 @@ pub(crate) fn command() -> Command {
 /// Returns an error with a message that is suitable for the user.
 pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
     match cli.command {
-        CliCommand::Serve(subcommand) => subcommand.run(),
-        CliCommand::Get(subcommand) => block_on(subcommand.run()),
-        CliCommand::Put(subcommand) => block_on(subcommand.run()),
-        CliCommand::Delete(subcommand) => block_on(subcommand.run()),
-        CliCommand::Watch(subcommand) => block_on(subcommand.run()),
-        CliCommand::Batch(subcommand) => block_on(subcommand.run()),
-        CliCommand::Version(subcommand) => subcommand.run(),
-        CliCommand::Completions(subcommand) => subcommand.run(Cli::command()),
-        CliCommand::Man(subcommand) => subcommand.run(Cli::command()),
-        CliCommand::List(subcommand) => block_on(subcommand.run()),
-        CliCommand::Import(subcommand) => block_on(subcommand.run()),
-        CliCommand::Export(subcommand) => block_on(subcommand.run()),
-        CliCommand::Token(subcommand) => block_on(subcommand.run()),
-        CliCommand::Health(subcommand) => block_on(subcommand.run()),
-        CliCommand::Bench(subcommand) => block_on_multi_thread(subcommand.run()),
-        CliCommand::Backup(subcommand) => block_on(subcommand.run()),
-        CliCommand::Restore(subcommand) => subcommand.run(),
-        CliCommand::Doctor(subcommand) => block_on(subcommand.run()),
-        CliCommand::Check(subcommand) => subcommand.run(),
-        CliCommand::Archive(subcommand) => subcommand.run(),
-        CliCommand::Cluster(subcommand) => subcommand.run(),
-        CliCommand::Migrate(subcommand) => subcommand.run(),
-        CliCommand::Config(subcommand) => subcommand.run(),
+        CliSubcommand::Serve(subcommand) => subcommand.run(),
+        CliSubcommand::Get(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Put(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Delete(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Watch(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Batch(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Version(subcommand) => subcommand.run(),
+        CliSubcommand::Completions(subcommand) => subcommand.run(Cli::command()),
+        CliSubcommand::Man(subcommand) => subcommand.run(Cli::command()),
+        CliSubcommand::List(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Import(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Export(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Token(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Health(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Bench(subcommand) => block_on_multi_thread(subcommand.run()),
+        CliSubcommand::Backup(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Restore(subcommand) => subcommand.run(),
+        CliSubcommand::Doctor(subcommand) => block_on(subcommand.run()),
+        CliSubcommand::Check(subcommand) => subcommand.run(),
+        CliSubcommand::Archive(subcommand) => subcommand.run(),
+        CliSubcommand::Cluster(subcommand) => subcommand.run(),
+        CliSubcommand::Migrate(subcommand) => subcommand.run(),
+        CliSubcommand::Config(subcommand) => subcommand.run(),
     }
 }

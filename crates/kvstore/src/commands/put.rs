@@ -14,8 +14,8 @@ use kvstore_types::{Expiry, Key, MediaType, Ttl, limits};
 
 use crate::{
     client_args::{
-        server::{Server, explain_write, parse_key},
-        write_conditions::PutConditions,
+        server::{ServerArgs, explain_write, parse_key},
+        write_conditions::PutConditionArgs,
     },
     duration::parse_seconds,
     exit::Exit,
@@ -24,7 +24,7 @@ use crate::{
 
 /// Store a value under a key
 #[derive(Debug, Args)]
-pub(super) struct Put {
+pub(super) struct PutCommand {
     /// Key to write
     #[arg(value_parser = parse_key)]
     key: Key,
@@ -40,7 +40,7 @@ pub(super) struct Put {
     file: Option<PathBuf>,
 
     #[command(flatten)]
-    conditions: PutConditions,
+    conditions: PutConditionArgs,
 
     /// TTL, such as 90 (seconds), 5m, 12h or 30d, or `keep` to preserve the current expiration
     #[arg(long, value_name = "DURATION", value_parser = parse_expiry)]
@@ -57,14 +57,15 @@ pub(super) struct Put {
     output_args: OutputArgs,
 
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
-impl Put {
+impl PutCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
         let value = self.value()?;
-        let (condition, idempotency) = (self.conditions.condition(), self.conditions.idempotency());
+        let (condition, idempotency) =
+            (self.conditions.condition(), self.conditions.idempotency_key());
         let ttl = if let Some(Expiry::Set(ttl)) = self.ttl { ttl } else { None };
         let keeps_expiry = self.ttl == Some(Expiry::Keep);
         let media_type =
@@ -125,8 +126,9 @@ fn read_to_end(reader: impl Read) -> anyhow::Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// Guesses the media type from the file extension. Text gets no media type, because it is displayed
-/// as is, and a type could cause it to be treated as JSON or hide its encoding.
+/// Guesses the media type from the file extension. Returns `None` for text, which is displayed
+/// correctly without a type. A guessed type could cause text to be treated as JSON, and would not
+/// specify its character encoding.
 fn guess_media_type(file: &Path, value: &[u8]) -> Option<MediaType> {
     let guess = mime_guess::from_path(file).first_raw()?;
     let is_text =

@@ -30,13 +30,13 @@ use serde_json::json;
 use super::{backup::check_not_nested, wrong_directory};
 use crate::{
     client_args::server::block_on_multi_thread,
-    error::Fatal,
+    error::FatalError,
     exit::Exit,
     resources::keep_files_private,
     serve::archive,
     terminal::{
         output::{self, OutputArgs, counted},
-        progress::{Progress, ProgressMode},
+        progress::{ProgressMode, TerminalProgress},
     },
 };
 
@@ -56,7 +56,7 @@ const STALENESS_CHECK_MAX: Duration = Duration::from_secs(15);
 /// start a server.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
-pub(super) struct Restore {
+pub(super) struct RestoreCommand {
     /// Backup directory or archive location (`s3://BUCKET/PATH` or a directory)
     #[arg(value_name = "SOURCE")]
     from: PathBuf,
@@ -105,7 +105,7 @@ pub(super) fn parse_location(argument: &Path) -> anyhow::Result<ArchiveLocation>
         .map_or_else(|| Ok(argument.into()), str::parse)?)
 }
 
-impl Restore {
+impl RestoreCommand {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         keep_files_private();
         let location = parse_location(&self.from)?;
@@ -121,7 +121,7 @@ impl Restore {
                     "{location} is a backup, which contains a single point in time; --at and \
                      --history only apply to archives"
                 );
-                self.backup()
+                self.restore_backup()
             }
             // An empty directory may be an archive that has not been written to yet.
             Some(dir)
@@ -130,11 +130,11 @@ impl Restore {
             {
                 Err(wrong_directory::error_for(dir, "backup or archive").into())
             }
-            _ => block_on_multi_thread(self.archive(&location)),
+            _ => block_on_multi_thread(self.restore_archive(&location)),
         }
     }
 
-    const fn tokens(&self) -> TokenPolicy {
+    const fn token_policy(&self) -> TokenPolicy {
         if self.keep_tokens { TokenPolicy::Keep } else { TokenPolicy::Drop }
     }
 
@@ -172,22 +172,23 @@ impl Restore {
         self.report_skipped(&format!("{dir} has a store"))
     }
 
-    fn backup(&self) -> anyhow::Result<Exit> {
-        let backup = BackupDir::open(&self.from).map_err(Fatal::from)?;
+    fn restore_backup(&self) -> anyhow::Result<Exit> {
+        let backup = BackupDir::open(&self.from).map_err(FatalError::from)?;
         let (files, bytes) = (backup.manifest().files.len(), backup.manifest().bytes());
-        let mut progress = Progress::start(
+        let mut progress = TerminalProgress::start(
             self.progress,
             ProgressUnit::BytesOnly,
             ProgressTotal::Bytes(bytes),
             ProgressAmount::default(),
         );
         let mut copied = ProgressAmount::default();
-        let restored = restore_embedded(&backup, &self.data_dir, self.tokens(), &mut |bytes| {
-            copied.bytes += bytes;
-            progress.update(copied);
-        });
+        let restored =
+            restore_embedded(&backup, &self.data_dir, self.token_policy(), &mut |bytes| {
+                copied.bytes += bytes;
+                progress.update(copied);
+            });
         progress.end(copied);
-        let restored = restored.map_err(Fatal::from)?;
+        let restored = restored.map_err(FatalError::from)?;
         let revision = restored.position.revision;
         let description = format!("revision {revision} ({files} files, {})", HumanBytes(bytes));
         self.report_success(
@@ -199,8 +200,8 @@ impl Restore {
         )
     }
 
-    async fn archive(&self, location: &ArchiveLocation) -> anyhow::Result<Exit> {
-        let mut progress = Progress::start(
+    async fn restore_archive(&self, location: &ArchiveLocation) -> anyhow::Result<Exit> {
+        let mut progress = TerminalProgress::start(
             self.progress,
             ProgressUnit::BytesOnly,
             ProgressTotal::Unknown,
@@ -217,9 +218,9 @@ impl Restore {
             Err(ArchiveError::Empty(location)) if self.if_new => {
                 return self.report_skipped(&format!("{location} holds no archive yet"));
             }
-            downloaded => downloaded.map_err(Fatal::from)?,
+            downloaded => downloaded.map_err(FatalError::from)?,
         };
-        let kvstore_archive::RestoreOutcome {
+        let kvstore_archive::ArchiveRestoreOutcome {
             sink,
             history,
             point,
@@ -229,9 +230,11 @@ impl Restore {
             bytes,
             avoided_errors,
         } = downloaded;
-        let restored = sink.finish(&point, self.tokens()).map_err(Fatal::from)?;
+        let restored = sink.finish(&point, self.token_policy()).map_err(FatalError::from)?;
         for error in avoided_errors {
-            warn(&format!("{error}; the restore did not need it, and no data is missing"))?;
+            warn(&format!(
+                "{error}; the restore did not need that object, and no data is missing"
+            ))?;
         }
         for missing in missing {
             warn(&format!(
@@ -351,15 +354,15 @@ pub(super) async fn download(
     location: &ArchiveLocation,
     wanted: RestoreRequest,
     data_dir: &Path,
-    progress: &mut Progress,
+    progress: &mut TerminalProgress,
 ) -> anyhow::Result<
     Result<
-        kvstore_archive::RestoreOutcome<ArchiveRestore<impl StorageEngine + use<>>>,
+        kvstore_archive::ArchiveRestoreOutcome<ArchiveRestore<impl StorageEngine + use<>>>,
         ArchiveError,
     >,
 > {
     let (archive, mut copied) = (archive::open_for_reading(location)?, ProgressAmount::default());
-    let open = || anyhow::Ok(begin_restore(data_dir).map_err(Fatal::from)?);
+    let open = || anyhow::Ok(begin_restore(data_dir).map_err(FatalError::from)?);
     let restored = kvstore_archive::restore(
         &archive,
         (wanted, SystemClock::default().wall()),

@@ -11,12 +11,12 @@ use crate::{
 /// Run the server
 #[derive(Debug, Args)]
 #[command(after_help = SERVE_HELP)]
-pub(super) struct Serve {
+pub(super) struct ServeCommand {
     #[command(flatten)]
     settings_args: SettingsArgs,
 }
 
-impl Serve {
+impl ServeCommand {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         let unknown = settings::find_unknown_variables()?;
         let settings = self.settings_args.resolve()?;

@@ -7,7 +7,7 @@ use kvstore_client::{Grant, NewToken};
 use kvstore_transfer::escape;
 
 use crate::{
-    client_args::server::{Server, explain},
+    client_args::server::{ServerArgs, explain},
     exit::Exit,
 };
 
@@ -16,34 +16,34 @@ use crate::{
 /// The server needs a root token (`KVSTORE_TOKEN`), which has all permissions, before you can
 /// create other tokens.
 #[derive(Debug, Args)]
-pub(super) struct Token {
+pub(super) struct TokenCommand {
     #[command(subcommand)]
-    action: Action,
+    action: TokenSubcommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Action {
+enum TokenSubcommand {
     /// Create a token and print it
     ///
     /// The token cannot be displayed again.
-    Create(Create),
+    Create(TokenCreateCommand),
     /// List the tokens
     ///
     /// Each line shows a token's name, permissions, prefixes, expiration and rate limit, followed
     /// by the permissions and prefixes of any additional grants.
-    List(Server),
+    List(ServerArgs),
     /// Show the token that this command authenticates with
     ///
     /// The output has the same format as `kvstore token list`. No permission is required.
-    Show(Server),
+    Show(ServerArgs),
     /// Revoke a token
     ///
     /// All nodes reject the token within five seconds.
-    Revoke(Revoke),
+    Revoke(TokenRevokeCommand),
 }
 
 #[derive(Debug, Args)]
-struct Create {
+struct TokenCreateCommand {
     /// Token name: 1 to 64 letters, digits, hyphens or underscores
     name: String,
 
@@ -76,7 +76,7 @@ struct Create {
     rate: Option<u32>,
 
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -98,18 +98,26 @@ impl PermissionArg {
 }
 
 #[derive(Debug, Args)]
-struct Revoke {
+struct TokenRevokeCommand {
     /// Name of the token to revoke
     name: String,
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
-impl Token {
+impl TokenCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let mut out = io::stdout();
         match self.action {
-            Action::Create(Create { name, rights, prefix, grant, ttl, rate, server }) => {
+            TokenSubcommand::Create(TokenCreateCommand {
+                name,
+                rights,
+                prefix,
+                grant,
+                ttl,
+                rate,
+                server,
+            }) => {
                 let rights = rights.into_iter().map(PermissionArg::name).collect();
                 let token =
                     NewToken { name, rights, prefixes: prefix, ttl, requests_per_second: rate };
@@ -120,7 +128,7 @@ impl Token {
                     .map_err(explain)?;
                 writeln!(out, "{}", escape(created.token.unwrap_or_default().as_bytes()))?;
             }
-            Action::List(server) => {
+            TokenSubcommand::List(server) => {
                 for token in server.client()?.tokens().await.map_err(explain)? {
                     let grants = if token.grants.is_empty() {
                         vec![Grant { rights: token.rights, prefixes: token.prefixes }]
@@ -139,7 +147,7 @@ impl Token {
                     )?;
                 }
             }
-            Action::Show(server) => {
+            TokenSubcommand::Show(server) => {
                 let access = server.client()?.access().await.map_err(explain)?;
                 writeln!(
                     out,
@@ -152,7 +160,7 @@ impl Token {
                     )
                 )?;
             }
-            Action::Revoke(Revoke { name, server }) => {
+            TokenSubcommand::Revoke(TokenRevokeCommand { name, server }) => {
                 server.client()?.revoke_token(&name).await.map_err(explain)?;
                 writeln!(out, "{} is revoked", escape(name.as_bytes()))?;
             }

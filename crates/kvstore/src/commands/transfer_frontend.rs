@@ -5,15 +5,15 @@ use std::{io, pin::Pin, sync::Arc};
 
 use kvstore_client::ClientError;
 use kvstore_transfer::{
-    BatchError, Frontend, MessageSink, ProgressAmount, ProgressReporter, ProgressTotal,
+    Frontend, ImportBatchError, MessageSink, ProgressAmount, ProgressReporter, ProgressTotal,
     ProgressUnit, StopSignals,
 };
 
 use crate::{
     client_args::server::{explain, message_with_hint},
-    error::CliError,
-    serve::shutdown::Signals,
-    terminal::progress::{Progress, ProgressMode, StatusPrinter},
+    error::RequestError,
+    serve::shutdown::ShutdownSignals,
+    terminal::progress::{ProgressMode, StatusPrinter, TerminalProgress},
 };
 
 /// Shows the progress of an import or export on stderr, and stops it on SIGINT or SIGTERM.
@@ -25,11 +25,11 @@ impl Frontend for TerminalFrontend {
         total: ProgressTotal,
         before: ProgressAmount,
     ) -> Box<dyn ProgressReporter> {
-        Box::new(Progress::start(self.0, ProgressUnit::Entries, total, before))
+        Box::new(TerminalProgress::start(self.0, ProgressUnit::Entries, total, before))
     }
 
     fn register_signals(&self) -> io::Result<Box<dyn StopSignals>> {
-        Ok(Box::new(Signals::register()?))
+        Ok(Box::new(ShutdownSignals::register()?))
     }
 
     fn describe(&self, error: &ClientError) -> String {
@@ -37,17 +37,17 @@ impl Frontend for TerminalFrontend {
     }
 }
 
-impl ProgressReporter for Progress {
+impl ProgressReporter for TerminalProgress {
     fn update(&mut self, amount: ProgressAmount) {
-        Progress::update(self, amount);
+        TerminalProgress::update(self, amount);
     }
 
     fn end(&mut self, amount: ProgressAmount) {
-        Progress::end(self, amount);
+        TerminalProgress::end(self, amount);
     }
 
     fn message_sink(&self) -> Arc<dyn MessageSink> {
-        Arc::new(Progress::printer(self))
+        Arc::new(TerminalProgress::printer(self))
     }
 }
 
@@ -57,19 +57,19 @@ impl MessageSink for StatusPrinter {
     }
 }
 
-impl StopSignals for Signals {
+impl StopSignals for ShutdownSignals {
     fn next(&mut self) -> Pin<Box<dyn Future<Output = ()> + '_>> {
         Box::pin(async {
-            Signals::next(self).await;
+            ShutdownSignals::next(self).await;
         })
     }
 }
 
-/// Converts a failed request into a [`CliError`], which determines the exit code. Other errors are
-/// returned unchanged.
+/// Converts a failed request into a [`RequestError`], which determines the exit code. Other errors
+/// are returned unchanged.
 pub(super) fn explain_transfer(error: anyhow::Error) -> anyhow::Error {
-    match error.downcast::<BatchError>() {
-        Ok(BatchError { error, text }) => CliError::from_client_error(&error, text),
+    match error.downcast::<ImportBatchError>() {
+        Ok(ImportBatchError { error, text }) => RequestError::from_client_error(&error, text),
         Err(error) => error.downcast::<ClientError>().map_or_else(|other| other, explain),
     }
 }

@@ -13,12 +13,12 @@ const COMMIT: Option<&str> = option_env!("KVSTORE_COMMIT");
 
 /// Print the version and the supported data formats
 #[derive(Debug, Args)]
-pub(super) struct Version {
+pub(super) struct VersionCommand {
     #[command(flatten)]
     output_args: OutputArgs,
 }
 
-impl Version {
+impl VersionCommand {
     pub(super) fn run(&self) -> anyhow::Result<Exit> {
         let version = env!("CARGO_PKG_VERSION");
         let commit = COMMIT.filter(|commit| !commit.is_empty());

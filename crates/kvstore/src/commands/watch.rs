@@ -8,8 +8,8 @@ use kvstore_transfer::{escape, escape_json};
 use kvstore_types::{Key, Revision};
 
 use crate::{
-    client_args::server::{Server, explain},
-    error::CliError,
+    client_args::server::{ServerArgs, explain},
+    error::RequestError,
     exit::Exit,
     terminal::output,
 };
@@ -19,7 +19,7 @@ use crate::{
 /// The command runs until you stop it, and it does not remember its position between runs. To
 /// resume without missing changes, read the API's change feed with a cursor.
 #[derive(Debug, Args)]
-pub(super) struct Watch {
+pub(super) struct WatchCommand {
     /// Watch only keys with this prefix
     prefix: Option<String>,
 
@@ -36,7 +36,7 @@ pub(super) struct Watch {
     output: WatchFormat,
 
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -47,7 +47,7 @@ enum WatchFormat {
     Json,
 }
 
-impl Watch {
+impl WatchCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         // Disable retries so that every failure can be reported here. After a failure, the next
         // call backs off automatically.
@@ -102,7 +102,7 @@ impl Watch {
                     let text = "some changes were missed because the server no longer retains \
                         them or now serves a different store; list the keys and start watching \
                         again";
-                    return Err(CliError::from_client_error(&error, text.to_owned()));
+                    return Err(RequestError::from_client_error(&error, text.to_owned()));
                 }
                 Err(error) => return Err(explain(error)),
             }

@@ -10,7 +10,7 @@ use std::{
 use kvstore_archive::is_archive;
 use kvstore_storage::{BackupDir, permissions};
 
-use crate::{error::Fatal, exit::Exit};
+use crate::{error::FatalError, exit::Exit};
 
 /// The maximum number of directory entries to inspect.
 const ENTRIES_MAX: usize = 1_000;
@@ -21,7 +21,7 @@ const DEPTH_MAX: usize = 2;
 
 /// Returns the error for `dir`. `expected` describes what the subcommand reads, such as "backup or
 /// archive".
-pub(super) fn error_for(dir: &Path, expected: &str) -> Fatal {
+pub(super) fn error_for(dir: &Path, expected: &str) -> FatalError {
     let reason = match fs::read_dir(dir) {
         Ok(entries) => hint(
             dir,
@@ -38,7 +38,10 @@ pub(super) fn error_for(dir: &Path, expected: &str) -> Fatal {
             _ => format!("cannot list it: {error}"),
         },
     };
-    Fatal::new(Exit::DataDir, format!("{} is not a kvstore {expected}: {reason}", dir.display()))
+    FatalError::new(
+        Exit::DataDir,
+        format!("{} is not a kvstore {expected}: {reason}", dir.display()),
+    )
 }
 
 fn hint(dir: &Path, entries: &[PathBuf]) -> String {

@@ -4,7 +4,7 @@
 use clap::{Arg, Args, Command, CommandFactory};
 
 use super::{assert_page, code_list, parse_sources, string_literal, table};
-use crate::{client_args::server::Server, commands::Cli, exit::Exit, settings::Settings};
+use crate::{client_args::server::ServerArgs, commands::Cli, exit::Exit, settings::ServerSettings};
 
 const COMMANDS_INTRODUCTION: &str = "# Commands\n\n\
  This page summarizes each option. Run `kvstore COMMAND --help` for details.\n\n\
@@ -49,7 +49,7 @@ fn commands_page_is_up_to_date() {
     );
     page += "## Connection options\n\nAll commands that connect to a server accept these \
         options.\n\n";
-    page += &options_table(arguments_of::<Server>().iter());
+    page += &options_table(arguments_of::<ServerArgs>().iter());
     page += &format!("### Retries\n\n{RETRIES}");
     for command in built(Cli::command()).get_subcommands() {
         page += &command_section(command, "##");
@@ -59,7 +59,7 @@ fn commands_page_is_up_to_date() {
 
 #[test]
 fn settings_page_is_up_to_date() {
-    let settings = arguments_of::<Settings>();
+    let settings = arguments_of::<ServerSettings>();
     let mut headings = Vec::new();
     for heading in settings
         .iter()
@@ -112,8 +112,8 @@ fn command_section(command: &Command, heading_level: &str) -> String {
     }
     let mut options: Vec<_> = visible_arguments(command).collect();
     for (shared, link) in [
-        (arguments_of::<Server>(), "[connection options](#connection-options)"),
-        (arguments_of::<Settings>(), "[settings](settings.md)"),
+        (arguments_of::<ServerArgs>(), "[connection options](#connection-options)"),
+        (arguments_of::<ServerSettings>(), "[settings](settings.md)"),
     ] {
         if shared
             .iter()

@@ -44,25 +44,25 @@ const SECTIONS: &[(&str, &[&str])] = &[
 ];
 
 #[derive(Default)]
-struct Metric {
+struct DocumentedMetric {
     type_and_description: Option<(&'static str, String)>,
     labels: BTreeSet<String>,
 }
 
 /// Collects the calls of metric macros, and the constants that those calls may use as metric names.
 #[derive(Default)]
-struct Collector {
+struct MetricCallCollector {
     constants: BTreeMap<String, String>,
-    calls: Vec<Call>,
+    calls: Vec<MetricMacroCall>,
 }
 
-struct Call {
+struct MetricMacroCall {
     metric_type: &'static str,
     is_description: bool,
     arguments: Vec<Expr>,
 }
 
-impl Visit<'_> for Collector {
+impl Visit<'_> for MetricCallCollector {
     fn visit_item_const(&mut self, item: &syn::ItemConst) {
         if let Some(value) =
             string_literal(&item.expr).filter(|value| value.starts_with("kvstore_"))
@@ -82,7 +82,11 @@ impl Visit<'_> for Collector {
             METRIC_TYPES.into_iter().find(|known| *known == name.trim_start_matches("describe_"))
         {
             let arguments = call.parse_body_with(parse_arguments).unwrap();
-            self.calls.push(Call { metric_type, is_description: name != metric_type, arguments });
+            self.calls.push(MetricMacroCall {
+                metric_type,
+                is_description: name != metric_type,
+                arguments,
+            });
         }
     }
 }
@@ -100,12 +104,12 @@ fn parse_arguments(input: ParseStream<'_>) -> syn::Result<Vec<Expr>> {
     Ok(arguments)
 }
 
-fn collect_metrics() -> BTreeMap<String, Metric> {
-    let mut collector = Collector::default();
+fn collect_metrics() -> BTreeMap<String, DocumentedMetric> {
+    let mut collector = MetricCallCollector::default();
     for file in parse_sources(&["counter!", "gauge!", "histogram!", "\"kvstore_"]) {
         collector.visit_file(&file);
     }
-    let mut metrics = BTreeMap::<String, Metric>::new();
+    let mut metrics = BTreeMap::<String, DocumentedMetric>::new();
     for call in collector.calls {
         let name = match &call.arguments[0] {
             Expr::Path(path) => collector

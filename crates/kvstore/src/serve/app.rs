@@ -4,8 +4,8 @@
 use std::{convert::Infallible, io::Write, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Context;
-use kvstore_api::{ApiOptions, App, ConnectionLimit, ServeOptions};
-use kvstore_service::{Limits, Service};
+use kvstore_api::{ApiOptions, ConnectionLimit, HttpApp, ServeOptions};
+use kvstore_service::{Service, ServiceLimits};
 use kvstore_storage::{Budget, MemoryPlan, SystemClock};
 use kvstore_types::Consistency;
 use metrics_exporter_prometheus::PrometheusHandle;
@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     archive, banner, cluster, database,
-    hangup::Hangup,
+    hangup::SighupHandler,
     nodes, redis_listener,
-    shutdown::Signals,
+    shutdown::ShutdownSignals,
     socket::{bind, listen, listen_error},
     store::{close, open_store, release},
     systemd, telemetry,
@@ -24,11 +24,11 @@ use super::{
     token_file,
 };
 use crate::{
-    error::Fatal,
+    error::FatalError,
     exit::Exit,
     limits::CONNECTIONS_PER_MB_MAX,
     resources,
-    settings::{self, Settings, Storage},
+    settings::{self, ServerSettings, StorageBackend},
 };
 
 /// How long in-flight requests have to complete after a storage failure, before the process exits.
@@ -37,7 +37,7 @@ const REDIS_FLAG: &str = "--redis-listen";
 
 /// Runs the server until it receives a shutdown signal or the store fails. `unknown` lists the
 /// environment variables that look like settings but are not recognized.
-pub(crate) fn serve(settings: Settings, unknown: &[String]) -> anyhow::Result<Exit> {
+pub(crate) fn serve(settings: ServerSettings, unknown: &[String]) -> anyhow::Result<Exit> {
     telemetry::start_logs(&settings.log)?;
     for name in unknown {
         tracing::warn!(
@@ -67,11 +67,11 @@ pub(crate) fn serve(settings: Settings, unknown: &[String]) -> anyhow::Result<Ex
     exit
 }
 
-async fn run(mut settings: Settings, metrics: PrometheusHandle) -> anyhow::Result<Exit> {
+async fn run(mut settings: ServerSettings, metrics: PrometheusHandle) -> anyhow::Result<Exit> {
     #[cfg(feature = "mutants")]
     settings.mutant.take().into_iter().for_each(kvstore_embedded::mutate);
-    let signals = Signals::register().context("failed to register signal handlers")?;
-    let hangup = Hangup::register().context("failed to register signal handlers")?;
+    let signals = ShutdownSignals::register().context("failed to register signal handlers")?;
+    let hangup = SighupHandler::register().context("failed to register signal handlers")?;
     let shutdown = CancellationToken::new();
     tokio::spawn(signals.watch(hangup, shutdown.clone()));
     tokio::spawn(telemetry::upkeep(metrics.clone()));
@@ -79,8 +79,8 @@ async fn run(mut settings: Settings, metrics: PrometheusHandle) -> anyhow::Resul
         match serve_store(&settings, &metrics, &shutdown).await? {
             ServeOutcome::Exit(exit) => return Ok(exit),
             // Reuse the same addresses, even if the OS originally chose the ports.
-            ServeOutcome::Reopen(address, redis) => {
-                (settings.listen, settings.redis_listen) = (address, redis)
+            ServeOutcome::Reopen(address, redis_address) => {
+                (settings.listen, settings.redis_listen) = (address, redis_address)
             }
         }
         // The token file may have changed since startup.
@@ -100,7 +100,7 @@ enum ServeOutcome {
 }
 
 async fn serve_store(
-    settings: &Settings,
+    settings: &ServerSettings,
     metrics: &PrometheusHandle,
     shutdown: &CancellationToken,
 ) -> anyhow::Result<ServeOutcome> {
@@ -138,11 +138,11 @@ async fn serve_store(
     let mut serve_options = serve_options(settings);
     // Reserve the other half of the connections for short requests.
     let watchers_max = serve_options.connections.max() / 2;
-    let limits = Limits {
+    let limits = ServiceLimits {
         value_bytes_max: settings.max_value_bytes,
         body_bytes_max: settings.max_body_bytes,
         watchers_max,
-        ..Limits::default()
+        ..ServiceLimits::default()
     };
     let mut service = Service::new(Arc::clone(&store), budget, limits)
         .with_other_nodes(nodes::spawn_probes(settings.other_nodes()?));
@@ -166,26 +166,26 @@ async fn serve_store(
         close(&*store).await?;
         let reason = "the store contains access tokens, but no root token is configured, so the \
             server would reject every request; set KVSTORE_TOKEN and start it again";
-        return Err(Fatal::new(Exit::Error, reason).into());
+        return Err(FatalError::new(Exit::Error, reason).into());
     }
     let listener = listen(socket, ("--listen", settings.listen), &*store).await?;
     let redis_listener = match redis_socket.zip(settings.redis_listen) {
         Some((socket, address)) => Some(listen(socket, (REDIS_FLAG, address), &*store).await?),
         None => None,
     };
-    let redis = redis_listener.as_ref().and_then(|listener| listener.local_addr().ok());
+    let redis_address = redis_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let address = listener.local_addr().context("failed to get the listener's address")?;
     let options = ApiOptions {
         peer_handler,
         ..api_options(settings, address, telemetry::renderer(metrics.clone()))
     };
-    let app = App::new(service.clone(), options);
+    let app = HttpApp::new(service.clone(), options);
     let tls = configured_tls.map_or_else(
         || ServerTls::self_signed(settings, address),
         |configured_tls| Ok(Some(configured_tls)),
     )?;
     serve_options.tls = tls.as_ref().map(ServerTls::config);
-    announce(settings, address, redis, tls.as_ref());
+    announce(settings, address, redis_address, tls.as_ref());
 
     let background = shutdown.child_token();
     // Keep refreshing tokens while the last requests drain during shutdown.
@@ -222,7 +222,7 @@ async fn serve_store(
             if !is_archived {
                 let reason = "the server stopped before its last writes were archived; keep the \
                     data directory and start it again with --archive";
-                return Err(Fatal::new(Exit::Unarchived, reason).into());
+                return Err(FatalError::new(Exit::Unarchived, reason).into());
             }
             tracing::info!("stopped");
             Ok(ServeOutcome::Exit(Exit::Ok))
@@ -243,7 +243,7 @@ async fn serve_store(
                 wait_for_backup(&mut backup_task).await;
                 stop_archiver(&mut archiver, FAILURE_DRAIN_TIMEOUT).await;
                 release(store, &settings.data_dir).await;
-                return Ok(ServeOutcome::Reopen(address, redis));
+                return Ok(ServeOutcome::Reopen(address, redis_address));
             }
             let corruption = cluster::corruption_error(&*store, &reason);
             if corruption.is_none() {
@@ -253,7 +253,7 @@ async fn serve_store(
             // Give waiting clients a short time to receive the response that the outcome of their
             // write is unknown.
             let _ = tokio::join!(tokio::time::timeout(FAILURE_DRAIN_TIMEOUT, serving), stop_archiver(&mut archiver, FAILURE_DRAIN_TIMEOUT));
-            let failure = || Fatal::new(Exit::StoreFailed, format!("the store failed: {reason}; \
+            let failure = || FatalError::new(Exit::StoreFailed, format!("the store failed: {reason}; \
                 check the disk, then restart the server"));
             Err(corruption.unwrap_or_else(failure).into())
         }
@@ -261,7 +261,7 @@ async fn serve_store(
 }
 
 /// Spawns the tasks that track token changes until `stop` is canceled.
-fn spawn_token_refresh(settings: &Settings, service: &Service, stop: &CancellationToken) {
+fn spawn_token_refresh(settings: &ServerSettings, service: &Service, stop: &CancellationToken) {
     tokio::spawn(service.clone().run_token_reloader(stop.clone()));
     if let Some(path) = settings.token_file.clone() {
         let reload_task = token_file::watch(path, service.clone());
@@ -273,7 +273,7 @@ fn spawn_token_refresh(settings: &Settings, service: &Service, stop: &Cancellati
 /// the load balancer to take the node out of rotation.
 async fn stop_after_signal(
     shutdown: &CancellationToken,
-    app: &App,
+    app: &HttpApp,
     drain: Duration,
     stop: &CancellationToken,
 ) -> Infallible {
@@ -310,7 +310,7 @@ async fn stop_archiver(
 }
 
 fn api_options(
-    settings: &Settings,
+    settings: &ServerSettings,
     address: SocketAddr,
     render_metrics: Arc<dyn Fn() -> String + Send + Sync>,
 ) -> ApiOptions {
@@ -319,18 +319,19 @@ fn api_options(
         listen: address,
         cors_origins: settings.cors_origins.clone(),
         node_url: settings.node_url.clone().unwrap_or_else(|| {
-            format!("{}://{}/kv-store/v1", settings.scheme(), banner::reachable(address))
+            format!("{}://{}/kv-store/v1", settings.scheme(), banner::local_client_address(address))
         }),
         render_metrics,
         ..ApiOptions::default()
     }
 }
 
-fn serve_options(settings: &Settings) -> ServeOptions {
-    let memory_limit = usize::try_from(settings.memory_mb)
+fn serve_options(settings: &ServerSettings) -> ServeOptions {
+    let connections_allowed_by_memory = usize::try_from(settings.memory_mb)
         .unwrap_or(usize::MAX)
         .saturating_mul(CONNECTIONS_PER_MB_MAX);
-    let max_connections = resources::connections_max(settings.max_connections).min(memory_limit);
+    let max_connections =
+        resources::connections_max(settings.max_connections).min(connections_allowed_by_memory);
     ServeOptions {
         connections: ConnectionLimit::new(max_connections),
         drain: Duration::from_millis(settings.drain_ms),
@@ -339,18 +340,18 @@ fn serve_options(settings: &Settings) -> ServeOptions {
 }
 
 fn announce(
-    settings: &Settings,
+    settings: &ServerSettings,
     address: SocketAddr,
-    redis: Option<SocketAddr>,
+    redis_address: Option<SocketAddr>,
     tls: Option<&ServerTls>,
 ) {
     let data = match settings.storage {
-        Storage::Embedded => std::path::absolute(&settings.data_dir)
+        StorageBackend::Embedded => std::path::absolute(&settings.data_dir)
             .unwrap_or_else(|_| settings.data_dir.clone())
             .display()
             .to_string(),
         // Show only the address, because the URL may contain a password.
-        Storage::Postgres => database::config(settings).map_or_else(
+        StorageBackend::Postgres => database::config(settings).map_or_else(
             |_| String::new(),
             |config| format!("PostgreSQL at {}", config.display_address()),
         ),
@@ -359,7 +360,7 @@ fn announce(
     let banner = banner::Banner {
         scheme: settings.scheme(),
         address,
-        redis,
+        redis: redis_address,
         data: &data,
         memory_mb: settings.memory_mb,
         archive: archive.as_ref(),

@@ -3,19 +3,19 @@
 use std::{fs, path::Path, sync::Arc};
 
 use kvstore_archive::{
-    Archive, ArchiveError, Archiver, ArchiverOptions, RestorableRange, format_time,
+    ArchiveError, ArchiveHandle, Archiver, ArchiverOptions, RestorableRange, format_time,
 };
 use kvstore_objects::{ArchiveLocation, StorageErrorKind};
 use kvstore_storage::{BackupDir, Budget, Store, SystemClock, find_enclosing_dir};
 
 use crate::{
-    error::Fatal,
+    error::FatalError,
     exit::Exit,
-    settings::{Settings, aws_settings},
+    settings::{ServerSettings, aws_settings},
 };
 
 /// Opens the archive at a location for a restore or a check, without sending any request.
-pub(crate) fn open_for_reading(location: &ArchiveLocation) -> Result<Archive, Fatal> {
+pub(crate) fn open_for_reading(location: &ArchiveLocation) -> Result<ArchiveHandle, FatalError> {
     Ok(open(location)?
         .retrying(|error| kvstore_objects::error_kind(error) == StorageErrorKind::Unreachable))
 }
@@ -28,7 +28,7 @@ pub(crate) fn restorable_range_json(span: &RestorableRange) -> serde_json::Value
     })
 }
 
-fn open(location: &ArchiveLocation) -> Result<Archive, Fatal> {
+fn open(location: &ArchiveLocation) -> Result<ArchiveHandle, FatalError> {
     // Make the path absolute, because a relative path depends on the working directory of the
     // server.
     let absolute = location
@@ -37,19 +37,19 @@ fn open(location: &ArchiveLocation) -> Result<Archive, Fatal> {
         .map(|dir| ArchiveLocation::from(&*dir));
     let location = absolute.as_ref().unwrap_or(location);
     let objects = kvstore_objects::open(location, &aws_settings())
-        .map_err(|error| Fatal::new(Exit::Error, error.to_string()))?;
-    let archive = Archive::new(objects, &location.to_string());
-    Ok(if absolute.is_some() { archive.in_directory() } else { archive })
+        .map_err(|error| FatalError::new(Exit::Error, error.to_string()))?;
+    let archive = ArchiveHandle::new(objects, &location.to_string());
+    Ok(if absolute.is_some() { archive.as_local_directory() } else { archive })
 }
 
 /// Opens the configured archive, if any, without sending any request.
-pub(crate) fn from_settings(settings: &Settings) -> anyhow::Result<Option<Archive>> {
+pub(crate) fn from_settings(settings: &ServerSettings) -> anyhow::Result<Option<ArchiveHandle>> {
     Ok(settings.archive_location()?.as_ref().map(open).transpose()?)
 }
 
 /// Rejects an archive directory that belongs to a data directory or a backup. This accesses the
 /// directory, so it can block on a hung mount.
-pub(crate) fn check_location(settings: &Settings) -> Result<(), Fatal> {
+pub(crate) fn check_location(settings: &ServerSettings) -> Result<(), FatalError> {
     let location = settings.archive_location().ok().flatten();
     let Some(location) = location.filter(|location| {
         location
@@ -62,7 +62,7 @@ pub(crate) fn check_location(settings: &Settings) -> Result<(), Fatal> {
         "the archive location {location} is a data directory or a backup, or is inside one; \
          specify a dedicated directory, preferably on another disk"
     );
-    Err(Fatal::new(Exit::Error, reason))
+    Err(FatalError::new(Exit::Error, reason))
 }
 
 fn belongs_to_data_dir_or_backup(dir: &Path, data_dir: &Path) -> bool {
@@ -77,14 +77,14 @@ fn belongs_to_data_dir_or_backup(dir: &Path, data_dir: &Path) -> bool {
 /// location already contains an archive, a new cluster would serve an empty store in place of the
 /// lost one. The archive is only contacted on the first startup with a given location.
 pub(crate) async fn bootstrap_blocker(
-    archive: Option<&Archive>,
-    settings: &Settings,
+    archive: Option<&ArchiveHandle>,
+    settings: &ServerSettings,
 ) -> anyhow::Result<Option<String>> {
-    let is_new = |archive: &&Archive| {
+    let is_new = |archive: &&ArchiveHandle| {
         kvstore_embedded::archive_location(&settings.data_dir).as_deref()
             != Some(archive.location())
     };
-    let Some((archive, _)) = archive.filter(is_new).zip(settings.cluster()?) else {
+    let Some((archive, _)) = archive.filter(is_new).zip(settings.cluster_node_urls()?) else {
         return Ok(None);
     };
     match kvstore_archive::validate_location(archive, &[]).await {
@@ -95,18 +95,18 @@ pub(crate) async fn bootstrap_blocker(
              --data-dir DIR` with a new directory and then `kvstore cluster init`, or set \
              --archive to a different location"
         ))),
-        Err(error) => Err(Fatal::from(error).into()),
+        Err(error) => Err(FatalError::from(error).into()),
     }
 }
 
 /// Starts archiving the store. Only the first startup with a given location waits for that location
 /// to respond.
 pub(crate) async fn start(
-    archive: Option<Archive>,
-    settings: &Settings,
+    archive: Option<ArchiveHandle>,
+    settings: &ServerSettings,
     store: &dyn Store,
     budget: &Budget,
-) -> Result<Option<Archiver>, Fatal> {
+) -> Result<Option<Archiver>, FatalError> {
     let Some((archive, source)) =
         archive.and_then(|archive| Some((archive, store.archive_source()?)))
     else {
@@ -116,8 +116,8 @@ pub(crate) async fn start(
         check_location(settings)?;
     }
     let options = ArchiverOptions {
-        every: settings.archive_every(),
-        keep: settings.archive_keep(),
+        every: settings.archive_interval(),
+        keep: settings.archive_retention(),
         check_database: kvstore_embedded::check_database,
         budget: budget.clone(),
         clock: Arc::new(SystemClock::default()),

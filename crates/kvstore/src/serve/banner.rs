@@ -24,7 +24,7 @@ pub(crate) struct Banner<'a> {
 
 impl Banner<'_> {
     pub(crate) fn text(&self) -> String {
-        let root = format!("{}://{}", self.scheme, reachable(self.address));
+        let root = format!("{}://{}", self.scheme, local_client_address(self.address));
         let token =
             if self.needs_token { " -H \"Authorization: Bearer $KVSTORE_TOKEN\"" } else { "" };
         let file = self.self_signed_cert.map(|file| {
@@ -39,7 +39,7 @@ impl Banner<'_> {
                 text,
                 "  Redis    {}://{}",
                 self.scheme.replace("http", "redis"),
-                reachable(address)
+                local_client_address(address)
             );
         }
         let _ = writeln!(text, "  browse   {root}/kv-store/admin/");
@@ -64,7 +64,7 @@ impl Banner<'_> {
 
 /// Returns an address at which local clients can reach the listener, by replacing a wildcard
 /// address such as 0.0.0.0 with loopback.
-pub(crate) fn reachable(address: SocketAddr) -> SocketAddr {
+pub(crate) fn local_client_address(address: SocketAddr) -> SocketAddr {
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),

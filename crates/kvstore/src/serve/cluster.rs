@@ -4,29 +4,29 @@ use std::{collections::HashMap, io, sync::Arc};
 
 use kvstore_api::PeerConnectionHandler;
 use kvstore_client::{Client, ClientOptions, Upgraded};
-use kvstore_cluster::{Accept, BoxStream, Connect, MembershipSettings};
+use kvstore_cluster::{BoxStream, MembershipSettings, PeerAcceptor, PeerConnector};
 use kvstore_storage::{Store, StoreState};
 use parking_lot::Mutex;
 
-use crate::{error::Fatal, exit::Exit, serve::tls::ServerTls, settings::Settings};
+use crate::{error::FatalError, exit::Exit, serve::tls::ServerTls, settings::ServerSettings};
 
 /// Builds the cluster configuration from the settings, or returns `None` for a standalone node.
 /// `bootstrap_blocker` is a reason why the node must not bootstrap a new cluster.
 pub(crate) fn membership(
-    settings: &Settings,
+    settings: &ServerSettings,
     certificate: Option<&ServerTls>,
     bootstrap_blocker: Option<String>,
 ) -> anyhow::Result<Option<MembershipSettings>> {
-    let Some(nodes) = settings.cluster()? else { return Ok(None) };
+    let Some(nodes) = settings.cluster_node_urls()? else { return Ok(None) };
     let clients =
         Arc::new(PeerClients { options: settings.client_options(), by_url: Mutex::default() });
-    let connect: Connect = Arc::new(move |url| {
+    let connect: PeerConnector = Arc::new(move |url| {
         let clients = Arc::clone(&clients);
         Box::pin(async move { clients.connect(&url).await })
     });
-    let (secret, secret_also) =
+    let (secret, secondary_secret) =
         (settings.cluster_secret.clone().unwrap_or_default(), settings.cluster_secret_also.clone());
-    let weak_secret = settings.weak_secret();
+    let weak_secret = settings.weak_secret_message();
     if let Some(reason) = &weak_secret {
         tracing::warn!(
             reason,
@@ -38,7 +38,7 @@ pub(crate) fn membership(
     Ok(Some(MembershipSettings {
         nodes,
         secret,
-        secondary_secret: secret_also,
+        secondary_secret,
         bootstrap_blocker,
         listener_problem: certificate.map(ServerTls::expiry_check),
         connect,
@@ -47,7 +47,7 @@ pub(crate) fn membership(
 
 /// The error to exit with if a cluster node failed because its data is corrupt. A restart would
 /// fail in the same way.
-pub(crate) fn corruption_error(store: &dyn Store, reason: &str) -> Option<Fatal> {
+pub(crate) fn corruption_error(store: &dyn Store, reason: &str) -> Option<FatalError> {
     let status = store.status();
     let id = status.cluster.filter(|_| status.state == StoreState::Corrupt)?.nodes.first()?.id;
     let message = format!(
@@ -59,7 +59,7 @@ pub(crate) fn corruption_error(store: &dyn Store, reason: &str) -> Option<Fatal>
         reason,
         "this node exits because its data is corrupt; replace it with `kvstore cluster replace`"
     );
-    Some(Fatal::new(Exit::Corrupt, message))
+    Some(FatalError::new(Exit::Corrupt, message))
 }
 
 /// Caches one client per peer, because creating a client loads all trusted CA certificates.
@@ -99,6 +99,6 @@ impl PeerClients {
 }
 
 /// Returns the handler for incoming peer connections.
-pub(crate) fn peer_connection_handler(accept: Accept) -> PeerConnectionHandler {
+pub(crate) fn peer_connection_handler(accept: PeerAcceptor) -> PeerConnectionHandler {
     Arc::new(move |stream| accept(Box::new(stream)))
 }

@@ -4,19 +4,22 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use kvstore_postgres::{
-    CacheConfig, DatabaseFacts, DatabaseParts, DistributeOutcome, Migrate, PostgresConfig,
+    CacheConfig, DatabaseFacts, DatabaseParts, DistributeOutcome, MigrationPolicy, PostgresConfig,
     distribute_postgres, examine_postgres, migrate_postgres, open_cached, open_postgres,
 };
 use kvstore_storage::{Budget, OpenError, Store};
 
 use crate::{
-    error::Fatal,
+    error::FatalError,
     exit::Exit,
-    settings::{self, Settings},
+    settings::{self, ServerSettings},
 };
 
 /// Opens the PostgreSQL store, with the Redis cache in front of it if one is configured.
-pub(crate) async fn open(settings: &Settings, budget: &Budget) -> anyhow::Result<Arc<dyn Store>> {
+pub(crate) async fn open(
+    settings: &ServerSettings,
+    budget: &Budget,
+) -> anyhow::Result<Arc<dyn Store>> {
     let mut config = config(settings)?;
     config.budget = budget.clone();
     let store = open_postgres(config).await.map_err(|error| open_error(settings, &error))?;
@@ -24,11 +27,11 @@ pub(crate) async fn open(settings: &Settings, budget: &Budget) -> anyhow::Result
         budget: budget.clone(),
         ..settings.cache().unwrap_or_else(CacheConfig::none)
     };
-    Ok(open_cached(store, &cache).map_err(Fatal::from)?)
+    Ok(open_cached(store, &cache).map_err(FatalError::from)?)
 }
 
 /// Creates or upgrades the schema. Returns the number of migrations that ran.
-pub(crate) fn migrate(settings: &Settings) -> anyhow::Result<usize> {
+pub(crate) fn migrate(settings: &ServerSettings) -> anyhow::Result<usize> {
     let config = config(settings)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -38,7 +41,7 @@ pub(crate) fn migrate(settings: &Settings) -> anyhow::Result<usize> {
 }
 
 /// Like [`migrate`], but also shards the entries table.
-pub(crate) fn distribute(settings: &Settings) -> anyhow::Result<(usize, DistributeOutcome)> {
+pub(crate) fn distribute(settings: &ServerSettings) -> anyhow::Result<(usize, DistributeOutcome)> {
     let config = config(settings)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -50,14 +53,14 @@ pub(crate) fn distribute(settings: &Settings) -> anyhow::Result<(usize, Distribu
 }
 
 /// Returns the address of the database and the facts that `kvstore doctor` checks.
-pub(crate) async fn examine(settings: &Settings) -> anyhow::Result<(String, DatabaseFacts)> {
+pub(crate) async fn examine(settings: &ServerSettings) -> anyhow::Result<(String, DatabaseFacts)> {
     let config = config(settings)?;
     let facts = examine_postgres(&config).await.map_err(|error| open_error(settings, &error))?;
     Ok((config.display_address(), facts))
 }
 
 /// Builds the connection configuration from the settings.
-pub(crate) fn config(settings: &Settings) -> anyhow::Result<PostgresConfig> {
+pub(crate) fn config(settings: &ServerSettings) -> anyhow::Result<PostgresConfig> {
     let mut config = match &settings.database_url {
         Some(url) => PostgresConfig::from_url(url).map_err(|error| open_error(settings, &error))?,
         None => {
@@ -77,14 +80,14 @@ pub(crate) fn config(settings: &Settings) -> anyhow::Result<PostgresConfig> {
     config.connections = settings.database_connections;
     config.pooling = settings.pooling();
     config.migrate = match settings.migrate {
-        settings::Migrate::Run => Migrate::Run,
-        settings::Migrate::Check => Migrate::Check,
+        settings::MigrateSetting::Run => MigrationPolicy::Run,
+        settings::MigrateSetting::Check => MigrationPolicy::Check,
     };
     Ok(config)
 }
 
 /// Converts a database error to a fatal error that names the relevant settings.
-fn open_error(settings: &Settings, error: &OpenError) -> Fatal {
+fn open_error(settings: &ServerSettings, error: &OpenError) -> FatalError {
     let setting_names = match settings.database_url {
         Some(_) => "KVSTORE_DATABASE_URL (--database-url)",
         None => {
@@ -92,5 +95,5 @@ fn open_error(settings: &Settings, error: &OpenError) -> Fatal {
              POSTGRES_SSLROOTCERT"
         }
     };
-    Fatal::new(Exit::Error, format!("{error}; the database is configured by {setting_names}"))
+    FatalError::new(Exit::Error, format!("{error}; the database is configured by {setting_names}"))
 }

@@ -6,14 +6,14 @@ use std::fs::{self, File};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// A registered SIGHUP handler. Without it, the signal would terminate the process.
-pub(crate) struct Hangup {
+pub(crate) struct SighupHandler {
     signal: Signal,
     /// Whether the server should exit when its terminal closes. This is true if it has a terminal
     /// and was not started with `nohup`.
     exits_with_terminal: bool,
 }
 
-impl Hangup {
+impl SighupHandler {
     pub(crate) fn register() -> std::io::Result<Self> {
         // Check this first, because registering a handler clears the "ignored" disposition.
         let exits_with_terminal = has_terminal() && !is_ignored();

@@ -39,13 +39,13 @@ pub(crate) fn write(text: &[u8]) {
 
 /// Creates a writer for each log event. When logging to the journal, the writer prefixes the line
 /// with its priority.
-pub(crate) struct LogWriter;
+pub(crate) struct LogEventWriterFactory;
 
 pub(crate) struct LogLine {
     priority: &'static str,
 }
 
-impl MakeWriter<'_> for LogWriter {
+impl MakeWriter<'_> for LogEventWriterFactory {
     type Writer = LogLine;
 
     fn make_writer(&self) -> LogLine {

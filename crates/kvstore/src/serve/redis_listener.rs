@@ -2,7 +2,7 @@
 //! drain timeout with the HTTP listener.
 
 use kvstore_api::ServeOptions;
-use kvstore_resp::{ListenerOptions, Tls};
+use kvstore_resp::{ListenerOptions, ListenerTls};
 use kvstore_service::Service;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -15,7 +15,10 @@ pub(crate) fn serve(
     http: &ServeOptions,
     stop: &CancellationToken,
 ) -> impl Future<Output = usize> + use<> {
-    let tls = http.tls.clone().map(|config| Tls { config, handshake_timeout: http.header_timeout });
+    let tls = http
+        .tls
+        .clone()
+        .map(|config| ListenerTls { config, handshake_timeout: http.header_timeout });
     let options = ListenerOptions { connections: http.connections.clone(), drain: http.drain, tls };
     let serving = listener
         .map(|listener| kvstore_resp::serve(listener, service.clone(), options, stop.clone()));

@@ -17,9 +17,9 @@ pub(crate) struct ReloadWatcher {
     files: Vec<PathBuf>,
     hangup: Signal,
     ticks: Interval,
-    /// The content hash at the last poll. `loaded` is the hash at the last reload.
-    polled: blake3::Hash,
-    loaded: blake3::Hash,
+    /// The content hash at the last poll, which shows whether the files have stopped changing.
+    hash_at_last_poll: blake3::Hash,
+    hash_at_last_reload: blake3::Hash,
 }
 
 impl ReloadWatcher {
@@ -33,8 +33,8 @@ impl ReloadWatcher {
             files,
             hangup: signal(SignalKind::hangup())?,
             ticks,
-            polled: content,
-            loaded: content,
+            hash_at_last_poll: content,
+            hash_at_last_reload: content,
         })
     }
 
@@ -47,9 +47,9 @@ impl ReloadWatcher {
                 _ = self.ticks.tick() => false,
             };
             let content = fingerprint(&self.files);
-            let is_stable = std::mem::replace(&mut self.polled, content) == content;
-            if is_signaled || (is_stable && content != self.loaded) {
-                self.loaded = content;
+            let is_stable = std::mem::replace(&mut self.hash_at_last_poll, content) == content;
+            if is_signaled || (is_stable && content != self.hash_at_last_reload) {
+                self.hash_at_last_reload = content;
                 return;
             }
         }

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     exit::{self, Exit},
-    serve::{hangup::Hangup, log_writer},
+    serve::{hangup::SighupHandler, log_writer},
 };
 
 /// Signals within this interval count as one, because `timeout` and similar tools signal both the
@@ -16,12 +16,12 @@ use crate::{
 const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// Registered handlers for SIGTERM and SIGINT. No signal is lost after registration.
-pub(crate) struct Signals {
+pub(crate) struct ShutdownSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl Signals {
+impl ShutdownSignals {
     pub(crate) fn register() -> std::io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
@@ -39,7 +39,7 @@ impl Signals {
 
     /// Cancels `shutdown` on the first signal or when the terminal closes, and exits the process on
     /// the second signal.
-    pub(crate) async fn watch(mut self, mut hangup: Hangup, shutdown: CancellationToken) {
+    pub(crate) async fn watch(mut self, mut hangup: SighupHandler, shutdown: CancellationToken) {
         let name = tokio::select! {
             name = self.next() => name,
             () = hangup.terminal_closed() => "SIGHUP",

@@ -7,7 +7,7 @@ use kvstore_storage::Store;
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::store::close;
-use crate::{error::Fatal, exit::Exit};
+use crate::{error::FatalError, exit::Exit};
 
 /// The size of the accept queue. The kernel caps it at `net.core.somaxconn`.
 const BACKLOG: u32 = 1024;
@@ -28,7 +28,7 @@ pub(super) async fn listen(
     socket: TcpSocket,
     (flag, address): (&str, SocketAddr),
     store: &dyn Store,
-) -> Result<TcpListener, Fatal> {
+) -> Result<TcpListener, FatalError> {
     match socket.listen(BACKLOG) {
         Ok(listener) => Ok(listener),
         Err(error) => {
@@ -38,8 +38,8 @@ pub(super) async fn listen(
     }
 }
 
-pub(super) fn listen_error(flag: &str, address: SocketAddr, error: &io::Error) -> Fatal {
-    Fatal::new(
+pub(super) fn listen_error(flag: &str, address: SocketAddr, error: &io::Error) -> FatalError {
+    FatalError::new(
         Exit::Listen,
         format!(
             "cannot listen on {address}: {error}; stop the process that uses this address, or \

@@ -12,9 +12,9 @@ use kvstore_types::limits::ARCHIVE_HOLD_BYTES_MAX;
 
 use super::{cluster, database};
 use crate::{
-    error::Fatal,
+    error::FatalError,
     exit::Exit,
-    settings::{Settings, Storage},
+    settings::{ServerSettings, StorageBackend},
 };
 
 /// How long to wait for in-flight requests to release the store before it is reopened.
@@ -24,19 +24,19 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) type OpenStore = (Arc<dyn Store>, Option<PeerConnectionHandler>);
 
 pub(super) async fn open_store(
-    settings: &Settings,
+    settings: &ServerSettings,
     memory: MemoryPlan,
     budget: &Budget,
     membership: Option<MembershipSettings>,
 ) -> anyhow::Result<OpenStore> {
     match settings.storage {
-        Storage::Embedded => open_data_dir(settings, memory, budget, membership).await,
-        Storage::Postgres => Ok((database::open(settings, budget).await?, None)),
+        StorageBackend::Embedded => open_data_dir(settings, memory, budget, membership).await,
+        StorageBackend::Postgres => Ok((database::open(settings, budget).await?, None)),
     }
 }
 
 async fn open_data_dir(
-    settings: &Settings,
+    settings: &ServerSettings,
     memory: MemoryPlan,
     budget: &Budget,
     membership: Option<MembershipSettings>,
@@ -68,12 +68,12 @@ async fn open_data_dir(
     Ok(opened
         .await
         .context("the task that opens the store was interrupted")?
-        .map_err(Fatal::from)?)
+        .map_err(FatalError::from)?)
 }
 
-pub(super) async fn close(store: &dyn Store) -> Result<(), Fatal> {
+pub(super) async fn close(store: &dyn Store) -> Result<(), FatalError> {
     match store.shutdown().await {
-        Err(error @ StoreError::Unknown(_)) => Err(Fatal::new(
+        Err(error @ StoreError::Unknown(_)) => Err(FatalError::new(
             Exit::StoreFailed,
             format!(
                 "timed out while closing the store: {error}; check the disk, then restart the \

@@ -8,7 +8,7 @@ use kvstore_storage::{Clock as _, SystemClock};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use tracing_subscriber::EnvFilter;
 
-use crate::{resources, serve::log_writer::LogWriter};
+use crate::{resources, serve::log_writer::LogEventWriterFactory};
 
 /// Latency buckets that range from a cache hit to a write on a slow disk.
 const LATENCY_BUCKETS_SECONDS: &[f64] = &[
@@ -36,7 +36,7 @@ pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
              pairs"
         )
     })?;
-    let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(LogWriter);
+    let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(LogEventWriterFactory);
     if std::io::stderr().is_terminal() {
         logs.with_target(false).try_init().map_err(anyhow::Error::from_boxed)
     } else {

@@ -22,7 +22,7 @@ use tokio::{
 
 pub(crate) use self::identity::{CertificateValidity, TlsIdentity};
 use self::self_signed::{CERTIFICATE, SelfSigned};
-use crate::{serve::reload::ReloadWatcher, settings::Settings};
+use crate::{serve::reload::ReloadWatcher, settings::ServerSettings};
 
 /// The subdirectory of the data directory that contains the self-signed certificate.
 const TLS_DIR: &str = "tls";
@@ -42,7 +42,7 @@ impl ServerTls {
     ///
     /// # Errors
     /// Returns an error that names the invalid file and the reason.
-    pub(crate) fn from_settings(settings: &Settings) -> anyhow::Result<Option<Self>> {
+    pub(crate) fn from_settings(settings: &ServerSettings) -> anyhow::Result<Option<Self>> {
         let Some((certificate, key)) = settings.certificate() else { return Ok(None) };
         Self::start(certificate, key, false).map(Some)
     }
@@ -53,7 +53,7 @@ impl ServerTls {
     /// # Errors
     /// Returns an error if the certificate cannot be generated or written.
     pub(crate) fn self_signed(
-        settings: &Settings,
+        settings: &ServerSettings,
         address: SocketAddr,
     ) -> anyhow::Result<Option<Self>> {
         if !settings.tls_self_signed {
@@ -105,7 +105,7 @@ impl ServerTls {
 }
 
 /// Returns the path of the certificate that a server with these settings uses, if any.
-pub(crate) fn certificate_file(settings: &Settings) -> Option<PathBuf> {
+pub(crate) fn certificate_file(settings: &ServerSettings) -> Option<PathBuf> {
     let self_signed =
         settings.tls_self_signed.then(|| settings.data_dir.join(TLS_DIR).join(CERTIFICATE));
     settings.certificate().map(|(certificate, _)| certificate.to_owned()).or(self_signed)

@@ -6,21 +6,21 @@ use anyhow::{Context as _, bail, ensure};
 use kvstore_objects::{ArchiveLocation, AwsSettings};
 use kvstore_types::limits::ARCHIVE_EVERY_SECONDS_DEFAULT;
 
-use super::{Settings, Storage};
+use super::{ServerSettings, StorageBackend};
 
-impl Settings {
+impl ServerSettings {
     /// Returns the archive location, if one is configured.
     pub(crate) fn archive_location(&self) -> anyhow::Result<Option<ArchiveLocation>> {
         self.archive.as_deref().map(str::parse).transpose().context("invalid archive location")
     }
 
     /// Returns the upload interval, which bounds how far the archive lags behind the store.
-    pub(crate) fn archive_every(&self) -> Duration {
+    pub(crate) fn archive_interval(&self) -> Duration {
         Duration::from_secs(self.archive_every.unwrap_or(ARCHIVE_EVERY_SECONDS_DEFAULT))
     }
 
     /// Returns the retention period, if one was specified.
-    pub(crate) fn archive_keep(&self) -> Option<Duration> {
+    pub(crate) fn archive_retention(&self) -> Option<Duration> {
         self.archive_keep.map(Duration::from_secs)
     }
 
@@ -34,8 +34,8 @@ impl Settings {
             return Ok(());
         };
         match self.storage {
-            Storage::Embedded => {}
-            Storage::Postgres => {
+            StorageBackend::Embedded => {}
+            StorageBackend::Postgres => {
                 bail!(
                     "{name} is not supported with --storage postgres, because the database \
                      manages its own log; unset it, and archive the database with pgBackRest or \

@@ -17,11 +17,11 @@ use figment::{
 };
 
 use super::{
-    Settings,
+    ServerSettings,
     environment::{NEVER_EMPTY, is_set_to_empty, without_ignored_variable},
     file, log_filter,
 };
-use crate::serve::banner::reachable;
+use crate::serve::banner::local_client_address;
 
 /// The server that is configured in the environment in which a command runs.
 pub(crate) struct LocalServer {
@@ -32,7 +32,7 @@ pub(crate) struct LocalServer {
 
 /// The arguments of a subcommand that accepts the server settings.
 pub(crate) struct SettingsArgs {
-    parsed: Settings,
+    parsed: ServerSettings,
     sources: HashMap<String, ValueSource>,
 }
 
@@ -41,7 +41,7 @@ impl SettingsArgs {
     ///
     /// # Errors
     /// Returns an error that names the invalid setting and suggests a fix.
-    pub(crate) fn resolve(&self) -> anyhow::Result<Settings> {
+    pub(crate) fn resolve(&self) -> anyhow::Result<ServerSettings> {
         for (name, variable) in NEVER_EMPTY {
             let is_empty = self.source(name).is_none() && is_set_to_empty(variable);
             ensure!(!is_empty, "{variable} is set but empty; set it to a value, or unset it");
@@ -53,7 +53,7 @@ impl SettingsArgs {
         Ok(settings)
     }
 
-    fn merged(&self) -> anyhow::Result<Settings> {
+    fn merged(&self) -> anyhow::Result<ServerSettings> {
         let mut settings = self.parsed.clone();
         if let Some(file) = self.file() {
             ensure!(
@@ -63,7 +63,7 @@ impl SettingsArgs {
             );
             let layers = Figment::from(Serialized::defaults(&self.parsed))
                 .merge(Serialized::defaults(file::read(file)?));
-            let all = layers.merge(Serialized::defaults(self.without_defaults()?));
+            let all = layers.merge(Serialized::defaults(self.explicit_settings()?));
             settings = all.extract().context(
                 "the settings are invalid; `kvstore serve --help` lists the valid settings",
             )?;
@@ -86,8 +86,8 @@ impl SettingsArgs {
         {
             return None;
         }
-        let command =
-            Settings::augment_args(Command::new("settings")).mut_args(without_ignored_variable);
+        let command = ServerSettings::augment_args(Command::new("settings"))
+            .mut_args(without_ignored_variable);
         let args =
             Self::from_arg_matches(&command.try_get_matches_from(["settings"]).ok()?).ok()?;
         let is_given =
@@ -95,7 +95,7 @@ impl SettingsArgs {
         let settings =
             args.merged().ok().filter(|settings| is_given && settings.listen.port() != 0)?;
         Some(LocalServer {
-            url: format!("{}://{}", settings.scheme(), reachable(settings.listen)),
+            url: format!("{}://{}", settings.scheme(), local_client_address(settings.listen)),
             certificate: settings.tls_cert,
         })
     }
@@ -110,7 +110,7 @@ impl SettingsArgs {
         self.sources.get(name).copied().filter(|source| *source != ValueSource::DefaultValue)
     }
 
-    fn without_defaults(&self) -> anyhow::Result<Dict> {
+    fn explicit_settings(&self) -> anyhow::Result<Dict> {
         let parsed = Value::serialize(&self.parsed)?.into_dict().unwrap_or_default();
         Ok(parsed.into_iter().filter(|(name, _)| self.source(name).is_some()).collect())
     }
@@ -128,7 +128,7 @@ impl FromArgMatches for SettingsArgs {
         let sources = matches
             .ids()
             .filter_map(|id| Some((id.to_string(), matches.value_source(id.as_str())?)));
-        Ok(Self { parsed: Settings::from_arg_matches(matches)?, sources: sources.collect() })
+        Ok(Self { parsed: ServerSettings::from_arg_matches(matches)?, sources: sources.collect() })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -139,10 +139,10 @@ impl FromArgMatches for SettingsArgs {
 
 impl Args for SettingsArgs {
     fn augment_args(command: Command) -> Command {
-        Settings::augment_args(command)
+        ServerSettings::augment_args(command)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
-        Settings::augment_args_for_update(command)
+        ServerSettings::augment_args_for_update(command)
     }
 }

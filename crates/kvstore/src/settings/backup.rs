@@ -6,9 +6,9 @@ use anyhow::{bail, ensure};
 use kvstore_service::BackupSchedule;
 use kvstore_types::limits::{BACKUP_EVERY_SECONDS_DEFAULT, BACKUPS_KEPT_DEFAULT};
 
-use super::{Settings, Storage};
+use super::{ServerSettings, StorageBackend};
 
-impl Settings {
+impl ServerSettings {
     /// Returns the backup schedule, or `None` if scheduled backups are disabled.
     pub(crate) fn backup_schedule(&self) -> Option<BackupSchedule> {
         Some(BackupSchedule {
@@ -32,8 +32,8 @@ impl Settings {
             return Ok(());
         };
         match self.storage {
-            Storage::Embedded => {}
-            Storage::Postgres => bail!(
+            StorageBackend::Embedded => {}
+            StorageBackend::Postgres => bail!(
                 "{name} is not supported with --storage postgres, because the database manages \
                  its own files; unset it, and back up the database with pg_basebackup or pg_dump"
             ),

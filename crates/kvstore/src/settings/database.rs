@@ -1,11 +1,11 @@
 //! Validates the PostgreSQL settings and checks that they are consistent with each other.
 
 use anyhow::{bail, ensure};
-use kvstore_postgres::Pooling;
+use kvstore_postgres::PoolingMode;
 
-use super::{Settings, Storage};
+use super::{ServerSettings, StorageBackend};
 
-impl Settings {
+impl ServerSettings {
     /// Returns the names of the `POSTGRES_*` settings that are set.
     fn postgres_settings_present(&self) -> Vec<&'static str> {
         [
@@ -22,7 +22,7 @@ impl Settings {
         .collect()
     }
 
-    pub(crate) fn pooling(&self) -> Pooling {
+    pub(crate) fn pooling(&self) -> PoolingMode {
         self.database_pooling.parse().unwrap_or_default()
     }
 
@@ -34,14 +34,14 @@ impl Settings {
             self.database_connections
         );
         ensure!(
-            self.database_pooling.parse::<Pooling>().is_ok(),
+            self.database_pooling.parse::<PoolingMode>().is_ok(),
             "database_pooling is {:?}; set --database-pooling (KVSTORE_DATABASE_POOLING) to \
              `session` or `transaction`",
             self.database_pooling
         );
         match self.storage {
-            Storage::Postgres => {}
-            Storage::Embedded => {
+            StorageBackend::Postgres => {}
+            StorageBackend::Embedded => {
                 let given = self
                     .database_url
                     .as_ref()

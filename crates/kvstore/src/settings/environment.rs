@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::{Arg, Args, Command};
 
-use super::Settings;
+use super::ServerSettings;
 
 /// The variables that only the client subcommands read.
 const CLIENT_VARIABLES: &[&str] = &["KVSTORE_URL", "KVSTORE_RETRIES"];
@@ -69,7 +69,7 @@ pub(crate) fn https_proxy() -> Option<(String, String)> {
 
 /// Returns the names of the `KVSTORE_*` variables that are not recognized.
 pub(crate) fn find_unknown_variables() -> anyhow::Result<Vec<String>> {
-    let settings = Settings::augment_args(Command::new("settings"));
+    let settings = ServerSettings::augment_args(Command::new("settings"));
     let is_known = |name: &str| {
         CLIENT_VARIABLES.contains(&name)
             || KUBERNETES_PREFIXES.iter().any(|prefix| name.starts_with(prefix))

@@ -14,7 +14,7 @@ use figment::{
 use kvstore_transfer::decode;
 use serde_json::Value as RawSetting;
 
-use super::Settings;
+use super::ServerSettings;
 
 /// Reads the settings from a file.
 ///
@@ -28,8 +28,8 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Dict> {
         decode(&bytes).with_context(|| format!("cannot read the settings file {file_name}"))?;
     let given: serde_json::Map<String, RawSetting> = Toml::from_str(&text)
         .with_context(|| format!("cannot read the settings file {file_name}"))?;
-    let command =
-        Settings::augment_args(Command::new("settings")).mut_args(|argument| argument.env(None));
+    let command = ServerSettings::augment_args(Command::new("settings"))
+        .mut_args(|argument| argument.env(None));
     let mut settings = Dict::new();
     for (key, value) in &given {
         let location =
@@ -48,7 +48,7 @@ fn parse(command: &Command, name: &str, given: &RawSetting) -> anyhow::Result<Va
     let Some(argument) =
         command.get_arguments().find(|argument| argument.get_id() == name && name != "config")
     else {
-        return Err(unknown(command, &flag, given));
+        return Err(unknown_setting_error(command, &flag, given));
     };
     let text = to_flag_value(argument, given)?;
     if !argument.get_action().takes_values() {
@@ -61,8 +61,9 @@ fn parse(command: &Command, name: &str, given: &RawSetting) -> anyhow::Result<Va
         .clone()
         .try_get_matches_from(["settings".to_owned(), format!("{flag}={text}")])
         .map_err(|error| to_single_line(&error))?;
-    let settings =
-        Value::serialize(Settings::from_arg_matches(&matches)?)?.into_dict().unwrap_or_default();
+    let settings = Value::serialize(ServerSettings::from_arg_matches(&matches)?)?
+        .into_dict()
+        .unwrap_or_default();
     settings.get(name).cloned().context("the setting has no value")
 }
 
@@ -81,7 +82,7 @@ fn to_flag_value(argument: &Arg, given: &RawSetting) -> anyhow::Result<String> {
     }
 }
 
-fn unknown(command: &Command, flag: &str, given: &RawSetting) -> anyhow::Error {
+fn unknown_setting_error(command: &Command, flag: &str, given: &RawSetting) -> anyhow::Error {
     if given.is_object() {
         return anyhow!("the settings file does not support sections; remove the line in brackets");
     }

@@ -4,11 +4,11 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use clap::Args;
-use kvstore_postgres::Pooling;
+use kvstore_postgres::PoolingMode;
 use kvstore_types::limits;
 use serde::{Deserialize, Serialize};
 
-use super::{Migrate, Storage, parse_listen, parse_mib};
+use super::{MigrateSetting, StorageBackend, parse_listen, parse_mib};
 use crate::duration::parse_seconds;
 
 const GENERAL: &str = "General settings";
@@ -25,7 +25,7 @@ const ACCESS: &str = "Access control";
 /// file, a default and a help text.
 #[derive(Clone, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Settings {
+pub(crate) struct ServerSettings {
     /// TOML file with settings
     ///
     /// The file uses the flag names with underscores, such as `data_dir`.
@@ -57,7 +57,7 @@ pub(crate) struct Settings {
 
     /// Storage backend
     #[arg(long, env = "KVSTORE_STORAGE", value_name = "NAME", default_value = "embedded", help_heading = GENERAL)]
-    pub(crate) storage: Storage,
+    pub(crate) storage: StorageBackend,
 
     /// Redis server to use as a cache in front of PostgreSQL
     ///
@@ -88,7 +88,7 @@ pub(crate) struct Settings {
     pub(crate) database_connections: usize,
 
     /// Pooling mode: `session`, or `transaction` for a pooler such as PgBouncer in transaction mode
-    #[arg(long, env = "KVSTORE_DATABASE_POOLING", value_name = "MODE", default_value = Pooling::default().as_str())]
+    #[arg(long, env = "KVSTORE_DATABASE_POOLING", value_name = "MODE", default_value = PoolingMode::default().as_str())]
     #[arg(help_heading = POSTGRES)]
     pub(super) database_pooling: String,
 
@@ -97,7 +97,7 @@ pub(crate) struct Settings {
     /// `run` creates missing tables. With `check`, the server does not start until you have run
     /// `kvstore migrate`.
     #[arg(long, env = "KVSTORE_MIGRATE", value_name = "MODE", default_value = "run", help_heading = POSTGRES)]
-    pub(crate) migrate: Migrate,
+    pub(crate) migrate: MigrateSetting,
 
     /// PostgreSQL host [default: 127.0.0.1]
     #[arg(long, env = "POSTGRES_HOST", value_name = "HOST", help_heading = POSTGRES)]
@@ -155,10 +155,11 @@ pub(crate) struct Settings {
     #[arg(long, env = "KVSTORE_CA_FILE", value_name = "FILE", help_heading = TLS)]
     pub(super) ca_file: Option<PathBuf>,
 
-    /// All three or five cluster nodes, including this one
+    /// Addresses of all cluster nodes, including this one
     ///
-    /// Use comma-separated URLs or `host:port` pairs, or a JSON array of `{"url": ...}` objects.
-    /// With PostgreSQL, list the other nodes that the health response should report on.
+    /// A cluster has three or five nodes. Use comma-separated URLs or `host:port` pairs, or a JSON
+    /// array of `{"url": ...}` objects. With PostgreSQL, list the other nodes that the health
+    /// response should report on.
     #[arg(long, env = "REPLICA_NODES", value_name = "NODES", help_heading = CLUSTER)]
     pub(super) replica_nodes: Option<String>,
 
@@ -199,7 +200,8 @@ pub(crate) struct Settings {
 
     /// Maximum number of open connections
     ///
-    /// The server also limits connections to 16 per MiB of `--memory-mb`.
+    /// The server also limits connections to 16 per MiB of `--memory-mb`, which is 8,192 by
+    /// default.
     #[arg(long, env = "KVSTORE_MAX_CONNECTIONS", value_name = "N", default_value_t = limits::CONNECTIONS_MAX_DEFAULT)]
     #[arg(help_heading = LIMITS)]
     pub(crate) max_connections: usize,

@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use kvstore_client::{Client, ClientError, ClientOptions};
 use serde::Deserialize;
 
-use super::{Settings, Storage};
+use super::{ServerSettings, StorageBackend};
 
 use crate::limits::OTHER_NODES_MAX;
 
@@ -23,7 +23,7 @@ struct NodeEntry {
     url: String,
 }
 
-impl Settings {
+impl ServerSettings {
     /// Returns a client for each other node in a PostgreSQL deployment, in the configured order and
     /// without duplicates. The list is empty for embedded storage.
     ///
@@ -31,8 +31,8 @@ impl Settings {
     /// Returns an error if the setting is invalid or lists too many nodes.
     pub(crate) fn other_nodes(&self) -> anyhow::Result<Vec<Client>> {
         match self.storage {
-            Storage::Embedded => return Ok(Vec::new()),
-            Storage::Postgres => {}
+            StorageBackend::Embedded => return Ok(Vec::new()),
+            StorageBackend::Postgres => {}
         }
         let own = self.node_url.as_deref().and_then(|url| self.client(url).ok());
         let nodes = self.configured_nodes(own.as_ref())?;
@@ -49,10 +49,10 @@ impl Settings {
     ///
     /// # Errors
     /// Returns an error if the setting is invalid or does not list three or five nodes.
-    pub(crate) fn cluster(&self) -> anyhow::Result<Option<Vec<String>>> {
+    pub(crate) fn cluster_node_urls(&self) -> anyhow::Result<Option<Vec<String>>> {
         match self.storage {
-            Storage::Embedded => {}
-            Storage::Postgres => return Ok(None),
+            StorageBackend::Embedded => {}
+            StorageBackend::Postgres => return Ok(None),
         }
         let mut nodes: Vec<_> =
             self.configured_nodes(None)?.iter().map(|node| node.url().to_owned()).collect();
@@ -85,7 +85,7 @@ impl Settings {
 
     /// Returns a message if the cluster secret is too short and this node listens on a non-loopback
     /// address.
-    pub(crate) fn weak_secret(&self) -> Option<String> {
+    pub(crate) fn weak_secret_message(&self) -> Option<String> {
         self.cluster_secret
             .as_ref()
             .filter(|secret| secret.len() < SECRET_BYTES_MIN && !self.listen.ip().is_loopback())?;
@@ -144,11 +144,11 @@ mod tests {
     use super::*;
 
     fn parsed(text: &str, node_url: Option<&str>) -> anyhow::Result<Vec<String>> {
-        let settings = Settings {
-            storage: Storage::Postgres,
+        let settings = ServerSettings {
+            storage: StorageBackend::Postgres,
             replica_nodes: Some(text.into()),
             node_url: node_url.map(Into::into),
-            ..Settings::default()
+            ..ServerSettings::default()
         };
         Ok(settings.other_nodes()?.iter().map(|node| node.url().to_owned()).collect())
     }
@@ -179,14 +179,14 @@ mod tests {
     #[test]
     fn cluster_requires_three_or_five_nodes_and_a_secret() {
         let cluster = |nodes: &str, node_url: Option<&str>, listen: &str, secret: Option<&str>| {
-            let settings = Settings {
+            let settings = ServerSettings {
                 replica_nodes: Some(nodes.into()),
                 node_url: node_url.map(Into::into),
                 listen: listen.parse().expect("an address"),
                 cluster_secret: secret.map(Into::into),
-                ..Settings::default()
+                ..ServerSettings::default()
             };
-            settings.cluster()
+            settings.cluster_node_urls()
         };
         let all = ["http://n1", "http://n2", "http://n3"].map(str::to_owned).to_vec();
         assert_eq!(

@@ -6,20 +6,20 @@ use std::{fmt, path::PathBuf};
 use clap::{Args, Command, parser::ValueSource};
 use serde_json::Value;
 
-use super::{Settings, SettingsArgs, file};
+use super::{ServerSettings, SettingsArgs, file};
 
 /// The placeholder that is shown instead of a secret.
 const HIDDEN: &str = "(hidden)";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum SettingOrigin {
     Flag(String),
     Environment(String),
     File(PathBuf),
     Default,
 }
 
-impl Origin {
+impl SettingOrigin {
     /// Returns the kind of source and the name of the flag, variable or file.
     pub(crate) fn parts(&self) -> (&'static str, Option<String>) {
         match self {
@@ -31,7 +31,7 @@ impl Origin {
     }
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for SettingOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.parts() {
             (kind, None) => f.write_str(kind),
@@ -45,7 +45,7 @@ impl fmt::Display for Origin {
 pub(crate) struct EffectiveSetting {
     pub(crate) name: String,
     pub(crate) value: Option<String>,
-    pub(crate) origin: Origin,
+    pub(crate) origin: SettingOrigin,
 }
 
 /// Returns all settings in the order of the flags, with secrets hidden.
@@ -55,12 +55,12 @@ pub(crate) struct EffectiveSetting {
 /// can no longer be read.
 pub(crate) fn explain(
     args: &SettingsArgs,
-    settings: &Settings,
+    settings: &ServerSettings,
 ) -> anyhow::Result<Vec<EffectiveSetting>> {
     let values = serde_json::to_value(settings)?;
     let file =
         args.file().map(|path| Ok::<_, anyhow::Error>((path, file::read(path)?))).transpose()?;
-    let flags = Settings::augment_args(Command::new("settings"));
+    let flags = ServerSettings::augment_args(Command::new("settings"));
     let explained =
         flags.get_arguments().filter(|argument| !argument.is_hide_set()).map(|argument| {
             let name = argument.get_id().as_str();
@@ -70,14 +70,14 @@ pub(crate) fn explain(
                 .unwrap_or_default();
             let origin = match args.source(name) {
                 Some(ValueSource::CommandLine) => {
-                    Origin::Flag(format!("--{}", argument.get_long().unwrap_or(name)))
+                    SettingOrigin::Flag(format!("--{}", argument.get_long().unwrap_or(name)))
                 }
-                Some(ValueSource::EnvVariable) => Origin::Environment(variable),
+                Some(ValueSource::EnvVariable) => SettingOrigin::Environment(variable),
                 _ => match &file {
                     Some((path, layer)) if layer.contains_key(name) => {
-                        Origin::File(path.to_path_buf())
+                        SettingOrigin::File(path.to_path_buf())
                     }
-                    _ => Origin::Default,
+                    _ => SettingOrigin::Default,
                 },
             };
             let value = match name {

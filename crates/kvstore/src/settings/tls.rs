@@ -4,9 +4,9 @@ use std::path::Path;
 
 use anyhow::{bail, ensure};
 
-use super::Settings;
+use super::ServerSettings;
 
-impl Settings {
+impl ServerSettings {
     /// Returns the paths of the certificate and its private key, if both are set.
     pub(crate) fn certificate(&self) -> Option<(&Path, &Path)> {
         Some((self.tls_cert.as_deref()?, self.tls_key.as_deref()?))

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 
-use super::Settings;
+use super::ServerSettings;
 
 /// Checks that a token is not empty and contains only visible ASCII characters.
 fn check(token: &str) -> anyhow::Result<()> {
@@ -25,7 +25,7 @@ pub(crate) fn read_token(path: &Path) -> anyhow::Result<String> {
     Ok(token)
 }
 
-impl Settings {
+impl ServerSettings {
     /// Loads the token from `--token-file`, if that is set.
     pub(super) fn read_token_file(&mut self) -> anyhow::Result<()> {
         if let Some(path) = &self.token_file {

@@ -5,9 +5,9 @@ use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use anyhow::ensure;
 
 /// Asks a yes-or-no question on the terminal. If standard input is not a terminal, fails with the
-/// error message in `unattended`.
-pub(crate) fn confirm(question: &str, unattended: &str) -> anyhow::Result<bool> {
-    ensure!(io::stdin().is_terminal(), "{unattended}");
+/// message `no_terminal_error`.
+pub(crate) fn confirm(question: &str, no_terminal_error: &str) -> anyhow::Result<bool> {
+    ensure!(io::stdin().is_terminal(), "{no_terminal_error}");
     write!(io::stderr(), "{question} [y/N] ")?;
     io::stderr().flush()?;
     let mut response = String::new();

@@ -31,7 +31,7 @@ pub(crate) enum ProgressMode {
     None,
 }
 
-pub(crate) struct Progress {
+pub(crate) struct TerminalProgress {
     printer: StatusPrinter,
     unit: ProgressUnit,
     total: ProgressTotal,
@@ -70,7 +70,7 @@ struct ProgressLine<'a> {
     seconds_left: Option<u64>,
 }
 
-impl Progress {
+impl TerminalProgress {
     pub(crate) fn start(
         mode: ProgressMode,
         unit: ProgressUnit,

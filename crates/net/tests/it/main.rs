@@ -7,8 +7,8 @@ mod tls;
 use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
 
 use kvstore_net::{
-    AllowedRequests, ConnectionCloser, ConnectionLimit, ConnectionPermit, GuardedIo,
-    ListenerOptions, Protocol, RequestTracker, SendTimeouts, Stream, Tls, listen,
+    AllowedRequests, ClientStream, ConnectionCloser, ConnectionLimit, ConnectionPermit, GuardedIo,
+    ListenerOptions, ListenerProtocol, ListenerTls, RequestTracker, SendTimeouts, listen,
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -29,12 +29,12 @@ struct EchoProtocol {
     shutting_down: CancellationToken,
 }
 
-impl Protocol for EchoProtocol {
+impl ListenerProtocol for EchoProtocol {
     async fn serve(
         &self,
-        stream: Stream,
+        stream: ClientStream,
         permit: ConnectionPermit,
-        serves: AllowedRequests,
+        allowed: AllowedRequests,
         closer: &ConnectionCloser,
     ) {
         let tracker = Arc::new(RequestTracker::new(&permit));
@@ -55,7 +55,7 @@ impl Protocol for EchoProtocol {
                 }
                 tracker.start_response(false);
                 tracker.state.mark_idle();
-                io.write_all(format!("{serves:?} {line}").as_bytes()).await.unwrap();
+                io.write_all(format!("{allowed:?} {line}").as_bytes()).await.unwrap();
                 line.clear();
             }
         });
@@ -75,19 +75,19 @@ impl Protocol for EchoProtocol {
     }
 }
 
-struct Server {
+struct TestListener {
     address: SocketAddr,
     started: Arc<Semaphore>,
     shutdown: CancellationToken,
     task: JoinHandle<usize>,
 }
 
-impl Server {
+impl TestListener {
     async fn start(max_connections: usize, drain: Duration) -> Self {
         Self::start_with(max_connections, drain, None).await
     }
 
-    async fn start_with(max_connections: usize, drain: Duration, tls: Option<Tls>) -> Self {
+    async fn start_with(max_connections: usize, drain: Duration, tls: Option<ListenerTls>) -> Self {
         Self::listen(ListenerOptions {
             connections: ConnectionLimit::new(max_connections),
             drain,
@@ -143,7 +143,7 @@ async fn read_until_closed(mut stream: TcpStream) -> String {
 
 #[tokio::test]
 async fn idle_connection_is_evicted_and_drain_finishes_active_requests() {
-    let server = Server::start(2, HOUR).await;
+    let server = TestListener::start(2, HOUR).await;
     let waiting = server.send("wait\n").await;
     let idle = server.round_trip("a\n", "All a\n").await;
     let next = server.round_trip("b\n", "All b\n").await;
@@ -156,7 +156,8 @@ async fn idle_connection_is_evicted_and_drain_finishes_active_requests() {
 #[tokio::test]
 async fn two_listeners_share_one_limit() {
     let options = ListenerOptions { connections: ConnectionLimit::new(1), drain: HOUR, tls: None };
-    let (first, second) = (Server::listen(options.clone()).await, Server::listen(options).await);
+    let (first, second) =
+        (TestListener::listen(options.clone()).await, TestListener::listen(options).await);
     let idle = first.round_trip("a\n", "All a\n").await;
     let _waiting = second.send("wait\n").await;
     assert_eq!(
@@ -170,7 +171,7 @@ async fn two_listeners_share_one_limit() {
 
 #[tokio::test]
 async fn client_without_a_slot_gets_the_overload_response() {
-    let server = Server::start(1, Duration::from_millis(50)).await;
+    let server = TestListener::start(1, Duration::from_millis(50)).await;
     let mut busy = vec![server.send("hang\n").await];
     let probe = server.round_trip("a\n", "Probes a\n").await;
     let rejected = loop {

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use kvstore_net::Tls;
+use kvstore_net::ListenerTls;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -14,10 +14,10 @@ use tokio_rustls::{
     rustls::{ClientConfig, RootCertStore, ServerConfig, pki_types::PrivateKeyDer},
 };
 
-use crate::{HOUR, Server, read_until_closed, with_deadline};
+use crate::{HOUR, TestListener, read_until_closed, with_deadline};
 
 /// Returns matching TLS settings for the server and the client.
-fn tls_pair(handshake_timeout: Duration) -> (Tls, TlsConnector) {
+fn tls_pair(handshake_timeout: Duration) -> (ListenerTls, TlsConnector) {
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
@@ -34,7 +34,7 @@ fn tls_pair(handshake_timeout: Duration) -> (Tls, TlsConnector) {
         .unwrap();
     let client = client.with_root_certificates(roots).with_no_client_auth();
     (
-        Tls { config: Arc::new(move || Arc::clone(&server)), handshake_timeout },
+        ListenerTls { config: Arc::new(move || Arc::clone(&server)), handshake_timeout },
         Arc::new(client).into(),
     )
 }
@@ -54,7 +54,7 @@ async fn assert_response(stream: &mut TlsStream<TcpStream>, line: &str, expected
 #[tokio::test]
 async fn tls_connection_gets_close_notify_on_eviction_and_shutdown() {
     let (tls, connector) = tls_pair(HOUR);
-    let server = Server::start_with(1, HOUR, Some(tls)).await;
+    let server = TestListener::start_with(1, HOUR, Some(tls)).await;
     let mut first = connect(&connector, server.address).await;
     assert_response(&mut first, "a\n", "All a\n").await;
     let mut second = connect(&connector, server.address).await;
@@ -68,7 +68,7 @@ async fn tls_connection_gets_close_notify_on_eviction_and_shutdown() {
 #[tokio::test]
 async fn stalled_handshake_blocks_neither_other_clients_nor_shutdown() {
     let (tls, connector) = tls_pair(HOUR);
-    let server = Server::start_with(1, HOUR, Some(tls)).await;
+    let server = TestListener::start_with(1, HOUR, Some(tls)).await;
     let mut silent = with_deadline(TcpStream::connect(server.address)).await.unwrap();
     silent.write_all(&[0x16, 3, 1]).await.unwrap();
     let mut next = connect(&connector, server.address).await;
@@ -78,7 +78,7 @@ async fn stalled_handshake_blocks_neither_other_clients_nor_shutdown() {
     assert_eq!(server.stop().await, 0, "shutdown does not wait for a handshake");
 
     let (tls, _) = tls_pair(Duration::from_millis(20));
-    let server = Server::start_with(1, HOUR, Some(tls)).await;
+    let server = TestListener::start_with(1, HOUR, Some(tls)).await;
     assert_eq!(
         read_until_closed(with_deadline(TcpStream::connect(server.address)).await.unwrap()).await,
         "",
@@ -89,7 +89,7 @@ async fn stalled_handshake_blocks_neither_other_clients_nor_shutdown() {
 
 #[tokio::test]
 async fn plaintext_client_gets_the_tls_required_response() {
-    let server = Server::start_with(1, HOUR, Some(tls_pair(HOUR).0)).await;
+    let server = TestListener::start_with(1, HOUR, Some(tls_pair(HOUR).0)).await;
     for line in ["a\n", "*1\r\n"] {
         let mut plain = with_deadline(TcpStream::connect(server.address)).await.unwrap();
         plain.write_all(line.as_bytes()).await.unwrap();

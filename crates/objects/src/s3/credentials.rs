@@ -13,9 +13,9 @@ use object_store::{
 };
 
 use super::{
-    endpoint::{Endpoint, aws_host},
-    role_service::{Overloaded, RoleService},
-    transport::{Connector, Transport},
+    endpoint::{S3Endpoint, aws_host},
+    role_service::{CredentialServiceOverloaded, RoleService},
+    transport::{S3Transport, SharedClientConnector},
 };
 use crate::{
     aws_settings::AwsSettings,
@@ -59,7 +59,7 @@ impl Credentials {
     pub(super) fn new(
         location: &ArchiveLocation,
         aws: &AwsSettings,
-        endpoint: &Endpoint,
+        endpoint: &S3Endpoint,
         retries: RetryConfig,
     ) -> Result<Self, LocationError> {
         let provider = match select_source(aws, endpoint)? {
@@ -67,8 +67,8 @@ impl Credentials {
                 let uses_token_file =
                     settings.iter().any(|(key, _)| *key == Key::ContainerCredentialsFullUri);
                 let token_file = aws.get(TOKEN_FILE).filter(|_| uses_token_file).map(Into::into);
-                let connector = Connector(HttpClient::new(RoleService {
-                    transport: Transport::new(&url, aws)?,
+                let connector = SharedClientConnector(HttpClient::new(RoleService {
+                    transport: S3Transport::new(&url, aws)?,
                     token_file,
                 }));
                 let builder = AmazonS3Builder::new()
@@ -101,7 +101,7 @@ impl Credentials {
             .as_ref()
             .map_err(|advice| StorageFailure::misconfigured(no_credentials(advice)))?;
         let credential = provider.get_credential().await.map_err(|error| {
-            let is_overloaded = cause::<Overloaded>(&error).is_some();
+            let is_overloaded = cause::<CredentialServiceOverloaded>(&error).is_some();
             let kind = if is_overloaded {
                 StorageErrorKind::Unreachable
             } else {
@@ -110,8 +110,9 @@ impl Credentials {
             };
             let cause = root_cause(&error);
             match source {
-                // If the metadata service has never responded, this machine is probably not an EC2
-                // instance.
+                // Report an outage only if the metadata service is known to exist. If it has never
+                // responded, this machine is probably not an EC2 instance, and the next arm asks
+                // for keys instead.
                 CredentialSource::Instance
                     if is_overloaded || self.has_succeeded.load(Ordering::Relaxed) =>
                 {
@@ -158,7 +159,7 @@ impl Credentials {
 /// Performs no I/O.
 fn select_source(
     aws: &AwsSettings,
-    endpoint: &Endpoint,
+    endpoint: &S3Endpoint,
 ) -> Result<Result<SelectedSource, &'static str>, LocationError> {
     let settings = |pairs: &[(Key, &str)]| -> Vec<_> {
         pairs.iter().filter_map(|(key, name)| Some((*key, aws.get(name)?.into()))).collect()
@@ -218,7 +219,8 @@ fn select_source(
             return Ok(Err("AWS_CONTAINER_CREDENTIALS_FULL_URI is set; set \
                 AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE too"));
         }
-        // The library requires a token file, but `RoleService` reads the real one.
+        // The library requires a token file, so give it `/dev/null`. `RoleService` reads the real
+        // file.
         let settings = vec![
             (Key::ContainerAuthorizationTokenFile, "/dev/null".into()),
             (Key::ContainerCredentialsFullUri, full.clone()),
@@ -246,7 +248,7 @@ mod tests {
         let aws = AwsSettings::from_variables(|name| {
             Some(variables.iter().find(|(set, _)| *set == name)?.1.to_owned())
         });
-        select_source(&aws, &Endpoint::new("b", &aws).unwrap())
+        select_source(&aws, &S3Endpoint::new("b", &aws).unwrap())
             .unwrap()
             .map(|choice| (choice.source, choice.url))
     }

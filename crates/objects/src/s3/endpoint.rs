@@ -4,12 +4,13 @@ use url::{Position, Url};
 
 use crate::{aws_settings::AwsSettings, location::LocationError};
 
-/// The region to try if none is configured. Its response identifies the bucket's actual region.
+/// The region to try if none is configured. If the bucket is elsewhere, the server's response
+/// identifies its actual region.
 const DEFAULT_REGION: &str = "us-east-1";
 const REGION_BYTES_MAX: usize = 63;
 
 #[derive(Debug)]
-pub(super) struct Endpoint {
+pub(super) struct S3Endpoint {
     bucket: String,
     /// `None` for AWS itself.
     custom: Option<Url>,
@@ -18,7 +19,7 @@ pub(super) struct Endpoint {
     region: Option<(&'static str, String)>,
 }
 
-impl Endpoint {
+impl S3Endpoint {
     pub(super) fn new(bucket: &str, aws: &AwsSettings) -> Result<Self, LocationError> {
         let region = aws.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
         if let Some((name, value)) = region.filter(|(_, value)| !is_region(value)) {
@@ -106,7 +107,7 @@ mod tests {
         let aws = AwsSettings::from_variables(|name| {
             Some(variables.iter().find(|(set, _)| *set == name)?.1.to_owned())
         });
-        Endpoint::new("b", &aws)
+        S3Endpoint::new("b", &aws)
             .map(|endpoint| endpoint.bucket_url(endpoint.initial_region()))
             .map_err(|error| error.to_string())
     }

@@ -5,7 +5,7 @@ use http::{HeaderMap, Method, StatusCode, header::DATE};
 use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use object_store::{aws::AwsCredential, client::HttpRequest};
 
-use super::endpoint::{Endpoint, is_region};
+use super::endpoint::{S3Endpoint, is_region};
 use crate::{
     failure::{StorageFailure, one_line},
     location::ArchiveLocation,
@@ -49,7 +49,7 @@ impl S3Action {
 /// An error response, with the context of the request that caused it.
 pub(super) struct S3ErrorResponse<'a> {
     pub(super) location: &'a ArchiveLocation,
-    pub(super) endpoint: &'a Endpoint,
+    pub(super) endpoint: &'a S3Endpoint,
     /// The region that the request was signed for.
     pub(super) region: &'a str,
     pub(super) credential: &'a AwsCredential,

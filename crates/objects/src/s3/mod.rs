@@ -21,9 +21,9 @@ use object_store::{
 use self::{
     bucket::BucketStore,
     credentials::Credentials,
-    endpoint::Endpoint,
-    signer::Signer,
-    transport::{Connector, Transport},
+    endpoint::S3Endpoint,
+    signer::RequestSigner,
+    transport::{S3Transport, SharedClientConnector},
 };
 use crate::{
     aws_settings::AwsSettings,
@@ -51,10 +51,11 @@ pub(crate) fn open(
     prefix: &Path,
     aws: &AwsSettings,
 ) -> Result<BucketStore, LocationError> {
-    let endpoint = Endpoint::new(bucket, aws)?;
+    let endpoint = S3Endpoint::new(bucket, aws)?;
     let url = endpoint.bucket_url(endpoint.initial_region());
     let credentials = Credentials::new(location, aws, &endpoint, RETRIES)?;
-    let signer = Signer::new(location.clone(), endpoint, credentials, Transport::new(&url, aws)?);
+    let signer =
+        RequestSigner::new(location.clone(), endpoint, credentials, S3Transport::new(&url, aws)?);
     let store = encryption::configure(AmazonS3Builder::new(), aws)?
         .with_bucket_name(bucket)
         // This makes the library use the endpoint URL unchanged.
@@ -64,7 +65,7 @@ pub(crate) fn open(
         // Single deletes are free, work on all servers, and report failures as HTTP statuses.
         .with_disable_bulk_delete(true)
         .with_retry(RETRIES)
-        .with_http_connector(Connector(HttpClient::new(signer)))
+        .with_http_connector(SharedClientConnector(HttpClient::new(signer)))
         .build()
         .map_err(|error| {
             LocationError::new(format!("cannot use {location}: {}", root_cause(&error)))

@@ -10,12 +10,12 @@ use async_trait::async_trait;
 use http::{HeaderValue, StatusCode, header::AUTHORIZATION};
 use object_store::client::{HttpError, HttpRequest, HttpResponse, HttpService};
 
-use super::transport::{Transport, non_retryable, retryable};
+use super::transport::{S3Transport, non_retryable, retryable};
 use crate::failure::StorageFailure;
 
 #[derive(Debug)]
 pub(super) struct RoleService {
-    pub(super) transport: Transport,
+    pub(super) transport: S3Transport,
     /// A container's token file. It is read for every request, because the platform rotates the
     /// token.
     pub(super) token_file: Option<PathBuf>,
@@ -24,7 +24,7 @@ pub(super) struct RoleService {
 /// Marks a failure in which the credential service responded that it is temporarily unavailable.
 #[derive(Debug, thiserror::Error)]
 #[error("the credential service responded with {0}")]
-pub(super) struct Overloaded(StatusCode);
+pub(super) struct CredentialServiceOverloaded(StatusCode);
 
 #[async_trait]
 impl HttpService for RoleService {
@@ -47,7 +47,7 @@ impl HttpService for RoleService {
         let response = self.transport.call(request).await?;
         let status = response.status();
         if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-            return Err(retryable(Overloaded(status)));
+            return Err(retryable(CredentialServiceOverloaded(status)));
         }
         Ok(response)
     }

@@ -23,9 +23,9 @@ use ring::digest::{Context, Digest, SHA256};
 
 use super::{
     credentials::Credentials,
-    endpoint::Endpoint,
+    endpoint::S3Endpoint,
     error_response::{S3Action, S3ErrorResponse, element},
-    transport::{Transport, chunks, non_retryable, retryable},
+    transport::{S3Transport, chunks, non_retryable, retryable},
 };
 use crate::{
     failure::{StorageFailure, root_cause},
@@ -41,22 +41,22 @@ const ERROR_BODY_BYTES_MAX: usize = 64 << 10;
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
-pub(super) struct Signer {
+pub(super) struct RequestSigner {
     location: ArchiveLocation,
-    endpoint: Endpoint,
+    endpoint: S3Endpoint,
     credentials: Credentials,
-    transport: Transport,
+    transport: S3Transport,
     /// The bucket's region. It is set from an environment variable, or once the object store has
     /// accepted a request that was signed for it.
     region: OnceLock<String>,
 }
 
-impl Signer {
+impl RequestSigner {
     pub(super) fn new(
         location: ArchiveLocation,
-        endpoint: Endpoint,
+        endpoint: S3Endpoint,
         credentials: Credentials,
-        transport: Transport,
+        transport: S3Transport,
     ) -> Self {
         let region = endpoint
             .configured_region()
@@ -119,8 +119,9 @@ impl Signer {
             let Some(other) =
                 error_response.other_region().filter(|_| may_change_region).map(str::to_owned)
             else {
-                // If the credentials are limited to a path, `find_region` fails with 403 even in
-                // the correct region, so remember the region anyway.
+                // If the credentials are limited to a path, the request from `find_region` gets a
+                // 403 even in the correct region. Remember a region that the server named, even
+                // though the request failed.
                 if parts.status == StatusCode::FORBIDDEN && region != self.endpoint.initial_region()
                 {
                     self.region.get_or_init(|| region.clone());
@@ -141,7 +142,7 @@ impl Signer {
         request: &HttpRequest,
         region: &str,
         credential: &AwsCredential,
-        digests: &Digests,
+        digests: &BodyDigests,
     ) -> Result<HttpRequest, StorageFailure> {
         let signing_error = |error: &(dyn std::error::Error + 'static)| {
             StorageFailure::misconfigured(format!(
@@ -184,7 +185,7 @@ impl Signer {
 }
 
 #[async_trait]
-impl HttpService for Signer {
+impl HttpService for RequestSigner {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if self.region.get().is_none() && request.body().content_length() > SMALL_BODY_BYTES_MAX {
             self.find_region().await;
@@ -207,13 +208,13 @@ fn is_pagination_broken(request: &HttpRequest, page: &str) -> bool {
 
 /// The checksums of a request body, which the object store compares with the bytes that it
 /// receives.
-struct Digests {
+struct BodyDigests {
     sha256: Digest,
     /// Encoded in Base64.
     md5: String,
 }
 
-async fn digests(body: &HttpRequestBody) -> Result<Digests, HttpError> {
+async fn digests(body: &HttpRequestBody) -> Result<BodyDigests, HttpError> {
     let chunks = chunks(body);
     let hash = move || {
         let (mut sha256, mut md5) = (Context::new(&SHA256), Md5::new());
@@ -221,7 +222,7 @@ async fn digests(body: &HttpRequestBody) -> Result<Digests, HttpError> {
             sha256.update(&chunk);
             md5.update(&chunk);
         }
-        Digests { sha256: sha256.finish(), md5: STANDARD.encode(md5.finalize()) }
+        BodyDigests { sha256: sha256.finish(), md5: STANDARD.encode(md5.finalize()) }
     };
     if body.content_length() <= SMALL_BODY_BYTES_MAX {
         return Ok(hash());

@@ -45,8 +45,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long idle connections are kept. S3 closes them after 20 seconds.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The slowest supported upload rate. It is about the share of one of three concurrent uploads on a
-/// 10 kB/s connection.
+/// The slowest supported upload rate. It is roughly the rate that each upload gets when three
+/// uploads share a 10 kB/s connection.
 const BYTES_PER_SECOND_MIN: u64 = 3_000;
 /// The initial estimate of how many sent bytes may still be waiting in network buffers. The
 /// estimate doubles after each timeout against a server that still responds to other requests.
@@ -56,21 +56,21 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Supplies `object_store` with an existing HTTP client.
 #[derive(Debug)]
-pub(super) struct Connector(pub(super) HttpClient);
+pub(super) struct SharedClientConnector(pub(super) HttpClient);
 
-impl HttpConnector for Connector {
+impl HttpConnector for SharedClientConnector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(self.0.clone())
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Transport {
+pub(super) struct S3Transport {
     client: reqwest::Client,
     buffered_bytes: AtomicU64,
 }
 
-impl Transport {
+impl S3Transport {
     /// Creates a client for URLs that have the same scheme as `url`.
     pub(super) fn new(url: &str, settings: &AwsSettings) -> Result<Self, LocationError> {
         let builder = reqwest::Client::builder()
@@ -113,7 +113,8 @@ impl Transport {
         };
         let request = reqwest::Request::try_from(http::Request::from_parts(parts, body))
             .map_err(|error| connection_error(host, error))?;
-        let stall = self.stall(&progress, length, request.url().origin().ascii_serialization());
+        let stall =
+            self.wait_for_stall(&progress, length, request.url().origin().ascii_serialization());
         tokio::select! {
             biased;
             response = self.client.execute(request) => {
@@ -132,7 +133,7 @@ impl Transport {
     /// Sent bytes may still be waiting in network buffers. Extra time for them to drain is allowed
     /// only while the server responds to separate `HEAD` probes, because that indicates a slow
     /// connection and not a dead server.
-    async fn stall(&self, progress: &Notify, length: u64, origin: String) -> Duration {
+    async fn wait_for_stall(&self, progress: &Notify, length: u64, origin: String) -> Duration {
         let buffered = length.min(self.buffered_bytes.load(Ordering::Relaxed));
         let (drain_time, mut stall) =
             (Duration::from_secs(buffered / BYTES_PER_SECOND_MIN), Duration::ZERO);
@@ -164,7 +165,7 @@ impl Transport {
 }
 
 #[async_trait]
-impl HttpService for Transport {
+impl HttpService for S3Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         let (parts, body) = http::Response::from(self.send(request, &host).await?).into_parts();

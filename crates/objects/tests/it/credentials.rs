@@ -5,7 +5,7 @@ use kvstore_testkit::{MockResponse, StorageProxy};
 
 use crate::{
     error_responses::EMPTY_LISTING,
-    s3::{Variables, kind_and_message, open_store},
+    s3::{EnvironmentVariables, kind_and_message, open_store},
 };
 
 const LOCATION: &str = "s3://my-bucket/orders";
@@ -14,7 +14,7 @@ const ASSUMED: &str = "<Response><AssumeRoleWithWebIdentityResult><Credentials><
     <SecretAccessKey>s</SecretAccessKey><SessionToken>session</SessionToken><Expiration>2200-01-01T00:00:00Z</Expiration>\
     </Credentials></AssumeRoleWithWebIdentityResult></Response>";
 
-fn without_keys(mock: &StorageProxy, more: &[(&'static str, &str)]) -> Variables {
+fn without_keys(mock: &StorageProxy, more: &[(&'static str, &str)]) -> EnvironmentVariables {
     let mut variables = mock.variables();
     variables.retain(|name, _| !name.contains("KEY"));
     variables.extend(more.iter().map(|(name, value)| (*name, value.into())));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp, fmt::rfc2822::DateTimePrinter};
 use kvstore_objects::StorageErrorKind::{self, Misconfigured, Unreachable};
-use kvstore_testkit::{MockResponse, Moto, Request, StorageProxy, free_port};
+use kvstore_testkit::{MockResponse, Moto, StorageProxy, StorageRequest, free_port};
 use object_store::{ObjectStore, ObjectStoreExt};
 
 use crate::s3::{kind_and_message, open_store};
@@ -142,8 +142,9 @@ async fn busy_storage_is_retried_but_full_storage_is_not() {
 #[tokio::test]
 async fn region_is_discovered_once_before_a_large_upload() {
     for region_error in [moved(), malformed().with_header("x-amz-bucket-region", "eu-central-1")] {
-        let has_right_region =
-            |request: &Request| request.header("authorization").contains("/eu-central-1/s3/");
+        let has_right_region = |request: &StorageRequest| {
+            request.header("authorization").contains("/eu-central-1/s3/")
+        };
         let stored = MockResponse::new(200, EMPTY_LISTING).with_header("etag", "\"1\"");
         let mock = StorageProxy::mock(move |request| {
             match (has_right_region(request), &*request.method) {

@@ -8,9 +8,9 @@ use object_store::{ObjectStore, ObjectStoreExt};
 
 use crate::contract::assert_contract;
 
-pub(crate) type Variables = BTreeMap<&'static str, OsString>;
+pub(crate) type EnvironmentVariables = BTreeMap<&'static str, OsString>;
 
-pub(crate) fn open_store(location: &str, variables: &Variables) -> Arc<dyn ObjectStore> {
+pub(crate) fn open_store(location: &str, variables: &EnvironmentVariables) -> Arc<dyn ObjectStore> {
     let access =
         AwsSettings::from_variables(|name| Some(variables.get(name)?.to_str()?.to_owned()));
     open(&location.parse().unwrap(), &access).unwrap()

@@ -10,12 +10,12 @@ use kvstore_storage::StoreState;
 
 /// The most recently observed state of the database.
 #[derive(Debug, Default)]
-pub(super) struct Availability {
+pub(super) struct DatabaseAvailability {
     is_unreachable: AtomicBool,
     is_read_only: AtomicBool,
 }
 
-impl Availability {
+impl DatabaseAvailability {
     /// Records that the database responded, even if it returned an error.
     pub(super) fn record_response(&self) {
         // The flag is usually clear already, so load it first to avoid an atomic write for every

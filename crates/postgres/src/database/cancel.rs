@@ -20,7 +20,7 @@ use tokio_postgres::{CancelToken, config::Host, tls::MakeTlsConnect};
 use super::{
     limits::{DATABASE_CONNECT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_MIGRATION_POLL_MS},
     target::ConnectTarget,
-    tls::Tls,
+    tls::PostgresTlsConnector,
 };
 
 /// Terminates a session that is abandoned during setup. The server does not notice a disconnect
@@ -87,7 +87,7 @@ async fn cancel(token: &CancelToken, target: ConnectTarget) {
     }
 }
 
-async fn send<S>(token: &CancelToken, stream: S, mut tls: Tls, host: &str)
+async fn send<S>(token: &CancelToken, stream: S, mut tls: PostgresTlsConnector, host: &str)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {

@@ -55,8 +55,8 @@ impl ConnectionLimiter {
         permit.forget();
     }
 
-    /// Returns the withheld permits after a pause, because the database may accept more connections
-    /// by then.
+    /// Makes the withheld permits available again after a pause, because the database may accept
+    /// more connections by then.
     fn refill(&self) {
         let mut withheld = self.0.withheld.lock();
         if withheld.since.is_some_and(|since| {

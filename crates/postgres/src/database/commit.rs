@@ -9,7 +9,7 @@
 use std::{borrow::Cow, collections::HashMap, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
-use kvstore_storage::{Reason, StoreError, limits::COMMIT_WAIT_MS_MAX};
+use kvstore_storage::{RejectionReason, StoreError, limits::COMMIT_WAIT_MS_MAX};
 use kvstore_types::{IdempotencyRecord, Revision, WriteBatch};
 use tokio::time::{error::Elapsed, timeout};
 use tokio_postgres::{Error, Row, error::SqlState, types::ToSql};
@@ -18,9 +18,9 @@ use super::{
     connection::with_response_timeout,
     error::{AttemptFailure, QueryError, conflict, describe_error, is_broken, is_conflict},
     limits::DATABASE_STATEMENT_ROWS_MAX,
-    plan::{CommitPlan, FinalRecord, FinalRow, Snapshot},
-    pool::{Lease, roll_back},
-    pooling::{Pooling, TransactionKind},
+    plan::{CommitPlan, DatabaseSnapshot, FinalRecord, FinalRow},
+    pool::{PooledConnection, roll_back},
+    pooling::{PoolingMode, TransactionKind},
     rows::{self, bigint, micros},
     shared::{PostgresState, RevisionSource},
 };
@@ -43,7 +43,7 @@ impl PostgresState {
         &self,
         batches: &[&WriteBatch],
         lock_mode: LockMode,
-    ) -> Result<(Lease, Snapshot), AttemptFailure> {
+    ) -> Result<(PooledConnection, DatabaseSnapshot), AttemptFailure> {
         let mut keys: Vec<_> =
             batches.iter().flat_map(|batch| batch.items()).map(|item| item.key.as_str()).collect();
         keys.sort_unstable();
@@ -92,7 +92,7 @@ impl PostgresState {
         let result = result.await;
         let ((), rows, records, allocation) = match lease.check_result(result) {
             Ok(results) => results,
-            Err(error) => return Err(roll_back_after(lease, error).await),
+            Err(error) => return Err(roll_back_after_error(lease, error).await),
         };
         let mut snapshot =
             self.build_snapshot(&rows, &records, &allocation).map_err(AttemptFailure::Final)?;
@@ -108,9 +108,9 @@ impl PostgresState {
             } else {
                 drop(lease);
             }
-            // If connections cache ranges of the sequence, the sequence itself may already be
-            // ahead. In that case, the retries use up the connection's cached range and then move
-            // on to the next one.
+            // Advance the revision sequence and retry. If connections cache ranges of the sequence,
+            // the sequence itself may already be ahead of the rows' revisions. In that case, the
+            // retries use up the connection's cached range and then get a new range.
             self.advance_revisions(greatest.unwrap_or_default()).await?;
             return Err(conflict());
         }
@@ -132,7 +132,7 @@ impl PostgresState {
         rows: &[Row],
         records: &[Row],
         allocation: &Row,
-    ) -> Result<Snapshot, StoreError> {
+    ) -> Result<DatabaseSnapshot, StoreError> {
         let clock: i64 = rows::column(allocation, 0)?;
         let now = self.time.read(allocation, 0)?;
         let server = rows::number(allocation, 2)?;
@@ -156,7 +156,7 @@ impl PostgresState {
         };
         let records = records.iter().map(record).collect::<Result<_, _>>()?;
         let latest_arrival = clock.saturating_add(micros(self.arrival_max));
-        Ok(Snapshot {
+        Ok(DatabaseSnapshot {
             now,
             rows,
             values: HashMap::new(),
@@ -171,9 +171,9 @@ impl PostgresState {
     /// `latest_arrival` write nothing.
     pub(super) async fn commit(
         &self,
-        mut lease: Lease,
+        mut lease: PooledConnection,
         plan: &CommitPlan<'_>,
-        snapshot: &Snapshot,
+        snapshot: &DatabaseSnapshot,
     ) -> Result<(), AttemptFailure> {
         let (rows, records) = (plan.rows(), plan.records());
         let chunks: Vec<_> = rows
@@ -186,13 +186,14 @@ impl PostgresState {
             && plan.deadline.is_none()
             && !lease.in_transaction()
             && !self.is_contended()
-            && lease.pooling == Pooling::Session
+            && lease.pooling == PoolingMode::Session
         {
             return self.write_autocommit(lease, chunk).await;
         }
         let in_transaction = lease.in_transaction();
-        // A pooler may have switched to a different server since the snapshot was read.
-        let needs_clock = plan.deadline.is_some() || lease.pooling == Pooling::Transaction;
+        // The clock query also identifies the server, which is needed because a pooler may have
+        // switched to a different server since the snapshot was read.
+        let needs_clock = plan.deadline.is_some() || lease.pooling == PoolingMode::Transaction;
         lease.mark_in_transaction();
         let result = with_response_timeout(async {
             let (connection, statements) = (&*lease, &*lease.statements);
@@ -238,10 +239,10 @@ impl PostgresState {
         let result = result.await;
         let result = match lease.check_result(result) {
             Ok(result) => result,
-            Err(error) => return Err(roll_back_after(lease, error).await),
+            Err(error) => return Err(roll_back_after_error(lease, error).await),
         };
         let Some((written, clock)) = result else {
-            return Err(AttemptFailure::Final(Reason::DatabaseUnavailable.outcome_unknown(
+            return Err(AttemptFailure::Final(RejectionReason::DatabaseUnavailable.outcome_unknown(
                 "the database failed to begin the transaction but executed its statements; if you \
                  use a pooler in transaction mode, set --database-pooling transaction",
             )));
@@ -263,7 +264,7 @@ impl PostgresState {
     /// server's log, so this path is avoided for a while after a conflict.
     async fn write_autocommit(
         &self,
-        mut lease: Lease,
+        mut lease: PooledConnection,
         rows: &RowArrays<'_>,
     ) -> Result<(), AttemptFailure> {
         let count = bigint(rows.keys.len() as u64);
@@ -312,7 +313,7 @@ impl PostgresState {
 
 /// Rolls back the transaction if only a statement failed, so that the connection can be reused, and
 /// converts the error.
-async fn roll_back_after(lease: Lease, error: QueryError) -> AttemptFailure {
+async fn roll_back_after_error(lease: PooledConnection, error: QueryError) -> AttemptFailure {
     if error.is_statement_error() && lease.in_transaction() {
         roll_back(lease).await;
     }
@@ -321,7 +322,7 @@ async fn roll_back_after(lease: Lease, error: QueryError) -> AttemptFailure {
 
 /// Commits the transaction. Nothing is retried after this point, unless the database reports a
 /// rollback.
-pub(super) async fn commit_transaction(mut lease: Lease) -> Result<(), AttemptFailure> {
+pub(super) async fn commit_transaction(mut lease: PooledConnection) -> Result<(), AttemptFailure> {
     let warnings = lease.warnings();
     lease.mark_committing();
     let result =
@@ -332,12 +333,13 @@ pub(super) async fn commit_transaction(mut lease: Lease) -> Result<(), AttemptFa
 
 /// Interprets the response to a commit.
 fn commit_outcome(
-    mut lease: Lease,
+    mut lease: PooledConnection,
     warnings: usize,
     result: Result<Result<(), Error>, Elapsed>,
 ) -> Result<(), AttemptFailure> {
-    let unknown =
-        |reason: String| AttemptFailure::Final(Reason::DatabaseUnavailable.outcome_unknown(reason));
+    let unknown = |reason: String| {
+        AttemptFailure::Final(RejectionReason::DatabaseUnavailable.outcome_unknown(reason))
+    };
     match result {
         Ok(Ok(())) if lease.warnings() == warnings => {
             lease.mark_finished();
@@ -364,7 +366,7 @@ fn is_outcome_unknown(error: &Error) -> bool {
     error.code() == Some(&SqlState::T_R_STATEMENT_COMPLETION_UNKNOWN)
 }
 
-fn record_commit_error(lease: &mut Lease, error: &Error) {
+fn record_commit_error(lease: &mut PooledConnection, error: &Error) {
     lease.inspect_error(error);
     if !is_broken(error) {
         tracing::warn!(
@@ -378,7 +380,7 @@ fn record_commit_error(lease: &mut Lease, error: &Error) {
 pub(super) struct RowArrays<'a> {
     keys: Vec<&'a str>,
     values: Vec<Option<&'a [u8]>>,
-    numbers: [Vec<i64>; 6],
+    integer_columns: [Vec<i64>; 6],
     expires: Vec<Option<i64>>,
     media_types: Vec<Option<Cow<'a, str>>>,
     latest_arrival: i64,
@@ -390,7 +392,7 @@ impl<'a> RowArrays<'a> {
         Self {
             keys: rows.iter().map(|row| row.key.as_str()).collect(),
             values: rows.iter().map(|row| row.value.map(|value| &value.bytes[..])).collect(),
-            numbers: [
+            integer_columns: [
                 numbers(|row| bigint(row.header.value_len)),
                 numbers(|row| bigint(row.header.version)),
                 numbers(|row| bigint(row.header.revision.0)),
@@ -413,7 +415,7 @@ impl<'a> RowArrays<'a> {
     }
 
     pub(super) fn parameters(&self) -> [&(dyn ToSql + Sync); 11] {
-        let [value_len, version, revision, prior, created, updated] = &self.numbers;
+        let [value_len, version, revision, prior, created, updated] = &self.integer_columns;
         [
             &self.keys,
             &self.values,

@@ -12,13 +12,13 @@ use tokio_postgres::Config;
 use super::{
     address::ConnectionString,
     limits::{DATABASE_ARRIVAL_MS_MAX, DATABASE_WRITE_MS_MAX},
-    pooling::Pooling,
+    pooling::PoolingMode,
     target::ConnectTarget,
 };
 
 /// Controls what a node does if its tables are missing or outdated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Migrate {
+pub enum MigrationPolicy {
     #[default]
     Run,
     /// The node only checks the schema and fails to start if it is not current. An operator must
@@ -33,8 +33,8 @@ pub struct PostgresConfig {
     /// The maximum number of connections that this node opens.
     pub connections: usize,
     /// The mode of the connection pooler in front of the database, if there is one.
-    pub pooling: Pooling,
-    pub migrate: Migrate,
+    pub pooling: PoolingMode,
+    pub migrate: MigrationPolicy,
     /// The memory budget for in-flight requests, from which reads reserve memory.
     pub budget: Budget,
     /// The interval between scans for expired entries, or `None` to disable them.
@@ -132,8 +132,8 @@ impl PostgresConfig {
             target: ConnectTarget::new(database, ports, mode, sslrootcert)
                 .map_err(OpenError::Database)?,
             connections: DATABASE_CONNECTIONS_MAX_DEFAULT,
-            pooling: Pooling::Session,
-            migrate: Migrate::Run,
+            pooling: PoolingMode::Session,
+            migrate: MigrationPolicy::Run,
             budget: Budget::default(),
             reclaim_every: Some(Duration::from_millis(RECLAIM_INTERVAL_MS)),
             idempotency_bytes: IDEMPOTENCY_BYTES_MAX,

@@ -1,4 +1,4 @@
-//! Defines `Connection`, a database connection with its prepared statements.
+//! Defines `DatabaseConnection`, a database connection with its prepared statements.
 
 use std::{
     sync::{
@@ -19,14 +19,14 @@ use tokio_postgres::{
 
 use super::{
     limits::DATABASE_RESPONSE_MS_MAX,
-    pooling::{Pooling, TransactionKind},
-    statements::{Query, Statements},
+    pooling::{PoolingMode, TransactionKind},
+    statements::{SqlQuery, Statements},
 };
 
-pub(super) struct Connection {
+pub(super) struct DatabaseConnection {
     pub(super) client: Client,
     pub(super) statements: Arc<Statements>,
-    pub(super) pooling: Pooling,
+    pub(super) pooling: PoolingMode,
     /// Whether the table is sharded, in which case multi-key reads do not share a snapshot.
     pub(super) is_distributed: bool,
     /// Whether the server was a read-only primary when the connection was opened.
@@ -37,19 +37,19 @@ pub(super) struct Connection {
     pub(super) generation: u64,
 }
 
-impl Connection {
+impl DatabaseConnection {
     pub(super) async fn begin_transaction(&self, purpose: TransactionKind) -> Result<(), Error> {
         self.client.batch_execute(self.pooling.begin(purpose)).await
     }
 
     /// Runs a statement that may wait for row locks. If timeouts cannot be set for the session, the
-    /// statement is wrapped in a transaction that sets them. The statement must be safe to run
-    /// twice.
+    /// statement is wrapped in a transaction that sets them. The statement must be idempotent,
+    /// because callers retry it even though it may already have been committed.
     pub(super) async fn with_timeouts<T>(
         &self,
         statement: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        if self.pooling == Pooling::Session {
+        if self.pooling == PoolingMode::Session {
             return statement.await;
         }
         let (begin_result, result, commit_result) = tokio::join!(biased; self.begin_transaction(TransactionKind::Write), statement, self.client.batch_execute("COMMIT"));
@@ -71,23 +71,26 @@ pub(super) async fn with_response_timeout<T>(
     timeout(Duration::from_millis(DATABASE_RESPONSE_MS_MAX), query).await
 }
 
-type Parameters<'a> = [&'a (dyn ToSql + Sync)];
+type SqlParameters<'a> = [&'a (dyn ToSql + Sync)];
 
-fn typed<'a>(parameters: &Parameters<'a>, types: &[Type]) -> Vec<(&'a (dyn ToSql + Sync), Type)> {
+fn typed<'a>(
+    parameters: &SqlParameters<'a>,
+    types: &[Type],
+) -> Vec<(&'a (dyn ToSql + Sync), Type)> {
     parameters.iter().copied().zip(types.iter().cloned()).collect()
 }
 
 /// Runs statements on this connection. As with the methods of `Client`, a statement is sent when
 /// its future is first polled.
-impl Connection {
+impl DatabaseConnection {
     pub(super) async fn query(
         &self,
-        query: &Query,
-        parameters: &Parameters<'_>,
+        query: &SqlQuery,
+        parameters: &SqlParameters<'_>,
     ) -> Result<Vec<Row>, Error> {
         match query {
-            Query::Prepared(statement) => self.client.query(statement, parameters).await,
-            Query::Unprepared(sql, types) => {
+            SqlQuery::Prepared(statement) => self.client.query(statement, parameters).await,
+            SqlQuery::Unprepared(sql, types) => {
                 self.client.query_typed(sql, &typed(parameters, types)).await
             }
         }
@@ -95,12 +98,12 @@ impl Connection {
 
     pub(super) async fn query_one(
         &self,
-        query: &Query,
-        parameters: &Parameters<'_>,
+        query: &SqlQuery,
+        parameters: &SqlParameters<'_>,
     ) -> Result<Row, Error> {
         match query {
-            Query::Prepared(statement) => self.client.query_one(statement, parameters).await,
-            Query::Unprepared(sql, types) => {
+            SqlQuery::Prepared(statement) => self.client.query_one(statement, parameters).await,
+            SqlQuery::Unprepared(sql, types) => {
                 self.client.query_typed_one(sql, &typed(parameters, types)).await
             }
         }
@@ -108,12 +111,12 @@ impl Connection {
 
     pub(super) async fn query_opt(
         &self,
-        query: &Query,
-        parameters: &Parameters<'_>,
+        query: &SqlQuery,
+        parameters: &SqlParameters<'_>,
     ) -> Result<Option<Row>, Error> {
         match query {
-            Query::Prepared(statement) => self.client.query_opt(statement, parameters).await,
-            Query::Unprepared(sql, types) => {
+            SqlQuery::Prepared(statement) => self.client.query_opt(statement, parameters).await,
+            SqlQuery::Unprepared(sql, types) => {
                 self.client.query_typed_opt(sql, &typed(parameters, types)).await
             }
         }
@@ -121,12 +124,12 @@ impl Connection {
 
     pub(super) async fn execute(
         &self,
-        query: &Query,
-        parameters: &Parameters<'_>,
+        query: &SqlQuery,
+        parameters: &SqlParameters<'_>,
     ) -> Result<u64, Error> {
         match query {
-            Query::Prepared(statement) => self.client.execute(statement, parameters).await,
-            Query::Unprepared(sql, types) => {
+            SqlQuery::Prepared(statement) => self.client.execute(statement, parameters).await,
+            SqlQuery::Unprepared(sql, types) => {
                 self.client.execute_typed(sql, &typed(parameters, types)).await
             }
         }

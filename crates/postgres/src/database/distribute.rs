@@ -13,7 +13,7 @@ use kvstore_storage::OpenError;
 use tokio_postgres::{Client, Error, types::Type};
 
 use super::{
-    config::{Migrate, PostgresConfig},
+    config::{MigrationPolicy, PostgresConfig},
     error::{SchemaError, describe_error},
     limits::DATABASE_MIGRATION_WAIT_MS_MAX,
     schema,
@@ -55,7 +55,8 @@ pub(super) async fn by_shard(client: &Client, keys: &[&str]) -> Result<Vec<Vec<S
     rows.iter().map(|row| row.try_get(0)).collect()
 }
 
-/// Connects, migrates the schema if necessary, and shards the entries table by key.
+/// Connects, migrates the schema if necessary, and shards the entries table by key. Returns the
+/// number of migrations that were run and the outcome.
 pub(crate) async fn distribute(
     config: PostgresConfig,
 ) -> Result<(usize, DistributeOutcome), OpenError> {
@@ -84,7 +85,8 @@ async fn try_distribute(client: &Client) -> Result<(usize, DistributeOutcome), O
         ));
     }
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
-    let migrations_run = schema::ensure(client, Migrate::Run, wait).await.map_err(schema_failed)?;
+    let migrations_run =
+        schema::ensure(client, MigrationPolicy::Run, wait).await.map_err(schema_failed)?;
     begin_with_schema_lock(client, Instant::now() + wait).await.map_err(schema_failed)?;
     // After a failure, closing the connection rolls back the transaction and releases the lock.
     let outcome = if is_distributed(client).await.map_err(failed)? {

@@ -3,7 +3,7 @@
 use std::error::Error as _;
 
 use deadpool::managed::{PoolError, TimeoutType};
-use kvstore_storage::{Reason, StoreError};
+use kvstore_storage::{RejectionReason, StoreError};
 use tokio_postgres::{Error, error::SqlState};
 
 use super::tls::describe_tls_failure;
@@ -147,7 +147,7 @@ pub(super) fn is_conflict(error: &Error) -> bool {
 /// Converts the error of a statement that certainly had no lasting effect.
 pub(super) fn not_applied(error: &Error) -> StoreError {
     let Some(code) = error.code() else {
-        return Reason::DatabaseUnavailable.caused_by(describe_error(error));
+        return RejectionReason::DatabaseUnavailable.caused_by(describe_error(error));
     };
     let unavailable = [
         SqlState::QUERY_CANCELED,
@@ -158,11 +158,11 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
         SqlState::INSUFFICIENT_PRIVILEGE,
     ];
     if is_read_only(error) {
-        Reason::DatabaseReadOnly.into()
+        RejectionReason::DatabaseReadOnly.into()
     } else if is_conflict(error) {
-        Reason::Contention.into()
+        RejectionReason::Contention.into()
     } else if is_session_terminated(code) || is_pooler_symptom(code) || unavailable.contains(code) {
-        Reason::DatabaseUnavailable.caused_by(describe_error(error))
+        RejectionReason::DatabaseUnavailable.caused_by(describe_error(error))
     } else {
         StoreError::Read(describe_error(error))
     }
@@ -170,14 +170,14 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
 
 pub(super) fn pool_error(error: PoolError<ConnectError>) -> StoreError {
     match error {
-        PoolError::Timeout(TimeoutType::Wait) => Reason::DatabaseBusy.into(),
+        PoolError::Timeout(TimeoutType::Wait) => RejectionReason::DatabaseBusy.into(),
         PoolError::Timeout(_) => {
-            Reason::DatabaseUnavailable.caused_by("the database is not responding")
+            RejectionReason::DatabaseUnavailable.caused_by("the database is not responding")
         }
-        PoolError::Backend(error) => Reason::DatabaseUnavailable.caused_by(error),
-        PoolError::Closed => Reason::ShuttingDown.into(),
+        PoolError::Backend(error) => RejectionReason::DatabaseUnavailable.caused_by(error),
+        PoolError::Closed => RejectionReason::ShuttingDown.into(),
         PoolError::NoRuntimeSpecified | PoolError::PostCreateHook(_) => {
-            Reason::DatabaseUnavailable.caused_by(error)
+            RejectionReason::DatabaseUnavailable.caused_by(error)
         }
     }
 }
@@ -232,8 +232,9 @@ pub(super) enum AttemptFailure {
     /// The write was not applied because of a conflict, or because the connection broke before the
     /// commit was sent. A retry may succeed.
     Retryable(StoreError),
-    /// The write was not applied because the database rejected it. The other batches in the group
-    /// may be valid.
+    /// The write was not applied because the database returned an error that may be caused by a
+    /// single batch, so the other batches in the group may be valid. This is unrelated to
+    /// `StoreError::Rejected`, which is `Final`.
     Rejected(StoreError),
     /// The write must not be retried. It was either not applied or its outcome is unknown.
     Final(StoreError),
@@ -256,5 +257,5 @@ impl From<QueryError> for AttemptFailure {
 
 /// Returns the failure for a write whose snapshot was invalidated by another writer.
 pub(super) fn conflict() -> AttemptFailure {
-    AttemptFailure::Retryable(Reason::Contention.into())
+    AttemptFailure::Retryable(RejectionReason::Contention.into())
 }

@@ -5,12 +5,12 @@
 //! sees the open fence.
 
 use kvstore_storage::{
-    Fence, FenceAgreement, FenceNode, FenceOperation, NodeId, Reason, StoreError,
+    Fence, FenceAgreement, FenceNode, FenceOperation, NodeId, RejectionReason, StoreError,
 };
 use tokio_postgres::Row;
 
 use super::{
-    connection::{Connection, with_response_timeout},
+    connection::{DatabaseConnection, with_response_timeout},
     pool::retried,
     pooling::TransactionKind,
     rows::{self, bigint},
@@ -49,7 +49,7 @@ impl PostgresState {
             lease.check_result(result).map_err(super::error::QueryError::into_store_error)?;
         if lease.warnings() != warnings {
             // A standby did not confirm the commit, so a failover could undo the operation.
-            return Err(Reason::DatabaseUnavailable
+            return Err(RejectionReason::DatabaseUnavailable
                 .caused_by("the database did not confirm a cache fence operation"));
         }
         lease.mark_finished();
@@ -60,7 +60,7 @@ impl PostgresState {
         let server = unsigned(rows::column(fence, 6)?);
         self.record_server(server);
         Ok(Fence {
-            store: identity([
+            store: store_identity([
                 unsigned(rows::column(fence, 0)?),
                 unsigned(rows::column(fence, 7)?),
                 server,
@@ -79,7 +79,7 @@ impl PostgresState {
 /// for one database on one server incarnation. No single value is enough. A restored dump has the
 /// same store ID as its source, a copy within the same server has the same start time, and a copy
 /// of the files differs only in the start time.
-fn identity(parts: [u64; 3]) -> u64 {
+fn store_identity(parts: [u64; 3]) -> u64 {
     // Multiplying by an odd number loses no information, and the golden ratio constant spreads
     // small differences across all bits.
     parts
@@ -88,7 +88,7 @@ fn identity(parts: [u64; 3]) -> u64 {
 }
 
 async fn apply_operation(
-    connection: &Connection,
+    connection: &DatabaseConnection,
     node: NodeId,
     operation: &FenceOperation,
 ) -> Result<(), tokio_postgres::Error> {

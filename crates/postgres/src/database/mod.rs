@@ -16,9 +16,9 @@
 //!
 //! Writes are optimistic and are committed in groups (`write_queue.rs`, `write_group.rs`):
 //!
-//! 1. The group reads its rows without locking them.
-//! 2. `kvstore_types::evaluate` evaluates each batch against a plan of the final row states
-//!    (`plan.rs`).
+//! 1. The group reads its rows without locking them. The result is the group's snapshot.
+//! 2. `kvstore_types::evaluate` evaluates the batches in order, and each sees the changes of the
+//!    previous ones. The final state of each row is collected in a plan (`plan.rs`).
 //! 3. One sorted upsert writes the rows whose revisions have not changed since they were read
 //!    (`commit.rs`).
 //!
@@ -36,7 +36,7 @@
 //! - A batch is retried for at most `DATABASE_WRITE_MS_MAX`, including time during which the
 //!   machine was suspended, and only while its caller is waiting.
 //! - The database ignores a write statement that arrives more than `DATABASE_ARRIVAL_MS_MAX` after
-//!   its snapshot.
+//!   its snapshot was read.
 //! - A transaction that stalls after BEGIN is rolled back by the session's idle timeout
 //!   (`DATABASE_IDLE_IN_TRANSACTION_MS_MAX`).
 //!
@@ -58,8 +58,9 @@
 //! regardless of the clock. A row whose timestamps are ahead of the clock does not affect other
 //! rows, because the store clock follows the database's clock and not the highest timestamp.
 //!
-//! A writer reads the time before it locks a row. A reader could therefore see the row as expired
-//! at a later time, just before the writer commits it as live. Two rules keep expiry exact (C17):
+//! A writer reads the time before it locks a row. The row could therefore expire in between, and a
+//! reader could see it as expired just before the writer commits a change that treats it as live.
+//! Two rules keep expiry exact (C17):
 //!
 //! - After a writer has locked its rows and before it commits, it reads the time again. It starts
 //!   over if a row that it treated as live has expired.
@@ -85,7 +86,7 @@
 //! another key does not see yet, although each entry is complete. A write that is applied has the
 //! same guarantees as without sharding, because the revisions that it depends on are checked when
 //! it is written. A write that changes nothing is not checked in this way, so its result is only as
-//! consistent as a multi-key read. `Capabilities` reports this weaker guarantee.
+//! consistent as a multi-key read. `StoreCapabilities` reports this weaker guarantee.
 //!
 //! # Connection pool
 //!
@@ -130,10 +131,10 @@ mod write_group;
 mod write_queue;
 
 pub use self::{
-    config::{DatabaseParts, Migrate, PostgresConfig},
+    config::{DatabaseParts, MigrationPolicy, PostgresConfig},
     distribute::DistributeOutcome,
     examine::DatabaseFacts,
-    pooling::{Pooling, PoolingError},
+    pooling::{PoolingError, PoolingMode},
 };
 pub(crate) use self::{
     distribute::distribute, examine::examine, schema::migrate, store::PostgresStore,

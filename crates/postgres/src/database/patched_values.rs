@@ -9,7 +9,7 @@ use kvstore_types::{Entry, Key, Value, WriteBatch};
 use super::{
     connection::with_response_timeout,
     error::{AttemptFailure, conflict},
-    pool::Lease,
+    pool::PooledConnection,
     rows::{self, StoredRow, bigint},
     shared::PostgresState,
 };
@@ -18,7 +18,7 @@ impl PostgresState {
     /// Reserves memory for the patched values and reads each one at the revision in its header.
     pub(super) async fn patched_values(
         &self,
-        lease: &mut Lease,
+        lease: &mut PooledConnection,
         batches: &[&WriteBatch],
         stored: &HashMap<Key, StoredRow>,
     ) -> Result<HashMap<Key, Value>, AttemptFailure> {

@@ -25,11 +25,11 @@ use super::{
     limits::TOMBSTONE_SECONDS,
     rows::StoredRow,
     time::ClockReading,
-    visibility::{Visibility, visibility_of},
+    visibility::{RowVisibility, visibility_of},
 };
 
 /// The database state against which a group is evaluated.
-pub(super) struct Snapshot {
+pub(super) struct DatabaseSnapshot {
     pub(super) now: ClockReading,
     pub(super) rows: HashMap<Key, StoredRow>,
     /// The values of the rows that the group patches.
@@ -47,8 +47,8 @@ pub(super) struct Snapshot {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FinalRow<'a> {
     pub(super) key: &'a Key,
-    /// `None` for a tombstone or for a row that was only checked. A checked row has the header of
-    /// an entry and keeps its stored value.
+    /// `None` for a tombstone, or for a row that a batch only checked. A checked row is written
+    /// with its existing header, and its stored value is left unchanged.
     pub(super) value: Option<&'a Value>,
     pub(super) header: Header,
     /// The revision of the row being replaced, or 0 if there is none.
@@ -63,7 +63,7 @@ pub(super) struct FinalRecord<'a> {
 }
 
 /// The state of a key after the batches evaluated so far.
-struct KeyState {
+struct PlannedKeyState {
     stored: Option<StoredRow>,
     current: Option<Header>,
     /// The value that the group has written, if any.
@@ -76,7 +76,7 @@ struct KeyState {
     must_write: bool,
 }
 
-impl KeyState {
+impl PlannedKeyState {
     fn new(stored: Option<StoredRow>) -> Self {
         let header = stored.map(|stored| stored.header);
         Self {
@@ -95,7 +95,7 @@ impl KeyState {
 struct ValueNotLoaded;
 
 pub(super) struct CommitPlan<'a> {
-    states: BTreeMap<&'a Key, KeyState>,
+    states: BTreeMap<&'a Key, PlannedKeyState>,
     records: HashMap<&'a IdempotencyKey, FinalRecord<'a>>,
     now: ClockReading,
     /// The outcome of each batch, or `None` if the batch is deferred to the next group.
@@ -108,7 +108,10 @@ pub(super) struct CommitPlan<'a> {
 }
 
 impl<'a> CommitPlan<'a> {
-    pub(super) fn new(batches: impl Iterator<Item = &'a WriteBatch>, snapshot: &Snapshot) -> Self {
+    pub(super) fn new(
+        batches: impl Iterator<Item = &'a WriteBatch>,
+        snapshot: &DatabaseSnapshot,
+    ) -> Self {
         let mut plan = Self {
             states: BTreeMap::new(),
             records: HashMap::new(),
@@ -128,7 +131,7 @@ impl<'a> CommitPlan<'a> {
         &mut self,
         batch: &'a WriteBatch,
         revision: Revision,
-        snapshot: &Snapshot,
+        snapshot: &DatabaseSnapshot,
     ) -> Option<Outcome> {
         let mut stamp = self.now.at;
         let mut current = Vec::with_capacity(batch.items().len());
@@ -136,7 +139,7 @@ impl<'a> CommitPlan<'a> {
             let state = self
                 .states
                 .entry(&item.key)
-                .or_insert_with(|| KeyState::new(snapshot.rows.get(&item.key).copied()));
+                .or_insert_with(|| PlannedKeyState::new(snapshot.rows.get(&item.key).copied()));
             stamp = next_stamp(state.stamp, stamp);
             current.push(state.current);
         }
@@ -189,8 +192,9 @@ impl<'a> CommitPlan<'a> {
         Some(outcome)
     }
 
-    /// Records the dependencies of a batch that changed nothing. Returns `false` if they were never
-    /// all valid at the same time.
+    /// Records the dependencies of a batch that changed nothing. Returns `false` if the batch must
+    /// be deferred, because it depends both on keys that the group has changed and on keys that it
+    /// has not.
     fn track_dependencies(
         &mut self,
         batch: &'a WriteBatch,
@@ -213,7 +217,7 @@ impl<'a> CommitPlan<'a> {
                 .filter(|state| !state.is_changed)
                 .and_then(|state| state.stored);
             if stored.is_some_and(|stored| {
-                matches!(visibility_of(&stored, self.now), Visibility::JustExpired)
+                matches!(visibility_of(&stored, self.now), RowVisibility::JustExpired)
             }) {
                 self.mark_for_write(&item.key, Revision(0), stamp);
             }
@@ -221,7 +225,8 @@ impl<'a> CommitPlan<'a> {
         true
     }
 
-    /// Marks a key to be written in its current state.
+    /// Marks a key to be written in its current state. `revision` and `stamp` are only used if the
+    /// key has no row yet.
     fn mark_for_write(&mut self, key: &Key, revision: Revision, stamp: Timestamp) {
         let Some(state) = self.states.get_mut(key) else { return };
         if let Some(StoredRow { header, is_tombstone: false }) = &state.stored
@@ -252,7 +257,7 @@ impl<'a> CommitPlan<'a> {
         written.map(|(key, state)| self.final_row(key, state)).collect()
     }
 
-    fn final_row<'b>(&self, key: &'b Key, state: &'b KeyState) -> FinalRow<'b> {
+    fn final_row<'b>(&self, key: &'b Key, state: &'b PlannedKeyState) -> FinalRow<'b> {
         let prior = state.stored.map_or(Revision(0), |stored| stored.header.revision);
         let tombstone = Header {
             version: 0,

@@ -15,17 +15,17 @@ use deadpool::{
     Runtime,
     managed::{self, Metrics, Object, QueueMode, RecycleError, RecycleResult},
 };
-use kvstore_storage::{Reason, StoreError};
+use kvstore_storage::{RejectionReason, StoreError};
 use parking_lot::Mutex;
 use tokio::time::error::Elapsed;
 use tokio_postgres::{AsyncMessage, Client, Error, error::Severity, types::Type};
 
 use super::{
-    availability::Availability,
+    availability::DatabaseAvailability,
     cancel::{CancelOnDrop, cancel_and_close},
     capacity::{ConnectionLimiter, DatabasePermit},
-    config::{Migrate, PostgresConfig},
-    connection::{Connection, with_response_timeout},
+    config::{MigrationPolicy, PostgresConfig},
+    connection::{DatabaseConnection, with_response_timeout},
     distribute::is_distributed,
     error::{
         ConnectError, QueryError, invalidates_pool, is_broken, is_conflict, is_read_only,
@@ -36,32 +36,33 @@ use super::{
         DATABASE_POOL_WAIT_MS_MAX, DATABASE_READ_ONLY_RECHECK_MS, DATABASE_START_WAIT_MS_MAX,
         DATABASE_STATEMENT_MS_MAX, DATABASE_UNUSED_SECONDS_MAX,
     },
-    pooling::Pooling,
+    pooling::PoolingMode,
     schema,
     statements::Statements,
-    target::{ConnectTarget, Driver, EstablishedConnection},
-    time::DatabaseClock,
+    target::{ConnectTarget, ConnectionDriver, EstablishedConnection},
+    time::PostgresStoreClock,
 };
 
 /// Opens connections and decides which ones can be reused.
 pub(super) struct ConnectionManager {
     target: ConnectTarget,
-    pooling: Pooling,
+    pooling: PoolingMode,
     /// Unprepared statements that all connections share in transaction pooling mode.
     shared_statements: Mutex<Option<Arc<Statements>>>,
-    migrate: Migrate,
-    time: Arc<DatabaseClock>,
+    migrate: MigrationPolicy,
+    time: Arc<PostgresStoreClock>,
     is_migrated: AtomicBool,
-    availability: Availability,
+    availability: DatabaseAvailability,
     is_distributed: AtomicBool,
-    /// Incremented to invalidate all existing connections when they may lead to the wrong server.
+    /// Incremented to invalidate all existing connections when they may be connected to the wrong
+    /// server.
     generation: AtomicU64,
     /// The server incarnations seen so far, identified by their start times in microseconds.
     servers: Mutex<Vec<i64>>,
 }
 
 impl ConnectionManager {
-    async fn connect(&self) -> Result<Connection, ConnectError> {
+    async fn connect(&self) -> Result<DatabaseConnection, ConnectError> {
         let generation = self.generation.load(Ordering::Acquire);
         let EstablishedConnection { client, driver, is_read_only } = self.target.connect().await?;
         let warnings = Arc::new(AtomicUsize::new(0));
@@ -76,7 +77,7 @@ impl ConnectionManager {
         let generation = self.invalidate_if_new_server(server).unwrap_or(generation);
         self.availability.record_writable(!is_read_only);
         let (pooling, opened_at) = (self.pooling, Instant::now());
-        Ok(Connection {
+        Ok(DatabaseConnection {
             client,
             statements,
             pooling,
@@ -103,7 +104,7 @@ impl ConnectionManager {
             }
             self.is_migrated.store(true, Ordering::Release);
         }
-        let server = self.set_up(client).await?;
+        let server = self.configure_session(client).await?;
         let is_distributed = is_distributed(client).await?;
         if is_distributed && !self.is_distributed.swap(is_distributed, Ordering::AcqRel) {
             tracing::info!("the table is distributed, so multi-key reads do not share a snapshot");
@@ -112,7 +113,7 @@ impl ConnectionManager {
     }
 
     async fn statements(&self, client: &Client) -> Result<Arc<Statements>, Error> {
-        if self.pooling == Pooling::Session {
+        if self.pooling == PoolingMode::Session {
             return Statements::prepare(client).await.map(Arc::new);
         }
         if let Some(shared_statements) = &*self.shared_statements.lock() {
@@ -135,16 +136,16 @@ impl ConnectionManager {
         (servers.len() > 1).then(|| self.generation.fetch_add(1, Ordering::AcqRel) + 1)
     }
 
-    /// Sets the session's timeouts and makes its commits synchronous. Also reads the saved time,
-    /// and returns the server incarnation. With transaction pooling, each transaction applies these
-    /// settings instead.
-    async fn set_up(&self, client: &Client) -> Result<i64, Error> {
+    /// Sets the session's timeouts and makes its commits synchronous, except with transaction
+    /// pooling, where each transaction applies these settings itself. Also reads the saved time,
+    /// and returns the server incarnation.
+    async fn configure_session(&self, client: &Client) -> Result<i64, Error> {
         let limits =
             [DATABASE_STATEMENT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_IDLE_IN_TRANSACTION_MS_MAX]
                 .map(|ms| format!("{ms}ms"));
         let [statement, lock, idle] = limits.each_ref().map(|limit| (limit as _, Type::TEXT));
         let row = match self.pooling {
-            Pooling::Session => {
+            PoolingMode::Session => {
                 client
                     .query_typed_one(
                         include_str!("sql/begin_connection.sql"),
@@ -152,7 +153,7 @@ impl ConnectionManager {
                     )
                     .await?
             }
-            Pooling::Transaction => {
+            PoolingMode::Transaction => {
                 client.query_typed_one(include_str!("sql/begin_pooled.sql"), &[]).await?
             }
         };
@@ -188,7 +189,7 @@ fn report_fsync_off() {
 }
 
 /// Drives the connection's I/O until the socket or the client is closed.
-async fn drive(mut connection: Driver, warnings: Arc<AtomicUsize>) {
+async fn drive(mut connection: ConnectionDriver, warnings: Arc<AtomicUsize>) {
     // An error closes the connection, and any pending query receives the error too.
     while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
         if let AsyncMessage::Notice(notice) = message
@@ -201,10 +202,10 @@ async fn drive(mut connection: Driver, warnings: Arc<AtomicUsize>) {
 }
 
 impl managed::Manager for ConnectionManager {
-    type Type = Connection;
+    type Type = DatabaseConnection;
     type Error = ConnectError;
 
-    async fn create(&self) -> Result<Connection, ConnectError> {
+    async fn create(&self) -> Result<DatabaseConnection, ConnectError> {
         // Box the future, because otherwise every query's future would reserve space for three
         // copies of it.
         let result = Box::pin(self.connect()).await;
@@ -221,7 +222,7 @@ impl managed::Manager for ConnectionManager {
 
     async fn recycle(
         &self,
-        connection: &mut Connection,
+        connection: &mut DatabaseConnection,
         _: &Metrics,
     ) -> RecycleResult<ConnectError> {
         let is_old =
@@ -237,13 +238,16 @@ impl managed::Manager for ConnectionManager {
 }
 
 #[derive(Clone)]
-pub(super) struct Pool {
+pub(super) struct ConnectionPool {
     connections: managed::Pool<ConnectionManager>,
     limiter: ConnectionLimiter,
 }
 
-impl Pool {
-    pub(super) fn new(config: PostgresConfig, time: Arc<DatabaseClock>) -> Result<Self, String> {
+impl ConnectionPool {
+    pub(super) fn new(
+        config: PostgresConfig,
+        time: Arc<PostgresStoreClock>,
+    ) -> Result<Self, String> {
         let connect = config.target.connect_timeout_total();
         let manager = ConnectionManager {
             target: config.target,
@@ -252,7 +256,7 @@ impl Pool {
             migrate: config.migrate,
             time,
             is_migrated: AtomicBool::new(false),
-            availability: Availability::default(),
+            availability: DatabaseAvailability::default(),
             is_distributed: AtomicBool::new(false),
             generation: AtomicU64::new(0),
             servers: Mutex::default(),
@@ -271,13 +275,15 @@ impl Pool {
         Ok(Self { connections, limiter: ConnectionLimiter::new(config.connections) })
     }
 
-    pub(super) async fn get(&self) -> Result<Lease, StoreError> {
+    pub(super) async fn get(&self) -> Result<PooledConnection, StoreError> {
         self.try_get().await.map_err(pool_error)
     }
 
     /// Like [`Self::get`], but returns the original error. If the database accepts no more
     /// connections, this waits for one that is already open.
-    pub(super) async fn try_get(&self) -> Result<Lease, managed::PoolError<ConnectError>> {
+    pub(super) async fn try_get(
+        &self,
+    ) -> Result<PooledConnection, managed::PoolError<ConnectError>> {
         let until = tokio::time::Instant::now() + Duration::from_millis(DATABASE_POOL_WAIT_MS_MAX);
         loop {
             let permit = self
@@ -287,7 +293,7 @@ impl Pool {
                 .ok_or(managed::PoolError::Timeout(managed::TimeoutType::Wait))?;
             match self.connections.get().await {
                 Ok(object) => {
-                    return Ok(Lease {
+                    return Ok(PooledConnection {
                         object: Some(object),
                         must_close: false,
                         is_committing: false,
@@ -330,7 +336,7 @@ impl Pool {
         self.connections.manager().is_distributed.load(Ordering::Acquire)
     }
 
-    pub(super) fn availability(&self) -> &Availability {
+    pub(super) fn availability(&self) -> &DatabaseAvailability {
         &self.connections.manager().availability
     }
 
@@ -349,18 +355,18 @@ impl Pool {
 /// A connection borrowed from the pool. If it is dropped during a transaction or after a failure,
 /// its running statement is canceled and the connection is closed, which rolls back the
 /// transaction.
-pub(super) struct Lease {
+pub(super) struct PooledConnection {
     object: Option<Object<ConnectionManager>>,
     must_close: bool,
     /// Set once a commit has been sent. A commit is never canceled, so the connection is then just
     /// closed.
     is_committing: bool,
-    pool: Pool,
+    pool: ConnectionPool,
     /// Dropped last, so that the next permit holder finds the connection back in the pool.
     _permit: DatabasePermit,
 }
 
-impl Lease {
+impl PooledConnection {
     pub(super) fn mark_in_transaction(&mut self) {
         self.must_close = true;
     }
@@ -398,7 +404,8 @@ impl Lease {
                 // statement.
                 self.must_close = true;
                 Err(QueryError::Store(
-                    Reason::DatabaseUnavailable.caused_by("the database did not respond in time"),
+                    RejectionReason::DatabaseUnavailable
+                        .caused_by("the database did not respond in time"),
                 ))
             }
         }
@@ -422,19 +429,19 @@ impl Lease {
     }
 }
 
-impl std::ops::Deref for Lease {
-    type Target = Connection;
+impl std::ops::Deref for PooledConnection {
+    type Target = DatabaseConnection;
 
     #[expect(
         clippy::expect_used,
         reason = "the connection is only removed when the lease is dropped"
     )]
-    fn deref(&self) -> &Connection {
+    fn deref(&self) -> &DatabaseConnection {
         self.object.as_ref().expect("a lease always has a connection")
     }
 }
 
-impl Drop for Lease {
+impl Drop for PooledConnection {
     fn drop(&mut self) {
         if !self.must_close {
             return;
@@ -453,7 +460,7 @@ impl Drop for Lease {
 }
 
 /// Rolls back the transaction, so that the connection can be reused.
-pub(super) async fn roll_back(mut lease: Lease) {
+pub(super) async fn roll_back(mut lease: PooledConnection) {
     let result = with_response_timeout(lease.client.batch_execute("ROLLBACK")).await;
     if lease.check_result(result).is_ok() {
         lease.mark_finished();

@@ -1,6 +1,6 @@
-//! Defines `Pooling`, which specifies whether a connection keeps one server process for its whole
-//! lifetime. Behind PgBouncer in transaction mode, each transaction may use a different process, so
-//! session state such as prepared statements, settings and locks cannot be used.
+//! Defines `PoolingMode`, which specifies whether a connection keeps one server process for its
+//! whole lifetime. Behind PgBouncer in transaction mode, each transaction may use a different
+//! process, so session state such as prepared statements, settings and locks cannot be used.
 //!
 //! In that mode, any statement that may wait for row locks runs in a transaction that sets the
 //! timeouts (`Connection::with_timeouts`). A plain read needs no transaction, because only a schema
@@ -14,7 +14,7 @@ use super::limits::{
 
 /// How long a client connection keeps the same server session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Pooling {
+pub enum PoolingMode {
     /// The session lasts as long as the connection. This applies without a pooler or with a pooler
     /// in session mode.
     #[default]
@@ -27,7 +27,7 @@ pub enum Pooling {
 #[error("pooling must be `session` or `transaction`")]
 pub struct PoolingError;
 
-impl Pooling {
+impl PoolingMode {
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -37,13 +37,13 @@ impl Pooling {
     }
 }
 
-impl fmt::Display for Pooling {
+impl fmt::Display for PoolingMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
 }
 
-impl FromStr for Pooling {
+impl FromStr for PoolingMode {
     type Err = PoolingError;
 
     fn from_str(text: &str) -> Result<Self, PoolingError> {
@@ -62,7 +62,7 @@ pub(super) enum TransactionKind {
     Write,
 }
 
-impl Pooling {
+impl PoolingMode {
     /// Returns the statements that begin a transaction, as a single message. With transaction
     /// pooling, they also set the timeouts.
     pub(super) fn begin(self, kind: TransactionKind) -> &'static str {
@@ -72,8 +72,8 @@ impl Pooling {
                  lock_timeout = {DATABASE_LOCK_MS_MAX}; SET LOCAL \
                  idle_in_transaction_session_timeout = {DATABASE_IDLE_IN_TRANSACTION_MS_MAX}"
             );
-            // Only write transactions run this SELECT. Unlike SET, it would make a REPEATABLE READ
-            // transaction take its snapshot.
+            // Only write transactions run this SELECT, because a SELECT, unlike a SET, would make a
+            // REPEATABLE READ transaction take its snapshot at this point.
             let enable_synchronous_commit = "SELECT set_config('synchronous_commit', 'on', true) \
                 WHERE current_setting('synchronous_commit') = 'off'";
             let enable_warnings = "SET LOCAL client_min_messages = warning";

@@ -11,7 +11,7 @@ use std::{
 
 use futures_util::future::try_join_all;
 use kvstore_storage::{
-    EngineError, Reason, RejectionClass, Reserved, ResponseReservation, StoreError,
+    EngineError, RejectionClass, RejectionReason, ReservedRead, ResponseReservation, StoreError,
     ValueReservation,
 };
 use kvstore_types::{
@@ -28,10 +28,10 @@ use super::{
     pooling::TransactionKind,
     rows::{self, AFTER_HEADER, StoredRow, bigint},
     shared::PostgresState,
-    visibility::{Visibility, visibility_of},
+    visibility::{RowVisibility, visibility_of},
 };
 
-/// The live entries and the recently expired keys.
+/// The live entries and the recently expired keys among the rows of a read.
 type ClassifiedRows = (HashMap<Key, Entry>, JustExpired);
 
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ impl PostgresState {
         let Some(row) = row else { return Ok(None) };
         let stored = rows::stored(&row)?;
         match visibility_of(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
-            Visibility::Live
+            RowVisibility::Live
                 if projection == Projection::Header && rows::needs_value(&row, &stored.header)? =>
             {
                 let _reservation =
@@ -79,14 +79,16 @@ impl PostgresState {
                 let entry = Box::pin(self.read(key, Projection::Full)).await?;
                 Ok(entry.map(|entry| Entry { value: None, ..entry }))
             }
-            Visibility::Live => Ok(Some(entry(key, &stored, &row, projection)?)),
-            Visibility::Missing => Ok(None),
-            Visibility::JustExpired => {
+            RowVisibility::Live => Ok(Some(entry(key, &stored, &row, projection)?)),
+            RowVisibility::Missing => Ok(None),
+            RowVisibility::JustExpired => {
                 match self.read_with_share_lock(key, &stored, projection).await {
                     // The database is read-only, so no new write can change the row. However, a
                     // write that was in flight when the database became read-only may still become
                     // visible later.
-                    Err(error) if error.rejection_reason() == Some(Reason::DatabaseReadOnly) => {
+                    Err(error)
+                        if error.rejection_reason() == Some(RejectionReason::DatabaseReadOnly) =>
+                    {
                         Ok(None)
                     }
                     read => read,
@@ -108,8 +110,8 @@ impl PostgresState {
         let Some(row) = row else { return Ok(None) };
         let stored = rows::stored(&row)?;
         match visibility_of(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
-            Visibility::Live => Ok(Some(entry(key, &stored, &row, projection)?)),
-            Visibility::Missing | Visibility::JustExpired => Ok(None),
+            RowVisibility::Live => Ok(Some(entry(key, &stored, &row, projection)?)),
+            RowVisibility::Missing | RowVisibility::JustExpired => Ok(None),
         }
     }
 
@@ -118,7 +120,7 @@ impl PostgresState {
     pub(super) async fn read_many(
         &self,
         keys: &[Key],
-    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         let names: Vec<_> = keys.iter().map(Key::as_str).collect();
         let small = bigint(INLINE_VALUE_BYTES_MAX as u64);
         for _ in 0..DATABASE_ATTEMPTS_MAX {
@@ -138,7 +140,7 @@ impl PostgresState {
                 );
             }
         }
-        Err(Reason::Contention.into())
+        Err(RejectionReason::Contention.into())
     }
 
     /// Reads the values that are still missing. Returns `false` if an entry has changed since its
@@ -170,7 +172,9 @@ impl PostgresState {
         }
         match self.confirm_in_chunks(just_expired).await {
             // As in `read`, no new write can change the rows.
-            Err(error) if error.rejection_reason() == Some(Reason::DatabaseReadOnly) => Ok(None),
+            Err(error) if error.rejection_reason() == Some(RejectionReason::DatabaseReadOnly) => {
+                Ok(None)
+            }
             confirmed => confirmed,
         }
     }
@@ -188,8 +192,9 @@ impl PostgresState {
                 return Ok(Some(confirmed));
             }
             let changed = match self.find_changed(keys).await {
-                // The rows in this chunk are locked. Report the first of them as possibly changed
-                // instead of failing, so that a listing can end its page before them.
+                // Another transaction holds a lock on a row in this chunk. Report the chunk's first
+                // key as possibly changed instead of failing, so that a listing can end its page
+                // before this chunk.
                 Err(StoreError::Rejected(rejection))
                     if rejection.class == RejectionClass::Overloaded && confirmed > 0 =>
                 {
@@ -262,12 +267,12 @@ impl PostgresState {
         for row in rows {
             let (key, stored) = (rows::key(&row)?, rows::stored(&row)?);
             match visibility_of(&stored, now) {
-                Visibility::Live => {
+                RowVisibility::Live => {
                     let value = rows::value_if_read(&row, AFTER_HEADER + 1, &stored.header)?;
                     found.insert(key.clone(), rows::entry(&row, key, stored.header, value)?);
                 }
-                Visibility::Missing => {}
-                Visibility::JustExpired => just_expired.add(key, &stored.header),
+                RowVisibility::Missing => {}
+                RowVisibility::JustExpired => just_expired.add(key, &stored.header),
             }
         }
         Ok((found, just_expired))

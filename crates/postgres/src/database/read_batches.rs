@@ -8,7 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_storage::{
-    Reason, StoreError, ValueReservation, limits::READ_WAIT_MS_MAX, reserve_for_entry,
+    RejectionReason, StoreError, ValueReservation, limits::READ_WAIT_MS_MAX, reserve_for_entry,
 };
 use kvstore_types::{Entry, Key, Projection};
 use tokio::{sync::oneshot, time::timeout};
@@ -16,10 +16,10 @@ use tokio::{sync::oneshot, time::timeout};
 use super::{
     limits::DATABASE_SMALL_VALUE_BYTES,
     pool::retried,
-    read_queue::{BatchedRead, Waiter},
+    read_queue::{BatchedRead, ReadWaiter},
     rows::{self, AFTER_HEADER, bigint},
     shared::PostgresState,
-    visibility::{Visibility, visibility_of},
+    visibility::{RowVisibility, visibility_of},
 };
 
 /// Reads one key, combining the read with any concurrent ones.
@@ -28,15 +28,16 @@ pub(super) async fn read(
     key: &Key,
 ) -> Result<Option<Entry>, StoreError> {
     let (reply, result) = oneshot::channel();
-    if shared.reads.add(Waiter { key: key.clone(), reply })? {
+    if shared.reads.add(ReadWaiter { key: key.clone(), reply })? {
         tokio::spawn(run(ReadTaskGuard { shared: Arc::clone(shared), is_finished: false }));
     }
-    let task_exited = |_| Reason::StoreFailed.caused_by("the read task exited unexpectedly");
+    let task_exited =
+        |_| RejectionReason::StoreFailed.caused_by("the read task exited unexpectedly");
     // Each statement has its own timeout, but a queued read may have to wait for several
     // statements.
     let result = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
     let result = result.map_err(|_| {
-        Reason::DatabaseUnavailable.caused_by("the database did not respond in time")
+        RejectionReason::DatabaseUnavailable.caused_by("the database did not respond in time")
     })?;
     match result.map_err(task_exited)?? {
         BatchedRead::Read(entry) => {
@@ -79,7 +80,7 @@ async fn run(mut guard: ReadTaskGuard) {
 }
 
 impl PostgresState {
-    async fn read_group(&self, group: Vec<Waiter>) {
+    async fn read_group(&self, group: Vec<ReadWaiter>) {
         let names: Vec<_> = group.iter().map(|waiter| waiter.key.as_str()).collect();
         match self.query_group(&names).await {
             Ok(results) => {
@@ -111,8 +112,8 @@ impl PostgresState {
             let Some(row) = found.get(name) else { return Ok(BatchedRead::Read(None)) };
             let stored = rows::stored(row)?;
             match visibility_of(&stored, self.time.at(rows::column(row, AFTER_HEADER)?)) {
-                Visibility::Missing => Ok(BatchedRead::Read(None)),
-                Visibility::Live if stored.header.value_len <= DATABASE_SMALL_VALUE_BYTES => {
+                RowVisibility::Missing => Ok(BatchedRead::Read(None)),
+                RowVisibility::Live if stored.header.value_len <= DATABASE_SMALL_VALUE_BYTES => {
                     let value = rows::value(row, AFTER_HEADER + 1, &stored.header)?;
                     Ok(BatchedRead::Read(Some(rows::entry(
                         row,
@@ -121,7 +122,7 @@ impl PostgresState {
                         Some(value),
                     )?)))
                 }
-                Visibility::Live | Visibility::JustExpired => {
+                RowVisibility::Live | RowVisibility::JustExpired => {
                     Ok(BatchedRead::ReadIndividually { value_len: stored.header.value_len })
                 }
             }

@@ -1,7 +1,7 @@
 //! Queues single-key reads until a statement picks them up, and counts the statements in flight.
 //! This module contains no SQL.
 
-use kvstore_storage::{Reason, StoreError, limits::READ_QUEUE_MAX};
+use kvstore_storage::{RejectionReason, StoreError, limits::READ_QUEUE_MAX};
 use kvstore_types::{Entry, Key};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -17,7 +17,7 @@ pub(super) enum BatchedRead {
     },
 }
 
-pub(super) struct Waiter {
+pub(super) struct ReadWaiter {
     pub(super) key: Key,
     pub(super) reply: oneshot::Sender<Result<BatchedRead, StoreError>>,
 }
@@ -27,17 +27,17 @@ pub(super) struct ReadQueue(Mutex<ReadQueueState>);
 
 #[derive(Default)]
 struct ReadQueueState {
-    waiting: Vec<Waiter>,
+    waiting: Vec<ReadWaiter>,
     running: usize,
 }
 
 impl ReadQueue {
     /// Queues a read. Returns `true` if the caller must start a new read task, because none is
     /// running or enough reads are queued to justify another.
-    pub(super) fn add(&self, waiter: Waiter) -> Result<bool, StoreError> {
+    pub(super) fn add(&self, waiter: ReadWaiter) -> Result<bool, StoreError> {
         let mut state = self.0.lock();
         if state.waiting.len() >= READ_QUEUE_MAX {
-            return Err(Reason::ReadQueueFull.into());
+            return Err(RejectionReason::ReadQueueFull.into());
         }
         state.waiting.push(waiter);
         let is_crowded = state.waiting.len() >= state.running * (DATABASE_READ_GROUP_KEYS_MAX / 4);
@@ -47,7 +47,7 @@ impl ReadQueue {
         Ok(needs_task)
     }
 
-    pub(super) fn take(&self) -> Vec<Waiter> {
+    pub(super) fn take(&self) -> Vec<ReadWaiter> {
         let waiting = &mut self.0.lock().waiting;
         let rest = waiting.split_off(waiting.len().min(DATABASE_READ_GROUP_KEYS_MAX));
         std::mem::replace(waiting, rest)

@@ -2,9 +2,10 @@
 //! together with their values if those are small. At most one page of data is therefore held in
 //! memory.
 //!
-//! That is not sufficient if a value is large, many rows are tombstones, or the table is sharded.
-//! The headers are then read first to determine where the page ends, and only the values within the
-//! page are read afterwards. Both steps use the same snapshot, unless the table is sharded.
+//! One statement is not sufficient if a value is large, many rows are tombstones, or the table is
+//! sharded. The headers are then read first to determine where the page ends, and only the values
+//! within the page are read afterwards. Both steps use the same snapshot, unless the table is
+//! sharded.
 
 use std::{
     borrow::Cow,
@@ -14,7 +15,8 @@ use std::{
 };
 
 use kvstore_storage::{
-    Budget, Reason, Reserved, ResponseReservation, StoreError, limits::SCAN_TIME_MS_MAX,
+    Budget, RejectionReason, ReservedRead, ResponseReservation, StoreError,
+    limits::SCAN_TIME_MS_MAX,
 };
 use kvstore_types::{
     Entry, Key, KeyFilter, Page, Projection, RangeQuery, Revision,
@@ -26,23 +28,26 @@ use super::{
     connection::with_response_timeout,
     error::QueryError,
     limits::DATABASE_ATTEMPTS_MAX,
-    pool::Lease,
+    pool::PooledConnection,
     pooling::TransactionKind,
     read::JustExpired,
     rows::{self, AFTER_HEADER},
     shared::PostgresState,
-    time::{ClockReading, DatabaseClock},
-    visibility::{Visibility, visibility_of},
+    time::{ClockReading, PostgresStoreClock},
+    visibility::{RowVisibility, visibility_of},
 };
 
 /// The factor by which the number of requested rows grows with each query of a filtered scan.
 const ROWS_GROWTH: usize = 16;
 
 /// A string that is greater than every key.
-static AFTER_ALL: LazyLock<String> = LazyLock::new(|| "\u{10ffff}".repeat(KEY_CHARS_MAX + 1));
+static AFTER_ALL_KEYS: LazyLock<String> = LazyLock::new(|| "\u{10ffff}".repeat(KEY_CHARS_MAX + 1));
 
 impl PostgresState {
-    pub(super) async fn read_range(&self, scan: &RangeQuery) -> Result<Reserved<Page>, StoreError> {
+    pub(super) async fn read_range(
+        &self,
+        scan: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, StoreError> {
         let mut was_disconnected = false;
         for _ in 0..DATABASE_ATTEMPTS_MAX {
             match self.try_read_page(scan).await {
@@ -55,14 +60,17 @@ impl PostgresState {
                 Err(error) => return Err(error.into_store_error()),
             }
         }
-        Err(Reason::Contention.into())
+        Err(RejectionReason::Contention.into())
     }
 
     /// Makes one attempt to read a page. Returns `None` if the first key had just expired and was
     /// then changed, so that the page would make no progress.
-    async fn try_read_page(&self, scan: &RangeQuery) -> Result<Option<Reserved<Page>>, QueryError> {
+    async fn try_read_page(
+        &self,
+        scan: &RangeQuery,
+    ) -> Result<Option<ReservedRead<Page>>, QueryError> {
         let applied = self.applied();
-        let bounds = Bounds::new(scan);
+        let bounds = ScanBounds::new(scan);
         // With sharding, a single query would transfer too much, because each shard would return
         // enough values for a whole page.
         let is_header_only_or_unsharded =
@@ -80,18 +88,18 @@ impl PostgresState {
             Some(builder) => builder,
             None => self.build_in_steps(scan, bounds).await?,
         };
-        let is_complete = match self.confirm_expired(&builder.just_expired).await? {
+        let makes_progress = match self.confirm_expired(&builder.just_expired).await? {
             Some(changed) => builder.end_before(changed, scan.reverse),
             None => true,
         };
-        Ok(is_complete.then(|| builder.into_page(applied)))
+        Ok(makes_progress.then(|| builder.into_page(applied)))
     }
 
     /// Tries to read the page with one statement. Returns `None` if that is not enough.
     async fn build_in_one_query(
         &self,
         scan: &RangeQuery,
-        bounds: &Bounds<'_>,
+        bounds: &ScanBounds<'_>,
     ) -> Result<Option<PageBuilder>, QueryError> {
         let mut builder = PageBuilder::new(scan, &self.budget);
         let requested = builder.limit + 1;
@@ -117,7 +125,7 @@ impl PostgresState {
     async fn build_in_steps(
         &self,
         scan: &RangeQuery,
-        mut bounds: Bounds<'_>,
+        mut bounds: ScanBounds<'_>,
     ) -> Result<PageBuilder, QueryError> {
         let mut builder = PageBuilder::new(scan, &self.budget);
         let mut requested = builder.limit + 1;
@@ -165,7 +173,7 @@ impl PostgresState {
             .await;
             rows = lease.check_result(result)?;
         }
-        builder.finish(lease).await?;
+        builder.read_values_and_commit(lease).await?;
         if is_distributed {
             builder.reread_changed(self).await?;
         }
@@ -182,8 +190,8 @@ enum InlineValues {
 }
 
 async fn query_rows(
-    lease: &Lease,
-    bounds: &Bounds<'_>,
+    lease: &PooledConnection,
+    bounds: &ScanBounds<'_>,
     reverse: bool,
     limit: usize,
     values: InlineValues,
@@ -202,9 +210,9 @@ async fn query_rows(
         .await
 }
 
-/// The inclusive lower bound and exclusive upper bound of a scan. They are strings because the
-/// database only accepts valid text.
-struct Bounds<'a> {
+/// The inclusive lower bound and exclusive upper bound of a scan. They are strings and not bytes,
+/// because the database only accepts valid text.
+struct ScanBounds<'a> {
     from: Cow<'a, str>,
     below: Cow<'a, str>,
 }
@@ -216,7 +224,7 @@ fn successor(key: &Key) -> String {
     format!("{}\u{1}", key.as_str())
 }
 
-impl<'a> Bounds<'a> {
+impl<'a> ScanBounds<'a> {
     fn new(scan: &'a RangeQuery) -> Self {
         let below = [scan.range.end().map(successor), scan.range.text_after_prefix()]
             .into_iter()
@@ -224,7 +232,7 @@ impl<'a> Bounds<'a> {
             .min();
         let mut bounds = Self {
             from: scan.range.lower_text().into(),
-            below: below.map_or(Cow::Borrowed(AFTER_ALL.as_str()), Cow::Owned),
+            below: below.map_or(Cow::Borrowed(AFTER_ALL_KEYS.as_str()), Cow::Owned),
         };
         bounds.advance_past(scan.after.as_ref(), scan.reverse);
         bounds
@@ -306,40 +314,44 @@ impl PageBuilder {
 
     /// Returns the single time against which all rows of the page are checked for expiry. It is not
     /// earlier than the time at which the first rows that can expire were read.
-    fn now(&mut self, rows: &[Row], time: &DatabaseClock) -> Result<ClockReading, StoreError> {
+    fn now(&mut self, rows: &[Row], time: &PostgresStoreClock) -> Result<ClockReading, StoreError> {
         if let Some(now) = self.now {
             return Ok(now);
         }
-        let mut read = 0;
+        let mut latest_micros = 0;
         for row in rows {
-            read = read.max(rows::column(row, AFTER_HEADER)?);
+            latest_micros = latest_micros.max(rows::column(row, AFTER_HEADER)?);
         }
-        if read == 0 {
+        if latest_micros == 0 {
             return Ok(time.at(0));
         }
-        Ok(*self.now.insert(time.at(read)))
+        Ok(*self.now.insert(time.at(latest_micros)))
     }
 
     /// Adds rows to the page, stopping at the first one that does not fit.
-    fn add(&mut self, rows: Vec<Row>, time: &DatabaseClock) -> Result<NeedsMoreRows, StoreError> {
+    fn add(
+        &mut self,
+        rows: Vec<Row>,
+        time: &PostgresStoreClock,
+    ) -> Result<NeedsMoreRows, StoreError> {
         let now = self.now(&rows, time)?;
         for row in rows {
             let (key, stored) = (rows::key(&row)?, rows::stored(&row)?);
             let is_selected =
                 self.filter.as_ref().is_none_or(|filter| filter.matches(key.as_str()));
             let visibility =
-                if is_selected { visibility_of(&stored, now) } else { Visibility::Missing };
-            let weight =
+                if is_selected { visibility_of(&stored, now) } else { RowVisibility::Missing };
+            let value_len =
                 if self.projection == Projection::Full { stored.header.value_len } else { 0 };
             let is_full = self.entries.len() >= self.limit || self.examined >= self.records_max;
             let fits = !is_full
                 && match visibility {
-                    Visibility::Live => self.reservation.reserve_for_page(&key, weight)?,
+                    RowVisibility::Live => self.reservation.reserve_for_page(&key, value_len)?,
                     // Always examine at least one row, so that pagination makes progress.
-                    Visibility::JustExpired => {
+                    RowVisibility::JustExpired => {
                         self.last.is_none() || self.expired_reservation.reserve(&key, 0).is_ok()
                     }
-                    Visibility::Missing => true,
+                    RowVisibility::Missing => true,
                 };
             if !fits {
                 self.next = self.last.take();
@@ -347,12 +359,12 @@ impl PageBuilder {
             }
             self.examined += 1;
             match visibility {
-                Visibility::Live => {
+                RowVisibility::Live => {
                     let value = rows::value_if_read(&row, AFTER_HEADER + 1, &stored.header)?;
                     self.entries.push(rows::entry(&row, key.clone(), stored.header, value)?);
                 }
-                Visibility::Missing => {}
-                Visibility::JustExpired => {
+                RowVisibility::Missing => {}
+                RowVisibility::JustExpired => {
                     self.just_expired.add(key.clone(), &stored.header);
                     self.before_expired.push(self.last.take());
                 }
@@ -363,7 +375,10 @@ impl PageBuilder {
     }
 
     /// Reads the values and commits the transaction, if there is one.
-    async fn finish(&mut self, mut lease: Lease) -> Result<(), QueryError> {
+    async fn read_values_and_commit(
+        &mut self,
+        mut lease: PooledConnection,
+    ) -> Result<(), QueryError> {
         let needs_values = self.projection == Projection::Full && !self.entries.is_empty();
         let names: Vec<_> = self.entries.iter().map(|entry| entry.key.as_str()).collect();
         let revisions: Vec<_> =
@@ -464,7 +479,7 @@ impl PageBuilder {
         self.next.is_some()
     }
 
-    fn into_page(self, applied: Revision) -> Reserved<Page> {
+    fn into_page(self, applied: Revision) -> ReservedRead<Page> {
         self.reservation.attach(Page { entries: self.entries, next: self.next, applied })
     }
 }

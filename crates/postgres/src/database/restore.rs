@@ -3,12 +3,12 @@
 //!
 //! The last revision is the last value issued by the sequence, whether or not it was applied. A
 //! rejected write therefore counts as a concurrent write, which errs on the safe side. The table is
-//! locked during the restore, so a write that allocated its revision earlier is detected, and any
-//! other write is ordered after the restore.
+//! locked during the restore, so a write that allocated its revision before the table was locked is
+//! detected by the check of the last revision, and any other write is ordered after the restore.
 
 use std::sync::LazyLock;
 
-use kvstore_storage::{CacheWriteGuard, Reason, StoreError};
+use kvstore_storage::{CacheWriteGuard, RejectionReason, StoreError};
 use kvstore_types::{Key, RestoreBatch, RestoreOutcome, Revision, evaluate_restore};
 use tokio_postgres::types::ToSql;
 
@@ -18,7 +18,7 @@ use super::{
     error::{AttemptFailure, QueryError},
     limits::{DATABASE_LOCK_MS_MAX, DATABASE_STATEMENT_ROWS_MAX},
     plan::FinalRow,
-    pool::Lease,
+    pool::PooledConnection,
     pooling::TransactionKind,
     rows::{self, StoredRow, bigint, micros},
     shared::PostgresState,
@@ -78,7 +78,7 @@ impl PostgresState {
         let (found, last, clock) = lease.check_result(result)?;
         let server = rows::number(&clock, 2).map_err(AttemptFailure::Final)?;
         if until < BootInstant::now() || guard.is_some_and(|guard| !guard.is_valid_for(server)) {
-            return Err(AttemptFailure::Final(Reason::DatabaseBusy.into()));
+            return Err(AttemptFailure::Final(RejectionReason::DatabaseBusy.into()));
         }
         let last =
             Revision(rows::column::<i64>(&last, 0).map_err(AttemptFailure::Final)?.unsigned_abs());
@@ -116,7 +116,7 @@ impl PostgresState {
 }
 
 async fn write_rows(
-    lease: &mut Lease,
+    lease: &mut PooledConnection,
     rows: &[FinalRow<'_>],
     latest_arrival: i64,
     highest_revision: Revision,
@@ -142,5 +142,5 @@ async fn write_rows(
     if lease.check_result(result)? == rows.len() as u64 {
         return Ok(());
     }
-    Err(QueryError::Store(Reason::Contention.into()))
+    Err(QueryError::Store(RejectionReason::Contention.into()))
 }

@@ -13,7 +13,7 @@ use refinery_core::{
 use tokio_postgres::{Client, Error, error::SqlState};
 
 use super::{
-    config::{Migrate, PostgresConfig},
+    config::{MigrationPolicy, PostgresConfig},
     error::{SchemaError, describe_error, schema_error},
     limits::{
         DATABASE_MIGRATION_LOCK_MS_MAX, DATABASE_MIGRATION_PAUSE_MS, DATABASE_MIGRATION_WAIT_MS_MAX,
@@ -63,8 +63,12 @@ pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> 
     let EstablishedConnection { client, driver, .. } =
         config.target.connect().await.map_err(|error| to_open_error(&error))?;
     let driver_task = tokio::spawn(driver);
-    let ran =
-        ensure(&client, Migrate::Run, Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX)).await;
+    let ran = ensure(
+        &client,
+        MigrationPolicy::Run,
+        Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX),
+    )
+    .await;
     driver_task.abort();
     ran.map_err(|error| to_open_error(&error))
 }
@@ -73,7 +77,7 @@ pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> 
 /// Waits for about `wait` for other sessions that are migrating or using the tables.
 pub(super) async fn ensure(
     client: &Client,
-    migrate: Migrate,
+    migrate: MigrationPolicy,
     wait: Duration,
 ) -> Result<usize, SchemaError> {
     let runner = runner()?;
@@ -81,7 +85,7 @@ pub(super) async fn ensure(
     match current_version(client).await? {
         same if same == supported => return Ok(0),
         newer if newer > supported => return Err(SchemaError::Newer { found: newer, supported }),
-        older if migrate == Migrate::Check => {
+        older if migrate == MigrationPolicy::Check => {
             return Err(SchemaError::Older { found: older, supported });
         }
         _ => {}
@@ -167,14 +171,14 @@ impl AsyncQuery<Vec<Migration>> for InTransaction<'_> {
         for row in rows {
             let (version, name, checksum): (i32, &str, &str) =
                 (row.try_get(0)?, row.try_get(1)?, row.try_get(3)?);
-            let same = own_migrations.iter().find(|own_migrations| {
-                own_migrations.version() == version
-                    && own_migrations.checksum().to_string() == checksum
+            let matching_migration = own_migrations.iter().find(|migration| {
+                migration.version() == version && migration.checksum().to_string() == checksum
             });
             // If the database has a migration that this build does not know, pass it to refinery
             // with its version but without statements, so that refinery rejects it as divergent.
-            let other = || Migration::unapplied(&format!("V{version}__{name}"), "").ok();
-            applied.extend(same.cloned().or_else(other));
+            let unknown_migration =
+                || Migration::unapplied(&format!("V{version}__{name}"), "").ok();
+            applied.extend(matching_migration.cloned().or_else(unknown_migration));
         }
         Ok(applied)
     }

@@ -14,10 +14,10 @@ use parking_lot::Mutex;
 use tokio_postgres::Row;
 
 use super::{
-    pool::{Pool, retried},
+    pool::{ConnectionPool, retried},
     read_queue::ReadQueue,
     rows,
-    time::DatabaseClock,
+    time::PostgresStoreClock,
 };
 
 /// How long after a conflict further conflicts are considered likely.
@@ -39,8 +39,8 @@ impl RevisionSource {
 }
 
 pub(crate) struct PostgresState {
-    pub(super) pool: Pool,
-    pub(super) time: Arc<DatabaseClock>,
+    pub(super) pool: ConnectionPool,
+    pub(super) time: Arc<PostgresStoreClock>,
     pub(super) reads: ReadQueue,
     pub(super) budget: Budget,
     /// The maximum time between reading a write's snapshot and the write's arrival at the database.

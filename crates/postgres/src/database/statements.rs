@@ -1,15 +1,15 @@
 //! All SQL statements that requests use.
 //!
-//! A dedicated connection prepares its statements once. Behind a pooler in transaction mode, the
-//! next statement may reach a server process that has not prepared them. Each statement is then
-//! sent in full with its parameter types, which still takes only one round trip. The types are
-//! queried once.
+//! A connection that keeps its server session prepares its statements once. Behind a pooler in
+//! transaction mode, the next statement may reach a server process that has not prepared them. Each
+//! statement is then sent in full with its parameter types, which still takes only one round trip.
+//! The types are queried once.
 
 use std::sync::Arc;
 
 use tokio_postgres::{Client, Error, Statement, types::Type};
 
-pub(super) enum Query {
+pub(super) enum SqlQuery {
     Prepared(Statement),
     Unprepared(&'static str, Vec<Type>),
 }
@@ -17,7 +17,7 @@ pub(super) enum Query {
 macro_rules! statements {
     ($($name:ident),+ $(,)?) => {
         pub(super) struct Statements {
-            $(pub(super) $name: Query),+
+            $(pub(super) $name: SqlQuery),+
         }
 
         impl Statements {
@@ -27,7 +27,7 @@ macro_rules! statements {
                 let ($($name),+) = tokio::try_join!(
                     $(Box::pin(client.prepare(include_str!(concat!("sql/", stringify!($name), ".sql"))))),+
                 )?;
-                Ok(Self { $($name: Query::Prepared($name)),+ })
+                Ok(Self { $($name: SqlQuery::Prepared($name)),+ })
             }
 
             /// Converts the statements into a form that is sent in full each time.
@@ -63,7 +63,7 @@ impl Statements {
     }
 }
 
-impl Query {
+impl SqlQuery {
     fn to_unprepared(&self, sql: &'static str) -> Self {
         match self {
             Self::Prepared(statement) => Self::Unprepared(sql, statement.params().to_vec()),

@@ -8,8 +8,8 @@ use std::{
 use async_trait::async_trait;
 use deadpool::managed::PoolError;
 use kvstore_storage::{
-    BackingStore, CacheWriteGuard, Capabilities, Checkpoint, Fence, FenceOperation, NodeId,
-    OpenError, Reason, Reserved, Status, Store, StoreError, StoreState,
+    BackingStore, CacheWriteGuard, Checkpoint, Fence, FenceOperation, NodeId, OpenError,
+    RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreState, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -20,12 +20,12 @@ use parking_lot::Mutex;
 use super::{
     config::PostgresConfig,
     error::{ConnectError, SchemaError, describe_error},
-    pool::{Lease, Pool, retried},
+    pool::{ConnectionPool, PooledConnection, retried},
     read_batches,
     read_queue::ReadQueue,
     shared::PostgresState,
-    sweep::{ExpirySweeper, SweepState},
-    time::{DatabaseClock, TimeSource},
+    sweep::{ExpirySweepTask, SweepState},
+    time::{PostgresStoreClock, TimeSource},
     tls::describe_tls_failure,
     write_queue::WriteQueue,
 };
@@ -39,7 +39,7 @@ const READ_ONLY: &str = "the database is read-only (default_transaction_read_onl
 pub(crate) struct PostgresStore {
     shared: Arc<PostgresState>,
     queue: WriteQueue,
-    sweeper: ExpirySweeper,
+    sweeper: ExpirySweepTask,
 }
 
 impl PostgresStore {
@@ -49,11 +49,11 @@ impl PostgresStore {
         config: PostgresConfig,
         source: TimeSource,
     ) -> Result<Arc<dyn BackingStore>, OpenError> {
-        let time = Arc::new(DatabaseClock::new(source));
+        let time = Arc::new(PostgresStoreClock::new(source));
         let (reclaim_every, idempotency_bytes, write_max) =
             (config.reclaim_every, config.idempotency_bytes, config.write_max);
         let (arrival_max, budget) = (config.arrival_max, config.budget.clone());
-        let pool = Pool::new(config, Arc::clone(&time)).map_err(OpenError::Database)?;
+        let pool = ConnectionPool::new(config, Arc::clone(&time)).map_err(OpenError::Database)?;
         let mut is_connected = false;
         match pool.try_get().await {
             Ok(lease) => {
@@ -61,7 +61,7 @@ impl PostgresStore {
                 is_connected = true;
             }
             Err(PoolError::Backend(error)) => {
-                if let Some(fatal) = fatal(&error) {
+                if let Some(fatal) = fatal_open_error(&error) {
                     return Err(fatal);
                 }
             }
@@ -86,7 +86,7 @@ impl PostgresStore {
         }
         let queue = WriteQueue::start(Arc::clone(&shared), write_max);
         let sweeper =
-            ExpirySweeper::start(&shared, reclaim_every, SweepState::new(idempotency_bytes));
+            ExpirySweepTask::start(&shared, reclaim_every, SweepState::new(idempotency_bytes));
         Ok(Arc::new(Self { shared, queue, sweeper }))
     }
 
@@ -96,7 +96,7 @@ impl PostgresStore {
         guard: Option<Box<dyn CacheWriteGuard>>,
     ) -> Result<RestoreOutcome, StoreError> {
         if self.queue.is_stopping() {
-            return Err(Reason::ShuttingDown.into());
+            return Err(RejectionReason::ShuttingDown.into());
         }
         // Use a separate task, so that a canceled caller cannot interrupt a commit.
         let (shared, until) =
@@ -108,14 +108,14 @@ impl PostgresStore {
             }
             restored
         });
-        restoring.await.map_err(|error| Reason::StoreFailed.outcome_unknown(error))?
+        restoring.await.map_err(|error| RejectionReason::StoreFailed.outcome_unknown(error))?
     }
 }
 
 /// Rejects a role that lacks privileges and a database with an unsuitable encoding. Otherwise the
 /// node would report itself as ready but reject every write, or fail on keys that the encoding
 /// cannot represent.
-async fn check_privileges_and_encoding(lease: &Lease) -> Result<(), OpenError> {
+async fn check_privileges_and_encoding(lease: &PooledConnection) -> Result<(), OpenError> {
     // If this query fails, the database is becoming unavailable, which requests will report.
     let Ok(row) = lease.client.query_typed_one(include_str!("sql/examine.sql"), &[]).await else {
         return Ok(());
@@ -141,7 +141,7 @@ async fn check_privileges_and_encoding(lease: &Lease) -> Result<(), OpenError> {
 }
 
 /// Returns a startup error if the connection failure is permanent.
-fn fatal(error: &ConnectError) -> Option<OpenError> {
+fn fatal_open_error(error: &ConnectError) -> Option<OpenError> {
     match error {
         ConnectError::Host(_)
         | ConnectError::Schema(SchemaError::Transient(_) | SchemaError::Locked(_)) => None,
@@ -210,7 +210,7 @@ impl Store for PostgresStore {
         &self,
         keys: &[Key],
         _: Consistency,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         self.shared.read_many(keys).await
     }
 
@@ -218,7 +218,7 @@ impl Store for PostgresStore {
         &self,
         scan: &RangeQuery,
         _: Consistency,
-    ) -> Result<Reserved<Page>, StoreError> {
+    ) -> Result<ReservedRead<Page>, StoreError> {
         self.shared.read_range(scan).await
     }
 
@@ -241,21 +241,21 @@ impl Store for PostgresStore {
         self.shared.applied()
     }
 
-    fn capabilities(&self) -> Capabilities {
-        Capabilities {
+    fn capabilities(&self) -> StoreCapabilities {
+        StoreCapabilities {
             store_wide_order: false,
             common_snapshot: !self.shared.pool.is_distributed(),
         }
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> StoreStatus {
         let state = if self.queue.is_stopping() {
             StoreState::Stopping
         } else {
             self.shared.pool.availability().state()
         };
         let problem = (state == StoreState::ReadOnly).then(|| READ_ONLY.to_owned());
-        Status {
+        StoreStatus {
             backend: "postgres",
             state,
             applied: self.applied_revision(),

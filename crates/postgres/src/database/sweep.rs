@@ -42,9 +42,9 @@ impl SweepState {
 }
 
 /// A handle to the sweeper task. Dropping it stops the task.
-pub(super) struct ExpirySweeper(Option<JoinHandle<()>>);
+pub(super) struct ExpirySweepTask(Option<JoinHandle<()>>);
 
-impl ExpirySweeper {
+impl ExpirySweepTask {
     pub(super) fn start(
         shared: &Arc<PostgresState>,
         every: Option<Duration>,
@@ -76,7 +76,7 @@ impl ExpirySweeper {
     }
 }
 
-impl Drop for ExpirySweeper {
+impl Drop for ExpirySweepTask {
     fn drop(&mut self) {
         self.stop();
     }

@@ -16,18 +16,20 @@ use parking_lot::Mutex;
 use tokio::{net::lookup_host, time::timeout};
 use tokio_postgres::{
     Client, Config, Connection, Error, SimpleQueryMessage, Socket,
-    config::{Host, LoadBalanceHosts, SslMode as Asked, TargetSessionAttrs},
+    config::{Host, LoadBalanceHosts, SslMode as DriverSslMode, TargetSessionAttrs},
     error::SqlState,
 };
 
 use super::{
     error::ConnectError,
     limits::{DATABASE_CONNECT_MS_MAX, DATABASE_HOST_MS_MAX},
-    tls::{SYSTEM, SslMode, Stream, Tls, connector, describe_tls_failure},
+    tls::{
+        PostgresTlsConnector, PostgresTlsStream, SYSTEM, SslMode, connector, describe_tls_failure,
+    },
 };
 
 /// The future that performs the I/O for a `Client`.
-pub(super) type Driver = Connection<Socket, Stream>;
+pub(super) type ConnectionDriver = Connection<Socket, PostgresTlsStream>;
 
 /// Queries whether a server is a standby and whether it is read-only.
 const QUERY_SERVER_ROLE: &str =
@@ -36,7 +38,7 @@ const QUERY_SERVER_ROLE: &str =
 /// An established connection.
 pub(super) struct EstablishedConnection {
     pub(super) client: Client,
-    pub(super) driver: Driver,
+    pub(super) driver: ConnectionDriver,
     /// Whether the server is a read-only primary.
     pub(super) is_read_only: bool,
 }
@@ -46,7 +48,7 @@ pub(super) struct ConnectTarget {
     pub(super) config: Config,
     /// Either one port for all hosts, or one port per host.
     ports: Vec<u16>,
-    pub(super) tls: Tls,
+    pub(super) tls: PostgresTlsConnector,
     mode: SslMode,
     preference: Arc<Mutex<HostPreference>>,
 }
@@ -242,7 +244,7 @@ impl ConnectTarget {
             (Err(error), Some(fallback)) if should_try_tls_fallback(&error) => {
                 let connected =
                     self.address_config(host, address, fallback).connect(self.tls.clone()).await?;
-                if fallback == Asked::Disable {
+                if fallback == DriverSslMode::Disable {
                     warn_unencrypted(&error);
                 }
                 connected
@@ -272,7 +274,7 @@ impl ConnectTarget {
     }
 
     /// Builds the configuration for connecting to a single address.
-    fn address_config(&self, host: usize, address: Option<IpAddr>, mode: Asked) -> Config {
+    fn address_config(&self, host: usize, address: Option<IpAddr>, mode: DriverSslMode) -> Config {
         let (shared_config, mut address_config) = (&self.config, Config::new());
         match shared_config.get_hosts().get(host) {
             Some(Host::Tcp(name)) => address_config.host(name),

@@ -35,13 +35,13 @@ pub(super) struct ClockReading {
 }
 
 /// The store clock, with the latest saved time that this node knows.
-pub(super) struct DatabaseClock {
+pub(super) struct PostgresStoreClock {
     source: TimeSource,
     saved: AtomicI64,
     pub(super) saving: tokio::sync::Mutex<()>,
 }
 
-impl DatabaseClock {
+impl PostgresStoreClock {
     pub(super) fn new(source: TimeSource) -> Self {
         Self { source, saved: AtomicI64::new(0), saving: tokio::sync::Mutex::default() }
     }

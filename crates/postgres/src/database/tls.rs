@@ -8,7 +8,7 @@ use rustls::{
     client::{WebPkiServerVerifier, danger::ServerCertVerifier},
     crypto::CryptoProvider,
 };
-use tokio_postgres::{Socket, config::SslMode as Asked, tls::MakeTlsConnect};
+use tokio_postgres::{Socket, config::SslMode as DriverSslMode, tls::MakeTlsConnect};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 /// The `sslrootcert` value that selects the system's CA certificates.
@@ -52,27 +52,30 @@ impl FromStr for SslMode {
 impl SslMode {
     /// Returns the TLS negotiation for the first connection attempt, and the fallback if the server
     /// rejects it. Certificate verification is configured separately.
-    pub(super) const fn attempts(self) -> (Asked, Option<Asked>) {
+    pub(super) const fn attempts(self) -> (DriverSslMode, Option<DriverSslMode>) {
         match self {
-            Self::Disable => (Asked::Disable, None),
-            Self::Allow => (Asked::Disable, Some(Asked::Require)),
-            Self::Prefer => (Asked::Prefer, Some(Asked::Disable)),
-            Self::Require | Self::VerifyCa | Self::VerifyFull => (Asked::Require, None),
+            Self::Disable => (DriverSslMode::Disable, None),
+            Self::Allow => (DriverSslMode::Disable, Some(DriverSslMode::Require)),
+            Self::Prefer => (DriverSslMode::Prefer, Some(DriverSslMode::Disable)),
+            Self::Require | Self::VerifyCa | Self::VerifyFull => (DriverSslMode::Require, None),
         }
     }
 }
 
 /// The TLS connector.
-pub(super) type Tls = MakeRustlsConnect;
+pub(super) type PostgresTlsConnector = MakeRustlsConnect;
 
-pub(super) type Stream = <Tls as MakeTlsConnect<Socket>>::Stream;
+pub(super) type PostgresTlsStream = <PostgresTlsConnector as MakeTlsConnect<Socket>>::Stream;
 
 /// Creates the connector for `mode`. `roots` is a file of CA certificates. If it is `system` or
 /// `None`, the system's CA certificates are used.
 ///
 /// # Errors
 /// Returns a one-sentence description if the certificates cannot be used.
-pub(super) fn connector(mode: SslMode, roots: Option<&str>) -> Result<Tls, String> {
+pub(super) fn connector(
+    mode: SslMode,
+    roots: Option<&str>,
+) -> Result<PostgresTlsConnector, String> {
     let provider = tls::provider();
     // As in libpq, `require` verifies the certificate if CA certificates are specified.
     let mode = if mode == SslMode::Require && roots.is_some() { SslMode::VerifyCa } else { mode };

@@ -4,7 +4,7 @@
 use super::{limits::TOMBSTONE_SECONDS, rows::StoredRow, time::ClockReading};
 
 /// The visibility of a row to a reader.
-pub(super) enum Visibility {
+pub(super) enum RowVisibility {
     /// The row is a live entry.
     Live,
     /// The key is missing, and no writer can treat it as live.
@@ -13,13 +13,13 @@ pub(super) enum Visibility {
     JustExpired,
 }
 
-pub(super) fn visibility_of(stored: &StoredRow, now: ClockReading) -> Visibility {
+pub(super) fn visibility_of(stored: &StoredRow, now: ClockReading) -> RowVisibility {
     match stored.header.expires_at {
-        _ if stored.is_tombstone => Visibility::Missing,
+        _ if stored.is_tombstone => RowVisibility::Missing,
         Some(at) if at <= now.saved && at.plus_seconds(TOMBSTONE_SECONDS) <= now.at => {
-            Visibility::Missing
+            RowVisibility::Missing
         }
-        Some(at) if at <= now.at => Visibility::JustExpired,
-        _ => Visibility::Live,
+        Some(at) if at <= now.at => RowVisibility::JustExpired,
+        _ => RowVisibility::Live,
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kvstore_storage::{CacheWriteGuard, Reason, StoreError};
+use kvstore_storage::{CacheWriteGuard, RejectionReason, StoreError};
 use kvstore_types::{Outcome, WriteBatch};
 use tokio::sync::oneshot;
 
@@ -107,19 +107,19 @@ fn still_writable(shared: &PostgresState, group: Vec<GroupedBatch>) -> Vec<Group
     let (still_writable, late): (Vec<_>, Vec<_>) = group
         .into_iter()
         .partition(|pending| !pending.is_abandoned() && pending.is_guard_valid(server));
-    let (late, unguarded): (Vec<_>, Vec<_>) =
+    let (late, with_invalid_guard): (Vec<_>, Vec<_>) =
         late.into_iter().partition(GroupedBatch::is_abandoned);
     fail_all(late, &too_late());
     fail_all(
-        unguarded,
-        &Reason::DatabaseUnavailable
+        with_invalid_guard,
+        &RejectionReason::DatabaseUnavailable
             .caused_by("the database was restarted or failed over before the write was performed"),
     );
     still_writable
 }
 
 fn too_late() -> StoreError {
-    Reason::DatabaseBusy.into()
+    RejectionReason::DatabaseBusy.into()
 }
 
 fn deliver_outcomes(group: Vec<GroupedBatch>, outcomes: Vec<Option<Outcome>>) -> Vec<GroupedBatch> {

@@ -17,7 +17,7 @@ use std::{
 
 use foldhash::{HashSet, HashSetExt};
 use kvstore_storage::{
-    CacheWriteGuard, Reason, StoreError,
+    CacheWriteGuard, RejectionReason, StoreError,
     limits::{
         COMMIT_WAIT_MS_MAX, GROUP_BATCHES_MAX, GROUP_BYTES_MAX, QUEUE_BATCHES_MAX,
         QUEUE_WAIT_MS_MAX,
@@ -42,7 +42,7 @@ use super::{
 };
 use crate::{
     boot_instant::BootInstant,
-    queued_write::{Claim, WithdrawOnDrop},
+    queued_write::{WithdrawOnDrop, WriteClaim},
 };
 
 /// The interval at which withdrawn batches are removed from the queue.
@@ -51,7 +51,7 @@ const WITHDRAWN_SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 struct QueuedBatch {
     write: GroupedBatch,
     weight: usize,
-    claim: Arc<Claim>,
+    claim: Arc<WriteClaim>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -98,11 +98,12 @@ impl WriteQueue {
         guard: Option<Box<dyn CacheWriteGuard>>,
     ) -> BatchResult {
         if self.is_stopping() {
-            return Err(Reason::ShuttingDown.into());
+            return Err(RejectionReason::ShuttingDown.into());
         }
-        let permit =
-            Arc::clone(&self.permits).try_acquire_owned().map_err(|_| Reason::WriteQueueFull)?;
-        let claim = Arc::new(Claim::default());
+        let permit = Arc::clone(&self.permits)
+            .try_acquire_owned()
+            .map_err(|_| RejectionReason::WriteQueueFull)?;
+        let claim = Arc::new(WriteClaim::default());
         let (reply, receiver) = oneshot::channel();
         let weight = batch.weight();
         let pending = QueuedBatch {
@@ -116,7 +117,7 @@ impl WriteQueue {
             claim: Arc::clone(&claim),
             _permit: permit,
         };
-        self.jobs.send(pending).map_err(|_| Reason::ShuttingDown)?;
+        self.jobs.send(pending).map_err(|_| RejectionReason::ShuttingDown)?;
         self.metrics.adjust_queue_len(1.0);
         let withdraw = WithdrawOnDrop { claim, metrics: &self.metrics };
         wait(receiver, &withdraw.claim).await
@@ -139,33 +140,32 @@ impl WriteQueue {
         match timeout(Duration::from_millis(DATABASE_CLOSE_MS_MAX), worker).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => tracing::error!("the write queue task panicked"),
-            // The server's graceful shutdown has already reported an unknown outcome to the
-            // callers, or is about to.
+            // This node's graceful shutdown has already reported an unknown outcome to the callers,
+            // or is about to.
             Err(_) => abort.abort(),
         }
     }
 }
 
-async fn wait(mut receiver: oneshot::Receiver<BatchResult>, claim: &Claim) -> BatchResult {
+async fn wait(mut receiver: oneshot::Receiver<BatchResult>, claim: &WriteClaim) -> BatchResult {
     match timeout(Duration::from_millis(QUEUE_WAIT_MS_MAX), &mut receiver).await {
         Ok(result) => return result.unwrap_or_else(|_| Err(channel_closed_error(claim))),
-        Err(_) if claim.withdraw() => return Err(Reason::WriteQueueTimeout.into()),
+        Err(_) if claim.withdraw() => return Err(RejectionReason::WriteQueueTimeout.into()),
         Err(_) => {}
     }
     match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), receiver).await {
         Ok(result) => result.unwrap_or_else(|_| Err(channel_closed_error(claim))),
-        Err(_) => {
-            Err(Reason::DatabaseUnavailable.outcome_unknown("the database did not respond in time"))
-        }
+        Err(_) => Err(RejectionReason::DatabaseUnavailable
+            .outcome_unknown("the database did not respond in time")),
     }
 }
 
 /// Returns the error for a batch whose result channel was dropped.
-fn channel_closed_error(claim: &Claim) -> StoreError {
+fn channel_closed_error(claim: &WriteClaim) -> StoreError {
     if claim.is_taken() {
-        Reason::StoreFailed.outcome_unknown("the write task exited unexpectedly")
+        RejectionReason::StoreFailed.outcome_unknown("the write task exited unexpectedly")
     } else {
-        Reason::ShuttingDown.into()
+        RejectionReason::ShuttingDown.into()
     }
 }
 

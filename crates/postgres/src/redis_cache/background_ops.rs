@@ -16,7 +16,7 @@ use redis::{Pipeline, RedisResult, Value};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    connection::{Connection, is_out_of_memory, value_key},
+    connection::{CacheConnection, is_out_of_memory, value_key},
     metrics::CacheMetrics,
     reconnect::Reconnector,
     scripts::{self, ScriptReply},
@@ -167,9 +167,11 @@ impl CacheWorker {
         let unmarks = self.unmarks.len().min(CACHE_TASKS_MAX);
         let mut pipeline = Pipeline::new();
         pipeline.ignore_errors();
-        if let Some(first) = self.unmarks.get(..unmarks).filter(|first| !first.is_empty()) {
+        if let Some(first_unmarks) =
+            self.unmarks.get(..unmarks).filter(|first_unmarks| !first_unmarks.is_empty())
+        {
             pipeline.add_command(scripts::unmark(
-                first.iter().map(|(key, marker)| (key.as_bytes(), &**marker)),
+                first_unmarks.iter().map(|(key, marker)| (key.as_bytes(), &**marker)),
             ));
         }
         if !evicted.is_empty() {
@@ -209,7 +211,7 @@ impl CacheWorker {
 
     fn handle_reply(
         &self,
-        connection: &Arc<Connection>,
+        connection: &Arc<CacheConnection>,
         reply: RedisResult<Value>,
         kind: CacheCommandKind,
     ) {
@@ -241,7 +243,7 @@ enum CacheCommandKind {
 }
 
 fn fill_command(
-    connection: &Connection,
+    connection: &CacheConnection,
     (key, payload, token, ttl): &(Key, Vec<u8>, String, Duration),
 ) -> redis::Cmd {
     scripts::fill(

@@ -64,7 +64,7 @@ pub struct CacheTimes {
     /// it writes.
     pub heartbeat_age_max: Duration,
     /// How long a node's heartbeats must have stopped before another node removes it. This must
-    /// exceed `lapse` plus the duration of any write.
+    /// exceed `heartbeat_age_max` plus the duration of any write.
     pub node_removal: Duration,
     /// One in this many cache hits is verified against the backing store.
     pub audit_one_in: u64,

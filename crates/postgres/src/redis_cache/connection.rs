@@ -28,7 +28,7 @@ const PIPELINE_BUFFER_SIZE: usize = 1_024;
 /// The TTL of the keys that the self-test of a new connection writes.
 const SELF_TEST_TTL: Duration = Duration::from_secs(1);
 
-pub(super) struct Connection {
+pub(super) struct CacheConnection {
     connection: MultiplexedConnection,
     /// Identifies the Redis process and its data.
     pub(super) instance: Arc<str>,
@@ -72,8 +72,9 @@ fn describe_error(error: &redis::RedisError) -> String {
     }
 }
 
-impl Connection {
-    /// Connects, and checks and identifies the server.
+impl CacheConnection {
+    /// Connects to the server, checks its configuration and identifies the instance. `fresh_id`
+    /// becomes the random part of the instance's identifier if it has none yet.
     pub(super) async fn open(
         client: &Client,
         reply_timeout: Duration,

@@ -6,7 +6,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use kvstore_storage::{Fence, FenceAgreement, FenceOperation, NodeId};
 
 use super::{
-    connection::Connection,
+    connection::CacheConnection,
     fencing::{AgreementResult, UnresolvedWrite},
     write_guard::CacheCoordinator,
 };
@@ -32,7 +32,7 @@ pub(super) async fn maintain_fence(coordinator: Arc<CacheCoordinator>) {
         let reconnected = Arc::clone(&keeper.coordinator.reconnector);
         let reconnected = reconnected.reconnected.notified();
         keeper.step().await;
-        keeper.coordinator.metrics.state(keeper.coordinator.state());
+        keeper.coordinator.metrics.set_state(keeper.coordinator.state());
         // Wake up early after a reconnect, because the new connection may lead to a different
         // instance.
         let _ = tokio::time::timeout(Duration::from_millis(CACHE_FENCE_POLL_MS), reconnected).await;
@@ -70,17 +70,17 @@ impl FenceKeeper {
         }
         let connection = coordinator.reconnector.current();
         let needs_heartbeat = is_heartbeat_due || (closed && connection.is_some());
-        let step = if needs_heartbeat {
+        let operation = if needs_heartbeat {
             FenceOperation::Heartbeat { agreed: coordinator.fencing.agreement() }
         } else {
             FenceOperation::Read
         };
-        let Ok(fence) = coordinator.run_fence_operation(step).await else { return };
+        let Ok(fence) = coordinator.run_fence_operation(operation).await else { return };
         let Some(connection) = connection else { return };
         if fence.open {
             self.observe_open();
             if *fence.instance == *connection.instance {
-                coordinator.reconnector.log_on()
+                coordinator.reconnector.log_cache_on()
             } else {
                 self.close().await
             }
@@ -117,7 +117,7 @@ impl FenceKeeper {
     }
 
     /// Agrees to reopen the fence, and opens it if all nodes have agreed.
-    async fn reopen(&mut self, connection: &Arc<Connection>, fence: &Fence) {
+    async fn reopen(&mut self, connection: &Arc<CacheConnection>, fence: &Fence) {
         let coordinator = Arc::clone(&self.coordinator);
         let agreement =
             FenceAgreement { epoch: fence.epoch, instance: connection.instance.to_string() };
@@ -147,7 +147,7 @@ impl FenceKeeper {
                 && fence.open
             {
                 self.observe_open();
-                coordinator.reconnector.log_on();
+                coordinator.reconnector.log_cache_on();
             }
             return;
         }
@@ -158,7 +158,7 @@ impl FenceKeeper {
 
     /// Sets the markers of writes with an unknown outcome in the new instance, so that their keys
     /// are not cached there either.
-    async fn mark_again(&self, connection: &Arc<Connection>, unresolved: &[UnresolvedWrite]) {
+    async fn mark_again(&self, connection: &Arc<CacheConnection>, unresolved: &[UnresolvedWrite]) {
         for write in unresolved {
             if !self.coordinator.mark(connection, &write.keys, &self.coordinator.ids.next()).await {
                 return;

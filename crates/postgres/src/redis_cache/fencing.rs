@@ -22,7 +22,8 @@ use crate::{
     redis_cache::limits::{CACHE_UNRESOLVED_KEYS_MAX, CACHE_UNRESOLVED_WRITES_MAX},
 };
 
-/// The mechanism that prevents other nodes from serving the data that a write replaces.
+/// The mechanism that prevents other nodes from serving the data that a write replaces. A write
+/// that relies only on `FenceClosed` is called unprotected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ProtectionKind {
     /// Invalidation markers in this instance.
@@ -48,7 +49,7 @@ pub(super) struct WriteId {
 
 /// The state of this node's writes and of its agreement.
 #[derive(Debug, Default)]
-pub(super) struct Fencing {
+pub(super) struct FenceTracker {
     state: Mutex<FencingState>,
 }
 
@@ -84,15 +85,15 @@ pub(super) enum AgreementResult {
     MarkFirst(Vec<UnresolvedWrite>),
 }
 
-impl Fencing {
+impl FenceTracker {
     /// Registers a write that will set its markers in `instance`. Returns `None` if markers there
     /// would have no effect, because the fence is open with another instance or this node has
     /// agreed to open it with another instance.
     ///
-    /// If the instance has changed, the result also includes the time at which this node first saw
-    /// the fence closed. The write must then wait until all leases that were granted before that
-    /// time have expired, because other nodes may still be reading the previous instance, where the
-    /// marker invalidates nothing.
+    /// If the fence is closed and was last open with a different instance, the result also includes
+    /// the time at which this node first saw the fence closed. The write must then wait until all
+    /// leases that were granted before that time have expired, because other nodes may still be
+    /// reading the previous instance, where the marker invalidates nothing.
     pub(super) fn register_marked(
         &self,
         instance: &Arc<str>,
@@ -318,7 +319,7 @@ mod tests {
     /// stays open.
     #[test]
     fn abandoned_writes_expire_and_track_a_bounded_number_of_keys() {
-        let fencing = Fencing::default();
+        let fencing = FenceTracker::default();
         let (instance, start) = (Arc::from("one"), BootInstant::default());
         let now = kvstore_types::Timestamp::default();
         let fence = Fence {

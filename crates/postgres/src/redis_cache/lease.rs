@@ -1,4 +1,5 @@
-//! Defines `Lease`, this node's latest reading of the fence, which is valid for a limited time.
+//! Defines `FenceLease`, this node's latest reading of the fence, which is valid for a limited
+//! time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,23 +7,23 @@ use arc_swap::ArcSwapOption;
 use kvstore_storage::Fence;
 use kvstore_types::{Entry, Timestamp};
 
-use super::{config::CacheTimes, connection::Connection, payload::Payload};
+use super::{config::CacheTimes, connection::CacheConnection, payload::CachePayload};
 use crate::{boot_instant::BootInstant, redis_cache::limits::CACHE_ENTRY_SECONDS};
 
 /// A reading of the fence and the time at which it was requested. The reading reflects the fence at
 /// that time or later.
 #[derive(Debug)]
-pub(super) struct Lease {
+pub(super) struct FenceLease {
     pub(super) fence: Fence,
     pub(super) requested_at: BootInstant,
 }
 
-impl Lease {
+impl FenceLease {
     /// Returns whether cached entries from the lease's epoch may be served from `connection` at
     /// `now`.
     pub(super) fn is_valid(
         &self,
-        connection: &Connection,
+        connection: &CacheConnection,
         times: &CacheTimes,
         now: BootInstant,
     ) -> bool {
@@ -34,8 +35,8 @@ impl Lease {
     /// Returns whether `payload` is guaranteed to be up to date at `now`.
     pub(super) fn is_current(
         &self,
-        payload: &Payload,
-        connection: &Connection,
+        payload: &CachePayload,
+        connection: &CacheConnection,
         times: &CacheTimes,
         now: BootInstant,
     ) -> bool {
@@ -69,16 +70,16 @@ impl Lease {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct LastLease(ArcSwapOption<Lease>);
+pub(super) struct LastLease(ArcSwapOption<FenceLease>);
 
 impl LastLease {
-    pub(super) fn get(&self) -> Option<Arc<Lease>> {
+    pub(super) fn get(&self) -> Option<Arc<FenceLease>> {
         self.0.load_full()
     }
 
     /// Records a reading of the fence, unless a more recent one has been recorded concurrently.
     pub(super) fn update(&self, fence: Fence, requested_at: BootInstant) {
-        let lease = Arc::new(Lease { fence, requested_at });
+        let lease = Arc::new(FenceLease { fence, requested_at });
         self.0.rcu(|last| match last {
             // Epochs of different server incarnations are not comparable, so compare the request
             // times instead.

@@ -31,7 +31,7 @@ pub(super) struct CacheMetrics {
     pub(super) fills: Counter,
     pub(super) fills_rejected: Counter,
     pub(super) errors: Counter,
-    pub(super) compared: Counter,
+    pub(super) audited_hits: Counter,
     pub(super) mismatches: Counter,
     pub(super) closings: Counter,
     epoch: Gauge,
@@ -47,7 +47,7 @@ impl Default for CacheMetrics {
             fills: counter!("kvstore_cache_fills_total"),
             fills_rejected: counter!("kvstore_cache_fills_refused_total"),
             errors: counter!("kvstore_cache_errors_total"),
-            compared: counter!("kvstore_cache_compared_total"),
+            audited_hits: counter!("kvstore_cache_compared_total"),
             mismatches: counter!("kvstore_cache_mismatches_total"),
             closings: counter!("kvstore_cache_closings_total"),
             epoch: gauge!("kvstore_cache_epoch"),
@@ -67,7 +67,7 @@ impl CacheMetrics {
             fills: counter(),
             fills_rejected: counter(),
             errors: counter(),
-            compared: counter(),
+            audited_hits: counter(),
             mismatches: counter(),
             closings: counter(),
             epoch: gauge(),
@@ -75,7 +75,7 @@ impl CacheMetrics {
         }
     }
 
-    pub(super) fn state(&self, state: CacheState) {
+    pub(super) fn set_state(&self, state: CacheState) {
         self.state.set(f64::from(state as u8));
     }
 
@@ -83,7 +83,7 @@ impl CacheMetrics {
         clippy::cast_precision_loss,
         reason = "the epoch only increases by two per outage, so it stays small"
     )]
-    pub(super) fn epoch(&self, epoch: u64) {
+    pub(super) fn set_epoch(&self, epoch: u64) {
         self.epoch.set(epoch as f64);
     }
 }

@@ -9,21 +9,23 @@
 //! # Cache hits
 //!
 //! A hit is served without querying the backing store. Its validity is guaranteed by the *fence*, a
-//! record in the backing store (`backing_store.rs`). The fence has an epoch, is open or closed, and
-//! names the Redis *instance* in use. An instance is one incarnation of a Redis process together
-//! with an identifier that is lost when its data is lost.
+//! record in the backing store (`crates/storage/src/backing_store.rs`). The fence has an epoch, is
+//! open or closed, and names the Redis *instance* in use. An instance is one incarnation of a Redis
+//! process together with an identifier that is lost when its data is lost.
 //!
-//! Every payload contains the epoch in which its fill started. It is valid only if, when the reply
-//! from Redis arrives, the node has seen the fence open in that epoch within the last lease period.
-//! Leases are measured on the node's monotonic clock (`lease.rs`).
+//! A *fill* stores the result of a backing store read in Redis after a cache miss. Every payload
+//! contains the epoch in which its fill started. It is valid only if, when the reply from Redis
+//! arrives, the node has seen the fence open in that epoch within the last lease period. Leases are
+//! measured on the node's monotonic clock (`lease.rs`).
 //!
 //! # Writes and fills
 //!
 //! Before a write reaches the backing store, one script sets an invalidation marker on its keys and
 //! deletes their cached entries and fill tokens (`write_guard.rs`). The marker is removed once the
 //! outcome is known, even if the caller has stopped waiting. If the outcome is unknown, the marker
-//! stays for longer than any transaction can last. A 504 therefore keeps a key out of the cache,
-//! but a client that disconnects does not, because the node still learns the outcome.
+//! stays for longer than any transaction can last. A write that ends with an unknown outcome (HTTP 504)
+//! therefore keeps its keys out of the cache, but a write whose client disconnects does not,
+//! because the node still learns the outcome.
 //!
 //! A fill succeeds only if the token issued for its cache miss still exists and the key has no
 //! marker. The scripts for misses, fills and markers all fail if the instance has changed since the
@@ -62,8 +64,8 @@
 //! fence stays closed for as long as that node runs.
 //!
 //! A node that has exited cannot agree either. Another node removes it once its heartbeats have
-//! stopped for longer than any of its writes can last. A node whose own heartbeats have been
-//! failing checks with the backing store before it writes.
+//! stopped for longer than any of its writes can last. If a node's own heartbeats have been
+//! failing, it may have been removed, so it checks with the backing store before it writes.
 //!
 //! # The Redis connection
 //!

@@ -1,5 +1,5 @@
-//! Defines `Payload`, the data cached in Redis for a key. It is either an entry or a record that
-//! the key is missing.
+//! Defines `CachePayload`, the data cached in Redis for a key. It is either an entry or a record
+//! that the key is missing.
 //!
 //! Format 1 starts with the format byte, a CRC-32C of the key and all following bytes, the kind,
 //! the store's identity and the epoch. For an entry, these are followed by the header, the media
@@ -23,7 +23,7 @@ const PREFIX_BYTES: usize = 1 + 4 + 1 + 8 + 8;
 
 /// The cached result of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Payload {
+pub(super) struct CachePayload {
     /// The identity of the store that the payload belongs to.
     pub(super) store: u64,
     /// The epoch in which the fill started.
@@ -77,7 +77,7 @@ fn checksum(key: &Key, rest: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(key.as_bytes()), rest)
 }
 
-impl Payload {
+impl CachePayload {
     pub(super) fn decode(key: &Key, bytes: &Bytes) -> Result<Self, PayloadError> {
         let (format, rest) = bytes.split_first().ok_or(PayloadError::Corrupt)?;
         if *format != FORMAT {
@@ -164,8 +164,8 @@ mod tests {
             "the encoding must not change"
         );
         assert_eq!(
-            Payload::decode(&key("a"), &stored),
-            Ok(Payload { store: 7, epoch: 9, entry: Some(entry) })
+            CachePayload::decode(&key("a"), &stored),
+            Ok(CachePayload { store: 7, epoch: 9, entry: Some(entry) })
         );
     }
 
@@ -177,25 +177,25 @@ mod tests {
         };
         let stored = encode(&key("a"), 7, 9, Some((&entry, &Bytes::from_static(b"hi"))));
         assert_eq!(
-            Payload::decode(&key("a"), &stored.clone().into()),
-            Ok(Payload { store: 7, epoch: 9, entry: Some(entry) })
+            CachePayload::decode(&key("a"), &stored.clone().into()),
+            Ok(CachePayload { store: 7, epoch: 9, entry: Some(entry) })
         );
         for at in 0..stored.len() {
             let mut corrupted = stored.clone();
             corrupted[at] ^= 1;
             assert!(
-                Payload::decode(&key("a"), &corrupted.into()).is_err(),
+                CachePayload::decode(&key("a"), &corrupted.into()).is_err(),
                 "byte {at} was changed"
             );
         }
         for len in 0..stored.len() {
             assert!(
-                Payload::decode(&key("a"), &Bytes::copy_from_slice(&stored[..len])).is_err(),
+                CachePayload::decode(&key("a"), &Bytes::copy_from_slice(&stored[..len])).is_err(),
                 "truncated to {len} bytes"
             );
         }
         assert_eq!(
-            Payload::decode(&key("b"), &stored.into()),
+            CachePayload::decode(&key("b"), &stored.into()),
             Err(PayloadError::Corrupt),
             "a payload must not be valid for another key"
         );
@@ -222,7 +222,7 @@ mod tests {
             stored[at..at + 4].copy_from_slice(b"json");
             let sum = checksum(&key("a"), &stored[KIND_OFFSET..]).to_le_bytes();
             stored[CRC_OFFSET..KIND_OFFSET].copy_from_slice(&sum);
-            let found = Payload::decode(&key("a"), &stored.into())
+            let found = CachePayload::decode(&key("a"), &stored.into())
                 .map(|payload| payload.entry.and_then(|entry| entry.media_type));
             assert_eq!(found, Ok(expected), "{text}");
         }
@@ -232,8 +232,8 @@ mod tests {
     fn missing_key_round_trips() {
         let stored = encode(&key("a"), 7, 9, None);
         assert_eq!(
-            Payload::decode(&key("a"), &stored.into()),
-            Ok(Payload { store: 7, epoch: 9, entry: None })
+            CachePayload::decode(&key("a"), &stored.into()),
+            Ok(CachePayload { store: 7, epoch: 9, entry: None })
         );
     }
 }

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 use super::{
     config::CacheConfig,
-    connection::{Connection, ConnectionError},
+    connection::{CacheConnection, ConnectionError},
     id_generator::IdGenerator,
     metrics::CacheMetrics,
 };
@@ -65,7 +65,7 @@ const LOGGED_ON: u8 = 2;
 pub(super) struct Reconnector {
     client: Option<Client>,
     reply_timeout: Duration,
-    current: ArcSwapOption<Connection>,
+    current: ArcSwapOption<CacheConnection>,
     /// Notified when the current connection is discarded.
     disconnected: Notify,
     /// Notified when a new connection has been opened.
@@ -102,7 +102,7 @@ impl Reconnector {
         self.client.is_some()
     }
 
-    pub(super) fn current(&self) -> Option<Arc<Connection>> {
+    pub(super) fn current(&self) -> Option<Arc<CacheConnection>> {
         self.current.load_full()
     }
 
@@ -115,23 +115,23 @@ impl Reconnector {
     /// Returns the reply, or discards the connection and returns `None` if the command failed.
     pub(super) fn check_reply<T>(
         &self,
-        connection: &Arc<Connection>,
+        connection: &Arc<CacheConnection>,
         reply: RedisResult<T>,
     ) -> Option<T> {
         reply.map_err(|error| self.disconnect(connection, &error.to_string())).ok()
     }
 
     /// Discards `connection` for all requests, if it is still the current one.
-    pub(super) fn disconnect(&self, connection: &Arc<Connection>, reason: &str) {
+    pub(super) fn disconnect(&self, connection: &Arc<CacheConnection>, reason: &str) {
         self.metrics.errors.increment(1);
         let previous = self.current.compare_and_swap(connection, None);
         if previous.as_ref().is_some_and(|previous| Arc::ptr_eq(previous, connection)) {
-            self.log_off(reason);
+            self.log_cache_off(reason);
             self.disconnected.notify_one();
         }
     }
 
-    fn log_off(&self, reason: &str) {
+    fn log_cache_off(&self, reason: &str) {
         if self.last_logged.swap(LOGGED_OFF, Ordering::Relaxed) != LOGGED_OFF {
             tracing::warn!(
                 reason,
@@ -142,7 +142,7 @@ impl Reconnector {
     }
 
     /// Logs that the cache is on, unless that was the last state logged.
-    pub(super) fn log_on(&self) {
+    pub(super) fn log_cache_on(&self) {
         if self.last_logged.swap(LOGGED_ON, Ordering::Relaxed) != LOGGED_ON {
             tracing::info!("the cache is on");
         }
@@ -157,7 +157,7 @@ impl Reconnector {
                     Ok(()) => wait = Duration::from_millis(CACHE_RETRY_MS_MIN),
                     Err(error) => {
                         self.metrics.errors.increment(1);
-                        self.log_off(&error.to_string());
+                        self.log_cache_off(&error.to_string());
                         tokio::time::sleep(wait).await;
                         wait = (wait * 2).min(Duration::from_millis(CACHE_RETRY_MS_MAX));
                     }
@@ -180,7 +180,7 @@ impl Reconnector {
         let fresh_id = self.ids.next();
         // Each reply has its own timeout, but a server that is not Redis may keep sending bytes
         // indefinitely.
-        let opening = Connection::open(client, self.reply_timeout, &fresh_id);
+        let opening = CacheConnection::open(client, self.reply_timeout, &fresh_id);
         let connection = tokio::time::timeout(self.reply_timeout * 4, opening)
             .await
             .map_err(|_| ConnectionError::Timeout)??;
@@ -189,7 +189,7 @@ impl Reconnector {
         Ok(())
     }
 
-    async fn health_check(&self, connection: &Arc<Connection>) {
+    async fn health_check(&self, connection: &Arc<CacheConnection>) {
         let start = Instant::now();
         let result = match connection.check_server().await {
             // This detects a flush even if no write or fill encounters it.

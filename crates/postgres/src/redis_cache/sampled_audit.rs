@@ -7,7 +7,7 @@ use std::sync::{
 
 use kvstore_types::{Consistency, Entry, Key, Projection};
 
-use super::{background_ops::CacheTask, payload::Payload, write_guard::CacheCoordinator};
+use super::{background_ops::CacheTask, payload::CachePayload, write_guard::CacheCoordinator};
 use crate::boot_instant::BootInstant;
 
 /// Counts cache hits and selects the ones to verify.
@@ -22,7 +22,12 @@ impl SampledAudit {
     }
 
     /// Verifies this hit if it is part of the sample.
-    pub(super) fn sample(&self, coordinator: &Arc<CacheCoordinator>, key: &Key, payload: &Payload) {
+    pub(super) fn sample(
+        &self,
+        coordinator: &Arc<CacheCoordinator>,
+        key: &Key,
+        payload: &CachePayload,
+    ) {
         if self.one_in > 0 && self.hits.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.one_in)
         {
             tokio::spawn(compare(Arc::clone(coordinator), key.clone(), payload.clone()));
@@ -30,14 +35,14 @@ impl SampledAudit {
     }
 }
 
-async fn compare(coordinator: Arc<CacheCoordinator>, key: Key, payload: Payload) {
+async fn compare(coordinator: Arc<CacheCoordinator>, key: Key, payload: CachePayload) {
     // An error from the backing store reveals nothing about the cache.
     let Ok(stored) =
         coordinator.backing_store.read(&key, Projection::Full, Consistency::Linearizable).await
     else {
         return;
     };
-    coordinator.metrics.compared.increment(1);
+    coordinator.metrics.audited_hits.increment(1);
     if stored == payload.entry {
         return;
     }
@@ -61,13 +66,17 @@ async fn compare(coordinator: Arc<CacheCoordinator>, key: Key, payload: Payload)
 }
 
 /// Returns whether a read that starts now would be served this payload.
-async fn is_still_served(coordinator: &CacheCoordinator, key: &Key, payload: &Payload) -> bool {
+async fn is_still_served(
+    coordinator: &CacheCoordinator,
+    key: &Key,
+    payload: &CachePayload,
+) -> bool {
     let (Some(connection), Some(_)) = (coordinator.reconnector.current(), coordinator.lease.get())
     else {
         return false;
     };
     let Ok(Some(bytes)) = connection.get(key).await else { return false };
-    let Ok(found) = Payload::decode(key, &bytes) else { return false };
+    let Ok(found) = CachePayload::decode(key, &bytes) else { return false };
     found == *payload
         && coordinator.lease.get().is_some_and(|lease| {
             lease.is_current(&found, &connection, &coordinator.times, BootInstant::now())

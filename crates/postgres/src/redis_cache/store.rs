@@ -8,8 +8,8 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use kvstore_storage::{
-    BackingStore, Budget, CacheStatus, CacheWriteGuard, Capabilities, Checkpoint, OpenError,
-    Reserved, Status, Store, StoreError, reserve_for_entry,
+    BackingStore, Budget, CacheStatus, CacheWriteGuard, Checkpoint, OpenError, ReservedRead, Store,
+    StoreCapabilities, StoreError, StoreStatus, reserve_for_entry,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -20,12 +20,12 @@ use tokio::task::AbortHandle;
 use super::{
     background_ops::{BackgroundOps, CacheTask},
     config::CacheConfig,
-    connection::Connection,
+    connection::CacheConnection,
     fence_keeper,
     id_generator::IdGenerator,
-    lease::Lease,
+    lease::FenceLease,
     metrics::CacheMetrics,
-    payload::{self, Payload},
+    payload::{self, CachePayload},
     reconnect::Reconnector,
     sampled_audit::SampledAudit,
     scripts::ScriptReply,
@@ -81,17 +81,17 @@ impl CachedStore {
     }
 
     /// Looks up the payload for `key`. A corrupt payload is evicted and treated as a miss.
-    async fn look_up(&self, connection: &Arc<Connection>, key: &Key) -> Option<CacheLookup> {
+    async fn look_up(&self, connection: &Arc<CacheConnection>, key: &Key) -> Option<CacheLookup> {
         let reply = connection.get(key).await;
         let Some(bytes) = self.coordinator.reconnector.check_reply(connection, reply)? else {
             return Some(CacheLookup::Miss);
         };
-        match Payload::decode(key, &bytes) {
+        match CachePayload::decode(key, &bytes) {
             // If the memory budget is exhausted, treat this as a miss and let the backing store
             // report the error.
-            Ok(Payload { entry, store, epoch }) => {
+            Ok(CachePayload { entry, store, epoch }) => {
                 match entry.map(|entry| reserve_for_entry(&self.budget, entry)).transpose() {
-                    Ok(entry) => Some(CacheLookup::Payload(Payload { entry, store, epoch })),
+                    Ok(entry) => Some(CacheLookup::Payload(CachePayload { entry, store, epoch })),
                     Err(_) => Some(CacheLookup::Miss),
                 }
             }
@@ -106,7 +106,7 @@ impl CachedStore {
 
     async fn read_through(
         &self,
-        connection: &Arc<Connection>,
+        connection: &Arc<CacheConnection>,
         key: &Key,
         projection: Projection,
     ) -> Result<Option<Entry>, StoreError> {
@@ -140,7 +140,7 @@ impl CachedStore {
     }
 
     /// Requests a token that permits filling `key`.
-    async fn token(&self, connection: &Arc<Connection>, key: &Key) -> Option<String> {
+    async fn token(&self, connection: &Arc<CacheConnection>, key: &Key) -> Option<String> {
         if !connection.has_free_memory() {
             self.coordinator.metrics.fills_rejected.increment(1);
             return None;
@@ -160,7 +160,7 @@ impl CachedStore {
         }
     }
 
-    fn fill(&self, key: &Key, lease: &Lease, entry: Option<&Entry>, token: String) {
+    fn fill(&self, key: &Key, lease: &FenceLease, entry: Option<&Entry>, token: String) {
         let found: Option<(_, &Bytes)> = match entry {
             None => None,
             Some(entry @ Entry { value: Some(value), .. })
@@ -201,7 +201,7 @@ impl CachedStore {
 
 enum CacheLookup {
     Miss,
-    Payload(Payload),
+    Payload(CachePayload),
 }
 
 fn project(entry: Option<Entry>, projection: Projection) -> Option<Entry> {
@@ -230,7 +230,7 @@ impl Store for CachedStore {
         &self,
         keys: &[Key],
         consistency: Consistency,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         self.backing_store().read_many(keys, consistency).await
     }
 
@@ -238,7 +238,7 @@ impl Store for CachedStore {
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<Reserved<Page>, StoreError> {
+    ) -> Result<ReservedRead<Page>, StoreError> {
         self.backing_store().read_range(scan, consistency).await
     }
 
@@ -260,17 +260,17 @@ impl Store for CachedStore {
         self.backing_store().applied_revision()
     }
 
-    fn capabilities(&self) -> Capabilities {
+    fn capabilities(&self) -> StoreCapabilities {
         self.backing_store().capabilities()
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> StoreStatus {
         let cache = || CacheStatus {
             backend: "redis",
             state: self.coordinator.state().as_str(),
             latency: self.coordinator.reconnector.latency(),
         };
-        Status {
+        StoreStatus {
             cache: self.coordinator.reconnector.has_redis().then(cache),
             ..self.backing_store().status()
         }

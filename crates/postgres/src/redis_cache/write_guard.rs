@@ -9,17 +9,19 @@ use std::{
     time::Duration,
 };
 
-use kvstore_storage::{BackingStore, CacheWriteGuard, Fence, FenceOperation, Reason, StoreError};
+use kvstore_storage::{
+    BackingStore, CacheWriteGuard, Fence, FenceOperation, RejectionReason, StoreError,
+};
 use kvstore_types::Key;
 use parking_lot::Mutex;
 
 use super::{
     background_ops::BackgroundOps,
     config::CacheTimes,
-    connection::Connection,
-    fencing::{Fencing, WriteId},
+    connection::CacheConnection,
+    fencing::{FenceTracker, WriteId},
     id_generator::IdGenerator,
-    lease::{LastLease, Lease},
+    lease::{FenceLease, LastLease},
     metrics::{CacheMetrics, CacheState},
     reconnect::Reconnector,
     scripts::ScriptReply,
@@ -37,7 +39,7 @@ pub(super) struct CacheCoordinator {
     pub(super) reconnector: Arc<Reconnector>,
     pub(super) background_ops: BackgroundOps,
     pub(super) lease: LastLease,
-    pub(super) fencing: Fencing,
+    pub(super) fencing: FenceTracker,
     pub(super) metrics: CacheMetrics,
     /// When the last successful heartbeat was sent.
     last_heartbeat: Mutex<Option<BootInstant>>,
@@ -60,7 +62,7 @@ impl CacheCoordinator {
             reconnector,
             background_ops,
             lease: LastLease::default(),
-            fencing: Fencing::default(),
+            fencing: FenceTracker::default(),
             metrics,
             last_heartbeat: Mutex::new(None),
             fence_lock: tokio::sync::Mutex::new(()),
@@ -86,7 +88,7 @@ impl CacheCoordinator {
                 }
                 Ok(Err(error)) => return Err(error),
                 Err(_) => {
-                    return Err(Reason::DatabaseUnavailable
+                    return Err(RejectionReason::DatabaseUnavailable
                         .caused_by("timed out accessing the cache fence"));
                 }
             };
@@ -96,8 +98,8 @@ impl CacheCoordinator {
         }
         let has_joined = match operation {
             FenceOperation::Close | FenceOperation::Heartbeat { agreed: None } => true,
-            // This heartbeat stored an agreement from the previous server, which must be withdrawn
-            // before the node counts as joined.
+            // If the server has changed, this heartbeat stored an agreement that was made with the
+            // previous server. That agreement must be withdrawn before the node counts as joined.
             FenceOperation::Heartbeat { .. } => !is_other_server,
             _ => false,
         };
@@ -110,7 +112,7 @@ impl CacheCoordinator {
             *self.last_heartbeat.lock() = Some(requested_at);
         }
         self.fencing.observe_fence(&fence, BootInstant::now());
-        self.metrics.epoch(fence.epoch);
+        self.metrics.set_epoch(fence.epoch);
         self.lease.update(fence.clone(), requested_at);
         Ok(fence)
     }
@@ -139,7 +141,7 @@ impl CacheCoordinator {
     }
 
     /// Ensures that this node has joined the fence, and returns the latest lease.
-    async fn ensure_joined(&self) -> Result<Arc<Lease>, StoreError> {
+    async fn ensure_joined(&self) -> Result<Arc<FenceLease>, StoreError> {
         // Read the lease before checking the heartbeat, so that the lease cannot come from a server
         // that this node has not joined.
         let fresh = || {
@@ -161,7 +163,7 @@ impl CacheCoordinator {
                 .await?;
             }
         }
-        Err(Reason::DatabaseUnavailable.caused_by("the database server keeps changing"))
+        Err(RejectionReason::DatabaseUnavailable.caused_by("the database server keeps changing"))
     }
 
     /// Acquires the lock for a fence operation that concurrent writes share. The wait has a
@@ -174,7 +176,7 @@ impl CacheCoordinator {
         )
         .await;
         waited.map_err(|_| {
-            Reason::DatabaseUnavailable.caused_by("timed out accessing the cache fence")
+            RejectionReason::DatabaseUnavailable.caused_by("timed out accessing the cache fence")
         })
     }
 
@@ -229,7 +231,7 @@ impl CacheCoordinator {
             keys,
             mark,
             created_at: BootInstant::now(),
-            has_started: AtomicBool::new(false),
+            may_take_effect: AtomicBool::new(false),
         }
     }
 
@@ -271,7 +273,7 @@ impl CacheCoordinator {
     /// `false`.
     pub(super) async fn mark(
         &self,
-        connection: &Arc<Connection>,
+        connection: &Arc<CacheConnection>,
         keys: &[Key],
         mark: &str,
     ) -> bool {
@@ -303,12 +305,12 @@ pub(super) struct PendingCacheWrite {
     mark: Option<Arc<str>>,
     created_at: BootInstant,
     /// Whether the write may take effect.
-    has_started: AtomicBool,
+    may_take_effect: AtomicBool,
 }
 
 impl CacheWriteGuard for PendingCacheWrite {
-    /// The guard also expires after a while, because the other nodes may remove this node from the
-    /// fence if it stalls.
+    /// Besides being tied to one server incarnation, the guard expires after a while, because the
+    /// other nodes may remove this node from the fence if it stalls.
     fn is_valid_for(&self, server: u64) -> bool {
         if self.write.server != server {
             // Make the next write join the new server first.
@@ -319,18 +321,18 @@ impl CacheWriteGuard for PendingCacheWrite {
     }
 
     fn begin(&self) {
-        self.has_started.store(true, Ordering::Release);
+        self.may_take_effect.store(true, Ordering::Release);
     }
 
     fn end(&self) {
-        self.has_started.store(false, Ordering::Release);
+        self.may_take_effect.store(false, Ordering::Release);
     }
 }
 
 impl Drop for PendingCacheWrite {
     fn drop(&mut self) {
         let CacheCoordinator { fencing, background_ops, times, .. } = &*self.coordinator;
-        if *self.has_started.get_mut() {
+        if *self.may_take_effect.get_mut() {
             let now = BootInstant::now();
             fencing.record_unknown(
                 self.write,

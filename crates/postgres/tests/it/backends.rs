@@ -4,7 +4,7 @@ use kvstore_conformance::{PERSISTENCE_CLAUSES, run_suite, unproven_store_clauses
 
 use crate::{
     cache::conformance::CachedMemory,
-    postgres::{Postgres, is_external},
+    postgres::{PostgresFixture, is_external},
 };
 
 /// The clauses for checkpoints and the change feed, which are left to PostgreSQL's own tools.
@@ -22,7 +22,7 @@ fn memory_behind_a_cache_conforms() {
 
 #[test]
 fn postgres_conforms() {
-    let report = run_suite(&Postgres::fixture);
+    let report = run_suite(&PostgresFixture::fixture);
     assert_eq!(
         unproven_store_clauses(&report),
         UNSUPPORTED_CLAUSES,
@@ -49,7 +49,7 @@ fn postgres_conforms() {
 
 #[test]
 fn postgres_behind_a_cache_conforms() {
-    let report = run_suite(&Postgres::cached);
+    let report = run_suite(&PostgresFixture::cached);
     assert_eq!(
         unproven_store_clauses(&report),
         UNSUPPORTED_CLAUSES,
@@ -61,7 +61,7 @@ fn postgres_behind_a_cache_conforms() {
 fn postgres_conforms_through_pooler_that_survives_cancellations() {
     // At the end of each case, the store cancels its running statements. PgBouncer 1.18 crashes
     // within seconds if the canceling client disconnects first.
-    let report = run_suite(&Postgres::pooled);
+    let report = run_suite(&PostgresFixture::pooled);
     assert_eq!(
         unproven_store_clauses(&report),
         UNSUPPORTED_CLAUSES,
@@ -71,7 +71,7 @@ fn postgres_conforms_through_pooler_that_survives_cancellations() {
 
 #[test]
 fn distributed_postgres_conforms_with_eager_reclamation() {
-    let report = run_suite(&Postgres::distributed);
+    let report = run_suite(&PostgresFixture::distributed);
     assert!(
         report.weaker().len() > 2,
         "cases that ran with weaker guarantees: {:?}",

@@ -14,8 +14,8 @@ use std::{
 use async_trait::async_trait;
 use kvstore_conformance::{CaseError, EAGER_RECLAIM_INTERVAL, Fixture, START};
 use kvstore_postgres::{
-    CacheConfig, Pooling, PostgresConfig, distribute_postgres, migrate_postgres, open_cached,
-    open_postgres_at,
+    CacheConfig, PoolingMode, PostgresConfig, distribute_postgres, migrate_postgres, open_cached,
+    open_postgres_with_clock,
 };
 use kvstore_storage::{ManualClock, Store};
 use kvstore_testkit::{PgBouncer, PoolMode};
@@ -23,7 +23,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio_postgres::NoTls;
 
 use crate::cache::{
-    node::{CacheNode, conformance_times},
+    node::{CachedTestNode, conformance_times},
     redis::PooledRedis,
 };
 
@@ -43,7 +43,7 @@ const HAS_CITUS: &str = "SELECT count(*) FROM pg_extension WHERE extname = 'citu
 
 /// Makes plain PostgreSQL look like Citus with a distributed table, so that the store uses the code
 /// paths that need no shared snapshot.
-pub(crate) const LOOK_DISTRIBUTED: &str = "INSERT INTO pg_extension (oid, extname, extowner, \
+pub(crate) const FAKE_CITUS_CATALOG: &str = "INSERT INTO pg_extension (oid, extname, extowner, \
     extnamespace, extrelocatable, extversion) SELECT 1, 'citus', 10, oid, false, '0' FROM \
     pg_namespace WHERE nspname = 'public'; CREATE TABLE pg_dist_partition AS SELECT \
     'kv'::regclass AS logicalrelid, 'h'::\"char\" AS partmethod; CREATE FUNCTION \
@@ -56,7 +56,7 @@ pub(crate) fn is_external() -> bool {
     std::env::var(DATABASE_URL_VAR).is_ok()
 }
 
-pub(crate) struct Postgres {
+pub(crate) struct PostgresFixture {
     reclaim_every: Option<Duration>,
     cache: Option<PooledRedis>,
     /// Whether the store connects through a pooler in transaction mode.
@@ -74,12 +74,12 @@ struct OpenedStore {
 
 enum TestDatabase {
     /// A dedicated database on the test server.
-    Dedicated { server: Arc<kvstore_testkit::Postgres>, url: String, looks_distributed: bool },
+    Dedicated { server: Arc<kvstore_testkit::PostgresServer>, url: String, looks_distributed: bool },
     /// The external database, which cases use one at a time.
     External { url: String, _lock: OwnedMutexGuard<()> },
 }
 
-static CASES: AtomicU32 = AtomicU32::new(0);
+static NEXT_DATABASE_NUMBER: AtomicU32 = AtomicU32::new(0);
 /// The databases that are available for reuse, each with whether its table looks distributed.
 static IDLE_DATABASES: std::sync::Mutex<Vec<(String, bool)>> = std::sync::Mutex::new(Vec::new());
 
@@ -107,7 +107,7 @@ impl TestDatabase {
             }
             return Ok(Self::External { url, _lock: lock });
         }
-        let server = blocking(kvstore_testkit::Postgres::shared).await?;
+        let server = blocking(kvstore_testkit::PostgresServer::shared).await?;
         let found = {
             let mut idle = idle_databases();
             idle.iter()
@@ -124,7 +124,7 @@ impl TestDatabase {
             looks_distributed,
         };
         if looks_distributed {
-            database.look_distributed().await?;
+            database.fake_citus_catalog().await?;
         }
         Ok(database)
     }
@@ -137,11 +137,11 @@ impl TestDatabase {
 
     /// Creates the tables and the fake Citus catalog entries that make the entries table look
     /// distributed.
-    async fn look_distributed(&self) -> Result<(), CaseError> {
+    async fn fake_citus_catalog(&self) -> Result<(), CaseError> {
         let Self::Dedicated { server, url, .. } = self else { return Ok(()) };
         migrate_postgres(PostgresConfig::from_url(url)?).await?;
         let (server, name) = (Arc::clone(server), self.name().to_owned());
-        blocking(move || server.sql(&name, LOOK_DISTRIBUTED)).await.map(drop)
+        blocking(move || server.sql(&name, FAKE_CITUS_CATALOG)).await.map(drop)
     }
 
     fn name(&self) -> &str {
@@ -161,7 +161,7 @@ impl TestDatabase {
     async fn release(self) -> Result<(), CaseError> {
         let name = self.name().to_owned();
         let Self::Dedicated { server, looks_distributed, .. } = self else { return Ok(()) };
-        let next = format!("case_{}", CASES.fetch_add(1, Ordering::Relaxed));
+        let next = format!("case_{}", NEXT_DATABASE_NUMBER.fetch_add(1, Ordering::Relaxed));
         let disallow = format!("ALTER DATABASE {name} ALLOW_CONNECTIONS false");
         let rename = format!(
             "SELECT count(pg_terminate_backend(pid, 10000)) FROM pg_stat_activity WHERE datname = \
@@ -211,7 +211,7 @@ pub(crate) fn pooler() -> anyhow::Result<Arc<PgBouncer>> {
     if let Some(pooler) = &*shared {
         return Ok(Arc::clone(pooler));
     }
-    let postgres = kvstore_testkit::Postgres::shared()?;
+    let postgres = kvstore_testkit::PostgresServer::shared()?;
     Ok(Arc::clone(shared.insert(Arc::new(PgBouncer::start(
         postgres.port(),
         PoolMode::Transaction,
@@ -219,7 +219,7 @@ pub(crate) fn pooler() -> anyhow::Result<Arc<PgBouncer>> {
     )?))))
 }
 
-impl Postgres {
+impl PostgresFixture {
     pub(crate) fn fixture() -> Arc<dyn Fixture> {
         Arc::new(Self::new(None, None))
     }
@@ -248,10 +248,10 @@ impl Postgres {
     async fn open(&self, url: &str) -> Result<Arc<dyn Store>, CaseError> {
         let mut config = self.config(url)?;
         config.reclaim_every = self.reclaim_every;
-        let store = open_postgres_at(config, self.clock.clone()).await?;
+        let store = open_postgres_with_clock(config, self.clock.clone()).await?;
         let Some(redis) = &self.cache else { return Ok(store) };
         let config = CacheConfig { times: conformance_times(), ..CacheConfig::new(redis.url()) };
-        let node = CacheNode { store: open_cached(store, &config)? };
+        let node = CachedTestNode { store: open_cached(store, &config)? };
         node.wait_for_state("on").await;
         Ok(node.store)
     }
@@ -264,7 +264,7 @@ impl Postgres {
         let pooler_url =
             pooler().map_err(|error| CaseError::Failed(format!("{error:#}")))?.url(name);
         let mut config = PostgresConfig::from_url(&pooler_url)?;
-        config.pooling = Pooling::Transaction;
+        config.pooling = PoolingMode::Transaction;
         Ok(config)
     }
 
@@ -280,7 +280,7 @@ impl Postgres {
 }
 
 #[async_trait]
-impl Fixture for Postgres {
+impl Fixture for PostgresFixture {
     fn name(&self) -> &str {
         match &self.cache {
             _ if self.is_pooled => "postgres through PgBouncer",

@@ -4,9 +4,9 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_conformance::{EAGER_RECLAIM_INTERVAL, START};
-use kvstore_postgres::{PostgresConfig, open_postgres_at};
+use kvstore_postgres::{PostgresConfig, open_postgres_with_clock};
 use kvstore_storage::{Clock, ManualClock, Store};
-use kvstore_testkit::Postgres;
+use kvstore_testkit::PostgresServer;
 use kvstore_types::{Condition, Item, Mutation, Outcome, Timestamp, Ttl, WriteBatch};
 
 use crate::postgres_failures::{DEADLINE, cluster, key, run, value};
@@ -15,7 +15,7 @@ const CLOCK_STEP_MICROS: i64 = 20_000_000;
 
 /// A database together with the simulated clock of its machine.
 struct ClockHarness {
-    postgres: Arc<Postgres>,
+    postgres: Arc<PostgresServer>,
     url: String,
     clock: Arc<ManualClock>,
 }
@@ -30,7 +30,7 @@ impl ClockHarness {
     async fn node(&self, reclaim_every: Option<Duration>) -> Arc<dyn Store> {
         let mut config = PostgresConfig::from_url(&self.url).expect("a URL");
         config.reclaim_every = reclaim_every;
-        open_postgres_at(config, self.clock.clone()).await.expect("a store")
+        open_postgres_with_clock(config, self.clock.clone()).await.expect("a store")
     }
 
     fn step_back(&self) {
@@ -38,7 +38,7 @@ impl ClockHarness {
     }
 
     /// Returns the keys of all entries that have not been reclaimed, separated by spaces.
-    fn entries(&self) -> String {
+    fn unreclaimed_keys(&self) -> String {
         let name = self.url.rsplit('/').next().expect("a name");
         self.postgres
             .sql(name, "SELECT string_agg(key, ' ' ORDER BY key) FROM kv WHERE value IS NOT NULL")
@@ -100,15 +100,15 @@ fn sweeper_keeps_live_entries_after_clock_is_set_back() {
         let younger = harness.node(None).await;
         write(&*younger, vec![put_with_ttl("live", 10)]).await;
         write(&*younger, vec![put_with_ttl("short", 1)]).await;
-        assert_eq!(harness.entries(), "before live short");
+        assert_eq!(harness.unreclaimed_keys(), "before live short");
         harness.clock.advance(Duration::from_secs(2));
         let swept = async {
-            while harness.entries().contains("short") {
+            while harness.unreclaimed_keys().contains("short") {
                 kvstore_testkit::pause().await;
             }
         };
         tokio::time::timeout(DEADLINE, swept).await.expect("the older node sweeps");
-        assert_eq!(harness.entries(), "before live");
+        assert_eq!(harness.unreclaimed_keys(), "before live");
     });
 }
 

@@ -11,8 +11,8 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_postgres::{PostgresConfig, open_postgres};
-use kvstore_storage::{Reason, Store, StoreError, StoreState};
-use kvstore_testkit::{Postgres, PostgresOptions, Proxy, SyncMode};
+use kvstore_storage::{RejectionReason, Store, StoreError, StoreState};
+use kvstore_testkit::{PostgresOptions, PostgresServer, Proxy, SyncMode};
 use kvstore_types::{
     Consistency, IdempotencyKey, Item, Key, Mutation, Outcome, Projection, WriteBatch,
 };
@@ -35,8 +35,8 @@ pub(crate) fn run(test: impl Future<Output = ()>) {
 }
 
 /// Returns the PostgreSQL cluster that the tests share.
-pub(crate) async fn cluster() -> Arc<Postgres> {
-    tokio::task::spawn_blocking(Postgres::shared).await.expect("a task").expect("a cluster")
+pub(crate) async fn cluster() -> Arc<PostgresServer> {
+    tokio::task::spawn_blocking(PostgresServer::shared).await.expect("a task").expect("a cluster")
 }
 
 pub(crate) async fn open(url: &str) -> Arc<dyn Store> {
@@ -73,7 +73,7 @@ fn store_survives_database_crash_without_data_loss_or_restart() {
     run(async {
         let options = PostgresOptions { sync_mode: SyncMode::On, ..PostgresOptions::default() };
         let postgres = Arc::new(
-            tokio::task::spawn_blocking(|| Postgres::start(options))
+            tokio::task::spawn_blocking(|| PostgresServer::start(options))
                 .await
                 .expect("a task")
                 .expect("a cluster"),
@@ -104,8 +104,11 @@ fn store_survives_database_crash_without_data_loss_or_restart() {
                 kvstore_testkit::pause().await;
             }
             let server = Arc::clone(&postgres);
-            let done = move || if round == 1 { server.stop() } else { server.kill() };
-            tokio::task::spawn_blocking(done).await.expect("a task").expect("the database stops");
+            let stop_database = move || if round == 1 { server.stop() } else { server.kill() };
+            tokio::task::spawn_blocking(stop_database)
+                .await
+                .expect("a task")
+                .expect("the database stops");
             for writer in writers {
                 write_results.extend(writer.await.expect("a writer"));
             }
@@ -118,7 +121,7 @@ fn store_survives_database_crash_without_data_loss_or_restart() {
                 store.write(put("refused", "x")).await.expect_err("the write is rejected");
             assert_eq!(
                 rejected.rejection_reason(),
-                Some(Reason::DatabaseUnavailable),
+                Some(RejectionReason::DatabaseUnavailable),
                 "{rejected}"
             );
             let server = Arc::clone(&postgres);
@@ -333,11 +336,11 @@ fn restore_does_not_move_the_sequence_back() {
         let allocated = postgres
             .sql(name, "SELECT max(nextval('kv_revision')) FROM generate_series(1, 10)")
             .expect("the query succeeds");
-        let reach_revision_sql = |revision: &str| {
+        let advance_revision_sql = |revision: &str| {
             include_str!("../../src/database/sql/advance_revision.sql").replace("$1", revision)
         };
         assert_eq!(
-            postgres.sql(name, &reach_revision_sql("5")).expect("the query succeeds"),
+            postgres.sql(name, &advance_revision_sql("5")).expect("the query succeeds"),
             "",
             "the sequence does not move back"
         );
@@ -346,7 +349,7 @@ fn restore_does_not_move_the_sequence_back() {
             allocated
         );
         assert_eq!(
-            postgres.sql(name, &reach_revision_sql("70")).expect("the query succeeds"),
+            postgres.sql(name, &advance_revision_sql("70")).expect("the query succeeds"),
             "70"
         );
         assert_eq!(
@@ -387,10 +390,10 @@ fn concurrent_startups_run_each_migration_once() {
 /// A node must not keep serving from old connections to one primary once its new connections reach
 /// another primary.
 #[test]
-fn unfenced_old_primary_is_abandoned_once_new_primary_responds() {
+fn still_running_old_primary_is_abandoned_once_new_primary_responds() {
     run(async {
         let first = Arc::new(
-            tokio::task::spawn_blocking(|| Postgres::start(PostgresOptions::default()))
+            tokio::task::spawn_blocking(|| PostgresServer::start(PostgresOptions::default()))
                 .await
                 .expect("a task")
                 .expect("a database cluster"),

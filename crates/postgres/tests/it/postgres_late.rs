@@ -11,7 +11,7 @@ use std::{
 
 use kvstore_postgres::{PostgresConfig, open_postgres};
 use kvstore_storage::{OpenError, RejectionClass, Store, StoreError};
-use kvstore_testkit::Postgres;
+use kvstore_testkit::PostgresServer;
 use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls};
 
@@ -21,7 +21,7 @@ use crate::postgres_failures::{
 
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-async fn database() -> (Arc<Postgres>, String) {
+async fn database() -> (Arc<PostgresServer>, String) {
     let postgres = cluster().await;
     let url = postgres.create_database().expect("a database");
     (postgres, url)

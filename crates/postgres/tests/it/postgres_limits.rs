@@ -11,8 +11,8 @@ use std::{
 
 use futures_util::future::join_all;
 use kvstore_postgres::{PostgresConfig, open_postgres};
-use kvstore_storage::{OpenError, Reason, StoreState};
-use kvstore_testkit::{Postgres, PostgresOptions, wait_until};
+use kvstore_storage::{OpenError, RejectionReason, StoreState};
+use kvstore_testkit::{PostgresOptions, PostgresServer, wait_until};
 use kvstore_types::{Item, Mutation, Ttl, WriteBatch};
 use tokio::{net::TcpListener, time::timeout};
 
@@ -82,7 +82,8 @@ fn burst_beyond_connection_limit_waits_for_open_connections() {
 #[test]
 fn read_only_primary_serves_reads_and_rejects_writes() {
     run(async {
-        let started = tokio::task::spawn_blocking(|| Postgres::start(PostgresOptions::default()));
+        let started =
+            tokio::task::spawn_blocking(|| PostgresServer::start(PostgresOptions::default()));
         let postgres = started.await.expect("a task").expect("a cluster");
         let url = postgres.create_database().expect("a database");
         let store = open(&url).await;
@@ -131,7 +132,11 @@ fn read_only_primary_serves_reads_and_rejects_writes() {
             });
             expired.await.expect("the entry expires");
             let error = store.write(put("k", "w")).await.expect_err("the write is rejected");
-            assert_eq!(error.rejection_reason(), Some(Reason::DatabaseReadOnly), "{error}");
+            assert_eq!(
+                error.rejection_reason(),
+                Some(RejectionReason::DatabaseReadOnly),
+                "{error}"
+            );
             wait_for_state(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
             set("off");
             wait_for_state(&*store, StoreState::Ready, Duration::from_secs(10)).await;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use kvstore_postgres::{PostgresConfig, migrate_postgres, open_postgres};
-use kvstore_testkit::{PgBouncer, PoolMode, Postgres, PostgresOptions};
+use kvstore_testkit::{PgBouncer, PoolMode, PostgresOptions, PostgresServer};
 use kvstore_types::{Header, RestoreBatch, RestoreItem, RestoreOutcome, Revision, Timestamp};
 use tokio::{task::spawn_blocking, time::timeout};
 use tokio_postgres::{Client, NoTls};
@@ -151,7 +151,7 @@ fn restore_interrupts_an_autovacuum() {
         let settings = vec![("autovacuum_naptime".into(), "1s".into())];
         let start = move || {
             Arc::new(
-                Postgres::start(PostgresOptions { settings, ..PostgresOptions::default() })
+                PostgresServer::start(PostgresOptions { settings, ..PostgresOptions::default() })
                     .expect("a cluster"),
             )
         };

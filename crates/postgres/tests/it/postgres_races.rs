@@ -8,9 +8,9 @@ use std::sync::{
 
 use bytes::Bytes;
 use kvstore_conformance::START;
-use kvstore_postgres::{Pooling, PostgresConfig, open_postgres_at};
+use kvstore_postgres::{PoolingMode, PostgresConfig, open_postgres_with_clock};
 use kvstore_storage::{ManualClock, RejectionClass, StoreError};
-use kvstore_testkit::Postgres;
+use kvstore_testkit::PostgresServer;
 use kvstore_types::{
     Consistency, Item, KeyRange, Mutation, Outcome, Projection, RangeQuery, Ttl, WriteBatch,
 };
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use tokio_postgres::NoTls;
 
 use crate::{
-    postgres::{LOOK_DISTRIBUTED, pooler},
+    postgres::{FAKE_CITUS_CATALOG, pooler},
     postgres_failures::{
         DEADLINE, FORWARD, HELD, HOLD, MARKER, cluster, key, open, proxy, put, run, value,
     },
@@ -26,7 +26,7 @@ use crate::{
 
 /// Creates a dedicated database in the shared cluster. Returns the cluster, the database's URL and
 /// its name.
-async fn database() -> (Arc<Postgres>, String, String) {
+async fn database() -> (Arc<PostgresServer>, String, String) {
     let postgres = cluster().await;
     let url = postgres.create_database().expect("a database");
     let name = url.rsplit('/').next().expect("a name").to_owned();
@@ -34,7 +34,7 @@ async fn database() -> (Arc<Postgres>, String, String) {
 }
 
 /// Waits until a session in this database is blocked on a row lock.
-async fn wait_for_blocked_session(postgres: &Postgres, database: &str) {
+async fn wait_for_blocked_session(postgres: &PostgresServer, database: &str) {
     let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND \
         wait_event_type = 'Lock'";
     let waits = async {
@@ -47,7 +47,7 @@ async fn wait_for_blocked_session(postgres: &Postgres, database: &str) {
 
 /// Returns SQL that installs a trigger through which another session updates each row just before
 /// it is written, unless the row is locked.
-fn race_trigger_sql(postgres: &Postgres, database: &str) -> String {
+fn race_trigger_sql(postgres: &PostgresServer, database: &str) -> String {
     let connection_string =
         format!("host=127.0.0.1 port={} user=postgres dbname={database}", postgres.port());
     format!(
@@ -86,9 +86,9 @@ fn read_of_locked_row_through_pooler_respects_lock_timeout() {
         let (_postgres, url, name) = database().await;
         let pooler = tokio::task::spawn_blocking(pooler).await.expect("a task").expect("a pooler");
         let mut config = PostgresConfig::from_url(&pooler.url(&name)).expect("a URL");
-        (config.pooling, config.reclaim_every) = (Pooling::Transaction, None);
+        (config.pooling, config.reclaim_every) = (PoolingMode::Transaction, None);
         let clock = Arc::new(ManualClock::at(START));
-        let store = open_postgres_at(config, clock.clone()).await.expect("a store");
+        let store = open_postgres_with_clock(config, clock.clone()).await.expect("a store");
         let ttl = Ttl::from_seconds(1).ok();
         let item = Item {
             key: key("due"),
@@ -131,11 +131,11 @@ fn distributed_page_is_retried_after_deadlock_with_sweeper() {
     run(async {
         let (postgres, url, name) = database().await;
         drop(open(&url).await);
-        postgres.sql(&name, LOOK_DISTRIBUTED).expect("the table is marked as distributed");
+        postgres.sql(&name, FAKE_CITUS_CATALOG).expect("the table is marked as distributed");
         let clock = Arc::new(ManualClock::at(START));
         let mut config = PostgresConfig::from_url(&url).expect("a URL");
         config.reclaim_every = None;
-        let store = open_postgres_at(config, clock.clone()).await.expect("a store");
+        let store = open_postgres_with_clock(config, clock.clone()).await.expect("a store");
         let item = |number| {
             let ttl = Ttl::from_seconds(1).ok();
             Item {
@@ -182,7 +182,7 @@ fn distributed_page_rereads_changed_entries() {
         for name in ["first", MARKER, "gone", "last"] {
             direct.write(put(name, &large("a"))).await.expect("the write succeeds");
         }
-        postgres.sql(&name, LOOK_DISTRIBUTED).expect("the table is marked as distributed");
+        postgres.sql(&name, FAKE_CITUS_CATALOG).expect("the table is marked as distributed");
         let mode = Arc::new(AtomicU8::new(FORWARD));
         let port = proxy(postgres.port(), Arc::clone(&mode)).await;
         let proxied = open(&url.replace(&postgres.port().to_string(), &port.to_string())).await;
@@ -244,7 +244,7 @@ fn page_ends_before_concurrently_rewritten_expired_key() {
         let clock = Arc::new(ManualClock::at(START));
         let mut config = PostgresConfig::from_url(&url).expect("a URL");
         config.reclaim_every = None;
-        let store = open_postgres_at(config, clock.clone()).await.expect("a store");
+        let store = open_postgres_with_clock(config, clock.clone()).await.expect("a store");
         let item = |(name, ttl)| Item {
             key: key(name),
             mutation: Mutation::Put { value: "1".into(), ttl },
@@ -303,7 +303,7 @@ fn page_ends_before_expired_keys_that_include_a_locked_row() {
         let clock = Arc::new(ManualClock::at(START));
         let mut config = PostgresConfig::from_url(&url).expect("a URL");
         config.reclaim_every = None;
-        let store = open_postgres_at(config, clock.clone()).await.expect("a store");
+        let store = open_postgres_with_clock(config, clock.clone()).await.expect("a store");
         for thousand in 0..3 {
             let ttl = Ttl::from_seconds(1).ok();
             let item = |number| {
@@ -337,9 +337,9 @@ fn page_ends_before_expired_keys_that_include_a_locked_row() {
             Some("due-1999"),
             "the page ends at the last key that was confirmed as expired"
         );
-        let error = page(true)
-            .await
-            .expect_err("the locked row is in the first group that must be confirmed as expired");
+        let error = page(true).await.expect_err(
+            "the locked row is in the first chunk of keys that must be confirmed as expired",
+        );
         assert!(
             matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),
             "{error}"

@@ -21,7 +21,7 @@ async fn open(
     open_postgres(config).await.expect("a store")
 }
 
-async fn is_replayed(store: &dyn Store, number: usize) -> bool {
+async fn write_is_replayed(store: &dyn Store, number: usize) -> bool {
     let item = Item {
         key: Key::new("key").expect("a key"),
         mutation: Mutation::Put { value: "x".into(), ttl: None },
@@ -52,7 +52,7 @@ async fn oldest_idempotency_records_are_evicted_over_budget() {
     let store = open(&url, None, u64::MAX >> 1).await;
     for number in 0..RECORDS {
         assert!(
-            !is_replayed(&*store, number).await,
+            !write_is_replayed(&*store, number).await,
             "write {number} is the first with its idempotency key"
         );
     }
@@ -70,7 +70,7 @@ async fn oldest_idempotency_records_are_evicted_over_budget() {
     tokio::time::timeout(DEADLINE, evicted).await.expect("records are deleted");
     let left = count();
     assert!((1..RECORDS / 2).contains(&left), "{left} of {RECORDS} records remain");
-    assert!(is_replayed(&*store, RECORDS - 1).await, "the newest record is kept");
-    assert!(!is_replayed(&*store, 0).await, "the oldest record was deleted");
+    assert!(write_is_replayed(&*store, RECORDS - 1).await, "the newest record is kept");
+    assert!(!write_is_replayed(&*store, 0).await, "the oldest record was deleted");
     store.shutdown().await.expect("a clean shutdown");
 }

@@ -3,9 +3,9 @@
 
 use std::{collections::HashSet, process::Command, sync::Arc};
 
-use kvstore_postgres::{Pooling, PostgresConfig, open_postgres};
+use kvstore_postgres::{PoolingMode, PostgresConfig, open_postgres};
 use kvstore_storage::Store;
-use kvstore_testkit::{Postgres, PostgresOptions};
+use kvstore_testkit::{PostgresOptions, PostgresServer};
 use kvstore_types::Outcome;
 use tokio::{task::spawn_blocking, time::timeout};
 
@@ -32,7 +32,7 @@ fn lagging_sequence_neither_rejects_writes_nor_reuses_revisions() {
         let url = postgres.create_database().expect("a database");
         let pooler = spawn_blocking(pooler).await.expect("a task").expect("a pooler");
         let mut pooled = PostgresConfig::from_url(&pooler.url(database_name(&url))).expect("a URL");
-        pooled.pooling = Pooling::Transaction;
+        pooled.pooling = PoolingMode::Transaction;
         let nodes =
             [open(&url).await, open(&url).await, open_postgres(pooled).await.expect("a store")];
         let keys: Vec<_> = (0..30).map(|number| format!("key-{number}")).collect();
@@ -67,12 +67,12 @@ fn revisions_increase_after_copying_only_the_entries_table() {
             .sql(database_name(&url), "DELETE FROM kv_meta; ALTER SEQUENCE kv_revision RESTART")
             .expect("only the entries remain");
         let after = write(&*open(&url).await, "another").await;
-        assert!(after > before, "{after} after {before}");
+        assert!(after > before, "revision {after} was assigned after revision {before}");
     });
 }
 
 #[test]
-fn new_database_starts_at_revision_1_and_more_nodes_skip_none() {
+fn new_database_starts_at_revision_1_and_additional_nodes_skip_no_revisions() {
     run(async {
         let url = cluster().await.create_database().expect("a database");
         for expected in 1..4 {
@@ -87,7 +87,7 @@ fn assert_succeeds(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-fn restore(postgres: &Postgres, dump: &std::path::Path, database: &str) {
+fn restore(postgres: &PostgresServer, dump: &std::path::Path, database: &str) {
     assert_succeeds(
         postgres
             .tool("psql")
@@ -122,8 +122,8 @@ fn revisions_are_not_reused_after_a_restore() {
         restore(&postgres, dump.path(), database_name(&other));
         let elsewhere = write(&*open(&other).await, "k").await;
         assert!(elsewhere > lost, "{elsewhere} in another database, after {lost}");
-        // The node keeps running during the restore, so its cached knowledge describes the old
-        // tables.
+        // The node keeps running during the restore, so the sequence that it has verified is the
+        // one that the restore drops.
         restore(&postgres, dump.path(), database_name(&url));
         let in_place = async {
             loop {
@@ -144,7 +144,7 @@ fn revisions_are_not_reused_after_a_restore() {
 fn revisions_are_not_reused_after_failover_to_a_lagging_server() {
     run(async {
         let postgres = spawn_blocking(|| {
-            Arc::new(Postgres::start(PostgresOptions::default()).expect("a cluster"))
+            Arc::new(PostgresServer::start(PostgresOptions::default()).expect("a cluster"))
         })
         .await
         .expect("a task");
@@ -155,6 +155,9 @@ fn revisions_are_not_reused_after_failover_to_a_lagging_server() {
         let lost = write(&*open(&url).await, "k").await;
         let after = write(&*open(&copy.url(database_name(&url))).await, "k").await;
         // The original server was also restarted, so it skipped revisions too.
-        assert!(lost > 1_000_000 && after > lost, "{after} after {lost}");
+        assert!(
+            lost > 1_000_000 && after > lost,
+            "revision {after} was assigned after the lost revision {lost}"
+        );
     });
 }

@@ -4,16 +4,16 @@
 use std::{fs, process::Command};
 
 use kvstore_postgres::{PostgresConfig, migrate_postgres};
-use kvstore_testkit::{Postgres, PostgresOptions, ServerCertificate, TestCa};
+use kvstore_testkit::{PostgresOptions, PostgresServer, ServerCertificate, TestCa};
 
 use crate::postgres_failures::run;
 
-async fn cluster(certificate: ServerCertificate, settings: &[(&str, &str)]) -> Postgres {
+async fn cluster(certificate: ServerCertificate, settings: &[(&str, &str)]) -> PostgresServer {
     let settings =
         settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let options =
         PostgresOptions { certificate: Some(certificate), settings, ..PostgresOptions::default() };
-    tokio::task::spawn_blocking(|| Postgres::start(options))
+    tokio::task::spawn_blocking(|| PostgresServer::start(options))
         .await
         .expect("a task")
         .expect("a cluster")

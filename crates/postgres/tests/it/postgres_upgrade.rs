@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use kvstore_storage::Store;
-use kvstore_testkit::Postgres;
+use kvstore_testkit::PostgresServer;
 use kvstore_types::{
     Consistency, Entry, Item, KeyRange, MediaType, Mutation, Projection, RangeQuery, Value,
     WriteBatch,
@@ -14,7 +14,7 @@ use crate::postgres_failures::{cluster, key, open, run};
 
 /// Writes like a node that does not support media types, which leaves that column unchanged. The
 /// value ends with `padding` extra letters.
-fn write_as_older_node(postgres: &Postgres, database: &str, padding: usize) {
+fn write_as_older_node(postgres: &PostgresServer, database: &str, padding: usize) {
     let update = format!(
         "UPDATE kv SET value = convert_to('no JSON' || repeat('x', {padding}), 'UTF8'), value_len \
          = 7 + {padding}, version = version + 1, prior = revision, revision = \

@@ -1,18 +1,18 @@
 //! Connection commands: `HELLO`, `AUTH`, `SELECT`, `CLIENT`, `READONLY` and `READWRITE`.
 
 use bytes::Bytes;
-use kvstore_service::{Permission, Unauthenticated};
+use kvstore_service::{AuthenticationFailure, Permission};
 use kvstore_types::Consistency;
 
 use super::{info::REDIS_VERSION, subcommands::other_subcommand};
 use crate::{
-    client::{Client, ReplyMode},
-    command::{CommandResult, Context, keyword, split},
-    databases::Database,
+    client::{ClientSettings, ReplyMode},
+    command::{CommandContext, CommandResult, keyword, split},
+    databases::DatabaseNumber,
     error::{CommandError, SYNTAX, display_bytes},
     limits::PATTERN_BYTES_MAX,
     numbers::integer,
-    reply::{Reply, Version},
+    reply::{Reply, RespVersion},
 };
 
 const WRONG_PASSWORD: CommandError =
@@ -21,12 +21,12 @@ const WRONG_PASSWORD: CommandError =
 /// Authenticates the connection. The password is a token, and the user must be `default` or the
 /// token's name.
 fn authenticate(
-    context: &mut Context<'_>,
+    context: &mut CommandContext<'_>,
     user: &[u8],
     password: &[u8],
 ) -> Result<(), CommandError> {
     let caller = match context.node.service.token_cache().caller(Some(password)) {
-        Err(Unauthenticated::Unknown) => return Err(WRONG_PASSWORD),
+        Err(AuthenticationFailure::Unknown) => return Err(WRONG_PASSWORD),
         caller => caller?,
     };
     if user != b"default" && user != caller.name().as_bytes() {
@@ -39,7 +39,7 @@ fn authenticate(
     Ok(())
 }
 
-pub(super) fn auth(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn auth(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     match arguments {
         [_] if context.node.service.token_cache().caller(None).is_ok() => Err(CommandError::text(
             "ERR AUTH <password> called without any password configured for the default user. Are \
@@ -52,11 +52,11 @@ pub(super) fn auth(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRes
     .map(|()| Reply::OK)
 }
 
-pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hello(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let version = match arguments.first().map(|version| integer(version)) {
         None => context.client.version,
-        Some(Some(2)) => Version::Resp2,
-        Some(Some(3)) => Version::Resp3,
+        Some(Some(2)) => RespVersion::Resp2,
+        Some(Some(3)) => RespVersion::Resp3,
         Some(Some(_)) => return Err(CommandError::text("NOPROTO unsupported protocol version")),
         Some(None) => {
             return Err(CommandError::text(
@@ -87,7 +87,7 @@ pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRe
         authenticate(context, user, password)?;
     }
     match context.node.service.token_cache().caller(context.client.token.as_deref()) {
-        Err(Unauthenticated::NoToken | Unauthenticated::Unknown) => {
+        Err(AuthenticationFailure::NoToken | AuthenticationFailure::Unknown) => {
             return Err(CommandError::text(
                 "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
                  HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client \
@@ -111,18 +111,18 @@ pub(super) fn hello(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRe
     ]))
 }
 
-pub(super) fn select(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn select(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([number], _) = split(arguments)?;
-    context.settings_mut().database = Database::parse(number)?;
+    context.settings_mut().database = DatabaseNumber::parse(number)?;
     Ok(Reply::OK)
 }
 
-pub(super) fn readonly(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
+pub(super) fn readonly(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     context.settings_mut().consistency = Consistency::Stale;
     Ok(Reply::OK)
 }
 
-pub(super) fn readwrite(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
+pub(super) fn readwrite(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     context.settings_mut().consistency = Consistency::Linearizable;
     Ok(Reply::OK)
 }
@@ -151,7 +151,7 @@ fn parse_on_off(argument: &[u8]) -> Result<bool, CommandError> {
     }
 }
 
-pub(super) fn client(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     let client = context.settings_mut();
     match (keyword(subcommand).as_str(), arguments) {
@@ -194,9 +194,9 @@ pub(super) fn client(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandR
 
 /// Lists the connections that use the caller's token, or all connections if the caller is an
 /// administrator.
-fn list(context: &Context<'_>, filter: &[Bytes]) -> CommandResult {
+fn list(context: &CommandContext<'_>, filter: &[Bytes]) -> CommandResult {
     let subscribers = context.node.channels.subscriber_ids();
-    let matches_filter: Box<dyn Fn(&Client) -> bool> =
+    let matches_filter: Box<dyn Fn(&ClientSettings) -> bool> =
         match (filter.first().map(|option| keyword(option)).as_deref(), filter) {
             (None, _) => Box::new(|_| true),
             (Some("type"), [_, kind]) => match keyword(kind).as_str() {

@@ -7,7 +7,7 @@ use kvstore_types::{Key, MediaType};
 
 use super::values::read_string;
 use crate::{
-    command::{CommandResult, Context, parse_integer, split},
+    command::{CommandContext, CommandResult, parse_integer, split},
     error::{CommandError, NOT_FINITE, NOT_FLOAT, OVERFLOW},
     hash::is_json,
     numbers::Float,
@@ -30,7 +30,7 @@ pub(crate) fn increment_of(
     })
 }
 
-fn counter(context: &mut Context<'_>, key: &Key) -> Result<TransactionValue, CommandError> {
+fn counter(context: &mut CommandContext<'_>, key: &Key) -> Result<TransactionValue, CommandError> {
     let zero = || TransactionValue {
         bytes: Bytes::from_static(b"0"),
         media_type: Some(MediaType::json()),
@@ -44,7 +44,7 @@ fn digits(content: &TransactionValue) -> &[u8] {
 }
 
 pub(super) fn increment(
-    context: &mut Context<'_>,
+    context: &mut CommandContext<'_>,
     command: &str,
     arguments: &[Bytes],
 ) -> CommandResult {
@@ -57,7 +57,7 @@ pub(super) fn increment(
     Ok(Reply::Integer(sum))
 }
 
-pub(super) fn incrbyfloat(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn incrbyfloat(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, delta], _) = split(arguments)?;
     let key = context.key(name)?;
     let current = counter(context, &key)?;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kvstore_types::{Key, Projection, Timestamp, Ttl};
 
 use crate::{
-    command::{CommandResult, Context, keyword, parse_integer, split},
+    command::{CommandContext, CommandResult, keyword, parse_integer, split},
     error::{CommandError, display_bytes},
     reply::Reply,
 };
@@ -59,7 +59,11 @@ impl Expiration {
     }
 
     /// Sets the key's expiration, or deletes the key if the time has passed.
-    pub(super) fn apply(self, context: &mut Context<'_>, key: &Key) -> Result<(), CommandError> {
+    pub(super) fn apply(
+        self,
+        context: &mut CommandContext<'_>,
+        key: &Key,
+    ) -> Result<(), CommandError> {
         Ok(if self.ttl.is_some() {
             context.view.set_ttl(key, self.ttl)
         } else {
@@ -82,12 +86,12 @@ fn invalid_expire_time(command: &str) -> CommandError {
     format!("ERR invalid expire time in '{command}' command").into()
 }
 
-fn expires_ms(context: &Context<'_>, ttl: Ttl) -> i64 {
+fn expires_ms(context: &CommandContext<'_>, ttl: Ttl) -> i64 {
     ttl.expires_at(context.view.now()).as_micros() / 1_000
 }
 
 pub(super) fn expire(
-    context: &mut Context<'_>,
+    context: &mut CommandContext<'_>,
     command: &str,
     unit: TimeUnit,
     arguments: &[Bytes],
@@ -129,20 +133,24 @@ pub(super) fn expire(
     Ok(applies.into())
 }
 
-pub(super) fn ttl(context: &mut Context<'_>, unit: TimeUnit, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn ttl(
+    context: &mut CommandContext<'_>,
+    unit: TimeUnit,
+    arguments: &[Bytes],
+) -> CommandResult {
     let ([name], _) = split(arguments)?;
     let Some(content) = context.view.get(&context.key(name)?, Projection::Header)? else {
         return Ok(Reply::Integer(-2));
     };
     let Some(ttl) = content.ttl else { return Ok(Reply::Integer(-1)) };
-    // Clamp to zero, because a node's clock may be ahead of its database's clock, and a negative
+    // Clamp to zero, because a node's clock may be ahead of PostgreSQL's clock, and a negative
     // reply means that the key is missing or never expires.
     let millis =
         (expires_ms(context, ttl) - if unit.is_absolute { 0 } else { context.now_ms() }).max(0);
     Ok(Reply::Integer((millis + unit.millis / 2) / unit.millis))
 }
 
-pub(super) fn persist(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn persist(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     let key = context.key(name)?;
     let expires = context.view.ttl_before_write(&key)?.flatten().is_some();

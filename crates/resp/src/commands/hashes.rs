@@ -8,9 +8,9 @@ use kvstore_types::limits::INLINE_VALUE_BYTES_MAX;
 
 use super::{scan, strings::pairs};
 use crate::{
-    command::{CommandResult, Context, parse_integer, split},
+    command::{CommandContext, CommandResult, parse_integer, split},
     error::{CommandError, NOT_FINITE, NOT_FLOAT, OVERFLOW, SYNTAX},
-    hash::{Element, Hash},
+    hash::{HashElement, RedisHash},
     numbers::{Float, integer},
     reply::Reply,
 };
@@ -20,7 +20,7 @@ const NUMBER_BYTES_MAX: usize = 330;
 
 /// Builds the replies of a command that reads a hash, and charges their memory to the reply budget.
 struct HashReplyBuilder<'a, 'b> {
-    context: &'a mut Context<'b>,
+    context: &'a mut CommandContext<'b>,
     /// Whether replies may be slices of the stored value. A large value keeps its memory
     /// reservation for as long as a slice of it exists. A small value has no reservation, so its
     /// elements are copied.
@@ -28,7 +28,7 @@ struct HashReplyBuilder<'a, 'b> {
 }
 
 impl HashReplyBuilder<'_, '_> {
-    fn reply(&mut self, element: Option<Element<'_>>) -> CommandResult {
+    fn reply(&mut self, element: Option<HashElement<'_>>) -> CommandResult {
         self.context.check_deadline()?;
         let Some(element) = element else {
             return self.context.charge(size_of::<Reply>()).map(|()| Reply::Null);
@@ -47,33 +47,33 @@ impl HashReplyBuilder<'_, '_> {
 
     fn replies<'e>(
         &mut self,
-        elements: impl Iterator<Item = Element<'e>>,
+        elements: impl Iterator<Item = HashElement<'e>>,
     ) -> Result<Vec<Reply>, CommandError> {
         elements.map(|element| self.reply(Some(element))).collect()
     }
 }
 
 fn read(
-    context: &mut Context<'_>,
+    context: &mut CommandContext<'_>,
     name: &[u8],
-    command: impl FnOnce(&Hash, &mut HashReplyBuilder<'_, '_>) -> CommandResult,
+    command: impl FnOnce(&RedisHash, &mut HashReplyBuilder<'_, '_>) -> CommandResult,
 ) -> CommandResult {
     let key = context.key(name)?;
-    let open = context.state.hashes.open(context.view, &context.node.reply_budget, &key)?;
+    let cached = context.state.hashes.open(context.view, &context.node.reply_budget, &key)?;
     let result = command(
-        &open.hash,
-        &mut HashReplyBuilder { context, can_slice: open.stored_bytes > INLINE_VALUE_BYTES_MAX },
+        &cached.hash,
+        &mut HashReplyBuilder { context, can_slice: cached.stored_bytes > INLINE_VALUE_BYTES_MAX },
     );
-    context.state.hashes.put_back(key, open);
+    context.state.hashes.put_back(key, cached);
     result
 }
 
 /// Modifies a hash. `added` contains the field names and values that the command may store.
 fn update(
-    context: &mut Context<'_>,
+    context: &mut CommandContext<'_>,
     name: &[u8],
     added: &[Bytes],
-    command: impl FnOnce(&mut Hash) -> CommandResult,
+    command: impl FnOnce(&mut RedisHash) -> CommandResult,
 ) -> CommandResult {
     // A byte needs up to six bytes in JSON, and each string needs quotes and a separator.
     let growth_bytes =
@@ -87,7 +87,11 @@ fn update(
     )
 }
 
-pub(super) fn hset(context: &mut Context<'_>, command: &str, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hset(
+    context: &mut CommandContext<'_>,
+    command: &str,
+    arguments: &[Bytes],
+) -> CommandResult {
     let ([name], added) = split(arguments)?;
     let fields = pairs(command, added)?;
     update(context, name, added, |hash| {
@@ -95,19 +99,19 @@ pub(super) fn hset(context: &mut Context<'_>, command: &str, arguments: &[Bytes]
     })
 }
 
-pub(super) fn hsetnx(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hsetnx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field, value], _) = split(arguments)?;
     update(context, name, arguments, |hash| {
         Ok((hash.get(field).is_none() && hash.set(field, value)).into())
     })
 }
 
-pub(super) fn hget(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hget(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field], _) = split(arguments)?;
     read(context, name, |hash, builder| builder.reply(hash.get(field)))
 }
 
-pub(super) fn hmget(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hmget(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], fields) = split(arguments)?;
     read(context, name, |hash, builder| {
         fields
@@ -118,50 +122,50 @@ pub(super) fn hmget(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRe
     })
 }
 
-pub(super) fn hgetall(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hgetall(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     read(context, name, |hash, builder| builder.replies(hash.pairs().flatten()).map(Reply::Map))
 }
 
-pub(super) fn hkeys(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hkeys(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     read(context, name, |hash, builder| {
         builder.replies(hash.pairs().map(|[field, _]| field)).map(Reply::Array)
     })
 }
 
-pub(super) fn hvals(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hvals(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     read(context, name, |hash, builder| {
         builder.replies(hash.pairs().map(|[_, value]| value)).map(Reply::Array)
     })
 }
 
-pub(super) fn hdel(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], fields) = split(arguments)?;
     update(context, name, &[], |hash| {
         Ok(Reply::count(fields.iter().filter(|field| hash.remove(field)).count()))
     })
 }
 
-pub(super) fn hexists(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hexists(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field], _) = split(arguments)?;
     read(context, name, |hash, _| Ok(hash.get(field).is_some().into()))
 }
 
-pub(super) fn hlen(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hlen(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     read(context, name, |hash, _| Ok(Reply::count(hash.len())))
 }
 
-pub(super) fn hstrlen(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hstrlen(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field], _) = split(arguments)?;
     read(context, name, |hash, _| {
         Ok(Reply::count(hash.get(field).map_or(0, |value| value.bytes().len())))
     })
 }
 
-pub(super) fn hincrby(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hincrby(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field, delta], _) = split(arguments)?;
     let delta = parse_integer(delta)?;
     update(context, name, arguments, |hash| {
@@ -175,7 +179,7 @@ pub(super) fn hincrby(context: &mut Context<'_>, arguments: &[Bytes]) -> Command
     })
 }
 
-pub(super) fn hincrbyfloat(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hincrbyfloat(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field, delta], _) = split(arguments)?;
     let delta = Some(Float::parse(delta).ok_or(NOT_FLOAT)?)
         .filter(|delta| delta.is_finite())
@@ -193,7 +197,7 @@ pub(super) fn hincrbyfloat(context: &mut Context<'_>, arguments: &[Bytes]) -> Co
 }
 
 /// Returns all fields in the first page, as Redis does for small hashes.
-pub(super) fn hscan(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn hscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, cursor], options) = split(arguments)?;
     scan::parse_cursor(cursor)?;
     read(context, name, |hash, builder| {

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use super::{scan, subcommands::other_subcommand};
 use crate::{
     channels::SubscriptionKind,
-    command::{CommandResult, Context, keyword, parse_integer, split},
-    databases::Database,
+    command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    databases::DatabaseNumber,
     error::{CommandError, SYNTAX},
-    keyspace::Count,
+    keyspace::KeyCount,
     reply::Reply,
 };
 
@@ -48,7 +48,7 @@ fn requests_section(arguments: &[Bytes], sections: &[&str]) -> bool {
     })
 }
 
-pub(super) fn info(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let node = context.node;
     let (uptime, memory) = (node.started_at.elapsed().as_secs(), resident_bytes());
     let server = format!(
@@ -95,9 +95,9 @@ pub(super) fn info(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRes
     sections.retain(|(name, _)| {
         arguments.is_empty() || requests_section(arguments, &["all", "everything", "default", name])
     });
-    let counts: Option<Vec<Count>> = match KeyCounts::from_arguments(arguments) {
+    let counts: Option<Vec<KeyCount>> = match KeyCounts::from_arguments(arguments) {
         KeyCounts::Exact => Some(
-            Database::all()
+            DatabaseNumber::all()
                 .map(|database| scan::count(context, database))
                 .collect::<Result<_, _>>()?,
         ),
@@ -106,7 +106,7 @@ pub(super) fn info(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRes
     };
     if let Some(counts) = counts {
         let used = counts.into_iter().enumerate().filter(|(_, count)| count.keys > 0);
-        let lines = used.map(|(number, Count { keys, expiring })| {
+        let lines = used.map(|(number, KeyCount { keys, expiring })| {
             format!("db{number}:keys={keys},expires={expiring},avg_ttl=0\n")
         });
         sections.push(("Keyspace", lines.collect()));
@@ -126,7 +126,7 @@ fn resident_bytes() -> u64 {
 
 /// Reports the uncompressed size of an entry. That size is known without sampling, so `SAMPLES` is
 /// only validated.
-pub(super) fn memory(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn memory(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     let ("usage", [name, options @ ..]) = (&*keyword(subcommand), arguments) else {
         return other_subcommand("memory", subcommand, arguments.len());

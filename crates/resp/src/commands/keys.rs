@@ -6,8 +6,8 @@ use kvstore_types::{Key, Projection};
 
 use super::values::type_name;
 use crate::{
-    command::{CommandResult, Context, keyword, split},
-    databases::Database,
+    command::{CommandContext, CommandResult, keyword, split},
+    databases::DatabaseNumber,
     error::{CommandError, SYNTAX},
     reply::Reply,
 };
@@ -16,7 +16,7 @@ const NO_KEY: CommandError = CommandError::text("ERR no such key");
 const SAME_KEY: CommandError =
     CommandError::text("ERR source and destination objects are the same");
 
-pub(super) fn del(context: &mut Context<'_>, names: &[Bytes]) -> CommandResult {
+pub(super) fn del(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
     let mut deleted = 0;
     for name in names {
         let key = context.key(name)?;
@@ -28,7 +28,7 @@ pub(super) fn del(context: &mut Context<'_>, names: &[Bytes]) -> CommandResult {
     Ok(Reply::Integer(deleted))
 }
 
-pub(super) fn exists(context: &mut Context<'_>, names: &[Bytes]) -> CommandResult {
+pub(super) fn exists(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
     let mut found = 0;
     for name in names {
         found += i64::from(context.view.contains(&context.key(name)?, Permission::Read)?);
@@ -36,7 +36,7 @@ pub(super) fn exists(context: &mut Context<'_>, names: &[Bytes]) -> CommandResul
     Ok(Reply::Integer(found))
 }
 
-pub(super) fn type_of(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn type_of(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     Ok(Reply::status(
         context.view.get(&context.key(name)?, Projection::Full)?.as_ref().map_or("none", type_name),
@@ -53,7 +53,7 @@ enum IfExists {
 /// Copies a value with its type and expiration. Returns `None` if the source does not exist, and
 /// `Some(false)` if the destination is left unchanged.
 fn copy_key(
-    context: &mut Context<'_>,
+    context: &mut CommandContext<'_>,
     from: &Key,
     to: &Key,
     if_exists: IfExists,
@@ -69,7 +69,7 @@ fn copy_key(
 }
 
 fn rename_key(
-    context: &mut Context<'_>,
+    context: &mut CommandContext<'_>,
     from: &Key,
     to: &Key,
     if_exists: IfExists,
@@ -81,37 +81,37 @@ fn rename_key(
     Ok(copied)
 }
 
-pub(super) fn rename(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn rename(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([from, to], _) = split(arguments)?;
     rename_key(context, &context.key(from)?, &context.key(to)?, IfExists::Replace)?
         .map(|_| Reply::OK)
         .ok_or(NO_KEY)
 }
 
-pub(super) fn renamenx(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn renamenx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([from, to], _) = split(arguments)?;
     rename_key(context, &context.key(from)?, &context.key(to)?, IfExists::Keep)?
         .map(Reply::from)
         .ok_or(NO_KEY)
 }
 
-pub(super) fn move_key(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn move_key(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, database], _) = split(arguments)?;
-    let (to, from) = (Database::parse(database)?.key(name)?, context.key(name)?);
+    let (to, from) = (DatabaseNumber::parse(database)?.key(name)?, context.key(name)?);
     if from == to {
         return Err(SAME_KEY);
     }
     Ok((rename_key(context, &from, &to, IfExists::Keep)? == Some(true)).into())
 }
 
-pub(super) fn copy(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn copy(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([from, to], options) = split(arguments)?;
     let (mut database, mut if_exists, mut options) =
         (context.client.database, IfExists::Keep, options.iter());
     while let Some(option) = options.next() {
         match keyword(option).as_str() {
             "replace" => if_exists = IfExists::Replace,
-            "db" => database = Database::parse(options.next().ok_or(SYNTAX)?)?,
+            "db" => database = DatabaseNumber::parse(options.next().ok_or(SYNTAX)?)?,
             _ => return Err(SYNTAX),
         }
     }

@@ -29,7 +29,9 @@ pub(crate) use self::{
     subcommands::{check_subcommand, has_wrong_arity},
 };
 use crate::{
-    command::{CommandKind, CommandResult, CommandSpec, CommandTable, Context, Keys},
+    command::{
+        CommandContext, CommandKind, CommandResult, CommandSpec, CommandTable, KeyPositions,
+    },
     error::CommandError,
     reply::Reply,
 };
@@ -39,7 +41,7 @@ pub(crate) static COMMAND_TABLE: LazyLock<CommandTable> =
 
 macro_rules! commands {
     ($($name:literal $arity:literal $kind:ident $keys:ident $need:ident $handler:expr;)*) => {
-        &[$(CommandSpec { name: $name, arity: $arity, kind: CommandKind::$kind, keys: Keys::$keys, need: ReadRequirement::$need, handler: $handler },)*]
+        &[$(CommandSpec { name: $name, arity: $arity, kind: CommandKind::$kind, keys: KeyPositions::$keys, read_requirement: ReadRequirement::$need, handler: $handler },)*]
     };
 }
 
@@ -146,7 +148,7 @@ const SPECS: &[CommandSpec] = commands! {
     "cluster"      -2 Session  None     Nothing |_, _| Err(CommandError::text("ERR This instance has cluster support disabled"));
 };
 
-fn not_in_transaction(_: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
+fn not_in_transaction(_: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     Err(CommandError::text("ERR Command not allowed inside a transaction"))
 }
 

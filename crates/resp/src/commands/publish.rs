@@ -4,14 +4,14 @@ use bytes::Bytes;
 
 use super::subcommands::other_subcommand;
 use crate::{
-    channels::{SubscriptionKind, channel},
-    command::{CommandResult, Context, keyword, split},
+    channels::{SubscriptionKind, parse_channel},
+    command::{CommandContext, CommandResult, keyword, split},
     error::CommandError,
     glob::Glob,
     reply::Reply,
 };
 
-pub(super) fn publish(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn publish(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, message], _) = split(arguments)?;
     if !context.node.service.has_change_feed() {
         return Err(CommandError::text(
@@ -19,7 +19,7 @@ pub(super) fn publish(context: &mut Context<'_>, arguments: &[Bytes]) -> Command
              has no change feed",
         ));
     }
-    let channel = channel(name)?;
+    let channel = parse_channel(name)?;
     context.view.publish(&channel, message.clone())?;
     Ok(Reply::count(context.node.channels.count_receivers(
         name,
@@ -29,11 +29,12 @@ pub(super) fn publish(context: &mut Context<'_>, arguments: &[Bytes]) -> Command
     )?))
 }
 
-pub(super) fn pubsub(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn pubsub(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     let (channels, caller) = (&context.node.channels, context.view.caller());
-    let may_see =
-        |name: &[u8]| channel(name).is_ok_and(|channel| caller.may_read(channel.permission_key()));
+    let may_see = |name: &[u8]| {
+        parse_channel(name).is_ok_and(|channel| caller.may_read(channel.permission_key()))
+    };
     Ok(match (keyword(subcommand).as_str(), arguments) {
         ("channels", [] | [_]) => {
             let pattern = arguments.first().map_or(Ok(Glob::ALL), |pattern| Glob::new(pattern))?;

@@ -8,13 +8,13 @@ use kvstore_types::{Key, Projection, limits::PAGE_ENTRIES_MAX};
 
 use super::values::type_name;
 use crate::{
-    command::{CommandResult, Context, keyword, parse_integer, split},
-    databases::Database,
+    command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    databases::DatabaseNumber,
     error::{CommandError, SYNTAX},
     glob::Glob,
-    keyspace::Count,
+    keyspace::KeyCount,
     limits::{KEYS_BYTES_MAX, SCAN_KEYS_MIN, SCAN_PAGES_MAX},
-    listing::Listing,
+    listing::KeyListing,
     reply::Reply,
 };
 
@@ -58,8 +58,8 @@ pub(super) fn parse_cursor(argument: &[u8]) -> Result<u64, CommandError> {
 
 /// Passes each key of the next page to `visit`. Returns `false` if there are no more pages.
 fn visit_page(
-    context: &mut Context<'_>,
-    listing: &mut Listing,
+    context: &mut CommandContext<'_>,
+    listing: &mut KeyListing,
     (limit, projection): (usize, Projection),
     mut visit: impl FnMut(&Key, &TransactionValue) -> Result<(), CommandError>,
 ) -> Result<bool, CommandError> {
@@ -76,18 +76,18 @@ fn visit_page(
 
 const KEYS_ONLY: (usize, Projection) = (PAGE_ENTRIES_MAX, Projection::Header);
 
-pub(super) fn scan(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
-    let ([number], options) = split(arguments)?;
-    let (number, options, database) =
-        (parse_cursor(number)?, ScanOptions::parse(options)?, context.client.database);
+pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    let ([cursor], options) = split(arguments)?;
+    let (cursor, options, database) =
+        (parse_cursor(cursor)?, ScanOptions::parse(options)?, context.client.database);
     let unknown = CommandError::text(
         "ERR invalid cursor; it has expired or belongs to another node, so restart the scan with \
          cursor 0",
     );
-    let after = (number != 0)
-        .then(|| context.node.cursors.lock().get(&number).ok_or(unknown))
+    let after = (cursor != 0)
+        .then(|| context.node.cursors.lock().get(&cursor).ok_or(unknown))
         .transpose()?;
-    let mut listing = Listing::new(
+    let mut listing = KeyListing::new(
         context.view.caller(),
         Permission::Read,
         database,
@@ -118,19 +118,24 @@ pub(super) fn scan(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRes
         }
     }
     let next = listing.into_cursor().map_or(0, |key| {
-        let number = rand::random_range(1..CURSOR_LIMIT);
-        context.node.cursors.lock().insert(number, key, 0);
-        number
+        let cursor = rand::random_range(1..CURSOR_LIMIT);
+        context.node.cursors.lock().insert(cursor, key, 0);
+        cursor
     });
     Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(names)]))
 }
 
-pub(super) fn keys(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn keys(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([pattern], _) = split(arguments)?;
     let (pattern, database, deadline) =
         (Glob::new(pattern)?, context.client.database, context.deadline);
-    let mut listing =
-        Listing::new(context.view.caller(), Permission::Read, database, &pattern.prefix(), None)?;
+    let mut listing = KeyListing::new(
+        context.view.caller(),
+        Permission::Read,
+        database,
+        &pattern.prefix(),
+        None,
+    )?;
     let (mut names, mut name_bytes, mut charged) = (Vec::new(), 0, 0);
     while visit_page(context, &mut listing, KEYS_ONLY, |key, _| {
         let name = database.name(key);
@@ -150,9 +155,12 @@ pub(super) fn keys(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRes
     Ok(Reply::Array(names))
 }
 
-pub(super) fn count(context: &mut Context<'_>, database: Database) -> Result<Count, CommandError> {
-    let mut listing = Listing::new(context.view.caller(), Permission::Read, database, "", None)?;
-    let mut count = Count::default();
+pub(super) fn count(
+    context: &mut CommandContext<'_>,
+    database: DatabaseNumber,
+) -> Result<KeyCount, CommandError> {
+    let mut listing = KeyListing::new(context.view.caller(), Permission::Read, database, "", None)?;
+    let mut count = KeyCount::default();
     while visit_page(context, &mut listing, KEYS_ONLY, |_, content| {
         count.keys += 1;
         count.expiring += usize::from(content.ttl.is_some());
@@ -163,8 +171,8 @@ pub(super) fn count(context: &mut Context<'_>, database: Database) -> Result<Cou
 
 /// Appends the keys of the next page to `keys`. Returns `false` if there are no more pages.
 fn collect_page(
-    context: &mut Context<'_>,
-    listing: &mut Listing,
+    context: &mut CommandContext<'_>,
+    listing: &mut KeyListing,
     keys: &mut Vec<Key>,
 ) -> Result<bool, CommandError> {
     visit_page(context, listing, KEYS_ONLY, |key, _| {
@@ -173,13 +181,13 @@ fn collect_page(
     })
 }
 
-pub(super) fn dbsize(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
+pub(super) fn dbsize(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     Ok(Reply::count(count(context, context.client.database)?.keys))
 }
 
-pub(super) fn randomkey(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
+pub(super) fn randomkey(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     let database = context.client.database;
-    let mut listing = Listing::new(context.view.caller(), Permission::Read, database, "", None)?;
+    let mut listing = KeyListing::new(context.view.caller(), Permission::Read, database, "", None)?;
     let mut keys = Vec::new();
     while keys.is_empty() && collect_page(context, &mut listing, &mut keys)? {}
     Ok(keys
@@ -191,24 +199,26 @@ pub(super) fn randomkey(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult
 pub(crate) fn flushed_databases(
     command: &str,
     arguments: &[Bytes],
-    selected: Database,
-) -> Result<Vec<Database>, CommandError> {
+    selected: DatabaseNumber,
+) -> Result<Vec<DatabaseNumber>, CommandError> {
     if arguments.len() > 1
         || arguments.iter().any(|mode| !matches!(keyword(mode).as_str(), "sync" | "async"))
     {
         return Err(SYNTAX);
     }
-    Ok(Database::all().filter(|database| command == "flushall" || *database == selected).collect())
+    Ok(DatabaseNumber::all()
+        .filter(|database| command == "flushall" || *database == selected)
+        .collect())
 }
 
 pub(super) fn flush(
-    context: &mut Context<'_>,
+    context: &mut CommandContext<'_>,
     command: &str,
     arguments: &[Bytes],
 ) -> CommandResult {
     for database in flushed_databases(command, arguments, context.client.database)? {
         let mut listing =
-            Listing::new(context.view.caller(), Permission::Write, database, "", None)?;
+            KeyListing::new(context.view.caller(), Permission::Write, database, "", None)?;
         let mut keys = Vec::new();
         while collect_page(context, &mut listing, &mut keys)? {
             keys.drain(..).try_for_each(|key| context.view.delete(&key))?;

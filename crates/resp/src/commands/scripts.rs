@@ -5,15 +5,15 @@ use kvstore_service::Permission;
 
 use super::subcommands::other_subcommand;
 use crate::{
-    command::{CommandResult, Context, keyword, parse_integer, split},
+    command::{CommandContext, CommandResult, keyword, parse_integer, split},
     error::CommandError,
-    lua::{self, Access},
-    node::Script,
+    lua::{self, ScriptAccess},
+    node::CompiledScript,
     reply::Reply,
 };
 
 /// Rejects a token that cannot access any keys, so that it cannot occupy the script threads.
-fn check_permission(context: &Context<'_>) -> Result<(), CommandError> {
+fn check_permission(context: &CommandContext<'_>) -> Result<(), CommandError> {
     let caller = context.view.caller();
     Ok(caller
         .prefixes(if caller.has(Permission::Write) { Permission::Write } else { Permission::Read })
@@ -22,7 +22,7 @@ fn check_permission(context: &Context<'_>) -> Result<(), CommandError> {
 
 /// Checks the permission for `SCRIPT FLUSH`. All clients of a node share the script cache, so a
 /// token that is limited to some keys must not clear it.
-fn check_flush_permission(context: &Context<'_>) -> Result<(), CommandError> {
+fn check_flush_permission(context: &CommandContext<'_>) -> Result<(), CommandError> {
     let caller = context.view.caller();
     if caller.has(Permission::Admin)
         || caller.prefixes(Permission::Write).is_ok_and(|prefixes| prefixes.contains(&""))
@@ -36,7 +36,10 @@ fn check_flush_permission(context: &Context<'_>) -> Result<(), CommandError> {
 }
 
 /// Compiles a script unless it is cached. Returns its SHA-1 digest and the compiled script.
-fn load(context: &Context<'_>, source: &[u8]) -> Result<(String, Script), CommandError> {
+fn load(
+    context: &CommandContext<'_>,
+    source: &[u8],
+) -> Result<(String, CompiledScript), CommandError> {
     let sha = lua::sha1_hex(source);
     if let Some(script) = context.node.scripts.lock().get(&sha) {
         return Ok((sha, script));
@@ -46,18 +49,22 @@ fn load(context: &Context<'_>, source: &[u8]) -> Result<(String, Script), Comman
     Ok((sha, script))
 }
 
-fn find(context: &Context<'_>, sha: &[u8]) -> Result<(String, Script), CommandError> {
+fn find(
+    context: &CommandContext<'_>,
+    sha: &[u8],
+) -> Result<(String, CompiledScript), CommandError> {
     let sha = String::from_utf8_lossy(sha.get(..41).unwrap_or(sha)).to_ascii_lowercase();
     let script = context.node.scripts.lock().get(&sha);
     Ok((sha, script.ok_or(CommandError::text("NOSCRIPT No matching script. Please use EVAL."))?))
 }
 
-type ScriptLookup = fn(&Context<'_>, &[u8]) -> Result<(String, Script), CommandError>;
+type ScriptLookup =
+    fn(&CommandContext<'_>, &[u8]) -> Result<(String, CompiledScript), CommandError>;
 
 fn run(
-    context: &mut Context<'_>,
+    context: &mut CommandContext<'_>,
     lookup: ScriptLookup,
-    access: Access,
+    access: ScriptAccess,
     arguments: &[Bytes],
 ) -> CommandResult {
     check_permission(context)?;
@@ -68,31 +75,31 @@ fn run(
         .split_at_checked(count)
         .ok_or(CommandError::text("ERR Number of keys can't be greater than number of args"))?;
     let (sha, script) = lookup(context, script)?;
-    let access = if script.is_read_only { Access::Read } else { access };
+    let access = if script.is_read_only { ScriptAccess::Read } else { access };
     lua::run(
         context,
-        &lua::Invocation { sha: &sha, bytecode: &script.bytecode, keys, values },
+        &lua::ScriptInvocation { sha: &sha, bytecode: &script.bytecode, keys, values },
         access,
     )
 }
 
-pub(super) fn eval(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
-    run(context, load, Access::Write, arguments)
+pub(super) fn eval(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    run(context, load, ScriptAccess::Write, arguments)
 }
 
-pub(super) fn evalsha(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
-    run(context, find, Access::Write, arguments)
+pub(super) fn evalsha(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    run(context, find, ScriptAccess::Write, arguments)
 }
 
-pub(super) fn eval_ro(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
-    run(context, load, Access::Read, arguments)
+pub(super) fn eval_ro(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    run(context, load, ScriptAccess::Read, arguments)
 }
 
-pub(super) fn evalsha_ro(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
-    run(context, find, Access::Read, arguments)
+pub(super) fn evalsha_ro(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    run(context, find, ScriptAccess::Read, arguments)
 }
 
-pub(super) fn script(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn script(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     if keyword(subcommand) == "flush" {
         check_flush_permission(context)

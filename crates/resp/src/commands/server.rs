@@ -4,14 +4,16 @@ use bytes::Bytes;
 
 use super::subcommands::other_subcommand;
 use crate::{
-    command::{CommandKind, CommandResult, CommandSpec, Context, Keys, keyword, split},
+    command::{
+        CommandContext, CommandKind, CommandResult, CommandSpec, KeyPositions, keyword, split,
+    },
     error::{CommandError, SYNTAX},
     glob::Glob,
     limits::DATABASES,
     reply::Reply,
 };
 
-pub(super) fn ping(_: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn ping(_: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     match arguments {
         [] => Ok(Reply::status("PONG")),
         [message] => Ok(Reply::Bulk(message.clone())),
@@ -19,18 +21,18 @@ pub(super) fn ping(_: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
     }
 }
 
-pub(super) fn echo(_: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn echo(_: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     Ok(arguments.first().cloned().into())
 }
 
-pub(super) fn time(context: &mut Context<'_>, _: &[Bytes]) -> CommandResult {
+pub(super) fn time(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     let micros = context.view.now().as_micros();
     Ok(Reply::Array(
         [micros / 1_000_000, micros % 1_000_000].map(|part| Reply::bulk(part.to_string())).into(),
     ))
 }
 
-pub(super) fn config(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], patterns) = split(arguments)?;
     let patterns = match (keyword(subcommand).as_str(), patterns) {
         ("get", [_, ..]) => {
@@ -60,7 +62,7 @@ pub(super) fn config(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandR
     ))
 }
 
-pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn command(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let table = context.table;
     let all = || Reply::Array(table.specs.iter().map(command_info).collect());
     let Some((subcommand, arguments)) = arguments.split_first() else { return Ok(all()) };
@@ -99,7 +101,7 @@ pub(super) fn command(context: &mut Context<'_>, arguments: &[Bytes]) -> Command
         ("list", _) => return Err(SYNTAX),
         ("getkeys", [name, rest @ ..]) => {
             match table.find(name).ok_or(CommandError::text("ERR Invalid command specified"))?.1 {
-                spec if spec.keys == Keys::None => {
+                spec if spec.keys == KeyPositions::None => {
                     return Err(CommandError::text("ERR The command has no key arguments"));
                 }
                 spec if !spec.accepts(arguments.len()) => {
@@ -128,15 +130,15 @@ fn command_info(spec: &CommandSpec) -> Reply {
             "noscript",
             matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode),
         ),
-        ("movablekeys", spec.keys == Keys::Counted),
+        ("movablekeys", spec.keys == KeyPositions::Counted),
     ];
     let key_positions = match spec.keys {
-        Keys::None | Keys::Counted => [0, 0, 0],
-        Keys::First => [1, 1, 1],
-        Keys::Second => [2, 2, 1],
-        Keys::FirstTwo => [1, 2, 1],
-        Keys::All => [1, -1, 1],
-        Keys::Pairs => [1, -1, 2],
+        KeyPositions::None | KeyPositions::Counted => [0, 0, 0],
+        KeyPositions::First => [1, 1, 1],
+        KeyPositions::Second => [2, 2, 1],
+        KeyPositions::FirstTwo => [1, 2, 1],
+        KeyPositions::All => [1, -1, 1],
+        KeyPositions::Pairs => [1, -1, 2],
     };
     let flags = Reply::Set(
         flags

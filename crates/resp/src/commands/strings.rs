@@ -10,8 +10,8 @@ use super::{
     values::read_string,
 };
 use crate::{
-    command::{CommandResult, Context, keyword, parse_integer, split},
-    databases::Database,
+    command::{CommandContext, CommandResult, keyword, parse_integer, split},
+    databases::DatabaseNumber,
     error::{CommandError, SYNTAX},
     hash::is_json,
     reply::Reply,
@@ -41,7 +41,7 @@ impl<'a> SetOptions<'a> {
     fn parse(command: &str, arguments: &'a [Bytes]) -> Result<Self, CommandError> {
         let (mut options, mut arguments) = (Self::default(), arguments.iter());
         while let Some(option) = arguments.next() {
-            let mut at =
+            let mut read_time_option =
                 |unit| arguments.next().map(|time| ExpiryOption::At(unit, time)).ok_or(SYNTAX);
             let expiry = match (command, keyword(option).as_str()) {
                 ("set", must_exist @ ("nx" | "xx"))
@@ -56,10 +56,10 @@ impl<'a> SetOptions<'a> {
                 }
                 ("set", "keepttl") => ExpiryOption::Keep,
                 ("getex", "persist") => ExpiryOption::Persist,
-                (_, "ex") => at(EX)?,
-                (_, "px") => at(PX)?,
-                (_, "exat") => at(EXAT)?,
-                (_, "pxat") => at(PXAT)?,
+                (_, "ex") => read_time_option(EX)?,
+                (_, "px") => read_time_option(PX)?,
+                (_, "exat") => read_time_option(EXAT)?,
+                (_, "pxat") => read_time_option(PXAT)?,
                 _ => return Err(SYNTAX),
             };
             options.expiry = match (options.expiry, expiry) {
@@ -81,7 +81,7 @@ impl<'a> SetOptions<'a> {
 pub(crate) fn plain_puts(
     command: &str,
     arguments: &[Bytes],
-    database: Database,
+    database: DatabaseNumber,
     now_ms: i64,
     puts: &mut Vec<Item>,
 ) -> Option<()> {
@@ -124,13 +124,13 @@ pub(super) fn pairs<'a>(
     }
 }
 
-fn value(context: &mut Context<'_>, key: &Key) -> Result<Option<Bytes>, CommandError> {
+fn value(context: &mut CommandContext<'_>, key: &Key) -> Result<Option<Bytes>, CommandError> {
     Ok(context.view.get(key, Projection::Full)?.map(|content| content.bytes))
 }
 
 /// Stores a value according to the options, and returns the reply of `SET`.
 fn store(
-    context: &mut Context<'_>,
+    context: &mut CommandContext<'_>,
     command: &str,
     name: &[u8],
     bytes: &Bytes,
@@ -165,17 +165,17 @@ fn store(
     Ok(previous.unwrap_or(Reply::OK))
 }
 
-pub(super) fn get(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn get(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     Ok(value(context, &context.key(name)?)?.into())
 }
 
-pub(super) fn set(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn set(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, bytes], options) = split(arguments)?;
     store(context, "set", name, bytes, &SetOptions::parse("set", options)?)
 }
 
-pub(super) fn setex(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn setex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, time, bytes], _) = split(arguments)?;
     store(
         context,
@@ -186,7 +186,7 @@ pub(super) fn setex(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRe
     )
 }
 
-pub(super) fn psetex(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn psetex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, time, bytes], _) = split(arguments)?;
     store(
         context,
@@ -197,7 +197,7 @@ pub(super) fn psetex(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandR
     )
 }
 
-pub(super) fn setnx(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn setnx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, bytes], _) = split(arguments)?;
     Ok((store(
         context,
@@ -209,7 +209,7 @@ pub(super) fn setnx(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRe
         .into())
 }
 
-pub(super) fn getset(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn getset(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, bytes], _) = split(arguments)?;
     store(
         context,
@@ -220,7 +220,7 @@ pub(super) fn getset(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandR
     )
 }
 
-pub(super) fn getdel(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn getdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     let key = context.key(name)?;
     let Some(bytes) = value(context, &key)? else { return Ok(Reply::Null) };
@@ -228,7 +228,7 @@ pub(super) fn getdel(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandR
     Ok(Reply::Bulk(bytes))
 }
 
-pub(super) fn getex(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn getex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], options) = split(arguments)?;
     let (options, key) = (SetOptions::parse("getex", options)?, context.key(name)?);
     let Some(content) = context.view.get(&key, Projection::Full)? else { return Ok(Reply::Null) };
@@ -243,7 +243,7 @@ pub(super) fn getex(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandRe
     Ok(Reply::Bulk(content.bytes))
 }
 
-pub(super) fn mget(context: &mut Context<'_>, names: &[Bytes]) -> CommandResult {
+pub(super) fn mget(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
     context.charge(names.len() * size_of::<Reply>())?;
     names
         .iter()
@@ -252,14 +252,14 @@ pub(super) fn mget(context: &mut Context<'_>, names: &[Bytes]) -> CommandResult 
         .map(Reply::Array)
 }
 
-pub(super) fn mset(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn mset(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     for [name, bytes] in pairs("mset", arguments)? {
         store(context, "mset", name, bytes, &SetOptions::default())?;
     }
     Ok(Reply::OK)
 }
 
-pub(super) fn msetnx(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn msetnx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     for [name, _] in pairs("msetnx", arguments)? {
         if context.view.contains(&context.key(name)?, Permission::Write)? {
             return Ok(false.into());
@@ -268,12 +268,12 @@ pub(super) fn msetnx(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandR
     mset(context, arguments).map(|_| true.into())
 }
 
-pub(super) fn strlen(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn strlen(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     Ok(Reply::count(value(context, &context.key(name)?)?.map_or(0, |bytes| bytes.len())))
 }
 
-pub(super) fn getrange(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn getrange(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, start, end], _) = split(arguments)?;
     let (start, end) = (parse_integer(start)?, parse_integer(end)?);
     let bytes = value(context, &context.key(name)?)?.unwrap_or_default();
@@ -289,14 +289,14 @@ pub(super) fn getrange(context: &mut Context<'_>, arguments: &[Bytes]) -> Comman
     }))
 }
 
-pub(super) fn append(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn append(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, bytes], _) = split(arguments)?;
     let key = context.key(name)?;
     let previous = read_string(context, &key)?.unwrap_or_default();
     overwrite(context, &key, &previous, previous.bytes.len(), bytes)
 }
 
-pub(super) fn setrange(context: &mut Context<'_>, arguments: &[Bytes]) -> CommandResult {
+pub(super) fn setrange(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, offset, bytes], _) = split(arguments)?;
     let offset = usize::try_from(parse_integer(offset)?)
         .map_err(|_| CommandError::text("ERR offset is out of range"))?;
@@ -312,7 +312,7 @@ pub(super) fn setrange(context: &mut Context<'_>, arguments: &[Bytes]) -> Comman
 /// Writes `bytes` into a value at `offset`, padding the value with zeros if needed. Returns the new
 /// length.
 fn overwrite(
-    context: &mut Context<'_>,
+    context: &mut CommandContext<'_>,
     key: &Key,
     previous: &TransactionValue,
     offset: usize,

@@ -4,7 +4,7 @@ use kvstore_service::TransactionValue;
 use kvstore_types::{Key, Projection};
 
 use crate::{
-    command::Context,
+    command::CommandContext,
     error::{CommandError, WRONG_TYPE},
     hash::is_hash,
 };
@@ -15,7 +15,7 @@ pub(super) fn type_name(content: &TransactionValue) -> &'static str {
 
 /// Reads a string that a command is about to edit. Fails with `WRONGTYPE` if the value is a hash.
 pub(super) fn read_string(
-    context: &mut Context<'_>,
+    context: &mut CommandContext<'_>,
     key: &Key,
 ) -> Result<Option<TransactionValue>, CommandError> {
     match context.view.get(key, Projection::Full)? {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kvstore_service::Budget;
 use mlua::{Lua, Table, Value};
 
-use super::quota::{ELEMENT_BYTES, Quota};
+use super::quota::{ELEMENT_BYTES, ScriptQuota};
 use crate::{
     command::CommandResult,
     error::{CommandError, REPLY_TOO_LARGE, TIMED_OUT},
@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Converts a command's reply to a Lua value.
-pub(super) fn to_lua(lua: &Lua, quota: Quota, reply: Reply) -> mlua::Result<Value> {
+pub(super) fn to_lua(lua: &Lua, quota: ScriptQuota, reply: Reply) -> mlua::Result<Value> {
     let tagged = |tag, text: &[u8]| {
         lua.create_table_from([(tag, quota.create_string(lua, text)?)]).map(Value::Table)
     };
@@ -56,14 +56,14 @@ pub(super) fn format_number(number: f64) -> String {
 /// Copies values out of a script's heap. A script can refer to one string or table many times, so
 /// the copies have a separate size limit and count against the memory budget for as long as the
 /// exporter exists.
-pub(super) struct Exporter<'a> {
-    quota: Quota,
+pub(super) struct LuaValueExporter<'a> {
+    quota: ScriptQuota,
     budget: &'a Budget,
     meter: MemoryMeter,
 }
 
-impl<'a> Exporter<'a> {
-    pub(super) fn new(quota: Quota, budget: &'a Budget) -> Self {
+impl<'a> LuaValueExporter<'a> {
+    pub(super) fn new(quota: ScriptQuota, budget: &'a Budget) -> Self {
         Self { quota, budget, meter: MemoryMeter::default() }
     }
 
@@ -171,18 +171,18 @@ impl<'a> Exporter<'a> {
     fn collection(&mut self, table: &Table, depth: usize) -> CommandResult {
         let mut elements = Vec::new();
         let (source, kind) = match (field(table, "map")?, field(table, "set")?) {
-            (Value::Table(map), _) => (map, Collection::Map),
-            (_, Value::Table(set)) => (set, Collection::Set),
-            _ => (table.clone(), Collection::Array),
+            (Value::Table(map), _) => (map, CollectionKind::Map),
+            (_, Value::Table(set)) => (set, CollectionKind::Set),
+            _ => (table.clone(), CollectionKind::Array),
         };
         for value in kind.values(&source) {
             elements.push(self.reply(&value?, depth)?);
         }
         elements.shrink_to_fit();
         Ok(match kind {
-            Collection::Map => Reply::Map(elements),
-            Collection::Set => Reply::Set(elements),
-            Collection::Array => Reply::Array(elements),
+            CollectionKind::Map => Reply::Map(elements),
+            CollectionKind::Set => Reply::Set(elements),
+            CollectionKind::Array => Reply::Array(elements),
         })
     }
 
@@ -200,13 +200,13 @@ impl<'a> Exporter<'a> {
 }
 
 #[derive(Clone, Copy)]
-enum Collection {
+enum CollectionKind {
     Map,
     Set,
     Array,
 }
 
-impl Collection {
+impl CollectionKind {
     /// Returns the values that make up the reply. The iterator is boxed to keep it out of the
     /// recursive stack frames.
     #[inline(never)]

@@ -11,10 +11,10 @@ use mlua::{
 };
 
 use super::{
-    convert::{Exporter, to_lua},
+    convert::{LuaValueExporter, to_lua},
     json_decode::decode,
-    json_encode::{JsonError, encode},
-    quota::Quota,
+    json_encode::{LuaJsonError, encode},
+    quota::ScriptQuota,
 };
 use crate::{
     command::CommandResult,
@@ -30,7 +30,7 @@ static LIBRARY: LazyLock<[Vec<u8>; 2]> = LazyLock::new(|| {
 });
 
 /// A script with its arguments.
-pub(crate) struct Invocation<'a> {
+pub(crate) struct ScriptInvocation<'a> {
     pub(crate) sha: &'a str,
     pub(crate) bytecode: &'a [u8],
     pub(crate) keys: &'a [Bytes],
@@ -38,7 +38,7 @@ pub(crate) struct Invocation<'a> {
 }
 
 /// The resources that a script can use outside its interpreter.
-pub(super) struct Host<'a> {
+pub(super) struct ScriptHost<'a> {
     /// Runs a command, given as its name and arguments.
     pub(super) call: &'a mut dyn FnMut(&[Bytes]) -> CommandResult,
     pub(super) command_bytes_max: usize,
@@ -48,7 +48,7 @@ pub(super) struct Host<'a> {
 
 /// Why an attempt to run a script ended without a reply.
 #[derive(Debug)]
-pub(super) enum Interruption {
+pub(super) enum ScriptInterruption {
     OutOfMemory,
     Failed(CommandError),
 }
@@ -56,7 +56,7 @@ pub(super) enum Interruption {
 pub(super) struct Interpreter {
     environment: Table,
     runner: Function,
-    quota: Rc<Cell<Quota>>,
+    quota: Rc<Cell<ScriptQuota>>,
     lua: Lua,
 }
 
@@ -67,19 +67,19 @@ impl Interpreter {
             LuaOptions::new(),
         )?;
         lua.set_memory_limit(usize::MAX)?;
-        let quota = Rc::new(Cell::new(Quota { deadline: Instant::now(), heap_bytes: 0 }));
+        let quota = Rc::new(Cell::new(ScriptQuota { deadline: Instant::now(), heap_bytes: 0 }));
         let [for_encode, for_decode, for_interrupt] = [(); 3].map(|()| Rc::clone(&quota));
         let natives = (
-            lua.create_function(|lua, text: LuaString| Quota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes()))))?,
+            lua.create_function(|lua, text: LuaString| ScriptQuota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes()))))?,
             lua.create_function(|_, text: LuaString| {
                 tracing::debug!(text = ?display_bytes(&text.as_bytes()), "log message from a script");
                 Ok(())
             })?,
             lua.create_function(move |lua, (value, depth_max, allows_invalid_numbers): (Value, usize, bool)| {
-                Quota::suspend(lua, || JsonError::into_lua(lua, encode(lua, for_encode.get(), &value, depth_max, allows_invalid_numbers)))
+                ScriptQuota::suspend(lua, || LuaJsonError::into_lua(lua, encode(lua, for_encode.get(), &value, depth_max, allows_invalid_numbers)))
             })?,
             lua.create_function(move |lua, (json, depth_max): (LuaString, usize)| {
-                Quota::suspend(lua, || JsonError::into_lua(lua, decode(lua, for_decode.get(), &json.as_bytes(), depth_max)))
+                ScriptQuota::suspend(lua, || LuaJsonError::into_lua(lua, decode(lua, for_decode.get(), &json.as_bytes(), depth_max)))
             })?,
             Value::NULL,
             TABLE_DEPTH_MAX,
@@ -96,33 +96,35 @@ impl Interpreter {
     /// Runs a script. After an error the interpreter must not be used again.
     pub(super) fn run(
         &self,
-        invocation: &Invocation<'_>,
-        quota: Quota,
-        host: Host<'_>,
-    ) -> Result<Reply, Interruption> {
+        invocation: &ScriptInvocation<'_>,
+        quota: ScriptQuota,
+        host: ScriptHost<'_>,
+    ) -> Result<Reply, ScriptInterruption> {
         self.quota.set(quota);
         let mut fatal = None;
         let result = self.call(invocation, host, &mut fatal);
         match (fatal, result) {
-            (Some(error), _) => Err(Interruption::Failed(error)),
-            (None, Ok(answer)) => answer.map_err(Interruption::Failed),
-            (None, Err(_)) if quota.check_time().is_err() => Err(Interruption::Failed(TIMED_OUT)),
+            (Some(error), _) => Err(ScriptInterruption::Failed(error)),
+            (None, Ok(answer)) => answer.map_err(ScriptInterruption::Failed),
+            (None, Err(_)) if quota.check_time().is_err() => {
+                Err(ScriptInterruption::Failed(TIMED_OUT))
+            }
             // The runner function in `library.luau` returns the script's own errors as values, so
             // any other error comes from a failed allocation.
-            (None, Err(_)) => Err(Interruption::OutOfMemory),
+            (None, Err(_)) => Err(ScriptInterruption::OutOfMemory),
         }
     }
 
     /// Calls the script. If a command is rejected or hits a limit, the error is stored in `fatal`
-    /// and the script is aborted. Otherwise the script could catch the error with `pcall` and
-    /// continue as if the command's key did not exist.
+    /// and the script is aborted. This prevents the script from catching the error with `pcall` and
+    /// continuing as if the command's key did not exist.
     fn call(
         &self,
-        invocation: &Invocation<'_>,
-        host: Host<'_>,
+        invocation: &ScriptInvocation<'_>,
+        host: ScriptHost<'_>,
         fatal: &mut Option<CommandError>,
     ) -> mlua::Result<CommandResult> {
-        let (lua, quota, Host { call, command_bytes_max, budget }) =
+        let (lua, quota, ScriptHost { call, command_bytes_max, budget }) =
             (&self.lua, self.quota.get(), host);
         let chunk =
             lua.load(invocation.bytecode).set_mode(ChunkMode::Binary).set_name("@user_script");
@@ -134,8 +136,8 @@ impl Interpreter {
         let (status, result, line): (LuaString, Value, Option<i64>) = lua.scope(|scope| {
             let command =
                 scope.create_function_mut(|lua, (arguments, count): (Table, usize)| {
-                    Quota::suspend(lua, || {
-                        let mut exporter = Exporter::new(quota, budget);
+                    ScriptQuota::suspend(lua, || {
+                        let mut exporter = LuaValueExporter::new(quota, budget);
                         match exporter
                             .arguments(&arguments, count, command_bytes_max)
                             .and_then(|arguments| call(&arguments))
@@ -154,7 +156,7 @@ impl Interpreter {
             quota.enforce(lua, || self.runner.call((script, command, keys, values)))
         })?;
         match (&*status.as_bytes(), &result) {
-            (b"ok", _) => Ok(Exporter::new(quota, budget).reply(&result, 0)),
+            (b"ok", _) => Ok(LuaValueExporter::new(quota, budget).reply(&result, 0)),
             (b"error", Value::String(text)) => {
                 let position =
                     line.map(|line| format!(", on @user_script:{line}.")).unwrap_or_default();
@@ -178,19 +180,19 @@ mod tests {
 
     /// Runs a script in a new interpreter with `spare_bytes` of memory beyond what the interpreter
     /// itself needs. Every command returns its arguments.
-    fn run(source: &str, keys: &[Bytes], spare_bytes: usize) -> Result<Reply, Interruption> {
+    fn run(source: &str, keys: &[Bytes], spare_bytes: usize) -> Result<Reply, ScriptInterruption> {
         let (interpreter, bytecode) =
             (Interpreter::new().unwrap(), Compiler::new().compile(source).unwrap());
-        let quota = Quota {
+        let quota = ScriptQuota {
             deadline: Instant::now() + Duration::from_secs(600),
             heap_bytes: interpreter.lua.used_memory() + spare_bytes,
         };
         let call = &mut |arguments: &[Bytes]| {
             Ok(Reply::Array(arguments.iter().cloned().map(Reply::Bulk).collect()))
         };
-        let host = Host { call, command_bytes_max: usize::MAX, budget: &Budget::default() };
+        let host = ScriptHost { call, command_bytes_max: usize::MAX, budget: &Budget::default() };
         interpreter.run(
-            &Invocation { sha: "", bytecode: &bytecode, keys, values: keys },
+            &ScriptInvocation { sha: "", bytecode: &bytecode, keys, values: keys },
             quota,
             host,
         )
@@ -221,7 +223,7 @@ mod tests {
             let results = (0..).map(|step| run(source, &keys, step * 4_096));
             let (mut failures, mut successes) = (0, 0);
             for result in results {
-                if matches!(result, Err(Interruption::OutOfMemory)) {
+                if matches!(result, Err(ScriptInterruption::OutOfMemory)) {
                     failures += 1;
                 } else {
                     assert!(format!("{result:?}") == expected, "{source}: {result:?}");

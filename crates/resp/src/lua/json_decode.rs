@@ -5,34 +5,34 @@
 
 use mlua::{Lua, Table, Value};
 
-use super::{json_encode::JsonError, quota::Quota};
+use super::{json_encode::LuaJsonError, quota::ScriptQuota};
 
 pub(super) fn decode(
     lua: &Lua,
-    quota: Quota,
+    quota: ScriptQuota,
     json: &[u8],
     depth_max: usize,
-) -> Result<Value, JsonError> {
-    let mut lexer = Lexer { lua, quota, json, start: 0, end: 0 };
+) -> Result<Value, LuaJsonError> {
+    let mut lexer = JsonLexer { lua, quota, json, start: 0, end: 0 };
     // The stack of open tables. For an object, the entry also has the name of the field that is
     // being read.
     let mut open: Vec<(Table, Option<Value>)> = Vec::new();
     let mut token = lexer.next()?;
     loop {
         let mut value = match token {
-            Token::Scalar(value) => value,
-            Token::Punctuation(bracket @ (b'{' | b'[')) => {
+            JsonToken::Scalar(value) => value,
+            JsonToken::Punctuation(bracket @ (b'{' | b'[')) => {
                 if open.len() >= depth_max {
                     let message = format!(
                         "Found too many nested data structures ({}) at character {}",
                         open.len() + 1,
                         lexer.end
                     );
-                    return Err(JsonError::Invalid(message));
+                    return Err(LuaJsonError::Invalid(message));
                 }
                 let table = lua.create_table()?;
                 match (bracket, lexer.next()?) {
-                    (b'{', Token::Punctuation(b'}')) | (b'[', Token::Punctuation(b']')) => {
+                    (b'{', JsonToken::Punctuation(b'}')) | (b'[', JsonToken::Punctuation(b']')) => {
                         Value::Table(table)
                     }
                     (_, first) => {
@@ -49,17 +49,17 @@ pub(super) fn decode(
         token = loop {
             let Some((table, name)) = open.pop() else {
                 return match lexer.next()? {
-                    Token::End => Ok(value),
+                    JsonToken::End => Ok(value),
                     other => Err(lexer.unexpected("the end", &other)),
                 };
             };
             let is_object = name.is_some();
             name.map_or_else(|| table.raw_push(&value), |name| table.raw_set(name, &value))?;
             match (is_object, lexer.next()?) {
-                (true, Token::Punctuation(b'}')) | (false, Token::Punctuation(b']')) => {
+                (true, JsonToken::Punctuation(b'}')) | (false, JsonToken::Punctuation(b']')) => {
                     value = Value::Table(table)
                 }
-                (_, Token::Punctuation(b',')) => {
+                (_, JsonToken::Punctuation(b',')) => {
                     let first = lexer.next()?;
                     let (name, next) = lexer.element(first, is_object)?;
                     open.push((table, name));
@@ -72,56 +72,56 @@ pub(super) fn decode(
     }
 }
 
-enum Token {
+enum JsonToken {
     Scalar(Value),
     Punctuation(u8),
     End,
     Invalid(&'static str),
 }
 
-struct Lexer<'a> {
+struct JsonLexer<'a> {
     lua: &'a Lua,
-    quota: Quota,
+    quota: ScriptQuota,
     json: &'a [u8],
     /// The position of the last token, or of the error in it.
     start: usize,
     end: usize,
 }
 
-impl Lexer<'_> {
+impl JsonLexer<'_> {
     /// Reads up to the token that starts an element's value. Inside an object, also returns the
     /// field name.
     fn element(
         &mut self,
-        first: Token,
+        first: JsonToken,
         is_in_object: bool,
-    ) -> Result<(Option<Value>, Token), JsonError> {
+    ) -> Result<(Option<Value>, JsonToken), LuaJsonError> {
         match first {
             first if !is_in_object => Ok((None, first)),
-            Token::Scalar(name @ Value::String(_)) => match self.next()? {
-                Token::Punctuation(b':') => Ok((Some(name), self.next()?)),
+            JsonToken::Scalar(name @ Value::String(_)) => match self.next()? {
+                JsonToken::Punctuation(b':') => Ok((Some(name), self.next()?)),
                 other => Err(self.unexpected("colon", &other)),
             },
             other => Err(self.unexpected("object key string", &other)),
         }
     }
 
-    fn unexpected(&self, expected: &str, token: &Token) -> JsonError {
+    fn unexpected(&self, expected: &str, token: &JsonToken) -> LuaJsonError {
         let found = match token {
-            Token::Scalar(Value::String(_)) => "T_STRING",
-            Token::Scalar(Value::Number(_)) => "T_NUMBER",
-            Token::Scalar(Value::Boolean(_)) => "T_BOOLEAN",
-            Token::Scalar(_) => "T_NULL",
-            Token::Punctuation(b'{') => "T_OBJ_BEGIN",
-            Token::Punctuation(b'}') => "T_OBJ_END",
-            Token::Punctuation(b'[') => "T_ARR_BEGIN",
-            Token::Punctuation(b']') => "T_ARR_END",
-            Token::Punctuation(b':') => "T_COLON",
-            Token::Punctuation(_) => "T_COMMA",
-            Token::End => "T_END",
-            Token::Invalid(reason) => reason,
+            JsonToken::Scalar(Value::String(_)) => "T_STRING",
+            JsonToken::Scalar(Value::Number(_)) => "T_NUMBER",
+            JsonToken::Scalar(Value::Boolean(_)) => "T_BOOLEAN",
+            JsonToken::Scalar(_) => "T_NULL",
+            JsonToken::Punctuation(b'{') => "T_OBJ_BEGIN",
+            JsonToken::Punctuation(b'}') => "T_OBJ_END",
+            JsonToken::Punctuation(b'[') => "T_ARR_BEGIN",
+            JsonToken::Punctuation(b']') => "T_ARR_END",
+            JsonToken::Punctuation(b':') => "T_COLON",
+            JsonToken::Punctuation(_) => "T_COMMA",
+            JsonToken::End => "T_END",
+            JsonToken::Invalid(reason) => reason,
         };
-        JsonError::Invalid(format!(
+        LuaJsonError::Invalid(format!(
             "Expected {expected} but found {found} at character {}",
             self.start + 1
         ))
@@ -131,7 +131,7 @@ impl Lexer<'_> {
         self.json.get(self.end..).unwrap_or_default()
     }
 
-    fn next(&mut self) -> mlua::Result<Token> {
+    fn next(&mut self) -> mlua::Result<JsonToken> {
         self.quota.check(self.lua, 0)?;
         self.end += self
             .rest()
@@ -140,21 +140,21 @@ impl Lexer<'_> {
             .count();
         self.start = self.end;
         let (length, token) = match self.rest() {
-            [] | [0, ..] => (0, Token::End),
+            [] | [0, ..] => (0, JsonToken::End),
             [byte @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => {
-                (1, Token::Punctuation(*byte))
+                (1, JsonToken::Punctuation(*byte))
             }
             [b'"', ..] => return self.string(),
-            [b't', b'r', b'u', b'e', ..] => (4, Token::Scalar(Value::Boolean(true))),
-            [b'f', b'a', b'l', b's', b'e', ..] => (5, Token::Scalar(Value::Boolean(false))),
-            [b'n', b'u', b'l', b'l', ..] => (4, Token::Scalar(Value::NULL)),
+            [b't', b'r', b'u', b'e', ..] => (4, JsonToken::Scalar(Value::Boolean(true))),
+            [b'f', b'a', b'l', b's', b'e', ..] => (5, JsonToken::Scalar(Value::Boolean(false))),
+            [b'n', b'u', b'l', b'l', ..] => (4, JsonToken::Scalar(Value::NULL)),
             rest => number(rest),
         };
         self.end += length;
         Ok(token)
     }
 
-    fn string(&mut self) -> mlua::Result<Token> {
+    fn string(&mut self) -> mlua::Result<JsonToken> {
         let mut text = Vec::new();
         self.end += 1;
         let reason = loop {
@@ -164,7 +164,7 @@ impl Lexer<'_> {
             let (length, character) = match self.rest() {
                 [b'"', ..] => {
                     self.end += 1;
-                    return Ok(Token::Scalar(Value::String(
+                    return Ok(JsonToken::Scalar(Value::String(
                         self.quota.create_string(self.lua, &text)?,
                     )));
                 }
@@ -185,13 +185,13 @@ impl Lexer<'_> {
             self.end += length;
         };
         self.start = self.end;
-        Ok(Token::Invalid(reason))
+        Ok(JsonToken::Invalid(reason))
     }
 }
 
 /// Reads a number and returns its length. Like Redis, it also accepts a plus sign, leading zeros,
 /// `inf` and `nan`.
-fn number(json: &[u8]) -> (usize, Token) {
+fn number(json: &[u8]) -> (usize, JsonToken) {
     let length = json
         .iter()
         .take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.'))
@@ -201,9 +201,9 @@ fn number(json: &[u8]) -> (usize, Token) {
         .filter(|text| !text.starts_with(b"."))
         .and_then(|text| std::str::from_utf8(text).ok());
     match (text.and_then(|text| text.parse().ok()), json) {
-        (Some(number), _) => (length, Token::Scalar(Value::Number(number))),
-        (None, [b'+' | b'-' | b'0'..=b'9', ..]) => (0, Token::Invalid("invalid number")),
-        (None, _) => (0, Token::Invalid("invalid token")),
+        (Some(number), _) => (length, JsonToken::Scalar(Value::Number(number))),
+        (None, [b'+' | b'-' | b'0'..=b'9', ..]) => (0, JsonToken::Invalid("invalid number")),
+        (None, _) => (0, JsonToken::Invalid("invalid token")),
     }
 }
 

@@ -2,20 +2,20 @@
 
 use mlua::{Lua, LuaString, Table, Value};
 
-use super::{convert::format_number, quota::Quota};
+use super::{convert::format_number, quota::ScriptQuota};
 
 /// Strings are escaped in chunks of this size, and the quota is checked before each chunk.
 const CHUNK_BYTES: usize = 16 << 10;
 
 /// The reason why a conversion to or from JSON failed.
-pub(super) enum JsonError {
+pub(super) enum LuaJsonError {
     /// An error that the script can catch, with its message.
     Invalid(String),
     /// The script ran out of time or memory.
     Fatal(Box<mlua::Error>),
 }
 
-impl JsonError {
+impl LuaJsonError {
     /// Converts a result to the two values that `library.luau` expects: the value, or nil and a
     /// message.
     pub(super) fn into_lua(
@@ -30,7 +30,7 @@ impl JsonError {
     }
 }
 
-impl From<mlua::Error> for JsonError {
+impl From<mlua::Error> for LuaJsonError {
     fn from(error: mlua::Error) -> Self {
         Self::Fatal(Box::new(error))
     }
@@ -38,28 +38,29 @@ impl From<mlua::Error> for JsonError {
 
 pub(super) fn encode(
     lua: &Lua,
-    quota: Quota,
+    quota: ScriptQuota,
     value: &Value,
     depth_max: usize,
     allows_invalid_numbers: bool,
-) -> Result<Value, JsonError> {
-    let mut encoder = Encoder { lua, quota, depth_max, allows_invalid_numbers, json: Vec::new() };
+) -> Result<Value, LuaJsonError> {
+    let mut encoder =
+        LuaJsonEncoder { lua, quota, depth_max, allows_invalid_numbers, json: Vec::new() };
     encoder.value(value, 0)?;
     Ok(Value::String(quota.create_string(lua, &encoder.json)?))
 }
 
 /// The recursive methods keep their stack frames small, because a document nested a thousand levels
 /// deep must fit on a normal thread stack.
-struct Encoder<'a> {
+struct LuaJsonEncoder<'a> {
     lua: &'a Lua,
-    quota: Quota,
+    quota: ScriptQuota,
     depth_max: usize,
     allows_invalid_numbers: bool,
     json: Vec<u8>,
 }
 
-impl Encoder<'_> {
-    fn value(&mut self, value: &Value, depth: usize) -> Result<(), JsonError> {
+impl LuaJsonEncoder<'_> {
+    fn value(&mut self, value: &Value, depth: usize) -> Result<(), LuaJsonError> {
         let Value::Table(table) = value else { return self.scalar(value) };
         match self.array_length(table, depth + 1)? {
             0 => self.object(table, depth + 1),
@@ -68,7 +69,7 @@ impl Encoder<'_> {
     }
 
     #[inline(never)]
-    fn array(&mut self, table: &Table, length: i64, depth: usize) -> Result<(), JsonError> {
+    fn array(&mut self, table: &Table, length: i64, depth: usize) -> Result<(), LuaJsonError> {
         for index in 1..=length {
             self.json.push(if index == 1 { b'[' } else { b',' });
             self.value(&element(table, index)?, depth)?;
@@ -78,7 +79,7 @@ impl Encoder<'_> {
     }
 
     #[inline(never)]
-    fn object(&mut self, table: &Table, depth: usize) -> Result<(), JsonError> {
+    fn object(&mut self, table: &Table, depth: usize) -> Result<(), LuaJsonError> {
         self.json.push(b'{');
         let mut pairs = table.pairs();
         while let Some(value) = self.next_field(&mut pairs)? {
@@ -93,7 +94,7 @@ impl Encoder<'_> {
     fn next_field(
         &mut self,
         pairs: &mut impl Iterator<Item = mlua::Result<(Value, Value)>>,
-    ) -> Result<Option<Value>, JsonError> {
+    ) -> Result<Option<Value>, LuaJsonError> {
         let Some((name, value)) = pairs.next().transpose()? else { return Ok(None) };
         self.json.extend((self.json.last() != Some(&b'{')).then_some(b','));
         match name {
@@ -114,9 +115,9 @@ impl Encoder<'_> {
     /// Returns the length of a table whose keys are all positive integers, and 0 for any other
     /// table.
     #[inline(never)]
-    fn array_length(&self, table: &Table, depth: usize) -> Result<i64, JsonError> {
+    fn array_length(&self, table: &Table, depth: usize) -> Result<i64, LuaJsonError> {
         if depth > self.depth_max {
-            return Err(JsonError::Invalid(format!(
+            return Err(LuaJsonError::Invalid(format!(
                 "Cannot serialise, excessive nesting ({depth})"
             )));
         }
@@ -135,7 +136,7 @@ impl Encoder<'_> {
     }
 
     #[inline(never)]
-    fn scalar(&mut self, value: &Value) -> Result<(), JsonError> {
+    fn scalar(&mut self, value: &Value) -> Result<(), LuaJsonError> {
         self.check_quota()?;
         let text = match value {
             Value::Nil | Value::LightUserData(_) => "null".into(),
@@ -153,7 +154,7 @@ impl Encoder<'_> {
     }
 
     /// Writes a JSON string. As in Redis, bytes that are not valid UTF-8 are left unchanged.
-    fn string(&mut self, text: &[u8]) -> Result<(), JsonError> {
+    fn string(&mut self, text: &[u8]) -> Result<(), LuaJsonError> {
         self.json.push(b'"');
         for chunk in text.chunks(CHUNK_BYTES) {
             self.check_quota()?;
@@ -182,10 +183,10 @@ impl Encoder<'_> {
 }
 
 #[inline(never)]
-fn element(table: &Table, index: i64) -> Result<Value, JsonError> {
+fn element(table: &Table, index: i64) -> Result<Value, LuaJsonError> {
     Ok(table.raw_get(index)?)
 }
 
-fn unsupported(type_name: &str, reason: &str) -> JsonError {
-    JsonError::Invalid(format!("Cannot serialise {type_name}: {reason}"))
+fn unsupported(type_name: &str, reason: &str) -> LuaJsonError {
+    LuaJsonError::Invalid(format!("Cannot serialise {type_name}: {reason}"))
 }

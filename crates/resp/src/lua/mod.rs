@@ -13,17 +13,17 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use mlua::chunk::Compiler;
 
-pub(crate) use self::interpreter::{Invocation, sha1_hex};
+pub(crate) use self::interpreter::{ScriptInvocation, sha1_hex};
 use self::{
-    interpreter::{Host, Interpreter, Interruption},
-    quota::Quota,
+    interpreter::{Interpreter, ScriptHost, ScriptInterruption},
+    quota::ScriptQuota,
 };
 use crate::{
-    command::{CommandKind, CommandResult, Context},
+    command::{CommandContext, CommandKind, CommandResult},
     commands::has_wrong_arity,
     error::{CommandError, display_bytes},
     limits::{SCRIPT_BYTES_MAX, SCRIPT_HEAPS_BYTES},
-    node::Script,
+    node::CompiledScript,
 };
 
 /// The stack size for Luau's compiler, which recurses once per nesting level of the source, up to
@@ -32,14 +32,14 @@ const COMPILER_STACK_BYTES: usize = 64 << 20;
 
 /// Whether a script may write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+pub(crate) enum ScriptAccess {
     Read,
     Write,
 }
 
 /// Compiles a client's source code. Bytecode is never accepted from a client, because Luau does not
 /// validate it.
-pub(crate) fn compile(source: &[u8]) -> Result<Script, CommandError> {
+pub(crate) fn compile(source: &[u8]) -> Result<CompiledScript, CommandError> {
     if source.len() > SCRIPT_BYTES_MAX {
         return Err(format!("ERR script must not exceed {SCRIPT_BYTES_MAX} bytes").into());
     }
@@ -58,7 +58,7 @@ pub(crate) fn compile(source: &[u8]) -> Result<Script, CommandError> {
             .ok()
     });
     match compiled.ok_or(CommandError::Limit("cannot start a thread to compile the script"))? {
-        Ok(bytecode) => Ok(Script { bytecode: bytecode.into(), is_read_only }),
+        Ok(bytecode) => Ok(CompiledScript { bytecode: bytecode.into(), is_read_only }),
         Err(message) => {
             Err(format!("ERR Error compiling script (new function): user_script:{message}").into())
         }
@@ -108,9 +108,9 @@ thread_local! {
 /// Runs a script. Call this on a thread that may block. Most scripts need little memory, so a
 /// script starts with a small heap and is retried with a larger one if it runs out.
 pub(crate) fn run(
-    context: &mut Context<'_>,
-    invocation: &Invocation<'_>,
-    access: Access,
+    context: &mut CommandContext<'_>,
+    invocation: &ScriptInvocation<'_>,
+    access: ScriptAccess,
 ) -> CommandResult {
     let (node, database) = (context.node, context.client.database);
     let budget_bytes = usize::try_from(node.service.budget().limit()).unwrap_or(usize::MAX);
@@ -122,15 +122,17 @@ pub(crate) fn run(
             .take()
             .map_or_else(Interpreter::new, Ok)
             .map_err(|error| format!("ERR {error}"))?;
-        let (quota, charged) =
-            (Quota { deadline: context.deadline.at, heap_bytes }, context.state.meter.bytes());
+        let (quota, charged) = (
+            ScriptQuota { deadline: context.deadline.at, heap_bytes },
+            context.state.meter.bytes(),
+        );
         let result = context.atomically(|context| {
             let call = &mut |arguments: &[Bytes]| {
                 // The reply to the previous command has already been copied to the script's heap.
                 context.state.meter.release_to(charged);
                 call_command(context, access, arguments)
             };
-            let host = Host {
+            let host = ScriptHost {
                 call,
                 command_bytes_max: node.service.limits().body_bytes_max,
                 budget: &node.reply_budget,
@@ -148,8 +150,8 @@ pub(crate) fn run(
             context.settings_mut().database = database;
         }
         match result {
-            Err(Interruption::OutOfMemory) => {}
-            Err(Interruption::Failed(failure)) => return Err(failure),
+            Err(ScriptInterruption::OutOfMemory) => {}
+            Err(ScriptInterruption::Failed(failure)) => return Err(failure),
             Ok(reply) => {
                 INTERPRETER.set((attempt == 0).then_some(interpreter));
                 return Ok(reply);
@@ -160,7 +162,11 @@ pub(crate) fn run(
 }
 
 /// Implements `redis.call` and `redis.pcall`.
-fn call_command(context: &mut Context<'_>, access: Access, arguments: &[Bytes]) -> CommandResult {
+fn call_command(
+    context: &mut CommandContext<'_>,
+    access: ScriptAccess,
+    arguments: &[Bytes],
+) -> CommandResult {
     let (name, rest) = arguments.split_first().ok_or(CommandError::text(
         "ERR Please specify at least one argument for this redis lib call",
     ))?;
@@ -180,7 +186,7 @@ fn call_command(context: &mut Context<'_>, access: Access, arguments: &[Bytes]) 
     if matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode) {
         return Err(CommandError::text("ERR This Redis command is not allowed from script"));
     }
-    if access == Access::Read && spec.writes() {
+    if access == ScriptAccess::Read && spec.writes() {
         return Err(CommandError::text(
             "ERR Write commands are not allowed from read-only scripts.",
         ));

@@ -12,12 +12,12 @@ use mlua::{Lua, LuaString};
 pub(super) const ELEMENT_BYTES: usize = 16;
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Quota {
+pub(super) struct ScriptQuota {
     pub(super) deadline: Instant,
     pub(super) heap_bytes: usize,
 }
 
-impl Quota {
+impl ScriptQuota {
     /// Runs Lua code under the hard limit.
     pub(super) fn enforce<T>(
         self,

@@ -10,12 +10,12 @@ use std::{
 };
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kvstore_storage::{Reason, Reserved};
+use kvstore_storage::{RejectionReason, ReservedRead};
 use kvstore_types::{Consistency, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX};
 use tokio::{runtime::Handle, time::Instant};
 
 use super::{
-    job::{Attempt, Job, ReadRequirement},
+    job::{GroupAttempt, ReadRequirement, TransactionJob},
     key_locks::{KeyLocks, LockRequest},
     threads::ThreadPools,
     view::TransactionView,
@@ -28,7 +28,7 @@ use crate::{
 #[derive(Clone)]
 pub struct TransactionManager {
     service: Service,
-    pub(super) locks: Arc<KeyLocks<Job>>,
+    pub(super) locks: Arc<KeyLocks<TransactionJob>>,
     pub(super) threads: Arc<ThreadPools>,
 }
 
@@ -42,11 +42,11 @@ impl TransactionManager {
 
     /// Runs groups that hold their locks. Each group is a separate task, so a client that
     /// disconnects does not stop the other jobs.
-    pub(super) fn start(&self, groups: impl IntoIterator<Item = Vec<Job>>) {
+    pub(super) fn start(&self, groups: impl IntoIterator<Item = Vec<TransactionJob>>) {
         for jobs in groups {
             let group = TransactionGroup {
                 transactions: self.clone(),
-                keys: jobs.iter().flat_map(Job::keys).cloned().collect(),
+                keys: jobs.iter().flat_map(TransactionJob::keys).cloned().collect(),
             };
             if let Ok(runtime) = Handle::try_current() {
                 runtime.spawn(group.run(jobs));
@@ -69,10 +69,10 @@ impl Drop for TransactionGroup {
 }
 
 impl TransactionGroup {
-    async fn run(mut self, mut jobs: Vec<Job>) {
-        let is_shared = jobs.len() > 1;
+    async fn run(mut self, mut jobs: Vec<TransactionJob>) {
+        let has_multiple_jobs = jobs.len() > 1;
         let result = self.commit(&mut jobs).await;
-        if is_shared
+        if has_multiple_jobs
             && result
                 .as_ref()
                 .is_err_and(|error| error.may_succeed_in_parts() || error.is_too_large_to_read())
@@ -90,22 +90,22 @@ impl TransactionGroup {
 
     /// Runs the jobs and commits them, retrying until there is no conflict. Jobs that fail or
     /// return to the queue are removed from `jobs`.
-    async fn commit(&mut self, jobs: &mut Vec<Job>) -> Result<(), ServiceError> {
+    async fn commit(&mut self, jobs: &mut Vec<TransactionJob>) -> Result<(), ServiceError> {
         let (mut conflicts, mut snapshot) = (0, None);
         while let Some(caller) = jobs.first().map(|job| Arc::clone(&job.transaction.caller)) {
             let view = match snapshot.take() {
                 Some(view) => view,
                 None => self.read(jobs, Arc::clone(&caller)).await?,
             };
-            let is_shared = jobs.len() > 1;
-            let Attempt { jobs: ran, postponed, batch, torn, is_full } =
+            let has_multiple_jobs = jobs.len() > 1;
+            let GroupAttempt { jobs: ran, postponed, batch, torn, has_reached_limit: is_full } =
                 self.attempt(view, jobs).await?;
             *jobs = ran;
             self.requeue(postponed);
-            if is_shared && is_full {
+            if has_multiple_jobs && is_full {
                 // The limits apply per transaction, so this error makes `run` commit each job
                 // separately.
-                return Err(Reason::MemoryFull.into());
+                return Err(RejectionReason::MemoryFull.into());
             }
             let is_read_only = batch
                 .iter()
@@ -151,7 +151,7 @@ impl TransactionGroup {
     /// them.
     async fn read(
         &self,
-        jobs: &mut [Job],
+        jobs: &mut [TransactionJob],
         caller: Arc<Caller>,
     ) -> Result<TransactionView, ServiceError> {
         let service = &self.transactions.service;
@@ -193,7 +193,7 @@ impl TransactionGroup {
     /// second time. Returns `None` if the store cannot provide such a snapshot.
     async fn snapshot(
         &self,
-        jobs: &mut [Job],
+        jobs: &mut [TransactionJob],
         batch: &WriteBatch,
         caller: Arc<Caller>,
     ) -> Result<Option<TransactionView>, ServiceError> {
@@ -212,11 +212,11 @@ impl TransactionGroup {
             .await
             .map_err(ServiceError::from)
         {
-            Ok(Reserved { value: entries, reservation }) => {
+            Ok(ReservedRead { value: entries, reservation }) => {
                 let mut view = TransactionView::new(service, caller);
                 keys.iter().zip(entries).for_each(|(key, entry)| view.insert(key, entry));
                 view.reservations.push(reservation);
-                view.snapshot_keys = keys.len();
+                view.snapshot_slot_count = keys.len();
                 Ok(Some(view))
             }
             Err(error) if error.is_too_large_to_read() || error.may_succeed_in_parts() => Ok(None),
@@ -227,21 +227,21 @@ impl TransactionGroup {
     async fn attempt(
         &self,
         mut view: TransactionView,
-        jobs: &mut Vec<Job>,
-    ) -> Result<Attempt, ServiceError> {
+        jobs: &mut Vec<TransactionJob>,
+    ) -> Result<GroupAttempt, ServiceError> {
         let pool = if jobs.iter().any(|job| job.transaction.may_block) {
             &self.transactions.threads.blocking
         } else if view.is_heavy(jobs.iter().map(|job| job.transaction.steps).sum()) {
             &self.transactions.threads.heavy_writes
         } else {
-            return Ok(Attempt::run(view, std::mem::take(jobs)));
+            return Ok(GroupAttempt::run(view, std::mem::take(jobs)));
         };
         let thread = pool
             .acquire(jobs.iter().map(|job| job.deadline).max().unwrap_or_else(Instant::now))
             .await?;
         view.runtime = Some(Handle::current());
         let jobs = std::mem::take(jobs);
-        thread.run(move || Attempt::run(view, jobs)).await
+        thread.run(move || GroupAttempt::run(view, jobs)).await
     }
 
     /// Writes the batch and returns the keys whose conditions failed.
@@ -263,12 +263,12 @@ impl TransactionGroup {
     /// Locks the keys that jobs used without declaring them. A job that committed without those
     /// locks could make the lock holder conflict repeatedly. If a job cannot get a lock, it returns
     /// to the queue and this function returns `false`.
-    fn lock_undeclared_keys(&mut self, jobs: &mut Vec<Job>) -> bool {
+    fn lock_undeclared_keys(&mut self, jobs: &mut Vec<TransactionJob>) -> bool {
         if !jobs.iter().any(|job| job.transaction.may_block) {
             return true;
         }
         let mut held: HashSet<Key> = self.keys.iter().cloned().collect();
-        let lacks_lock = |job: &mut Job| {
+        let lacks_lock = |job: &mut TransactionJob| {
             let missing: Vec<Key> =
                 job.usage.keys.iter().filter(|key| !held.contains(*key)).cloned().collect();
             if missing.is_empty() || self.transactions.locks.try_lock(&missing) {
@@ -284,13 +284,13 @@ impl TransactionGroup {
                 .extend(undeclared.into_iter().map(|key| (key, ReadRequirement::Nothing)));
             true
         };
-        let waiting: Vec<Job> = jobs.extract_if(.., lacks_lock).collect();
+        let waiting: Vec<TransactionJob> = jobs.extract_if(.., lacks_lock).collect();
         let has_all = waiting.is_empty();
         self.requeue(waiting);
         has_all
     }
 
-    fn requeue(&self, jobs: Vec<Job>) {
+    fn requeue(&self, jobs: Vec<TransactionJob>) {
         if !jobs.is_empty() {
             self.transactions.start(self.transactions.locks.requeue(jobs));
         }
@@ -298,7 +298,7 @@ impl TransactionGroup {
 }
 
 /// Returns the declared keys that must be read, each with the highest requirement of any job.
-fn read_requirements(jobs: &[Job]) -> HashMap<Key, ReadRequirement> {
+fn read_requirements(jobs: &[TransactionJob]) -> HashMap<Key, ReadRequirement> {
     let mut read_requirements = HashMap::new();
     for (key, need) in jobs
         .iter()
@@ -313,6 +313,6 @@ fn read_requirements(jobs: &[Job]) -> HashMap<Key, ReadRequirement> {
     read_requirements
 }
 
-fn finish(jobs: Vec<Job>, result: &Result<(), ServiceError>) {
+fn finish(jobs: Vec<TransactionJob>, result: &Result<(), ServiceError>) {
     jobs.into_iter().for_each(|job| job.work.finish(result.clone().map(|()| true)));
 }

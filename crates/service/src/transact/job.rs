@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::Reason;
+use kvstore_storage::RejectionReason;
 use kvstore_types::{Key, WriteBatch};
 use tokio::time::Instant;
 
@@ -29,7 +29,7 @@ pub enum ReadRequirement {
 
 /// The properties of a transaction that are known before it runs.
 #[derive(Debug)]
-pub struct Transaction {
+pub struct TransactionSpec {
     /// The session's caller.
     pub caller: Arc<Caller>,
     /// The keys to lock and read before the transaction runs.
@@ -51,9 +51,9 @@ pub(super) trait TransactionWork: Send {
     fn finish(self: Box<Self>, is_committed: Result<bool, ServiceError>);
 }
 
-pub(super) struct Job {
+pub(super) struct TransactionJob {
     pub(super) id: u64,
-    pub(super) transaction: Transaction,
+    pub(super) transaction: TransactionSpec,
     pub(super) work: Box<dyn TransactionWork>,
     /// The deadline for waiting for locks, threads and retries.
     pub(super) deadline: Instant,
@@ -64,8 +64,12 @@ pub(super) struct Job {
     is_slow: bool,
 }
 
-impl Job {
-    pub(super) fn new(id: u64, transaction: Transaction, work: Box<dyn TransactionWork>) -> Self {
+impl TransactionJob {
+    pub(super) fn new(
+        id: u64,
+        transaction: TransactionSpec,
+        work: Box<dyn TransactionWork>,
+    ) -> Self {
         let deadline = Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX);
         Self {
             id,
@@ -79,7 +83,7 @@ impl Job {
     }
 }
 
-impl LockRequest for Job {
+impl LockRequest for TransactionJob {
     fn id(&self) -> u64 {
         self.id
     }
@@ -98,24 +102,24 @@ impl LockRequest for Job {
 }
 
 /// The result of running each job of a group once.
-pub(super) struct Attempt {
+pub(super) struct GroupAttempt {
     /// The jobs whose results depend on the commit.
-    pub(super) jobs: Vec<Job>,
+    pub(super) jobs: Vec<TransactionJob>,
     /// The jobs that did not finish within the group's time limit. They have no effect on the
     /// batch.
-    pub(super) postponed: Vec<Job>,
+    pub(super) postponed: Vec<TransactionJob>,
     /// The batch to commit, or `None` if there is nothing to commit or validate.
     pub(super) batch: Option<WriteBatch>,
     /// Keys that changed while the jobs ran.
     pub(super) torn: Vec<Key>,
     /// Whether a job reached the limit on keys, bytes or memory.
-    pub(super) is_full: bool,
+    pub(super) has_reached_limit: bool,
 }
 
-impl Attempt {
+impl GroupAttempt {
     /// Runs the jobs in order. A job that fails in the store or has waited too long gets its
     /// response immediately.
-    pub(super) fn run(mut view: TransactionView, all: Vec<Job>) -> Self {
+    pub(super) fn run(mut view: TransactionView, all: Vec<TransactionJob>) -> Self {
         // The group holds the locks of all its jobs, so one slow job would delay keys that it does
         // not use.
         let group_deadline =
@@ -125,7 +129,7 @@ impl Attempt {
             let time_limit = group_deadline.filter(|_| job.transaction.may_block);
             let is_timed_out = || time_limit.is_some_and(|limit| Instant::now() >= limit);
             if Instant::now() > job.deadline {
-                job.work.finish(Err(Reason::WriteQueueTimeout.into()));
+                job.work.finish(Err(RejectionReason::WriteQueueTimeout.into()));
                 continue;
             }
             if is_timed_out() && !(jobs.is_empty() && postponed.is_empty()) {
@@ -140,7 +144,7 @@ impl Attempt {
             match view.failure.take() {
                 Some(error) => job.work.finish(Err(error)),
                 None if result.is_err() && is_timed_out() => {
-                    postponed.push(Job { is_slow: true, ..job })
+                    postponed.push(TransactionJob { is_slow: true, ..job })
                 }
                 None => jobs.push(job),
             }
@@ -149,7 +153,7 @@ impl Attempt {
             jobs,
             postponed,
             torn: std::mem::take(&mut view.torn),
-            is_full: view.is_full,
+            has_reached_limit: view.has_reached_limit,
             batch: view.into_batch(),
         }
     }

@@ -188,9 +188,9 @@ impl<J: LockRequest> LockTable<J> {
 mod tests {
     use super::*;
 
-    struct Job(u64, Vec<Key>, JobSpeed);
+    struct TestLockRequest(u64, Vec<Key>, JobSpeed);
 
-    impl LockRequest for Job {
+    impl LockRequest for TestLockRequest {
         fn id(&self) -> u64 {
             self.0
         }
@@ -210,16 +210,19 @@ mod tests {
 
     /// Creates locks in which `held` is locked and the given jobs are waiting. The jobs are
     /// numbered from 0.
-    fn locks(held: &str, waiting: &[(&str, JobSpeed)]) -> KeyLocks<Job> {
+    fn locks(held: &str, waiting: &[(&str, JobSpeed)]) -> KeyLocks<TestLockRequest> {
         let locks = KeyLocks::default();
         assert!(locks.try_lock(&keys(held)));
         for (names, speed) in waiting {
-            assert!(locks.lock(Job(locks.next_id(), keys(names), *speed)).is_none(), "{names}");
+            assert!(
+                locks.lock(TestLockRequest(locks.next_id(), keys(names), *speed)).is_none(),
+                "{names}"
+            );
         }
         locks
     }
 
-    fn ids(groups: &[Vec<Job>]) -> Vec<Vec<u64>> {
+    fn ids(groups: &[Vec<TestLockRequest>]) -> Vec<Vec<u64>> {
         groups.iter().map(|group| group.iter().map(LockRequest::id).collect()).collect()
     }
 

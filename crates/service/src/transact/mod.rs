@@ -14,7 +14,7 @@ mod view;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use kvstore_storage::{Reason, Reserved};
+use kvstore_storage::{RejectionReason, ReservedRead};
 use kvstore_types::{
     Consistency, Item, Key, Mutation, Patch, Projection, Value, WriteBatch,
     limits::{BATCH_ITEMS_MAX, READ_KEYS_MAX},
@@ -25,10 +25,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use self::job::{Job, TransactionWork};
+use self::job::{TransactionJob, TransactionWork};
 pub use self::{
     group::TransactionManager,
-    job::{ReadRequirement, Transaction},
+    job::{ReadRequirement, TransactionSpec},
     slot::TransactionValue,
     threads::ReadPool,
     view::{TransactionView, ViewError},
@@ -52,7 +52,7 @@ impl Session<'_> {
     pub async fn transact<T: Send + 'static, E: Send + 'static>(
         &self,
         transactions: &TransactionManager,
-        transaction: Transaction,
+        transaction: TransactionSpec,
         closure: impl FnMut(&mut TransactionView) -> Result<T, E> + Send + 'static,
     ) -> Result<Option<Result<T, E>>, ViewError> {
         debug_assert!(
@@ -71,7 +71,7 @@ impl Session<'_> {
             self.caller.may_read(key) || self.caller.check_key(Permission::Write, key).is_ok()
         });
         let (reply, mut response) = oneshot::channel();
-        let job = Job::new(
+        let job = TransactionJob::new(
             transactions.locks.next_id(),
             transaction,
             Box::new(ClosureWork { closure, result: None, reply }),
@@ -81,14 +81,14 @@ impl Session<'_> {
         loop {
             if let Ok(result) = timeout_at(deadline, &mut response).await {
                 return Ok(result.unwrap_or_else(|_| {
-                    Err(Reason::StoreFailed
+                    Err(RejectionReason::StoreFailed
                         .outcome_unknown("the transaction was interrupted")
                         .into())
                 })?);
             }
             if let Some(groups) = transactions.locks.withdraw(id) {
                 transactions.start(groups);
-                return Err(ServiceError::from(Reason::WriteQueueTimeout).into());
+                return Err(ServiceError::from(RejectionReason::WriteQueueTimeout).into());
             }
             deadline = Instant::now() + OVERDUE_CHECK_INTERVAL;
         }
@@ -147,7 +147,7 @@ impl Session<'_> {
         items: Vec<Item>,
     ) -> Result<bool, ServiceError> {
         let is_permitted = |item: &Item| {
-            matches!(&item.mutation, Mutation::Put { value, .. } if self.check_value(value.len(), None).is_ok())
+            matches!(&item.mutation, Mutation::Put { value, .. } if self.check_value_size(value.len(), None).is_ok())
                 && item.condition.is_none()
                 && Channel::from_key(&item.key).is_none()
                 && self.caller.check_key(Permission::Write, &item.key).is_ok()
@@ -182,7 +182,7 @@ impl Session<'_> {
         let (keys, _) = self.readable(keys);
         let mut view = TransactionView::new(self, Arc::clone(caller));
         for keys in keys.chunks(READ_KEYS_MAX) {
-            let Reserved { value: entries, reservation } =
+            let ReservedRead { value: entries, reservation } =
                 self.store.read_many(keys, consistency).await?;
             keys.iter().zip(entries).for_each(|(key, entry)| view.insert(key, entry));
             view.reservations.push(reservation);

@@ -35,14 +35,14 @@ pub(super) enum ReadDependency {
 }
 
 /// A pending write, which is the new value or `None` for a delete.
-pub(super) type PendingWrite = Option<TransactionValue>;
+pub(super) type BufferedWrite = Option<TransactionValue>;
 
 pub(super) struct KeySlot {
     pub(super) key: Key,
     /// The stored entry, once it has been read.
     pub(super) stored: Option<Option<Entry>>,
     pub(super) dependency: ReadDependency,
-    pub(super) change: Option<PendingWrite>,
+    pub(super) change: Option<BufferedWrite>,
     /// The number of the last job that used the key.
     pub(super) last_job: usize,
 }

@@ -3,7 +3,7 @@
 
 use std::{num::NonZero, sync::Arc};
 
-use kvstore_storage::Reason;
+use kvstore_storage::RejectionReason;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, timeout_at},
@@ -41,23 +41,23 @@ impl Default for ThreadPools {
         };
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
         Self {
-            blocking: pool(TRANSACTION_THREADS, Reason::WriteQueueTimeout),
-            heavy_writes: pool(TRANSACTION_THREADS, Reason::WriteQueueTimeout),
+            blocking: pool(TRANSACTION_THREADS, RejectionReason::WriteQueueTimeout),
+            heavy_writes: pool(TRANSACTION_THREADS, RejectionReason::WriteQueueTimeout),
             // These reads only use the CPU. More threads would not finish sooner, and each one
             // needs memory.
-            heavy_reads: pool(cores.max(HEAVY_READ_THREADS_MIN), Reason::ReadQueueFull),
-            listings: pool(TRANSACTION_THREADS, Reason::ReadQueueFull),
+            heavy_reads: pool(cores.max(HEAVY_READ_THREADS_MIN), RejectionReason::ReadQueueFull),
+            listings: pool(TRANSACTION_THREADS, RejectionReason::ReadQueueFull),
         }
     }
 }
 
 pub(super) struct ThreadPool {
     permits: Arc<Semaphore>,
-    on_timeout: Reason,
+    on_timeout: RejectionReason,
 }
 
 impl ThreadPool {
-    /// Waits until the deadline for a free thread.
+    /// Waits for a free thread, and fails if none is available by `deadline`.
     pub(super) async fn acquire(&self, deadline: Instant) -> Result<ThreadPermit, ServiceError> {
         let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned()).await;
         Ok(ThreadPermit(permit.ok().and_then(Result::ok).ok_or(self.on_timeout)?))
@@ -78,6 +78,6 @@ impl ThreadPermit {
             let _permit = permit;
             work()
         });
-        Ok(running.await.map_err(|error| Reason::StoreFailed.caused_by(error))?)
+        Ok(running.await.map_err(|error| RejectionReason::StoreFailed.caused_by(error))?)
     }
 }

@@ -5,7 +5,7 @@
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use kvstore_storage::{Budget, Reason, Reservation, Reserved, Store, StoreError};
+use kvstore_storage::{Budget, RejectionReason, Reservation, ReservedRead, Store, StoreError};
 use kvstore_types::{
     Consistency, Entry, Item, Key, Mutation, Page, Projection, RangeQuery, Revision, Timestamp,
     Ttl, WriteBatch,
@@ -13,7 +13,7 @@ use kvstore_types::{
 };
 use tokio::runtime::Handle;
 
-use super::slot::{KeySlot, PendingWrite, ReadDependency, TransactionValue};
+use super::slot::{BufferedWrite, KeySlot, ReadDependency, TransactionValue};
 use crate::{
     Caller, Channel, Permission, Service, ServiceError,
     limits::{INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX},
@@ -52,7 +52,7 @@ pub struct TransactionView {
     written_bytes: usize,
     written_bytes_max: usize,
     /// Whether an access was rejected because of the limit on keys, bytes or memory.
-    pub(super) is_full: bool,
+    pub(super) has_reached_limit: bool,
     caller: Arc<Caller>,
     pub(super) now: Timestamp,
     /// Set if the view is on a blocking thread, in which case undeclared keys are read on first
@@ -63,7 +63,7 @@ pub struct TransactionView {
     /// The keys that changed between reading their header and reading their value.
     pub(super) torn: Vec<Key>,
     /// The number of leading slots that were read from one snapshot.
-    pub(super) snapshot_keys: usize,
+    pub(super) snapshot_slot_count: usize,
     /// The number of the running job. `usage` and `time_limit` belong to that job.
     job: usize,
     pub(super) usage: KeyUsage,
@@ -75,7 +75,7 @@ pub struct TransactionView {
     slot_indexes: HashMap<Key, usize>,
     /// The undo log. For each open savepoint, it contains the earlier pending write of every slot
     /// that has changed since.
-    savepoints: Vec<HashMap<usize, Option<PendingWrite>>>,
+    savepoints: Vec<HashMap<usize, Option<BufferedWrite>>>,
 }
 
 impl TransactionView {
@@ -89,13 +89,13 @@ impl TransactionView {
                 .limits()
                 .body_bytes_max
                 .max(service.limits().value_bytes_max),
-            is_full: false,
+            has_reached_limit: false,
             caller,
             now: service.store_clock(),
             runtime: None,
             failure: None,
             torn: Vec::new(),
-            snapshot_keys: 0,
+            snapshot_slot_count: 0,
             job: 0,
             usage: KeyUsage::default(),
             time_limit: None,
@@ -145,7 +145,7 @@ impl TransactionView {
         projection: Projection,
     ) -> Result<Option<TransactionValue>, ViewError> {
         self.caller.check_key(Permission::Read, key)?;
-        self.content(key, projection, ReadDependency::Revision)
+        self.read_value(key, projection, ReadDependency::Revision)
     }
 
     /// Returns the length of a key's value without reading the value.
@@ -166,7 +166,7 @@ impl TransactionView {
     /// enough, because a conditional write reveals the same information without read permission.
     pub fn contains(&mut self, key: &Key, permission: Permission) -> Result<bool, ViewError> {
         self.caller.check_key(permission, key)?;
-        Ok(self.content(key, Projection::Header, ReadDependency::Presence)?.is_some())
+        Ok(self.read_value(key, Projection::Header, ReadDependency::Presence)?.is_some())
     }
 
     /// Returns the TTL of a key that is about to be written, or `None` if the key does not exist.
@@ -176,7 +176,7 @@ impl TransactionView {
     pub fn ttl_before_write(&mut self, key: &Key) -> Result<Option<Option<Ttl>>, ViewError> {
         self.caller.check_key(Permission::Write, key)?;
         Ok(self
-            .content(key, Projection::Header, ReadDependency::Revision)?
+            .read_value(key, Projection::Header, ReadDependency::Revision)?
             .map(|content| content.ttl))
     }
 
@@ -212,7 +212,7 @@ impl TransactionView {
         self.caller.check_key(Permission::Write, channel.permission_key())?;
         let key =
             channel.message_key(self.slots.len()).filter(|_| self.slots.len() < BATCH_ITEMS_MAX);
-        self.is_full |= key.is_none();
+        self.has_reached_limit |= key.is_none();
         let content = TransactionValue {
             bytes: self.admit(payload)?,
             media_type: None,
@@ -227,7 +227,7 @@ impl TransactionView {
     /// See [`ViewError`].
     pub fn set_ttl(&mut self, key: &Key, ttl: Option<Ttl>) -> Result<(), ViewError> {
         self.caller.check_key(Permission::Write, key)?;
-        match self.content(key, Projection::Full, ReadDependency::Revision)? {
+        match self.read_value(key, Projection::Full, ReadDependency::Revision)? {
             Some(content) => self.store_key(key, TransactionValue { ttl, ..content }),
             None => Ok(()),
         }
@@ -249,13 +249,13 @@ impl TransactionView {
     /// most of the budget, because a retry would fail too.
     pub fn reserve(&mut self, bytes: usize) -> Result<Reservation, ServiceError> {
         self.budget.reserve(bytes as u64).ok_or_else(|| {
-            self.is_full = true;
+            self.has_reached_limit = true;
             let limit = self.budget.limit() / 4 * 3;
             let is_too_large = (self.bytes_read() + self.written_bytes + bytes) as u64 > limit;
             if is_too_large {
                 StoreError::TooLarge { limit }.into()
             } else {
-                Reason::MemoryFull.into()
+                RejectionReason::MemoryFull.into()
             }
         })
     }
@@ -300,7 +300,7 @@ impl TransactionView {
     ) -> Result<Option<Key>, ViewError> {
         self.caller.check_range(Permission::Read, &query.range)?;
         let store = Arc::clone(&self.store);
-        let Reserved { value: Page { entries, next, .. }, reservation: _reservation } =
+        let ReservedRead { value: Page { entries, next, .. }, reservation: _reservation } =
             self.block_on_read(read_page(&*store, query, Consistency::Linearizable))?;
         let is_changed = |key| {
             self.slot_indexes
@@ -350,7 +350,7 @@ impl TransactionView {
     /// Returns `None` if there is nothing to commit or validate, because reads of a single key or
     /// from a single snapshot are already linearizable.
     pub(super) fn into_batch(self) -> Option<WriteBatch> {
-        let is_snapshot = self.slots.len() == self.snapshot_keys;
+        let is_snapshot = self.slots.len() == self.snapshot_slot_count;
         let items: Vec<Item> = self.slots.into_iter().filter_map(KeySlot::into_item).collect();
         let needs_nothing = (is_snapshot || items.len() == 1)
             && items.iter().all(|item| item.mutation == Mutation::Check);
@@ -368,7 +368,7 @@ impl TransactionView {
             self.slot_indexes.insert(key.clone(), index);
             self.slots.push(KeySlot::new(key.clone(), None));
         }
-        self.is_full |= index == self.slots.len();
+        self.has_reached_limit |= index == self.slots.len();
         let slot = self.slots.get_mut(index).ok_or(ViewError::TooManyKeys)?;
         if std::mem::replace(&mut slot.last_job, self.job) != self.job
             && !messages::is_reserved(key.as_str())
@@ -399,13 +399,13 @@ impl TransactionView {
         Ok(if bytes > INLINE_VALUE_BYTES_MAX { self.reserve(bytes)?.attach(value) } else { value })
     }
 
-    fn change(&mut self, key: &Key, change: PendingWrite) -> Result<(), ViewError> {
+    fn change(&mut self, key: &Key, change: BufferedWrite) -> Result<(), ViewError> {
         let (written_bytes, limit) = (self.written_bytes, self.written_bytes_max);
         let (index, slot) = self.slot(key)?;
         let written_bytes =
             written_bytes - bytes_of(slot.change.as_ref()) + bytes_of(Some(&change));
         if written_bytes > limit {
-            self.is_full = true;
+            self.has_reached_limit = true;
             return Err(ViewError::TooManyBytes(limit));
         }
         let before = slot.change.replace(change);
@@ -416,7 +416,7 @@ impl TransactionView {
         Ok(())
     }
 
-    fn content(
+    fn read_value(
         &mut self,
         key: &Key,
         projection: Projection,
@@ -458,6 +458,6 @@ impl TransactionView {
     }
 }
 
-fn bytes_of(change: Option<&PendingWrite>) -> usize {
+fn bytes_of(change: Option<&BufferedWrite>) -> usize {
     change.and_then(Option::as_ref).map_or(0, |content| content.bytes.len())
 }

@@ -4,7 +4,7 @@
 use crate::position::Position;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
+pub struct CheckFinding {
     /// The part of the store, or the file, in which the problem was found.
     pub location: String,
     /// The raw key of the affected record, which may contain arbitrary bytes.
@@ -24,7 +24,7 @@ pub struct CheckProgress {
 /// Receives reports while a check runs. A check can take a long time, so results are reported as
 /// they are found.
 pub trait CheckObserver {
-    fn finding(&mut self, finding: Finding);
+    fn finding(&mut self, finding: CheckFinding);
     /// Reports useful information that does not indicate corruption.
     fn note(&mut self, note: String);
     /// Reports progress. This is called frequently.

@@ -11,12 +11,12 @@ use crate::{
 };
 
 #[derive(Default)]
-pub(super) struct Columns {
+pub(super) struct ExportColumns {
     names: Vec<String>,
     positions: HashMap<String, usize>,
 }
 
-impl Columns {
+impl ExportColumns {
     pub(super) fn from_names(names: Vec<String>) -> Self {
         let positions = names.iter().cloned().zip(0..).collect();
         Self { names, positions }

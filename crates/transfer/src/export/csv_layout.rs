@@ -8,7 +8,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use csv::{QuoteStyle, Terminator, WriterBuilder};
 
 use super::{
-    columns::Columns,
+    columns::ExportColumns,
     line::{ExportLine, LineContent},
 };
 use crate::{
@@ -32,7 +32,7 @@ pub(super) struct CsvLayout {
     pub(super) decimal: DecimalSeparator,
     /// Whether the file starts with a byte order mark.
     pub(super) has_bom: bool,
-    pub(super) columns: Option<Columns>,
+    pub(super) columns: Option<ExportColumns>,
 }
 
 impl CsvLayout {
@@ -45,7 +45,7 @@ impl CsvLayout {
         cells.extend(self.fields().iter().map(|name| {
             let lower = name.to_lowercase();
             if lower == "key" || lower.starts_with(RESERVED_PREFIX) {
-                EscapedCell::from_literal(name)
+                EscapedCell::with_leading_escape(name)
             } else {
                 EscapedCell::from_text(name)
             }
@@ -60,7 +60,7 @@ impl CsvLayout {
     pub(super) fn write_row(&self, line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
         let ExportLine { key, content, content_type, expires_at } = ExportLine::parse(line)?;
         let mut guard = GuardColumn { hints: Vec::new(), lists_escapes: self.columns.is_none() };
-        let mut cells = vec![guard.key(&key)];
+        let mut cells = vec![guard.key_cell(&key)];
         if let Some((fields, field_hints)) = self.field_cells(&content) {
             cells.extend(fields);
             cells.extend([String::new(), String::new(), String::new()]);
@@ -68,18 +68,16 @@ impl CsvLayout {
         } else {
             cells.resize(1 + self.fields().len(), String::new());
             let content = spreadsheet_safe(content);
-            cells.push(guard.value(&content, self.decimal));
+            cells.push(guard.value_cell(&content, self.decimal));
             cells.push(if matches!(content, LineContent::Base64(_)) {
                 "base64".to_owned()
             } else {
                 String::new()
             });
-            cells.push(
-                guard.cell(
-                    "content_type",
-                    EscapedCell::from_text(&content_type.unwrap_or_default()),
-                ),
-            );
+            cells.push(guard.record_escapes(
+                "content_type",
+                EscapedCell::from_text(&content_type.unwrap_or_default()),
+            ));
         }
         cells.push(expires_at.unwrap_or_default());
         cells.push(EscapedCell::from_json(&guard.hints.join(" ")).text);
@@ -88,7 +86,7 @@ impl CsvLayout {
     }
 
     fn fields(&self) -> &[String] {
-        self.columns.as_ref().map_or(&[], Columns::names)
+        self.columns.as_ref().map_or(&[], ExportColumns::names)
     }
 
     /// Returns one cell per document field, plus any hints for the `guard` column. Returns `None`
@@ -101,8 +99,8 @@ impl CsvLayout {
         let mut cells = vec![None; columns.names().len()];
         let mut field_hints = Vec::new();
         for (name, member) in &fields {
-            let cell =
-                field::write(member.get(), self.decimal).filter(|cell| !is_too_long(&cell.text))?;
+            let cell = field::to_cell(member.get(), self.decimal)
+                .filter(|cell| !is_too_long(&cell.text))?;
             if cell.needs_hint {
                 field_hints.push((name.as_str(), member.get()));
             }
@@ -133,38 +131,38 @@ impl CsvLayout {
 struct GuardColumn {
     hints: Vec<String>,
     /// Whether the hints name the cells that were escaped with an apostrophe. This is unnecessary
-    /// with `--columns`, because an import of that layout treats every apostrophe that could be an
-    /// escape as one.
+    /// with `--columns`, because an import of that layout removes every apostrophe that could be an
+    /// escape, without consulting the hints.
     lists_escapes: bool,
 }
 
 impl GuardColumn {
-    fn key(&mut self, key: &str) -> String {
+    fn key_cell(&mut self, key: &str) -> String {
         if is_number(key) && survives_spreadsheet(key) && !key.contains(['-', '.']) {
             return key.to_owned();
         }
-        let cell = self.cell(
+        let cell = self.record_escapes(
             "key",
             if key.trim() == key {
                 EscapedCell::from_text(key)
             } else {
-                EscapedCell::from_literal(key)
+                EscapedCell::with_leading_escape(key)
             },
         );
         self.hints.extend(key.contains('\r').then(|| format!("key-length:{}", utf16_length(key))));
         cell
     }
 
-    fn value(&mut self, content: &LineContent, decimal: DecimalSeparator) -> String {
+    fn value_cell(&mut self, content: &LineContent, decimal: DecimalSeparator) -> String {
         let (text, cell) = match content {
             LineContent::Document(document) if is_number(document.trim_ascii()) => {
                 let number = document.trim_ascii();
                 self.hints
                     .extend((!survives_spreadsheet(number)).then(|| format!("value:{number}")));
-                return decimal.write(number);
+                return decimal.format_number(number);
             }
             LineContent::Text(text) if is_quantity(text) => {
-                let cell = decimal.write(text);
+                let cell = decimal.format_number(text);
                 self.hints.extend(
                     (!survives_spreadsheet(text) || cell != *text).then(|| format!("value:{text}")),
                 );
@@ -175,13 +173,13 @@ impl GuardColumn {
                 (text, EscapedCell::from_text(text))
             }
         };
-        let cell = self.cell("value", cell);
+        let cell = self.record_escapes("value", cell);
         self.hints
             .extend(is_too_long(&cell).then(|| format!("value-length:{}", utf16_length(text))));
         cell
     }
 
-    fn cell(&mut self, name: &str, cell: EscapedCell) -> String {
+    fn record_escapes(&mut self, name: &str, cell: EscapedCell) -> String {
         self.hints.extend((self.lists_escapes && cell.has_leading_escape).then(|| name.to_owned()));
         self.hints.extend(
             (self.lists_escapes && cell.has_inner_escapes).then(|| format!("{name}-inner")),

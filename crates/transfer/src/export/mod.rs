@@ -28,22 +28,22 @@ use tokio::task::spawn_blocking;
 
 pub use self::paging::PassOutcome;
 use self::{
-    columns::Columns,
+    columns::ExportColumns,
     csv_layout::CsvLayout,
     paging::PageFetcher,
     partial_file::{PartialFile, StartMode},
-    sink::{EntryFormat, ExportSink, ExportTarget},
+    sink::{ExportEntryFormat, ExportSink, ExportTarget},
     state::{ExportCheckpoint, ExportPlan},
 };
 use crate::{
     amount::ProgressTotal, compression::Compression, frontend::Frontend, retry::OutageTracker,
-    table::Dialect, wording,
+    table::CsvDialect, wording,
 };
 
-/// The options of an export. Call [`Export::validate`], [`Export::open_destination`] and
-/// [`Export::run`] in that order.
+/// The options of an export. Call [`ExportOptions::validate`], [`ExportOptions::open_destination`]
+/// and [`ExportOptions::run`] in that order.
 #[derive(Debug)]
-pub struct Export {
+pub struct ExportOptions {
     /// The output file. `None` or `-` selects standard output.
     pub file: Option<PathBuf>,
     pub prefix: Option<String>,
@@ -51,10 +51,10 @@ pub struct Export {
     pub start: Option<Key>,
     /// The last key of the range, inclusive.
     pub end: Option<Key>,
-    pub format: Format,
+    pub format: ExportFormat,
     /// Writes one CSV column for each member of the JSON documents.
     pub columns: bool,
-    pub dialect: Dialect,
+    pub dialect: CsvDialect,
     /// Starts a CSV file with a byte order mark.
     pub bom: bool,
     /// Removes line breaks from JSON documents instead of encoding them as base64.
@@ -73,31 +73,31 @@ pub struct Export {
 
 /// The format of an export's output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+pub enum ExportFormat {
     Ndjson,
     Csv,
 }
 
-impl Export {
+impl ExportOptions {
     /// Checks that the options are compatible with the format.
     ///
     /// # Errors
     /// Fails if an option does not apply to the format.
     pub fn validate(&self) -> anyhow::Result<()> {
-        let has_csv_option = self.columns || self.bom || self.dialect != Dialect::default();
+        let has_csv_option = self.columns || self.bom || self.dialect != CsvDialect::default();
         ensure!(
-            self.format == Format::Csv || !has_csv_option,
+            self.format == ExportFormat::Csv || !has_csv_option,
             "--columns, --delimiter, --decimal and --bom require --format csv"
         );
         ensure!(
-            self.format != Format::Csv || !self.compact,
+            self.format != ExportFormat::Csv || !self.compact,
             "--compact only applies to NDJSON; CSV output contains documents unchanged"
         );
         Ok(())
     }
 
     /// Writes the range to the destination. The caller must then complete or abandon the output
-    /// through the returned [`Exported`].
+    /// through the returned [`ExportOutput`].
     ///
     /// # Errors
     /// Fails if the saved state is invalid. Later failures are returned in the inner result, and a
@@ -107,9 +107,9 @@ impl Export {
         destination: ExportDestination,
         client: Client,
         frontend: &dyn Frontend,
-    ) -> anyhow::Result<(anyhow::Result<PassOutcome>, Exported)> {
+    ) -> anyhow::Result<(anyhow::Result<PassOutcome>, ExportOutput)> {
         let ExportDestination { target, partial_file, checkpoint } = destination;
-        let after = checkpoint.after()?;
+        let after = checkpoint.resume_key()?;
         let progress = frontend.start_progress(ProgressTotal::Unknown, checkpoint.amount());
         let checkpoint = Arc::new(Mutex::new(checkpoint));
         let query = PageQuery {
@@ -131,7 +131,7 @@ impl Export {
             partial_file.clone(),
         );
         let result = self.write(&mut fetcher, target, checkpoint).await;
-        Ok((result, Exported { checkpoint: fetcher.end().await, partial_file }))
+        Ok((result, ExportOutput { checkpoint: fetcher.end().await, partial_file }))
     }
 
     async fn write(
@@ -142,7 +142,7 @@ impl Export {
     ) -> anyhow::Result<PassOutcome> {
         if self.columns && checkpoint.lock().columns.is_none() {
             let (columns, PassOutcome::Complete) =
-                fetcher.for_each_page(Columns::default(), Columns::add_page).await?
+                fetcher.for_each_page(ExportColumns::default(), ExportColumns::add_page).await?
             else {
                 return Ok(PassOutcome::Interrupted);
             };
@@ -159,23 +159,23 @@ impl Export {
         Ok(end)
     }
 
-    fn output_format(&self, columns: Option<Vec<String>>) -> EntryFormat {
+    fn output_format(&self, columns: Option<Vec<String>>) -> ExportEntryFormat {
         let delimiter = self.dialect.delimiter.unwrap_or(b',');
         match self.format {
-            Format::Csv => EntryFormat::Rows(CsvLayout {
+            ExportFormat::Csv => ExportEntryFormat::Csv(CsvLayout {
                 delimiter,
                 decimal: self.dialect.decimal(delimiter),
                 has_bom: self.bom || delimiter == b';',
-                columns: columns.map(Columns::from_names),
+                columns: columns.map(ExportColumns::from_names),
             }),
-            Format::Ndjson if self.with_metadata => EntryFormat::Entries,
-            Format::Ndjson if self.compact => EntryFormat::CompactValues,
-            Format::Ndjson => EntryFormat::Values,
+            ExportFormat::Ndjson if self.with_metadata => ExportEntryFormat::WithMetadata,
+            ExportFormat::Ndjson if self.compact => ExportEntryFormat::CompactValues,
+            ExportFormat::Ndjson => ExportEntryFormat::Values,
         }
     }
 
     /// Returns the formatting options, which must be the same when an export is resumed.
-    fn layout(&self) -> String {
+    fn layout_flags(&self) -> String {
         let flags =
             [(self.columns, " --columns"), (self.bom, " --bom"), (self.compact, " --compact")];
         let mut layout: String =
@@ -220,7 +220,7 @@ impl Export {
                 return direct(ExportTarget::Stdout(io::stdout()));
             }
         };
-        if is_device(file) {
+        if is_device_or_pipe(file) {
             // A device or pipe already exists and is written directly, without a partial file.
             ensure!(
                 !self.resume,
@@ -245,8 +245,8 @@ impl Export {
             end: key(&self.end),
             with_metadata: self.with_metadata,
             compression: self.compression().as_str().to_owned(),
-            is_table: self.format == Format::Csv,
-            layout: self.layout(),
+            is_table: self.format == ExportFormat::Csv,
+            layout: self.layout_flags(),
         };
         let (partial_file, target, checkpoint) = PartialFile::start(file, mode, plan)?;
         Ok(ExportDestination {
@@ -270,17 +270,17 @@ impl ExportDestination {
     /// # Errors
     /// Fails if the saved key is invalid.
     pub fn resume_key(&self) -> anyhow::Result<Option<Key>> {
-        self.checkpoint.after()
+        self.checkpoint.resume_key()
     }
 }
 
 /// The output of an export that has stopped writing.
-pub struct Exported {
+pub struct ExportOutput {
     checkpoint: ExportCheckpoint,
     partial_file: Option<Arc<PartialFile>>,
 }
 
-impl Exported {
+impl ExportOutput {
     /// Returns the number of entries written.
     pub const fn entries(&self) -> u64 {
         self.checkpoint.entries
@@ -301,7 +301,7 @@ impl Exported {
     }
 }
 
-fn is_device(file: &Path) -> bool {
+fn is_device_or_pipe(file: &Path) -> bool {
     fs::metadata(file).is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir())
 }
 

@@ -29,8 +29,8 @@ pub(super) enum StartMode {
 
 /// A partial export file, which this process keeps locked until the value is dropped.
 pub(super) struct PartialFile {
-    /// The target path.
-    file: PathBuf,
+    /// The path that the file receives once the export is complete.
+    target_path: PathBuf,
     path: PathBuf,
     state_file: ResumeFile,
     /// The most recently saved state.
@@ -105,7 +105,8 @@ impl PartialFile {
             .set_len(checkpoint.file_bytes)
             .and_then(|()| writer.seek(SeekFrom::Start(checkpoint.file_bytes)))
             .with_context(write_error)?;
-        let partial_file = Self { file, path, state_file, state: Mutex::new(state), handle };
+        let partial_file =
+            Self { target_path: file, path, state_file, state: Mutex::new(state), handle };
         if let Err(error) = partial_file.save_checkpoint(&checkpoint) {
             if checkpoint == ExportCheckpoint::default() {
                 partial_file.remove();
@@ -190,24 +191,24 @@ impl PartialFile {
     /// Renames the partial file to the target path. Its content must already be synced.
     pub(super) fn publish(&self) -> anyhow::Result<()> {
         let replaces = self.state.lock().replaces;
-        if !replaces && fs::symlink_metadata(&self.file).is_ok() {
+        if !replaces && fs::symlink_metadata(&self.target_path).is_ok() {
             bail!(
                 "{} was created during the export; the complete export is in {}",
-                self.file.display(),
+                self.target_path.display(),
                 self.path.display()
             );
         }
-        if let Ok(old) = fs::metadata(&self.file) {
+        if let Ok(old) = fs::metadata(&self.target_path) {
             self.handle
                 .set_permissions(old.permissions())
                 .with_context(|| format!("cannot write {}", self.path.display()))?;
         }
         let parent = self
-            .file
+            .target_path
             .parent()
             .filter(|parent| !parent.as_os_str().is_empty())
             .unwrap_or(Path::new("."));
-        fs::rename(&self.path, &self.file).map_err(|error| {
+        fs::rename(&self.path, &self.target_path).map_err(|error| {
             anyhow!(
                 "the export is complete but cannot be renamed ({error}); it is in {}",
                 self.path.display()
@@ -215,7 +216,7 @@ impl PartialFile {
         })?;
         self.state_file.remove();
         File::open(parent).and_then(|parent| parent.sync_all()).with_context(|| {
-            format!("cannot sync the directory that contains {}", self.file.display())
+            format!("cannot sync the directory that contains {}", self.target_path.display())
         })
     }
 }

@@ -19,15 +19,15 @@ use super::{csv_layout::CsvLayout, line::write_compact, state::ExportCheckpoint}
 use crate::{compression::Compression, escape::escape_json};
 
 /// The output format of an entry.
-pub(super) enum EntryFormat {
+pub(super) enum ExportEntryFormat {
     /// NDJSON with the fields needed to store the same value under the same key in another store.
     Values,
     /// Like `Values`, but multi-line documents are written on one line instead of as base64.
     CompactValues,
     /// NDJSON with all metadata.
-    Entries,
+    WithMetadata,
     /// CSV with the same fields as `Values`.
-    Rows(CsvLayout),
+    Csv(CsvLayout),
 }
 
 /// The destination of the output.
@@ -56,7 +56,7 @@ const COMPRESSED_CHUNK_BYTES: usize = 1 << 20;
 pub(super) struct ExportSink {
     target: ExportTarget,
     compression: Compression,
-    format: Arc<EntryFormat>,
+    format: Arc<ExportEntryFormat>,
     checkpoint: Arc<Mutex<ExportCheckpoint>>,
     /// Whether the output is a terminal, in which case control characters in stored data must be
     /// escaped.
@@ -71,12 +71,12 @@ impl ExportSink {
     pub(super) fn new(
         target: ExportTarget,
         compression: Compression,
-        format: EntryFormat,
+        format: ExportEntryFormat,
         checkpoint: Arc<Mutex<ExportCheckpoint>>,
     ) -> Self {
         let is_terminal = matches!(&target, ExportTarget::Stdout(stdout) if stdout.is_terminal());
         let mut lines = Vec::new();
-        if let EntryFormat::Rows(table) = &format
+        if let ExportEntryFormat::Csv(table) = &format
             && checkpoint.lock().file_bytes == 0
         {
             table.write_header(&mut lines);
@@ -94,7 +94,7 @@ impl ExportSink {
 
     pub(super) fn write(mut self, page: &RawPage) -> anyhow::Result<Self> {
         match &*Arc::clone(&self.format) {
-            EntryFormat::Entries => {
+            ExportEntryFormat::WithMetadata => {
                 let entries = page.entries()?;
                 self.write_items(
                     entries.iter(),
@@ -105,7 +105,7 @@ impl ExportSink {
                     PageEntry::key,
                 )?;
             }
-            EntryFormat::Values => {
+            ExportEntryFormat::Values => {
                 let values = page.values()?;
                 self.write_items(
                     values.iter(),
@@ -116,8 +116,8 @@ impl ExportSink {
                     PageValue::key,
                 )?;
             }
-            EntryFormat::CompactValues => self.write_converted(page, write_compact)?,
-            EntryFormat::Rows(table) => {
+            ExportEntryFormat::CompactValues => self.write_converted(page, write_compact)?,
+            ExportEntryFormat::Csv(table) => {
                 self.write_converted(page, |line, out| table.write_row(line, out))?
             }
         }
@@ -153,7 +153,7 @@ impl ExportSink {
         let mut last = None;
         for item in items {
             write(&item, &mut self.lines)?;
-            if !matches!(*self.format, EntryFormat::Rows(_)) {
+            if !matches!(*self.format, ExportEntryFormat::Csv(_)) {
                 self.lines.push(b'\n');
             }
             self.count += 1;

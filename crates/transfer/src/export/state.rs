@@ -58,7 +58,7 @@ impl ExportCheckpoint {
     }
 
     /// Returns the key after which the export resumes.
-    pub(super) fn after(&self) -> anyhow::Result<Option<Key>> {
+    pub(super) fn resume_key(&self) -> anyhow::Result<Option<Key>> {
         self.last_key
             .as_deref()
             .map(|key| {

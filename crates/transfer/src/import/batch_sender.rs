@@ -46,7 +46,7 @@ pub(super) struct BatchSender {
     /// its items that the server rejected.
     completed_early: BTreeMap<u64, (Box<ImportBatch>, u64)>,
     next_sequence: u64,
-    stored_up_to: u64,
+    first_unstored_sequence: u64,
     invalid_count: u64,
     bytes_read: u64,
     failure: Option<anyhow::Error>,
@@ -61,16 +61,16 @@ impl BatchSender {
         file: Option<ResumeFile>,
         progress: Box<dyn ProgressReporter>,
     ) -> Self {
-        let restores = state.restores_metadata();
-        // A restore sends one batch at a time, because each request must include the revision from
-        // the previous response.
-        let in_flight_max = if restores { 1 } else { IMPORT_BATCHES_IN_FLIGHT_MAX };
+        let restores_metadata = state.restores_metadata();
+        // With `--with-metadata`, send one batch at a time, because each request must include the
+        // revision from the previous response.
+        let in_flight_max = if restores_metadata { 1 } else { IMPORT_BATCHES_IN_FLIGHT_MAX };
         let sender = RetryingSender::new(
             client,
             outage,
             on_invalid,
             state.name.clone(),
-            restores.then_some(state.applied_revision),
+            restores_metadata.then_some(state.applied_revision),
         );
         Self {
             sender: Arc::new(sender),
@@ -82,7 +82,7 @@ impl BatchSender {
             keys: HashSet::default(),
             completed_early: BTreeMap::new(),
             next_sequence: 0,
-            stored_up_to: 0,
+            first_unstored_sequence: 0,
             invalid_count: 0,
             bytes_read: 0,
             failure: None,
@@ -232,9 +232,10 @@ impl BatchSender {
                     self.sender.applied_revision().unwrap_or(self.state.applied_revision);
                 self.completed_early
                     .insert(number, (batch, (sent.rejected.len() + skipped_lines) as u64));
-                while let Some((batch, rejected)) = self.completed_early.remove(&self.stored_up_to)
+                while let Some((batch, rejected)) =
+                    self.completed_early.remove(&self.first_unstored_sequence)
                 {
-                    self.stored_up_to += 1;
+                    self.first_unstored_sequence += 1;
                     self.bytes_read = batch.bytes_read;
                     self.state.mark_stored(batch.range, batch.totals, rejected);
                 }

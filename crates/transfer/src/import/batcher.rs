@@ -138,7 +138,7 @@ pub(super) struct SourceRecord<'a> {
 impl<'a> SourceRecord<'a> {
     /// Creates a record for a source that is not line-based. Such a source cannot be resumed, so
     /// `raw` is only the encoded item or a placeholder instead of the original bytes.
-    pub(super) fn entry(parsed: ParsedLine<'a>, data_loss: Option<&'static str>) -> Self {
+    pub(super) fn from_entry(parsed: ParsedLine<'a>, data_loss: Option<&'static str>) -> Self {
         let raw: &[u8] = match &parsed {
             ParsedLine::Item { json, .. } => json,
             _ => b"?",

@@ -1,6 +1,6 @@
-//! Detects the format of an input. The first object is read completely before a decision is made.
-//! This avoids guessing the format from a single field, and importing an object as a map if it is
-//! truncated or is the first of many rows.
+//! Detects the format of an input. The first object is read completely before a decision is made,
+//! so the format is never guessed from a single field. This also prevents a truncated object, or
+//! the first of many rows, from being imported as a map of keys to values.
 
 use std::{
     io::{BufRead, Read},
@@ -10,8 +10,8 @@ use std::{
 use anyhow::{Context, anyhow, bail, ensure};
 
 use super::{
-    input::Input,
-    json_reader::{JsonError, JsonReader},
+    input::ImportInput,
+    json_reader::{JsonReadError, JsonReader},
     objects::{RowSource, key_path},
     outline::ObjectOutline,
     row_options::RowOptions,
@@ -21,7 +21,7 @@ use crate::{limits::IMPORT_HEADER_BYTES_MAX, text_encoding::strip_bom};
 
 /// The format of an import's input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+pub enum ImportFormat {
     Ndjson,
     Etcd,
     Consul,
@@ -68,30 +68,34 @@ const KEY_FIELD_HINT: &str = "specify the key field, for example --key id";
 
 /// Detects the format of the input without consuming it.
 pub(super) fn detect_format(
-    input: &mut Input,
+    input: &mut ImportInput,
     file: &Path,
-    format: Option<Format>,
+    format: Option<ImportFormat>,
     args: &RowOptions,
 ) -> anyhow::Result<DetectedFormat> {
     let first = match format {
-        Some(Format::Etcd | Format::Consul | Format::Ndjson) if args.key.is_none() => None,
+        Some(ImportFormat::Etcd | ImportFormat::Consul | ImportFormat::Ndjson)
+            if args.key.is_none() =>
+        {
+            None
+        }
         _ => match input.look_ahead(|reader| Ok(JsonReader::new(reader)?.peek()?))? {
-            None if format != Some(Format::Map) => return Ok(DetectedFormat::Lines),
+            None if format != Some(ImportFormat::Map) => return Ok(DetectedFormat::Lines),
             first => first,
         },
     };
     let detected = match (format, first) {
-        (Some(Format::Etcd), _) => DetectedFormat::Etcd,
-        (Some(Format::Consul), _) => DetectedFormat::Consul,
-        (Some(Format::Map), _) => input.look_ahead(validate_map)?,
-        (Some(Format::Csv), _) => {
+        (Some(ImportFormat::Etcd), _) => DetectedFormat::Etcd,
+        (Some(ImportFormat::Consul), _) => DetectedFormat::Consul,
+        (Some(ImportFormat::Map), _) => input.look_ahead(validate_map)?,
+        (Some(ImportFormat::Csv), _) => {
             input.look_ahead(|reader| detect_from_text(reader, format, args))?
         }
         (_, Some(b'{')) => input.look_ahead(|reader| detect_from_object(reader, file, args))?,
         (None, Some(byte)) if byte != b'[' => {
             input.look_ahead(|reader| detect_from_text(reader, format, args))?
         }
-        _ => rows(args, None).unwrap_or(DetectedFormat::Lines),
+        _ => rows_format(args, None).unwrap_or(DetectedFormat::Lines),
     };
     let (is_csv, has_rows) = (
         matches!(detected, DetectedFormat::Csv(_)),
@@ -112,7 +116,7 @@ pub(super) fn detect_format(
     Ok(detected)
 }
 
-fn rows(args: &RowOptions, rows_field: Option<&str>) -> Option<DetectedFormat> {
+fn rows_format(args: &RowOptions, rows_field: Option<&str>) -> Option<DetectedFormat> {
     Some(DetectedFormat::Rows(RowSource {
         key: args.key.clone()?,
         prefix: args.prefix().to_owned(),
@@ -139,15 +143,17 @@ fn detect_from_object(
     match outline.read(&mut json, key_field.as_deref()) {
         Ok(()) => {}
         // Let the line reader handle the error, because it reports the line and can skip it.
-        Err(JsonError::Syntax { .. })
+        Err(JsonReadError::Syntax { .. })
             if key_field.is_none() && (outline.is_item() || outline.resembles_item()) =>
         {
             return Ok(DetectedFormat::Lines);
         }
-        Err(error @ JsonError::Syntax { .. }) => bail!("the input is not valid JSON: {error}"),
+        Err(error @ JsonReadError::Syntax { .. }) => bail!("the input is not valid JSON: {error}"),
         Err(error) => return Err(error.into()),
     }
-    if let Some(rows) = rows(args, outline.rows().filter(|_| !outline.has_key_field)) {
+    if let Some(rows) =
+        rows_format(args, outline.rows_field().filter(|_| !outline.has_row_key_field))
+    {
         return Ok(rows);
     }
     // Decide now if possible, because reading further from a pipe could block for a long time.
@@ -163,11 +169,11 @@ fn detect_from_object(
     let has_ndjson_extension = file
         .extension()
         .is_some_and(|end| end.eq_ignore_ascii_case("ndjson") || end.eq_ignore_ascii_case("jsonl"));
-    let other = match outline.page_rows() {
+    let other = match outline.paginated_rows_field() {
         _ if !is_only_object && outline.is_incomplete_item() => return Ok(items),
         _ if !is_only_object => bail!(
             "the input has several objects, and the first one lacks \"key\" or \"value\"; if they \
-             are rows, {KEY_FIELD_HINT}; if they are items, use --format ndjson"
+             are rows, {KEY_FIELD_HINT}; if they are key-value entries, use --format ndjson"
         ),
         _ if outline.is_etcd() => return Ok(DetectedFormat::Etcd),
         Some(name) => format!("a page with rows in {name:?}"),
@@ -185,14 +191,14 @@ fn detect_from_object(
 
 fn detect_from_text(
     reader: &mut dyn BufRead,
-    format: Option<Format>,
+    format: Option<ImportFormat>,
     args: &RowOptions,
 ) -> anyhow::Result<DetectedFormat> {
     let mut beginning = Vec::new();
     reader
         .take(IMPORT_HEADER_BYTES_MAX as u64)
         .read_to_end(&mut beginning)
-        .map_err(JsonError::Read)?;
+        .map_err(JsonReadError::Read)?;
     if let Some((_, description)) =
         SIGNATURES.iter().find(|(signature, _)| beginning.starts_with(signature))
     {
@@ -202,7 +208,7 @@ fn detect_from_text(
     if let Some(header) = CsvHeader::find(&beginning, key, delimiter) {
         return Ok(DetectedFormat::Csv(header));
     }
-    let is_csv = format == Some(Format::Csv) || key.is_some() || args.has_csv_options();
+    let is_csv = format == Some(ImportFormat::Csv) || key.is_some() || args.has_csv_options();
     let has_items =
         || strip_bom(&beginning).split(|byte| *byte == b'\n').any(|line| line.starts_with(b"{"));
     if is_csv || !has_items() {

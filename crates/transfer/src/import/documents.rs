@@ -4,7 +4,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 #[derive(Deserialize)]
-struct Item<'a> {
+struct DocumentItem<'a> {
     #[serde(borrow)]
     key: &'a RawValue,
     value: String,
@@ -16,7 +16,8 @@ struct Item<'a> {
 /// Returns the item with its string value replaced by the JSON that it contains, or `None` if the
 /// value should remain a string.
 pub(super) fn convert_to_document(item: &[u8]) -> Option<Vec<u8>> {
-    let Item { key, value, encoding, content_type, ttl } = serde_json::from_slice(item).ok()?;
+    let DocumentItem { key, value, encoding, content_type, ttl } =
+        serde_json::from_slice(item).ok()?;
     let document: &RawValue = serde_json::from_str(&value).ok()?;
     if encoding.is_some() || content_type.is_some() || document.get().starts_with('"') {
         return None;

@@ -9,7 +9,7 @@ use super::{
     batcher::{Batcher, ParsedLine, SourceRecord},
     item::encode_item,
     json_reader::JsonReader,
-    other_items::Consul,
+    other_items::ConsulItem,
 };
 use crate::{limits::IMPORT_BATCH_ITEMS_MAX, wording};
 
@@ -52,7 +52,8 @@ pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
                 (lease != 0).then_some(LEASE_DROPPED_WARNING),
                 batcher,
             )?;
-            // Check now, because the first batch is full and is about to be sent.
+            // Check for missing values now, because the first batch is full and is about to be
+            // sent.
             if entries == IMPORT_BATCH_ITEMS_MAX as u64 && !has_values && batcher.stops_on_invalid()
             {
                 handle_missing_values(batcher, entries)?;
@@ -82,7 +83,7 @@ pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
 pub(super) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> anyhow::Result<()> {
     json.open(b'[').context(NOT_CONSUL)?;
     while let Some(element) = json.next_element().context(NOT_CONSUL)? {
-        let entry: Consul = parse(element, NOT_CONSUL, batcher)?;
+        let entry: ConsulItem = parse(element, NOT_CONSUL, batcher)?;
         let data_loss = entry.data_loss();
         push_entry(Ok(entry.key.into_bytes()), entry.value.as_deref(), data_loss, batcher)?;
     }
@@ -129,7 +130,7 @@ fn push_entry(
             Ok((key, value)) => encode_item(&key, &value, None, &mut json),
             Err(reason) => ParsedLine::Invalid(reason),
         };
-    batcher.push(SourceRecord::entry(parsed, data_loss))
+    batcher.push(SourceRecord::from_entry(parsed, data_loss))
 }
 
 fn decode_base64(name: &str, text: &str) -> Result<Vec<u8>, String> {

@@ -27,35 +27,36 @@ const BUFFER_BYTES: usize = 256 << 10;
 const SPOOL_MEMORY_BYTES: usize = 4 << 20;
 
 /// The input, decompressed and decoded to UTF-8.
-pub(super) struct Input {
-    reader: Reader,
+pub(super) struct ImportInput {
+    reader: InputReader,
     /// The path, if the input is a regular file and can therefore be opened again.
     path: Option<PathBuf>,
     /// The size of the file on disk, if known.
     pub(super) bytes: Option<u64>,
     /// The number of bytes read from the file so far.
-    pub(super) read: Arc<AtomicU64>,
+    pub(super) bytes_read: Arc<AtomicU64>,
 }
 
-enum Reader {
+enum InputReader {
     File(BufReader<CountingReader<File>>),
     Stream(Box<dyn BufRead + Send>),
 }
 
-impl Input {
+impl ImportInput {
     /// Opens a file; `-` is stdin.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         let read = Arc::new(AtomicU64::new(0));
         if path.as_os_str() == "-" {
             let mut stdin = BufReader::with_capacity(
                 BUFFER_BYTES,
-                CountingReader { inner: io::stdin(), read: Arc::clone(&read) },
+                CountingReader { inner: io::stdin(), bytes_read: Arc::clone(&read) },
             );
             let compression =
                 Compression::from_magic_bytes(stdin.fill_buf().context("cannot read stdin")?);
-            let reader =
-                Reader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(stdin))?)));
-            return Ok(Self { reader, path: None, bytes: None, read });
+            let reader = InputReader::Stream(Box::new(Utf8Reader::new(
+                compression.reader(Box::new(stdin))?,
+            )));
+            return Ok(Self { reader, path: None, bytes: None, bytes_read: read });
         }
         let named = || read_error_message(path);
         let file = File::open(path).with_context(named)?;
@@ -64,7 +65,7 @@ impl Input {
         let bytes = metadata.is_file().then_some(metadata.len());
         let mut file = BufReader::with_capacity(
             BUFFER_BYTES,
-            CountingReader { inner: file, read: Arc::clone(&read) },
+            CountingReader { inner: file, bytes_read: Arc::clone(&read) },
         );
         // If the file extension does not indicate compression, detect it from the magic bytes.
         let compression = match Compression::from_path(path) {
@@ -78,13 +79,13 @@ impl Input {
                 if bytes.is_some()
                     && detect_utf_16(file.fill_buf().with_context(named)?).is_none() =>
             {
-                Reader::File(file)
+                InputReader::File(file)
             }
             compression => {
-                Reader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(file))?)))
+                InputReader::Stream(Box::new(Utf8Reader::new(compression.reader(Box::new(file))?)))
             }
         };
-        Ok(Self { reader, path: bytes.map(|_| path.to_owned()), bytes, read })
+        Ok(Self { reader, path: bytes.map(|_| path.to_owned()), bytes, bytes_read: read })
     }
 
     /// Lets `inspect` read from the start of the input and then rewinds. Must be called before
@@ -101,27 +102,30 @@ impl Input {
         let found = inspect(&mut BufReader::with_capacity(BUFFER_BYTES, tee))?;
         spool.rewind()?;
         let rest: Box<dyn BufRead + Send> =
-            match std::mem::replace(&mut self.reader, Reader::Stream(Box::new(io::empty()))) {
-                Reader::File(file) => Box::new(file),
-                Reader::Stream(stream) => stream,
+            match std::mem::replace(&mut self.reader, InputReader::Stream(Box::new(io::empty()))) {
+                InputReader::File(file) => Box::new(file),
+                InputReader::Stream(stream) => stream,
             };
-        self.reader =
-            Reader::Stream(Box::new(BufReader::with_capacity(BUFFER_BYTES, spool).chain(rest)));
+        self.reader = InputReader::Stream(Box::new(
+            BufReader::with_capacity(BUFFER_BYTES, spool).chain(rest),
+        ));
         Ok(found)
     }
 
     pub(super) fn reader(&mut self) -> &mut (dyn BufRead + Send) {
         match &mut self.reader {
-            Reader::File(file) => file,
-            Reader::Stream(stream) => stream,
+            InputReader::File(file) => file,
+            InputReader::Stream(stream) => stream,
         }
     }
 
     /// Skips bytes. If the input ends first, the next read returns end of file.
     pub(super) fn skip(&mut self, bytes: u64) -> io::Result<()> {
         match &mut self.reader {
-            Reader::File(file) => file.seek_relative(i64::try_from(bytes).unwrap_or(i64::MAX)),
-            Reader::Stream(stream) => io::copy(&mut stream.take(bytes), &mut io::sink()).map(drop),
+            InputReader::File(file) => file.seek_relative(i64::try_from(bytes).unwrap_or(i64::MAX)),
+            InputReader::Stream(stream) => {
+                io::copy(&mut stream.take(bytes), &mut io::sink()).map(drop)
+            }
         }
     }
 
@@ -164,13 +168,13 @@ impl Read for Tee<'_> {
 /// A reader that counts the bytes it reads.
 struct CountingReader<R> {
     inner: R,
-    read: Arc<AtomicU64>,
+    bytes_read: Arc<AtomicU64>,
 }
 
 impl<R: Read> Read for CountingReader<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let read = self.inner.read(out)?;
-        self.read.fetch_add(read as u64, Ordering::Relaxed);
+        self.bytes_read.fetch_add(read as u64, Ordering::Relaxed);
         Ok(read)
     }
 }
@@ -178,7 +182,7 @@ impl<R: Read> Read for CountingReader<R> {
 impl<R: Seek> Seek for CountingReader<R> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         let at = self.inner.seek(to)?;
-        self.read.store(at, Ordering::Relaxed);
+        self.bytes_read.store(at, Ordering::Relaxed);
         Ok(at)
     }
 }

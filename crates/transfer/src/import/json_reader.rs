@@ -9,7 +9,7 @@ use super::array::{ArrayScanner, ScanResult};
 use crate::{limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum JsonError {
+pub(super) enum JsonReadError {
     #[error("cannot read the input: {0}")]
     Read(io::Error),
     #[error("line {line}: {reason}")]
@@ -26,8 +26,8 @@ pub(super) struct JsonReader<'r> {
 }
 
 impl<'r> JsonReader<'r> {
-    pub(super) fn new(reader: &'r mut dyn BufRead) -> Result<Self, JsonError> {
-        let beginning = reader.fill_buf().map_err(JsonError::Read)?;
+    pub(super) fn new(reader: &'r mut dyn BufRead) -> Result<Self, JsonReadError> {
+        let beginning = reader.fill_buf().map_err(JsonReadError::Read)?;
         let bom_len = beginning.len() - strip_bom(beginning).len();
         reader.consume(bom_len);
         Ok(Self { reader, value: Vec::new(), line: 1, is_first: false })
@@ -40,9 +40,9 @@ impl<'r> JsonReader<'r> {
 
     /// Skips whitespace and returns the next byte without consuming it, or `None` at the end of the
     /// input.
-    pub(super) fn peek(&mut self) -> Result<Option<u8>, JsonError> {
+    pub(super) fn peek(&mut self) -> Result<Option<u8>, JsonReadError> {
         loop {
-            match self.reader.fill_buf().map_err(JsonError::Read)?.first().copied() {
+            match self.reader.fill_buf().map_err(JsonReadError::Read)?.first().copied() {
                 Some(byte) if byte.is_ascii_whitespace() => {
                     self.line += u64::from(byte == b'\n');
                     self.reader.consume(1);
@@ -53,14 +53,14 @@ impl<'r> JsonReader<'r> {
     }
 
     /// Consumes the opening bracket of an object or array.
-    pub(super) fn open(&mut self, bracket: u8) -> Result<(), JsonError> {
+    pub(super) fn open(&mut self, bracket: u8) -> Result<(), JsonReadError> {
         self.is_first = true;
         self.expect(bracket)
     }
 
     /// Returns the name of the next field, or `None` at the end of the object. The caller must then
     /// read the field's value.
-    pub(super) fn next_field(&mut self) -> Result<Option<String>, JsonError> {
+    pub(super) fn next_field(&mut self) -> Result<Option<String>, JsonReadError> {
         if !self.has_next(b'}')? {
             return Ok(None);
         }
@@ -71,19 +71,19 @@ impl<'r> JsonReader<'r> {
     }
 
     /// Returns the next element, or `None` at the end of the array.
-    pub(super) fn next_element(&mut self) -> Result<Option<&str>, JsonError> {
+    pub(super) fn next_element(&mut self) -> Result<Option<&str>, JsonReadError> {
         if self.has_next(b']')? { self.value().map(Some) } else { Ok(None) }
     }
 
     /// Reads and validates the next JSON value.
-    pub(super) fn value(&mut self) -> Result<&str, JsonError> {
+    pub(super) fn value(&mut self) -> Result<&str, JsonReadError> {
         if matches!(self.peek()?, Some(b',' | b']' | b'}')) {
             return Err(self.syntax_error("expected a value"));
         }
         self.value.clear();
         let mut scanner = ArrayScanner::default();
         loop {
-            let chunk = self.reader.fill_buf().map_err(JsonError::Read)?;
+            let chunk = self.reader.fill_buf().map_err(JsonReadError::Read)?;
             if chunk.is_empty() {
                 return Err(self.syntax_error(TRUNCATED));
             }
@@ -106,7 +106,7 @@ impl<'r> JsonReader<'r> {
         let text = str::from_utf8(&self.value)
             .map_err(|_| self.syntax_error("invalid UTF-8; save the file as UTF-8"))?;
         serde_json::from_str::<&RawValue>(text).map(RawValue::get).map_err(|error| {
-            JsonError::Syntax {
+            JsonReadError::Syntax {
                 line: first_line + error.line().saturating_sub(1) as u64,
                 reason: error.to_string().split(" at line ").next().unwrap_or_default().to_owned(),
             }
@@ -114,7 +114,7 @@ impl<'r> JsonReader<'r> {
     }
 
     /// Checks that only whitespace remains.
-    pub(super) fn end(&mut self) -> Result<(), JsonError> {
+    pub(super) fn end(&mut self) -> Result<(), JsonReadError> {
         if self.peek()?.is_some() {
             Err(self.syntax_error("unexpected data after the end of the JSON document"))
         } else {
@@ -122,7 +122,7 @@ impl<'r> JsonReader<'r> {
         }
     }
 
-    fn has_next(&mut self, closing: u8) -> Result<bool, JsonError> {
+    fn has_next(&mut self, closing: u8) -> Result<bool, JsonReadError> {
         let is_first = std::mem::take(&mut self.is_first);
         if self.peek()? == Some(closing) {
             self.reader.consume(1);
@@ -134,7 +134,7 @@ impl<'r> JsonReader<'r> {
         Ok(true)
     }
 
-    fn expect(&mut self, expected: u8) -> Result<(), JsonError> {
+    fn expect(&mut self, expected: u8) -> Result<(), JsonReadError> {
         match self.peek()? {
             Some(byte) if byte == expected => {
                 self.reader.consume(1);
@@ -145,8 +145,8 @@ impl<'r> JsonReader<'r> {
         }
     }
 
-    fn syntax_error(&self, reason: &str) -> JsonError {
-        JsonError::Syntax { line: self.line, reason: reason.to_owned() }
+    fn syntax_error(&self, reason: &str) -> JsonReadError {
+        JsonReadError::Syntax { line: self.line, reason: reason.to_owned() }
     }
 }
 

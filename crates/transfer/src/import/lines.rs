@@ -5,9 +5,9 @@ use kvstore_client::{ImportLine, Lines};
 
 use super::{
     batcher::{Batcher, ParsedLine, SourceRecord},
-    input::Input,
+    input::ImportInput,
     losses::{TTL_CLAMPED, UNKNOWN_FIELDS},
-    other_items::{TranslateError, Translated, translate},
+    other_items::{TranslateError, TranslatedItem, translate},
     record_splitter::{RecordSplitter, SplitResult},
 };
 use crate::{json::RawFields, limits::IMPORT_LINE_BYTES_MAX};
@@ -17,7 +17,7 @@ use crate::{json::RawFields, limits::IMPORT_LINE_BYTES_MAX};
 /// `parse_mode` is called for each line, because a TTL is computed relative to the time at which
 /// its line is read.
 pub(super) fn read(
-    input: &mut Input,
+    input: &mut ImportInput,
     parse_mode: impl Fn() -> Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
@@ -87,7 +87,7 @@ pub(super) fn parse_line<'a>(
             .map_err(|_| TranslateError::UnknownFormat)
             .and_then(translate)
         {
-            Ok(Translated { item, data_loss }) => {
+            Ok(TranslatedItem { item, data_loss }) => {
                 match ImportLine::parse(item.as_bytes(), parse_mode) {
                     Ok(item) if item.has_expired => (ParsedLine::Expired { key: item.key }, None),
                     Ok(item) => {

@@ -47,13 +47,13 @@ use self::{
     batch_sender::BatchSender,
     batcher::{Batcher, OnInvalid, ReaderMessage},
     detect::{DetectedFormat, detect_format},
-    input::Input,
-    json_reader::{JsonError, JsonReader},
+    input::ImportInput,
+    json_reader::{JsonReadError, JsonReader},
     state::ImportState,
 };
 pub use self::{
-    batch_sender::ImportOutcome, detect::Format, row_options::RowOptions, send::BatchError,
-    state::ImportTotals,
+    batch_sender::ImportOutcome, detect::ImportFormat, row_options::RowOptions,
+    send::ImportBatchError, state::ImportTotals,
 };
 use crate::{
     amount::{ProgressAmount, ProgressTotal},
@@ -62,14 +62,14 @@ use crate::{
     retry::OutageTracker,
 };
 
-/// The options of an import. Call [`Import::open`] first, then [`Import::run`] or
-/// [`Import::dry_run`].
+/// The options of an import. Call [`ImportOptions::open`] first, then [`ImportOptions::run`] or
+/// [`ImportOptions::dry_run`].
 #[derive(Debug)]
-pub struct Import {
+pub struct ImportOptions {
     /// The input file, or `-` for standard input.
     pub file: Option<PathBuf>,
     /// `None` detects the format from the content.
-    pub format: Option<Format>,
+    pub format: Option<ImportFormat>,
     pub rows: RowOptions,
     /// Stores text values that contain a JSON document as JSON.
     pub detects_documents: bool,
@@ -93,7 +93,7 @@ pub struct Import {
 pub struct OpenedSource(ImportSource);
 
 /// The result of an import that started sending.
-pub struct Imported {
+pub struct ImportReport {
     pub outcome: anyhow::Result<ImportOutcome>,
     /// The totals up to the last batch that is known to be stored.
     pub stored_totals: ImportTotals,
@@ -101,7 +101,7 @@ pub struct Imported {
     pub can_resume: bool,
 }
 
-impl Import {
+impl ImportOptions {
     /// Opens the input and detects its format.
     ///
     /// # Errors
@@ -125,7 +125,7 @@ impl Import {
         OpenedSource(source): OpenedSource,
         frontend: &dyn Frontend,
     ) -> anyhow::Result<ImportTotals> {
-        let (read, total) = (source.read(), source.total());
+        let (read, total) = (source.bytes_read_counter(), source.total());
         let (sender, receiver) = mpsc::channel(2);
         let batcher = self.batcher(sender, OnInvalid::Skip, &read);
         source.start(self.with_metadata, self.rows.clone(), batcher)?;
@@ -135,14 +135,14 @@ impl Import {
     /// Sends the input to the server.
     ///
     /// # Errors
-    /// Fails if the import cannot start. Later failures are returned in [`Imported::outcome`].
+    /// Fails if the import cannot start. Later failures are returned in [`ImportReport::outcome`].
     pub async fn run(
         &self,
         OpenedSource(mut source): OpenedSource,
         client: Client,
         frontend: &dyn Frontend,
-    ) -> anyhow::Result<Imported> {
-        let (read, total) = (source.read(), source.total());
+    ) -> anyhow::Result<ImportReport> {
+        let (read, total) = (source.bytes_read_counter(), source.total());
         let (sender, receiver) = mpsc::channel(2);
         let mut file =
             self.state_file(source.is_resumable() && matches!(total, ProgressTotal::Bytes(_)));
@@ -189,7 +189,11 @@ impl Import {
         if let Some(file) = file.take_if(|_| matches!(outcome, Ok(ImportOutcome::Done(_)))) {
             file.remove();
         }
-        Ok(Imported { outcome, stored_totals: batch_sender.totals(), can_resume: file.is_some() })
+        Ok(ImportReport {
+            outcome,
+            stored_totals: batch_sender.totals(),
+            can_resume: file.is_some(),
+        })
     }
 
     fn batcher(
@@ -230,7 +234,7 @@ impl Import {
                 Ok(ImportSource::Redis(Box::new(redis)))
             }
             (None, Some(file)) => {
-                let mut input = Input::open(file)?;
+                let mut input = ImportInput::open(file)?;
                 let format =
                     detect_format(&mut input, file, self.format, &self.rows).map_err(|error| {
                         anyhow!("{error:#}; nothing was stored; it is safe to run the import again")
@@ -272,7 +276,7 @@ fn bytes_read_getter(read: &Arc<AtomicU64>) -> Box<dyn Fn() -> u64 + Send> {
 
 /// The source of the imported entries.
 enum ImportSource {
-    Input(Box<Input>, DetectedFormat),
+    Input(Box<ImportInput>, DetectedFormat),
     Redis(Box<redis::RedisSource>),
 }
 
@@ -288,16 +292,16 @@ impl ImportSource {
             Self::Input(input, _) => {
                 input.bytes.map_or(ProgressTotal::Unknown, ProgressTotal::Bytes)
             }
-            Self::Redis(redis) => redis.keys.map_or(ProgressTotal::Unknown, |key_count| {
+            Self::Redis(redis) => redis.key_count.map_or(ProgressTotal::Unknown, |key_count| {
                 ProgressTotal::Keys { estimate: key_count, seen: Arc::clone(&redis.keys_seen) }
             }),
         }
     }
 
-    fn read(&self) -> Arc<AtomicU64> {
+    fn bytes_read_counter(&self) -> Arc<AtomicU64> {
         match self {
-            Self::Input(input, _) => Arc::clone(&input.read),
-            Self::Redis(redis) => Arc::clone(&redis.read),
+            Self::Input(input, _) => Arc::clone(&input.bytes_read),
+            Self::Redis(redis) => Arc::clone(&redis.bytes_read),
         }
     }
 
@@ -332,7 +336,7 @@ impl ImportSource {
 }
 
 fn read_input(
-    input: &mut Input,
+    input: &mut ImportInput,
     format: &DetectedFormat,
     rows: &RowOptions,
     lines: impl Fn() -> Lines,
@@ -357,7 +361,7 @@ fn read_input(
             foreign::read_consul(&mut JsonReader::new(input.reader())?, batcher)
         }
     };
-    if result.as_ref().is_err_and(anyhow::Error::is::<JsonError>) {
+    if result.as_ref().is_err_and(anyhow::Error::is::<JsonReadError>) {
         // The entries before the syntax error are valid, so store them.
         batcher.flush()?;
     }

@@ -129,5 +129,5 @@ fn push_item(
         Ok(item) => parse_line(item.as_bytes(), parse_mode, &mut json),
         Err(reason) => (ParsedLine::Invalid(reason), None),
     };
-    batcher.push(SourceRecord::entry(parsed, data_loss))
+    batcher.push(SourceRecord::from_entry(parsed, data_loss))
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Map, Value, json, value::RawValue};
 
 /// The result of translating an item.
-pub(super) struct Translated {
+pub(super) struct TranslatedItem {
     /// The equivalent kvstore item, as JSON.
     pub(super) item: String,
     /// Describes any data that the translation dropped.
@@ -30,10 +30,10 @@ pub(super) enum TranslateError {
 }
 
 enum ForeignItem<'a> {
-    Deno(Deno<'a>),
+    Deno(DenoItem<'a>),
     RedisDump(RedisDump<'a>),
-    Consul(Consul),
-    Cloudflare(Cloudflare<'a>),
+    Consul(ConsulItem),
+    Cloudflare(CloudflareItem<'a>),
 }
 
 impl<'a> ForeignItem<'a> {
@@ -41,7 +41,7 @@ impl<'a> ForeignItem<'a> {
     fn parse(text: &'a str) -> Option<Self> {
         let deno = || serde_json::from_str(text).map(Self::Deno).ok();
         let redis_dump = || serde_json::from_str(text).map(Self::RedisDump).ok();
-        let is_consul = |entry: &Consul| entry.flags.is_some() && entry.others.is_empty();
+        let is_consul = |entry: &ConsulItem| entry.flags.is_some() && entry.others.is_empty();
         let consul = || serde_json::from_str(text).ok().filter(is_consul).map(Self::Consul);
         let cloudflare = || serde_json::from_str(text).map(Self::Cloudflare).ok();
         deno().or_else(redis_dump).or_else(consul).or_else(cloudflare)
@@ -50,7 +50,7 @@ impl<'a> ForeignItem<'a> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Cloudflare<'a> {
+struct CloudflareItem<'a> {
     key: String,
     value: String,
     /// A Unix timestamp in seconds.
@@ -65,7 +65,7 @@ struct Cloudflare<'a> {
 /// An entry of `consul kv export`.
 #[derive(Deserialize)]
 #[serde(expecting = "an entry with a key and a value")]
-pub(super) struct Consul {
+pub(super) struct ConsulItem {
     pub(super) key: String,
     /// The base64-encoded value.
     pub(super) value: Option<String>,
@@ -76,7 +76,7 @@ pub(super) struct Consul {
     others: BTreeMap<String, IgnoredAny>,
 }
 
-impl Consul {
+impl ConsulItem {
     /// Describes any data of this entry that an import cannot preserve.
     pub(super) fn data_loss(&self) -> Option<&'static str> {
         let is_non_default_scope = [&self.namespace, &self.partition]
@@ -105,7 +105,7 @@ struct RedisDump<'a> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Deno<'a> {
+struct DenoItem<'a> {
     #[serde(borrow)]
     key: Vec<DenoValue<'a>>,
     #[serde(borrow)]
@@ -128,9 +128,9 @@ const KEY_COLLISION: &str = "had a key that may collide with another key after c
     which case the last entry wins";
 
 /// Translates another program's item to a kvstore item.
-pub(super) fn translate(text: &str) -> Result<Translated, TranslateError> {
+pub(super) fn translate(text: &str) -> Result<TranslatedItem, TranslateError> {
     match ForeignItem::parse(text).ok_or(TranslateError::UnknownFormat)? {
-        ForeignItem::Cloudflare(Cloudflare {
+        ForeignItem::Cloudflare(CloudflareItem {
             key,
             value,
             expiration,
@@ -155,11 +155,11 @@ pub(super) fn translate(text: &str) -> Result<Translated, TranslateError> {
             let data_loss = metadata
                 .is_some_and(|metadata| metadata.get() != "null")
                 .then_some("had metadata, which was dropped");
-            Ok(Translated { item: Value::Object(item).to_string(), data_loss })
+            Ok(TranslatedItem { item: Value::Object(item).to_string(), data_loss })
         }
         ForeignItem::Consul(entry) => {
             let item = json!({ "key": entry.key, "value": entry.value.as_deref().unwrap_or_default(), "encoding": "base64" });
-            Ok(Translated { item: item.to_string(), data_loss: entry.data_loss() })
+            Ok(TranslatedItem { item: item.to_string(), data_loss: entry.data_loss() })
         }
         ForeignItem::RedisDump(RedisDump { db, key, ttl, r#type, value, .. }) => {
             if r#type != "string" {
@@ -173,9 +173,12 @@ pub(super) fn translate(text: &str) -> Result<Translated, TranslateError> {
             if let (Ok(seconds @ 1..), Some(item)) = (u64::try_from(ttl), item.as_object_mut()) {
                 item.insert("ttl".into(), seconds.into());
             }
-            Ok(Translated { item: item.to_string(), data_loss: (db > 0).then_some(KEY_COLLISION) })
+            Ok(TranslatedItem {
+                item: item.to_string(),
+                data_loss: (db > 0).then_some(KEY_COLLISION),
+            })
         }
-        ForeignItem::Deno(Deno { key, value, .. }) => {
+        ForeignItem::Deno(DenoItem { key, value, .. }) => {
             let parts = key.iter().map(DenoValue::text).collect::<Result<Vec<_>, _>>()?;
             let is_unambiguous = key
                 .iter()
@@ -184,7 +187,7 @@ pub(super) fn translate(text: &str) -> Result<Translated, TranslateError> {
             let key = Value::String(parts.join("/"));
             let (value, encoding) = value.value()?;
             let item = format!("{{\"key\":{key},\"value\":{value}{encoding}}}");
-            Ok(Translated { item, data_loss: (!is_unambiguous).then_some(KEY_COLLISION) })
+            Ok(TranslatedItem { item, data_loss: (!is_unambiguous).then_some(KEY_COLLISION) })
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Summarizes the structure of the first JSON object in an input, with just enough detail for
 //! format detection.
 
-use super::json_reader::{JsonError, JsonReader};
+use super::json_reader::{JsonReadError, JsonReader};
 use crate::json::RawFields;
 
 /// The field names that occur in kvstore items and in the items of other supported programs.
@@ -53,7 +53,7 @@ pub(super) struct ObjectOutline {
     non_etcd_fields: u64,
     has_key: bool,
     has_value: bool,
-    begins_as_item: bool,
+    first_field_is_key_or_value: bool,
     has_items: bool,
     has_etcd_header_or_kvs: bool,
     has_paging: bool,
@@ -61,7 +61,7 @@ pub(super) struct ObjectOutline {
     row_arrays: u64,
     row_array: Option<String>,
     /// Whether the object has the key field that was passed to `read`.
-    pub(super) has_key_field: bool,
+    pub(super) has_row_key_field: bool,
     pub(super) spans_lines: bool,
 }
 
@@ -71,12 +71,12 @@ impl ObjectOutline {
         &mut self,
         json: &mut JsonReader<'_>,
         key_field: Option<&str>,
-    ) -> Result<(), JsonError> {
+    ) -> Result<(), JsonReadError> {
         json.open(b'{')?;
         let first_line = json.line();
         while let Some(name) = json.next_field()? {
             self.record_field(&name);
-            self.has_key_field |= key_field == Some(&name);
+            self.has_row_key_field |= key_field == Some(&name);
             if json.peek()? == Some(b'[') {
                 self.read_array(json, name)?;
                 continue;
@@ -100,7 +100,8 @@ impl ObjectOutline {
     /// Returns whether the object could be an item that lacks `key` or `value`. It could also be a
     /// map that contains a key with one of those names.
     pub(super) const fn resembles_item(&self) -> bool {
-        self.begins_as_item || ((self.has_key || self.has_value) && self.non_item_fields <= 1)
+        self.first_field_is_key_or_value
+            || ((self.has_key || self.has_value) && self.non_item_fields <= 1)
     }
 
     /// Returns whether the object resembles an item and has only item fields.
@@ -119,21 +120,22 @@ impl ObjectOutline {
 
     /// Returns the field that contains the rows, if the object looks like a page of an API
     /// response.
-    pub(super) fn page_rows(&self) -> Option<&str> {
+    pub(super) fn paginated_rows_field(&self) -> Option<&str> {
         self.row_array.as_deref().filter(|name| {
             self.row_arrays == 1 && (self.has_paging || name.eq_ignore_ascii_case("items"))
         })
     }
 
     /// Returns the field that is an array of objects, if there is exactly one.
-    pub(super) fn rows(&self) -> Option<&str> {
+    pub(super) fn rows_field(&self) -> Option<&str> {
         self.row_array.as_deref().filter(|_| self.row_arrays == 1)
     }
 
     fn record_field(&mut self, name: &str) {
         self.has_key |= name == "key";
         self.has_value |= name == "value";
-        self.begins_as_item |= self.field_count == 0 && (self.has_key || self.has_value);
+        self.first_field_is_key_or_value |=
+            self.field_count == 0 && (self.has_key || self.has_value);
         self.field_count += 1;
         self.non_item_fields += u64::from(!ITEM_FIELDS.contains(&name));
         self.non_etcd_fields += u64::from(!ETCD_FIELDS.contains(&name));
@@ -141,7 +143,7 @@ impl ObjectOutline {
             PAGINATION_FIELDS.contains(&name.to_ascii_lowercase().replace('_', "").as_str());
     }
 
-    fn read_array(&mut self, json: &mut JsonReader<'_>, name: String) -> Result<(), JsonError> {
+    fn read_array(&mut self, json: &mut JsonReader<'_>, name: String) -> Result<(), JsonReadError> {
         self.has_items |= name == "items";
         self.has_etcd_header_or_kvs |= name == "kvs";
         json.open(b'[')?;

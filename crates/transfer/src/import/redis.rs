@@ -37,11 +37,11 @@ pub(super) struct RedisSource {
     /// The number of the database to import.
     database: i64,
     /// The number of keys of all types, or `None` if the user is not allowed to run DBSIZE.
-    pub(super) keys: Option<u64>,
+    pub(super) key_count: Option<u64>,
     /// The number of keys processed so far.
     pub(super) keys_seen: Arc<AtomicU64>,
     /// The total size of the keys and values fetched so far.
-    pub(super) read: Arc<AtomicU64>,
+    pub(super) bytes_read: Arc<AtomicU64>,
 }
 
 /// A string key whose value has not been fetched yet.
@@ -71,9 +71,9 @@ impl RedisSource {
             runtime,
             connection,
             database,
-            keys,
+            key_count: keys,
             keys_seen: Arc::default(),
-            read: Arc::default(),
+            bytes_read: Arc::default(),
         })
     }
 
@@ -103,7 +103,7 @@ impl RedisSource {
                     "the key {} has type {kind}, but only strings can be imported",
                     display_key(&key)
                 );
-                batcher.push(SourceRecord::entry(ParsedLine::Unsupported(reason), None))?;
+                batcher.push(SourceRecord::from_entry(ParsedLine::Unsupported(reason), None))?;
                 *others.entry(kind).or_default() += 1;
             }
             self.keys_seen.fetch_add((scanned - string_keys.len()) as u64, Ordering::Relaxed);
@@ -111,7 +111,7 @@ impl RedisSource {
                 let rest = string_keys.split_off(fetch_batch_len(&string_keys));
                 for (string_key, value) in self.fetch(string_keys)? {
                     self.keys_seen.fetch_add(1, Ordering::Relaxed);
-                    self.read.fetch_add(
+                    self.bytes_read.fetch_add(
                         (string_key.key.len() + value.as_ref().map_or(0, Vec::len)) as u64,
                         Ordering::Relaxed,
                     );
@@ -121,7 +121,10 @@ impl RedisSource {
                         // The key was deleted or expired after the scan.
                         None => ParsedLine::Blank,
                     };
-                    batcher.push(SourceRecord::entry(parsed, is_clamped.then_some(TTL_CLAMPED)))?;
+                    batcher.push(SourceRecord::from_entry(
+                        parsed,
+                        is_clamped.then_some(TTL_CLAMPED),
+                    ))?;
                 }
                 string_keys = rest;
             }

@@ -1,6 +1,6 @@
 //! Options that control how an import converts CSV rows or JSON records into entries.
 
-use crate::table::Dialect;
+use crate::table::CsvDialect;
 
 #[derive(Debug, Clone)]
 pub struct RowOptions {
@@ -11,7 +11,7 @@ pub struct RowOptions {
     pub prefix: Option<String>,
     /// The columns whose cells are stored as numbers.
     pub numbers: Vec<String>,
-    pub dialect: Dialect,
+    pub dialect: CsvDialect,
 }
 
 impl RowOptions {
@@ -21,6 +21,6 @@ impl RowOptions {
 
     /// Returns whether any CSV-only option is set.
     pub(super) fn has_csv_options(&self) -> bool {
-        !self.numbers.is_empty() || self.dialect != Dialect::default()
+        !self.numbers.is_empty() || self.dialect != CsvDialect::default()
     }
 }

@@ -51,7 +51,7 @@ pub(super) enum SendError {
 /// the failure.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
-pub struct BatchError {
+pub struct ImportBatchError {
     pub error: ClientError,
     pub text: String,
 }
@@ -97,8 +97,9 @@ impl RetryingSender {
             if items.is_empty() {
                 break;
             }
-            let Some(response) =
-                self.send_with_retries(items, &self.key(batch, sent.rejected.len())).await
+            let Some(response) = self
+                .send_with_retries(items, &self.idempotency_key(batch, sent.rejected.len()))
+                .await
             else {
                 return Err(SendError::Stopped);
             };
@@ -135,7 +136,7 @@ impl RetryingSender {
 
     /// Returns the idempotency key, which depends only on the import, the batch's offset and
     /// content, and the number of rejected items.
-    fn key(&self, batch: &ImportBatch, rejected: usize) -> String {
+    fn idempotency_key(&self, batch: &ImportBatch, rejected: usize) -> String {
         let hash = batch.range.blake3.get(..HASH_DIGITS).unwrap_or_default();
         format!("{}-{}-{hash}-{rejected}", self.idempotency_prefix, batch.range.from)
     }
@@ -233,7 +234,7 @@ impl SendError {
         };
         if let (Some(faults), ClientError::Refused { problem }) = (item_errors(&error), &error) {
             let text = format_item_errors(&faults, batch.unit, &lines, problem);
-            return BatchError { error, text }.into();
+            return ImportBatchError { error, text }.into();
         }
         let (first, count) = (lines.first().copied().unwrap_or(batch.totals.lines), lines.len());
         let outcome = match error.outcome() {
@@ -245,7 +246,7 @@ impl SendError {
             "the batch of {count} items starting at {} {first} failed {outcome}: {explained:#}",
             batch.unit
         );
-        BatchError { error, text }.into()
+        ImportBatchError { error, text }.into()
     }
 }
 

@@ -9,7 +9,7 @@ use std::{io, path::Path};
 use anyhow::{Context, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::input::Input;
+use super::input::ImportInput;
 use crate::resume_file::ResumeFile;
 
 const FORMAT: u32 = 2;
@@ -199,7 +199,7 @@ impl ImportState {
 
     /// Advances the input to the saved offset, and verifies that the first and last stored ranges
     /// are unchanged.
-    pub(super) fn seek_to_offset(&self, input: &mut Input) -> anyhow::Result<()> {
+    pub(super) fn seek_to_offset(&self, input: &mut ImportInput) -> anyhow::Result<()> {
         let (Some(head), Some(tail)) = (&self.head, &self.tail) else { return Ok(()) };
         let mut same = next_bytes_match(input, head)?;
         if same && tail.from >= head.to {
@@ -214,7 +214,7 @@ impl ImportState {
     }
 }
 
-fn next_bytes_match(input: &mut Input, range: &InputRange) -> io::Result<bool> {
+fn next_bytes_match(input: &mut ImportInput, range: &InputRange) -> io::Result<bool> {
     let (hash, is_complete) = input.hash(range.to - range.from)?;
     Ok(is_complete && hash.to_hex().as_str() == range.blake3)
 }

@@ -44,7 +44,7 @@ impl EscapedCell {
     }
 
     /// Escapes a string and always adds the leading apostrophe.
-    pub(crate) fn from_literal(text: &str) -> Self {
+    pub(crate) fn with_leading_escape(text: &str) -> Self {
         Self::new(text, true)
     }
 

@@ -18,15 +18,15 @@ pub(crate) struct FieldCell {
 
 /// Converts a field's JSON value to a cell. Returns `None` if a spreadsheet would not preserve the
 /// value.
-pub(crate) fn write(value: &str, decimal: DecimalSeparator) -> Option<FieldCell> {
+pub(crate) fn to_cell(value: &str, decimal: DecimalSeparator) -> Option<FieldCell> {
     let (text, needs_hint) = match value {
         "null" | "\"\"" => (String::new(), true),
-        _ if is_number(value) => (decimal.write(value), !survives_spreadsheet(value)),
+        _ if is_number(value) => (decimal.format_number(value), !survives_spreadsheet(value)),
         _ if value.starts_with('"') => match serde_json::from_str::<String>(value).ok()? {
             text if text.contains(['\r', '\0']) => return None,
-            text if is_quantity(&text) => (decimal.write(&text), true),
+            text if is_quantity(&text) => (decimal.format_number(&text), true),
             text if text.trim_start().starts_with(['{', '[']) => {
-                (EscapedCell::from_literal(&text).text, false)
+                (EscapedCell::with_leading_escape(&text).text, false)
             }
             text => (EscapedCell::from_text(&text).text, false),
         },
@@ -39,13 +39,13 @@ pub(crate) fn write(value: &str, decimal: DecimalSeparator) -> Option<FieldCell>
 ///
 /// # Errors
 /// Returns a message if the cell is invalid or ambiguous.
-pub(crate) fn read(
+pub(crate) fn from_cell(
     cell: &str,
     hint: Option<&str>,
     decimal: DecimalSeparator,
 ) -> Result<Option<String>, String> {
     if let Some(hint) = hint {
-        let is_unchanged = write(hint, decimal).is_some_and(|written| written.text == cell);
+        let is_unchanged = to_cell(hint, decimal).is_some_and(|written| written.text == cell);
         if is_unchanged || is_reformatted(cell, hint.trim_matches('"')) {
             return Ok(Some(hint.to_owned()));
         }
@@ -66,7 +66,7 @@ pub(crate) fn read(
         })?;
         return Ok(Some(document.get().to_owned()));
     }
-    if let Some(number) = decimal.read(&text)? {
+    if let Some(number) = decimal.parse_number(&text)? {
         return Ok(Some(number));
     }
     if is_convertible(&text) && !begins_with_date(&text) {

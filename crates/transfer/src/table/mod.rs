@@ -16,12 +16,12 @@ pub(crate) const RESERVED_PREFIX: &str = "kv:";
 
 /// The delimiter and decimal separator of a CSV file. `None` selects the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Dialect {
+pub struct CsvDialect {
     pub delimiter: Option<u8>,
     pub decimal: Option<DecimalSeparator>,
 }
 
-impl Dialect {
+impl CsvDialect {
     /// Returns the configured decimal separator, or the default one for this delimiter.
     pub(crate) fn decimal(self, delimiter: u8) -> DecimalSeparator {
         self.decimal.unwrap_or(if delimiter == b';' {

@@ -26,7 +26,7 @@ impl DecimalSeparator {
     }
 
     /// Formats a JSON number as a cell.
-    pub(crate) fn write(self, number: &str) -> String {
+    pub(crate) fn format_number(self, number: &str) -> String {
         number.replace('.', self.as_str())
     }
 
@@ -35,7 +35,7 @@ impl DecimalSeparator {
     ///
     /// # Errors
     /// Returns a message if the separator could be a thousands separator.
-    pub(crate) fn read(self, cell: &str) -> Result<Option<String>, String> {
+    pub(crate) fn parse_number(self, cell: &str) -> Result<Option<String>, String> {
         let cell = cell.trim();
         let cell = cell.strip_prefix('+').unwrap_or(cell);
         if is_ambiguous(cell) && !cell.contains(self.as_str()) {
@@ -100,10 +100,10 @@ pub(crate) fn is_reformatted(cell: &str, number: &str) -> bool {
     let decimals = mantissa.split_once('.').map_or(0, |(_, decimals)| decimals.len());
     let is_inexact = decimals > 0 || exponent.is_some() || digits(mantissa) > EXACT_DIGITS_MAX;
     let is_rounded = exponent.is_some() || (decimals > 0 && digits(mantissa) >= PLAIN_DIGITS_MAX);
-    let last_digit = 10_f64.powf(exponent.unwrap_or(0.0) - decimals as f64);
+    let last_digit_place_value = 10_f64.powf(exponent.unwrap_or(0.0) - decimals as f64);
     error == 0.0
         || (is_inexact && error <= EXACT_ERROR_MAX * exact.abs())
-        || (is_rounded && error < last_digit)
+        || (is_rounded && error < last_digit_place_value)
 }
 
 /// Returns whether a cell is a long integer that a spreadsheet has rounded to scientific notation,

@@ -11,15 +11,15 @@ pub(crate) use self::restore::RestoreSizes;
 use crate::{
     kvstore,
     machine::Machine,
-    report::Report,
-    settings::{Defaults, Settings},
+    report::BenchReport,
+    settings::{BenchSettings, RoundDefaults},
 };
 
 /// Each measurement lasts longer than the default of `--archive-every`, so that it includes an
 /// upload.
-const DEFAULTS: Defaults = Defaults { rounds: 5, seconds: 12 };
+const DEFAULTS: RoundDefaults = RoundDefaults { rounds: 5, seconds: 12 };
 
-pub(crate) async fn run(settings: &Settings, sizes: &RestoreSizes) -> Result<Report> {
+pub(crate) async fn run(settings: &BenchSettings, sizes: &RestoreSizes) -> Result<BenchReport> {
     settings.check_only(&["rates", "restore"])?;
     let (binary, work_dir) = (kvstore::binary(settings.server.as_deref())?, settings.work_dir()?);
     let schedule = settings.schedule(DEFAULTS);
@@ -28,7 +28,7 @@ pub(crate) async fn run(settings: &Settings, sizes: &RestoreSizes) -> Result<Rep
         "restored",
         format!("{} MB of values, and {} writes after the snapshot", sizes.data_mb, sizes.writes),
     ));
-    let mut report = Report::new("archive", Machine::detect(), settings.purpose(), parameters);
+    let mut report = BenchReport::new("archive", Machine::detect(), settings.purpose(), parameters);
     if settings.is_selected("rates") {
         rates::measure(&binary, work_dir.path(), schedule, &mut report).await?;
     }

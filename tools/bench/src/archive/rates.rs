@@ -9,11 +9,13 @@ use anyhow::Result;
 
 use super::server::{STEP_TIMEOUT, wait_until_archived};
 use crate::{
-    kvstore::{Kvstore, Setup},
-    load::{KeyDistribution, Load, Operation, Pace, WorkloadSpec, loader::Loader},
+    kvstore::{Kvstore, KvstoreConfig},
+    load::{
+        KeyDistribution, LoadOperation, LoadPacing, LoadSpec, WorkloadSpec, loader::BulkLoader,
+    },
     progress::progress,
-    report::{Report, median},
-    rounds::Schedule,
+    report::{BenchReport, median},
+    rounds::RoundSchedule,
     targets,
     workload::{BATCH_ITEMS, VALUE_BYTES, key_count},
 };
@@ -21,8 +23,8 @@ use crate::{
 pub(super) async fn measure(
     binary: &Path,
     work_dir: &Path,
-    schedule: Schedule,
-    report: &mut Report,
+    schedule: RoundSchedule,
+    report: &mut BenchReport,
 ) -> Result<()> {
     let mut ratios = [(targets::ARCHIVE_GET, Vec::new()), (targets::ARCHIVE_PUT, Vec::new())];
     for round in 0..schedule.rounds {
@@ -58,15 +60,15 @@ async fn rates(
     binary: &Path,
     work_dir: &Path,
     archive_dir: Option<&Path>,
-    schedule: Schedule,
+    schedule: RoundSchedule,
 ) -> Result<Vec<f64>> {
     let settings = archive_dir
         .iter()
         .map(|archive_dir| ("KVSTORE_ARCHIVE", archive_dir.display().to_string()))
         .collect();
-    let server = Kvstore::start(Setup { binary, work_dir, cgroup: None, settings }).await?;
+    let server = Kvstore::start(KvstoreConfig { binary, work_dir, cgroup: None, settings }).await?;
     let batch = BATCH_ITEMS as u64;
-    Loader {
+    BulkLoader {
         port: server.port,
         entries: key_count(),
         value_bytes: VALUE_BYTES,
@@ -80,17 +82,17 @@ async fn rates(
         wait_until_archived(&server).await?;
     }
     let mut rates = Vec::new();
-    for operation in [Operation::Get, Operation::Put] {
+    for operation in [LoadOperation::Get, LoadOperation::Put] {
         let plan = WorkloadSpec {
             operation,
             keys: KeyDistribution::Uniform(key_count()),
             value_bytes: VALUE_BYTES,
         };
-        let load = Load {
+        let load = LoadSpec {
             server: server.load_target(),
             workload: plan,
             connections: 64,
-            pace: Pace::Closed,
+            pace: LoadPacing::Closed,
         };
         rates.push(load.run_for(schedule.time).await?.sample()?.per_second);
     }

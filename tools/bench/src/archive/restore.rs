@@ -19,10 +19,13 @@ use tokio::process::Command;
 
 use super::server::{STEP_TIMEOUT, wait_until_archived};
 use crate::{
-    kvstore::{Kvstore, Setup},
-    load::{KeyDistribution, Load, Operation, Pace, RunDeadline, WorkloadSpec, loader::Loader},
+    kvstore::{Kvstore, KvstoreConfig},
+    load::{
+        KeyDistribution, LoadOperation, LoadPacing, LoadSpec, RunDeadline, WorkloadSpec,
+        loader::BulkLoader,
+    },
     progress::progress,
-    report::{Report, median},
+    report::{BenchReport, median},
     targets,
     workload::{key_path, value},
 };
@@ -50,20 +53,20 @@ pub(super) async fn measure(
     work_dir: &Path,
     sizes: &RestoreSizes,
     rounds: usize,
-    report: &mut Report,
+    report: &mut BenchReport,
 ) -> Result<()> {
     let moto = Moto::start(1_000)?;
     let (bucket, files, directory) =
         (moto.new_bucket()?, work_dir.join("files"), work_dir.join("archive"));
     let entries = sizes.data_mb * 1_000_000 / STORED_VALUE_BYTES as u64;
-    let mut server = Kvstore::start(Setup {
+    let mut server = Kvstore::start(KvstoreConfig {
         binary,
         work_dir,
         cgroup: None,
         settings: vec![(CHANGES_KEPT_MB, "1".into())],
     })
     .await?;
-    Loader {
+    BulkLoader {
         port: server.port,
         entries,
         value_bytes: STORED_VALUE_BYTES,
@@ -112,12 +115,16 @@ async fn write_after_snapshot(server: &mut Kvstore, entries: u64, writes: u64) -
     wait_until_archived(server).await?;
     progress!("the snapshot is complete");
     let plan = WorkloadSpec {
-        operation: Operation::Put,
+        operation: LoadOperation::Put,
         keys: KeyDistribution::Uniform(entries),
         value_bytes: WRITTEN_VALUE_BYTES,
     };
-    let load =
-        Load { server: server.load_target(), workload: plan, connections: 64, pace: Pace::Closed };
+    let load = LoadSpec {
+        server: server.load_target(),
+        workload: plan,
+        connections: 64,
+        pace: LoadPacing::Closed,
+    };
     let sample = load.run(RunDeadline::after_requests(STEP_TIMEOUT, writes)).await?.sample()?;
     ensure!(
         sample.requests == writes,

@@ -9,13 +9,13 @@ use std::{
 
 use anyhow::{Context, Result};
 
-use super::settings::LargeSettings;
+use super::settings::LargeBenchCommand;
 use crate::{
     cgroup::Cgroup,
-    kvstore::{Kvstore, Setup},
-    load::loader::Loader,
+    kvstore::{Kvstore, KvstoreConfig},
+    load::loader::BulkLoader,
     progress::progress,
-    rounds::Schedule,
+    rounds::RoundSchedule,
 };
 
 pub(super) const VALUE_BYTES: usize = 200;
@@ -30,8 +30,8 @@ const COMPACTION_TIMEOUT: Duration = Duration::from_secs(300);
 pub(super) struct LargeBench<'a> {
     pub(super) binary: &'a Path,
     pub(super) work_dir: &'a Path,
-    pub(super) schedule: Schedule,
-    pub(super) settings: &'a LargeSettings,
+    pub(super) schedule: RoundSchedule,
+    pub(super) settings: &'a LargeBenchCommand,
 }
 
 impl LargeBench<'_> {
@@ -50,11 +50,15 @@ impl LargeBench<'_> {
         entries: u64,
     ) -> Result<Kvstore> {
         let settings = vec![("KVSTORE_MEMORY_MB", self.settings.memory_mb.to_string())];
-        let setup =
-            Setup { binary: self.binary, work_dir: self.work_dir, cgroup: Some(cgroup), settings };
+        let setup = KvstoreConfig {
+            binary: self.binary,
+            work_dir: self.work_dir,
+            cgroup: Some(cgroup),
+            settings,
+        };
         let mut server = Kvstore::start(setup).await?;
         progress!("loading {entries} entries into kvstore");
-        let loader = Loader {
+        let loader = BulkLoader {
             port: server.port,
             entries,
             value_bytes: VALUE_BYTES,

@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::{
     cgroup::{Cgroup, MemorySampler},
-    report::Report,
+    report::BenchReport,
     targets,
 };
 
@@ -18,7 +18,7 @@ pub(super) struct MemoryRecorder {
     peak_outside_rounds: u64,
     /// The peak of each round, grouped by workload. Growth is measured per workload because each
     /// uses the memory budget differently.
-    loads: Vec<(&'static str, Vec<u64>)>,
+    workload_peaks: Vec<(&'static str, Vec<u64>)>,
 }
 
 impl MemoryRecorder {
@@ -27,7 +27,7 @@ impl MemoryRecorder {
             sampler: MemorySampler::start(Arc::clone(&cgroup)),
             cgroup,
             peak_outside_rounds: 0,
-            loads: Vec::new(),
+            workload_peaks: Vec::new(),
         }
     }
 
@@ -40,19 +40,19 @@ impl MemoryRecorder {
     /// any round.
     pub(super) fn begin_workload(&mut self, load: &'static str) {
         self.peak_outside_rounds = self.peak_outside_rounds.max(self.sampler.take_peak());
-        self.loads.push((load, Vec::new()));
+        self.workload_peaks.push((load, Vec::new()));
     }
 
     /// Ends a round.
     pub(super) fn finish_round(&mut self) {
         let peak = self.sampler.take_peak();
-        if let Some((_, rounds)) = self.loads.last_mut() {
+        if let Some((_, rounds)) = self.workload_peaks.last_mut() {
             rounds.push(peak);
         }
     }
 
     /// Compares the peaks with the targets.
-    pub(super) fn evaluate(mut self, memory_mb: u64, report: &mut Report) -> Result<()> {
+    pub(super) fn evaluate(mut self, memory_mb: u64, report: &mut BenchReport) -> Result<()> {
         self.peak_outside_rounds = self.peak_outside_rounds.max(self.sampler.take_peak());
         let budget = (memory_mb << 20) as f64;
         let mib = |bytes: u64| bytes >> 20;
@@ -62,7 +62,7 @@ impl MemoryRecorder {
             "from the cgroup's events",
         );
 
-        let rounds = || self.loads.iter().flat_map(|(_, rounds)| rounds.iter().copied());
+        let rounds = || self.workload_peaks.iter().flat_map(|(_, rounds)| rounds.iter().copied());
         let peak = rounds().fold(self.peak_outside_rounds, u64::max);
         let detail = format!(
             "peak {} MiB, {} MiB outside of the rounds",
@@ -71,7 +71,9 @@ impl MemoryRecorder {
         );
         report.evaluate(targets::LARGE_MEMORY, peak as f64 / budget, detail);
 
-        let Some(growth) = self.loads.iter().filter_map(|(_, rounds)| growth(rounds)).max() else {
+        let Some(growth) =
+            self.workload_peaks.iter().filter_map(|(_, rounds)| growth(rounds)).max()
+        else {
             report.not_run(targets::LARGE_GROWTH, "fewer than two rounds were run");
             return Ok(());
         };
@@ -79,7 +81,7 @@ impl MemoryRecorder {
             let rounds: Vec<String> = rounds.iter().map(|bytes| mib(*bytes).to_string()).collect();
             format!("{load} {} MiB", rounds.join(", "))
         };
-        let descriptions: Vec<String> = self.loads.iter().map(describe).collect();
+        let descriptions: Vec<String> = self.workload_peaks.iter().map(describe).collect();
         report.evaluate(
             targets::LARGE_GROWTH,
             growth as f64 / budget,

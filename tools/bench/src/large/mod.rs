@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 
-pub(crate) use self::settings::LargeSettings;
+pub(crate) use self::settings::LargeBenchCommand;
 use self::{
     bench::{LargeBench, VALUE_BYTES},
     settings::DEFAULT_ENTRIES,
@@ -19,22 +19,25 @@ use self::{
 use crate::{
     kvstore,
     machine::Machine,
-    report::Report,
-    settings::{Defaults, Settings, free_bytes},
-    targets::{self, Target},
+    report::BenchReport,
+    settings::{BenchSettings, RoundDefaults, free_bytes},
+    targets::{self, PerformanceTarget},
 };
 
-const DEFAULTS: Defaults = Defaults { rounds: 3, seconds: 15 };
+const DEFAULTS: RoundDefaults = RoundDefaults { rounds: 3, seconds: 15 };
 /// The disk space needed for [`DEFAULT_ENTRIES`], including temporary compaction files.
 const DISK_BYTES: u64 = 10 << 30;
 
-const READ_TARGETS: &[Target] = &[targets::LARGE_READS_DISK];
-const MEMORY_TARGETS: &[Target] =
+const READ_TARGETS: &[PerformanceTarget] = &[targets::LARGE_READS_DISK];
+const MEMORY_TARGETS: &[PerformanceTarget] =
     &[targets::LARGE_OOM, targets::LARGE_MEMORY, targets::LARGE_GROWTH];
-const PUT_TARGETS: &[Target] = &[targets::LARGE_PUT, targets::LARGE_HOT_PUT];
+const PUT_TARGETS: &[PerformanceTarget] = &[targets::LARGE_PUT, targets::LARGE_HOT_PUT];
 
 /// Runs the benchmark. Targets that could not be measured are reported with the reason.
-pub(crate) async fn run(settings: &Settings, large: &LargeSettings) -> Result<Report> {
+pub(crate) async fn run(
+    settings: &BenchSettings,
+    large: &LargeBenchCommand,
+) -> Result<BenchReport> {
     settings.check_only(&["reads", "puts"])?;
     let binary = kvstore::binary(settings.server.as_deref())?;
     let work_dir = settings.work_dir()?;
@@ -57,7 +60,7 @@ pub(crate) async fn run(settings: &Settings, large: &LargeSettings) -> Result<Re
             large.disk_reads
         ),
     ));
-    let mut report = Report::new("large", Machine::detect(), settings.purpose(), parameters);
+    let mut report = BenchReport::new("large", Machine::detect(), settings.purpose(), parameters);
     if let Err(reason) = check_disk(&bench).and_then(|()| bench.cgroup("trial").map(drop)) {
         not_run(&mut report, &[READ_TARGETS, MEMORY_TARGETS, PUT_TARGETS].concat(), &reason);
         return Ok(report);
@@ -67,7 +70,7 @@ pub(crate) async fn run(settings: &Settings, large: &LargeSettings) -> Result<Re
     if let Err(error) = measure(&bench, &mut report, selected).await {
         let evaluated: Vec<&str> =
             report.findings.iter().skip(before).map(|finding| finding.target.name).collect();
-        let remaining: Vec<Target> = [READ_TARGETS, MEMORY_TARGETS, PUT_TARGETS]
+        let remaining: Vec<PerformanceTarget> = [READ_TARGETS, MEMORY_TARGETS, PUT_TARGETS]
             .concat()
             .into_iter()
             .filter(|target| !evaluated.contains(&target.name))
@@ -79,7 +82,7 @@ pub(crate) async fn run(settings: &Settings, large: &LargeSettings) -> Result<Re
 
 async fn measure(
     bench: &LargeBench<'_>,
-    report: &mut Report,
+    report: &mut BenchReport,
     (reads, puts): (bool, bool),
 ) -> Result<()> {
     let cgroup = bench.cgroup("kvstore")?;
@@ -121,7 +124,7 @@ fn check_disk(bench: &LargeBench<'_>) -> Result<()> {
     Ok(())
 }
 
-fn not_run(report: &mut Report, targets: &[Target], reason: &anyhow::Error) {
+fn not_run(report: &mut BenchReport, targets: &[PerformanceTarget], reason: &anyhow::Error) {
     for target in targets {
         report.not_run(*target, format!("{reason:#}"));
     }

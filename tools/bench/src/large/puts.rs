@@ -12,9 +12,9 @@ use super::{
 };
 use crate::{
     kvstore::Kvstore,
-    load::{KeyDistribution, Load, Operation, Pace, Sample, WorkloadSpec},
+    load::{KeyDistribution, LoadOperation, LoadPacing, LoadSample, LoadSpec, WorkloadSpec},
     progress::progress,
-    report::{Measurement, REQUESTS, Report},
+    report::{BenchReport, Measurement, REQUESTS},
     targets,
 };
 
@@ -31,17 +31,17 @@ pub(super) async fn measure(
     bench: &LargeBench<'_>,
     server: &Kvstore,
     memory: &mut MemoryRecorder,
-    report: &mut Report,
+    report: &mut BenchReport,
 ) -> Result<()> {
     let cgroup = bench.cgroup("few-keys")?;
-    let few =
+    let baseline =
         bench.start_loaded_server(&cgroup, BASELINE_KEY_COUNT.min(bench.settings.entries)).await?;
     memory.begin_workload("writes");
     let mut samples = [const { (Vec::new(), Vec::new()) }; 2];
     for round in 1..=bench.schedule.rounds {
         progress!("{LARGE_WORKLOAD_NAME}, round {round}");
         for ((server, keys), (puts, hot)) in
-            [(server, bench.settings.entries), (&few, BASELINE_KEY_COUNT)]
+            [(server, bench.settings.entries), (&baseline, BASELINE_KEY_COUNT)]
                 .into_iter()
                 .zip(&mut samples)
         {
@@ -51,38 +51,49 @@ pub(super) async fn measure(
         }
         memory.finish_round();
     }
-    few.stop().await?;
+    baseline.stop().await?;
 
-    let [(many, hot_many), (few, hot_few)] = &samples;
-    let many = Measurement::of(LARGE_WORKLOAD_NAME, "kvstore", CONNECTIONS, REQUESTS, many);
-    let few = Measurement::of(BASELINE_WORKLOAD_NAME, "kvstore", CONNECTIONS, REQUESTS, few);
-    let hot_many =
-        Measurement::of(HOT_LARGE_WORKLOAD_NAME, "kvstore", HOT_CONNECTIONS, REQUESTS, hot_many);
-    let hot_few =
-        Measurement::of(HOT_BASELINE_WORKLOAD_NAME, "kvstore", HOT_CONNECTIONS, REQUESTS, hot_few);
+    let [(large, hot_large), (baseline, hot_baseline)] = &samples;
+    let large = Measurement::of(LARGE_WORKLOAD_NAME, "kvstore", CONNECTIONS, REQUESTS, large);
+    let baseline =
+        Measurement::of(BASELINE_WORKLOAD_NAME, "kvstore", CONNECTIONS, REQUESTS, baseline);
+    let hot_large =
+        Measurement::of(HOT_LARGE_WORKLOAD_NAME, "kvstore", HOT_CONNECTIONS, REQUESTS, hot_large);
+    let hot_baseline = Measurement::of(
+        HOT_BASELINE_WORKLOAD_NAME,
+        "kvstore",
+        HOT_CONNECTIONS,
+        REQUESTS,
+        hot_baseline,
+    );
 
-    let ratio = many.ratio_to(&few);
+    let ratio = large.ratio_to(&baseline);
     let rate = finite(ratio.median(), "the rate of PUT")?;
     report.evaluate(targets::LARGE_PUT, rate, ratio.to_string());
-    let p99 = finite(hot_many.p99_us / hot_few.p99_us, "p99 of PUT to hot keys")?;
+    let p99 = finite(hot_large.p99_us / hot_baseline.p99_us, "p99 of PUT to hot keys")?;
     let detail = format!(
         "{:.2} ms compared with {:.2} ms, measured from the intended send times",
-        hot_many.p99_us / 1e3,
-        hot_few.p99_us / 1e3
+        hot_large.p99_us / 1e3,
+        hot_baseline.p99_us / 1e3
     );
     report.evaluate(targets::LARGE_HOT_PUT, p99, detail);
-    report.measurements.extend([many, few, hot_many, hot_few]);
+    report.measurements.extend([large, baseline, hot_large, hot_baseline]);
     Ok(())
 }
 
 /// Runs the random load and the hot-key load concurrently on one server.
-async fn load(bench: &LargeBench<'_>, server: &Kvstore, keys: u64) -> Result<(Sample, Sample)> {
+async fn load(
+    bench: &LargeBench<'_>,
+    server: &Kvstore,
+    keys: u64,
+) -> Result<(LoadSample, LoadSample)> {
     let load = |keys, connections, pace| {
-        let plan = WorkloadSpec { operation: Operation::Put, keys, value_bytes: VALUE_BYTES };
-        Load { server: server.load_target(), workload: plan, connections, pace }
+        let plan = WorkloadSpec { operation: LoadOperation::Put, keys, value_bytes: VALUE_BYTES };
+        LoadSpec { server: server.load_target(), workload: plan, connections, pace }
     };
-    let puts = load(KeyDistribution::Uniform(keys), CONNECTIONS, Pace::Closed);
-    let hot = load(KeyDistribution::Cycle(HOT_KEYS), HOT_CONNECTIONS, Pace::Open(HOT_PER_SECOND));
+    let puts = load(KeyDistribution::Uniform(keys), CONNECTIONS, LoadPacing::Closed);
+    let hot =
+        load(KeyDistribution::Cycle(HOT_KEYS), HOT_CONNECTIONS, LoadPacing::Open(HOT_PER_SECOND));
     let (puts, hot) =
         tokio::join!(puts.run_for(bench.schedule.time), hot.run_for(bench.schedule.time));
     Ok((puts?.sample()?, hot.context("PUT to hot keys")?.sample()?))

@@ -12,9 +12,9 @@ use super::{
 use crate::{
     cgroup::Cgroup,
     kvstore::Kvstore,
-    load::{KeyDistribution, Load, Operation, Pace, WorkloadSpec},
+    load::{KeyDistribution, LoadOperation, LoadPacing, LoadSpec, WorkloadSpec},
     progress::progress,
-    report::{Measurement, REQUESTS, Report},
+    report::{BenchReport, Measurement, REQUESTS},
     targets::LARGE_READS_DISK,
 };
 
@@ -24,18 +24,18 @@ pub(super) async fn measure(
     bench: &LargeBench<'_>,
     (server, group): (&Kvstore, &Cgroup),
     memory: &mut MemoryRecorder,
-    report: &mut Report,
+    report: &mut BenchReport,
 ) -> Result<()> {
     let plan = WorkloadSpec {
-        operation: Operation::Get,
+        operation: LoadOperation::Get,
         keys: KeyDistribution::Uniform(bench.settings.entries),
         value_bytes: VALUE_BYTES,
     };
-    let load = Load {
+    let load = LoadSpec {
         server: server.load_target(),
         workload: plan,
         connections: bench.settings.readers,
-        pace: Pace::Closed,
+        pace: LoadPacing::Closed,
     };
     progress!("warming up");
     load.run_for(bench.schedule.time).await?.sample()?;
@@ -63,7 +63,7 @@ pub(super) async fn measure(
 
 async fn rounds(
     bench: &LargeBench<'_>,
-    load: &Load,
+    load: &LoadSpec,
     name: &str,
     memory: &mut MemoryRecorder,
 ) -> Result<Measurement> {

@@ -8,7 +8,7 @@ const DISK_READS: u64 = 18_000;
 
 /// The options of the `large` subcommand.
 #[derive(Debug, Args)]
-pub(crate) struct LargeSettings {
+pub(crate) struct LargeBenchCommand {
     /// Number of entries to load. The targets apply only to the default
     #[arg(long, value_name = "N", default_value_t = DEFAULT_ENTRIES, value_parser = clap::value_parser!(u64).range(10_000..=1_000_000_000))]
     pub(super) entries: u64,

@@ -10,12 +10,12 @@ use std::{
 use anyhow::{Context, Result, bail};
 
 use super::{
-    reader::{Protocol, ResponseParser},
-    requests::{RequestKind, Requests},
+    reader::{ResponseParser, WireProtocol},
+    requests::{LoadRequestGenerator, ReadOrWrite},
 };
 
 /// A non-blocking connection.
-pub(super) struct Connection {
+pub(super) struct LoadConnection {
     stream: TcpStream,
     reader: ResponseParser,
     request: Vec<u8>,
@@ -28,11 +28,11 @@ pub(super) struct Connection {
 pub(super) struct InFlightRequest {
     pub(super) intended: Instant,
     pub(super) sent: Instant,
-    pub(super) kind: RequestKind,
+    pub(super) kind: ReadOrWrite,
 }
 
-impl Connection {
-    pub(super) fn open(port: u16, protocol: Protocol) -> Result<Self> {
+impl LoadConnection {
+    pub(super) fn open(port: u16, protocol: WireProtocol) -> Result<Self> {
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))
             .with_context(|| format!("connecting to port {port}"))?;
         stream.set_nodelay(true)?;
@@ -59,7 +59,7 @@ impl Connection {
     pub(super) fn send(
         &mut self,
         number: u64,
-        requests: &mut Requests,
+        requests: &mut LoadRequestGenerator,
         intended: Instant,
         now: Instant,
     ) -> Result<()> {

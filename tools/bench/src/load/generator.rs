@@ -16,13 +16,13 @@ use rustix::{
 };
 
 use super::{
-    LoadTarget, Sample,
-    connection::{Connection, InFlightRequest},
-    pace::{NextSend, Pace, RunDeadline},
-    requests::{RequestKind, Requests, WorkloadSpec},
+    LoadSample, LoadTarget,
+    connection::{InFlightRequest, LoadConnection},
+    pace::{LoadPacing, NextSend, RunDeadline},
+    requests::{LoadRequestGenerator, ReadOrWrite, WorkloadSpec},
     timer::Timer,
 };
-use crate::usage::{Meter, Usage, thread_time};
+use crate::usage::{ResourceUsage, UsageMeter, thread_time};
 
 /// The timeout for one request. In an open loop, it is measured from the intended send time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,11 +37,11 @@ const TIMER: u64 = u64::MAX;
 
 /// A workload, the server to send it to, and its concurrency and pacing.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Load {
+pub(crate) struct LoadSpec {
     pub(crate) server: LoadTarget,
     pub(crate) workload: WorkloadSpec,
     pub(crate) connections: usize,
-    pub(crate) pace: Pace,
+    pub(crate) pace: LoadPacing,
 }
 
 /// The results of a run, with latencies in microseconds.
@@ -51,17 +51,17 @@ pub(crate) struct Latencies {
     /// The service time of all requests, which is measured from the actual send time.
     pub(crate) service_time: Histogram<u64>,
     pub(crate) seconds: f64,
-    pub(crate) usage: Usage,
+    pub(crate) usage: ResourceUsage,
 }
 
-impl Load {
+impl LoadSpec {
     pub(crate) async fn run_for(self, time: Duration) -> Result<Latencies> {
         self.run(RunDeadline::after(time)).await
     }
 
     /// Runs the load until `stop`. Any error response fails the run.
     pub(crate) async fn run(self, stop: RunDeadline) -> Result<Latencies> {
-        tokio::task::spawn_blocking(move || Generator::new(&self, &stop)?.run()).await?
+        tokio::task::spawn_blocking(move || LoadGenerator::new(&self, &stop)?.run()).await?
     }
 }
 
@@ -74,28 +74,28 @@ impl Latencies {
     }
 
     /// Returns the throughput and latency percentiles of all requests.
-    pub(crate) fn sample(&self) -> Result<Sample> {
-        Ok(Sample::from_latencies(&self.all()?, self.seconds, self.usage))
+    pub(crate) fn sample(&self) -> Result<LoadSample> {
+        Ok(LoadSample::from_latencies(&self.all()?, self.seconds, self.usage))
     }
 }
 
-struct Generator {
+struct LoadGenerator {
     epoll: OwnedFd,
     timer: Timer,
-    requests: Requests,
-    connections: Vec<Connection>,
+    requests: LoadRequestGenerator,
+    connections: Vec<LoadConnection>,
     /// The indexes of the idle connections, starting with the one that has been idle longest.
     idle: VecDeque<usize>,
-    pace: Pace,
+    pace: LoadPacing,
     stop: RunDeadline,
     next_request_number: u64,
-    meter: Meter,
+    meter: UsageMeter,
     cpu_time_at_start: Duration,
     histograms: [Histogram<u64>; 3],
 }
 
-impl Generator {
-    fn new(load: &Load, stop: &RunDeadline) -> Result<Self> {
+impl LoadGenerator {
+    fn new(load: &LoadSpec, stop: &RunDeadline) -> Result<Self> {
         let (epoll, timer) = (epoll::create(epoll::CreateFlags::CLOEXEC)?, Timer::new()?);
         epoll::add(
             &epoll,
@@ -107,7 +107,7 @@ impl Generator {
         let requests = load.workload.prepare(dialect)?;
         let mut connections = Vec::with_capacity(load.connections);
         for index in 0..load.connections {
-            let connection = Connection::open(port, dialect.protocol())?;
+            let connection = LoadConnection::open(port, dialect.protocol())?;
             // Edge-triggered events avoid an `epoll_ctl` call for each request.
             let flags = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::ET;
             epoll::add(
@@ -128,7 +128,7 @@ impl Generator {
             pace: load.pace,
             stop: stop.restarted(),
             next_request_number: 0,
-            meter: Meter::start(pid)?,
+            meter: UsageMeter::start(pid)?,
             cpu_time_at_start: thread_time(),
             histograms: [empty.clone(), empty.clone(), empty],
         })
@@ -232,14 +232,14 @@ impl Generator {
         if received_at.saturating_duration_since(intended) > REQUEST_TIMEOUT {
             bail!("a response arrived more than {REQUEST_TIMEOUT:?} after its intended send time");
         }
-        if self.pace == Pace::Closed && self.stop.is_past(received_at) {
+        if self.pace == LoadPacing::Closed && self.stop.is_past(received_at) {
             let is_first = self.histograms.iter().all(Histogram::is_empty);
             if !(is_first && self.stop.extend(received_at)) {
                 return Ok(());
             }
         }
         let [reads, writes, service_time] = &mut self.histograms;
-        let histogram = if kind == RequestKind::Read { reads } else { writes };
+        let histogram = if kind == ReadOrWrite::Read { reads } else { writes };
         histogram.saturating_record(micros(received_at.saturating_duration_since(intended)));
         service_time.saturating_record(micros(received_at.saturating_duration_since(sent)));
         Ok(())

@@ -16,8 +16,8 @@ use hdrhistogram::Histogram;
 use tokio::net::TcpListener;
 
 use super::{
-    Dialect, KeyDistribution, Latencies, Load, LoadTarget, Operation, Pace, RunDeadline,
-    WorkloadSpec,
+    KeyDistribution, Latencies, LoadOperation, LoadPacing, LoadSpec, LoadTarget, RunDeadline,
+    ServerDialect, WorkloadSpec,
 };
 
 /// Starts a server that delays only response number `stalled`, by `stall`.
@@ -42,9 +42,9 @@ async fn serve_router(router: Router) -> u16 {
     port
 }
 
-fn load(port: u16, operation: Operation, connections: usize, pace: Pace) -> Load {
-    let server = LoadTarget { port, pid: std::process::id(), dialect: Dialect::Kvstore };
-    Load {
+fn load(port: u16, operation: LoadOperation, connections: usize, pace: LoadPacing) -> LoadSpec {
+    let server = LoadTarget { port, pid: std::process::id(), dialect: ServerDialect::Kvstore };
+    LoadSpec {
         server,
         workload: WorkloadSpec { operation, keys: KeyDistribution::Uniform(100), value_bytes: 100 },
         connections,
@@ -53,7 +53,7 @@ fn load(port: u16, operation: Operation, connections: usize, pace: Pace) -> Load
 }
 
 async fn run(port: u16, per_second: f64, limit: Duration) -> Result<Latencies> {
-    load(port, Operation::Get, 1, Pace::Open(per_second)).run_for(limit).await
+    load(port, LoadOperation::Get, 1, LoadPacing::Open(per_second)).run_for(limit).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,7 +89,7 @@ async fn stall_is_charged_to_every_delayed_request() {
 async fn open_loop_keeps_its_rate_and_stops_on_request() {
     let port = serve(usize::MAX, Duration::ZERO).await;
     let stop = RunDeadline::after(Duration::from_secs(60));
-    let load = load(port, Operation::Get, 4, Pace::Open(500.0));
+    let load = load(port, LoadOperation::Get, 4, LoadPacing::Open(500.0));
     let started = Instant::now();
     let stopper = async {
         tokio::time::sleep(Duration::from_millis(600)).await;
@@ -104,7 +104,7 @@ async fn open_loop_keeps_its_rate_and_stops_on_request() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closed_loop_records_latencies_and_cpu_usage() {
     let port = serve(usize::MAX, Duration::ZERO).await;
-    let load = load(port, Operation::Mix { reads_percent: 50 }, 8, Pace::Closed);
+    let load = load(port, LoadOperation::Mix { reads_percent: 50 }, 8, LoadPacing::Closed);
     let results = load.run_for(Duration::from_millis(500)).await.unwrap();
     let (reads, writes) = (results.reads.len(), results.writes.len());
     assert!(reads > 100 && writes > 100, "{reads} reads and {writes} writes");
@@ -121,7 +121,7 @@ async fn closed_loop_records_latencies_and_cpu_usage() {
 async fn closed_loop_is_extended_if_a_stall_outlasts_the_run() {
     let stall = Duration::from_millis(300);
     let port = serve(0, stall).await;
-    let results = load(port, Operation::Get, 1, Pace::Closed)
+    let results = load(port, LoadOperation::Get, 1, LoadPacing::Closed)
         .run_for(Duration::from_millis(50))
         .await
         .unwrap();
@@ -160,8 +160,8 @@ async fn requests_larger_than_the_socket_buffer_are_sent_completely() {
         .route("/{*path}", axum::routing::post(handler))
         .layer(axum::extract::DefaultBodyLimit::disable());
     let port = serve_router(router).await;
-    let batch = Operation::Batch { items: 500, response: super::BatchResponse::Entries };
-    let mut load = load(port, batch, 2, Pace::Open(20.0));
+    let batch = LoadOperation::Batch { items: 500, response: super::BatchResponseMode::Entries };
+    let mut load = load(port, batch, 2, LoadPacing::Open(20.0));
     load.workload =
         WorkloadSpec { value_bytes: 8_000, keys: KeyDistribution::Uniform(1_000), ..load.workload };
     let results = load.run_for(Duration::from_millis(500)).await.unwrap();

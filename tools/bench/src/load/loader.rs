@@ -26,7 +26,7 @@ const REPORT_EVERY: u64 = 1_000_000;
 
 /// The parameters of a bulk load.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Loader {
+pub(crate) struct BulkLoader {
     pub(crate) port: u16,
     pub(crate) entries: u64,
     pub(crate) value_bytes: usize,
@@ -40,7 +40,7 @@ struct BatchSummary {
     count: u64,
 }
 
-impl Loader {
+impl BulkLoader {
     /// Writes every entry once, in scattered key order, and returns the elapsed time.
     pub(crate) async fn run(self) -> Result<Duration> {
         let started = Instant::now();

@@ -24,13 +24,13 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
-    dialects::Dialect,
-    generator::{Latencies, Load},
-    operation::{BatchResponse, Operation},
-    pace::{Pace, RunDeadline},
+    dialects::ServerDialect,
+    generator::{Latencies, LoadSpec},
+    operation::{BatchResponseMode, LoadOperation},
+    pace::{LoadPacing, RunDeadline},
     requests::{KeyDistribution, WorkloadSpec},
 };
-use crate::usage::Usage;
+use crate::usage::ResourceUsage;
 
 /// The server that a load generator sends requests to.
 #[derive(Debug, Clone, Copy)]
@@ -38,12 +38,12 @@ pub(crate) struct LoadTarget {
     pub(crate) port: u16,
     /// The process whose resource usage is measured.
     pub(crate) pid: u32,
-    pub(crate) dialect: Dialect,
+    pub(crate) dialect: ServerDialect,
 }
 
 /// The result of one run of a load generator.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Sample {
+pub(crate) struct LoadSample {
     pub(crate) requests: u64,
     pub(crate) per_second: f64,
     pub(crate) p50_us: f64,
@@ -51,13 +51,17 @@ pub(crate) struct Sample {
     /// Not every load generator reports p90, p99.9 and resource usage.
     pub(crate) p90_us: Option<f64>,
     pub(crate) p999_us: Option<f64>,
-    pub(crate) usage: Option<Usage>,
+    pub(crate) usage: Option<ResourceUsage>,
 }
 
-impl Sample {
+impl LoadSample {
     /// Computes the throughput and percentiles of a run that lasted `seconds`. The latencies are in
     /// microseconds.
-    pub(crate) fn from_latencies(latencies: &Histogram<u64>, seconds: f64, usage: Usage) -> Self {
+    pub(crate) fn from_latencies(
+        latencies: &Histogram<u64>,
+        seconds: f64,
+        usage: ResourceUsage,
+    ) -> Self {
         let percentile = |quantile: f64| latencies.value_at_quantile(quantile) as f64;
         Self {
             requests: latencies.len(),

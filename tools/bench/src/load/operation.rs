@@ -2,7 +2,7 @@
 
 /// The kind of request that a workload sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub(crate) enum LoadOperation {
     Get,
     Put,
     /// A mix in which `reads_percent` percent of the requests are GETs, and the rest are PUTs.
@@ -16,13 +16,13 @@ pub(crate) enum Operation {
     /// A batch of writes. The batches partition the keys, so no key occurs twice in a batch.
     Batch {
         items: usize,
-        response: BatchResponse,
+        response: BatchResponseMode,
     },
 }
 
 /// Whether the response to a batch lists the entries, on servers that offer the choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BatchResponse {
+pub(crate) enum BatchResponseMode {
     Entries,
     Minimal,
 }

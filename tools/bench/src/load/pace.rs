@@ -12,7 +12,7 @@ use std::{
 
 /// Closed-loop or open-loop load.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Pace {
+pub(crate) enum LoadPacing {
     /// A closed loop, in which each connection sends its next request after the previous response.
     /// Latency is measured from the send time.
     Closed,
@@ -33,7 +33,7 @@ pub(super) enum NextSend {
     Never,
 }
 
-impl Pace {
+impl LoadPacing {
     /// Returns when to send request `number` in a run that ends at `stop`.
     pub(super) fn next(self, number: u64, now: Instant, stop: &RunDeadline) -> NextSend {
         match self {
@@ -121,7 +121,7 @@ mod tests {
     fn open_loop_schedule_is_independent_of_delays() {
         let stop = RunDeadline::after(Duration::from_secs(1));
         let at = |millis| stop.start + Duration::from_millis(millis);
-        let pace = Pace::Open(100.0);
+        let pace = LoadPacing::Open(100.0);
         assert_eq!(pace.next(5, at(300), &stop), NextSend::Due(at(50)));
         assert_eq!(pace.next(40, at(300), &stop), NextSend::Later(at(400)));
         assert_eq!(
@@ -136,10 +136,10 @@ mod tests {
     fn closed_loop_sends_until_the_deadline() {
         let stop = RunDeadline::after(Duration::from_secs(1));
         let at = |millis| stop.start + Duration::from_millis(millis);
-        assert_eq!(Pace::Closed.next(7, at(999), &stop), NextSend::Due(at(999)));
-        assert_eq!(Pace::Closed.next(7, at(1_000), &stop), NextSend::Never);
+        assert_eq!(LoadPacing::Closed.next(7, at(999), &stop), NextSend::Due(at(999)));
+        assert_eq!(LoadPacing::Closed.next(7, at(1_000), &stop), NextSend::Never);
         stop.stop_now();
-        assert_eq!(Pace::Closed.next(7, at(999), &stop), NextSend::Never);
+        assert_eq!(LoadPacing::Closed.next(7, at(999), &stop), NextSend::Never);
     }
 
     #[test]

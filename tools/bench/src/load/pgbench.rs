@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use hdrhistogram::Histogram;
 use tokio::process::Command;
 
-use super::Sample;
+use super::LoadSample;
 use crate::{
     tools::run_tool,
     workload::{HOT_KEY, VALUE_BYTES},
@@ -39,7 +39,7 @@ pub(crate) struct Pgbench {
 impl Pgbench {
     /// Runs the script for `time`, rounded up to whole seconds. pgbench cannot run for less than
     /// one second, so a smoke test runs a fixed number of transactions instead.
-    pub(crate) async fn run(&self, connections: usize, time: Duration) -> Result<Sample> {
+    pub(crate) async fn run(&self, connections: usize, time: Duration) -> Result<LoadSample> {
         let dir = tempfile::Builder::new().prefix("pgbench-").tempdir_in(&self.work_dir)?;
         let script = dir.path().join("script.sql");
         std::fs::write(&script, self.script)?;
@@ -93,7 +93,7 @@ fn read_log(text: &str, latencies: &mut Histogram<u64>) -> Result<()> {
     Ok(())
 }
 
-fn sample(text: &str, latencies: &Histogram<u64>) -> Result<Sample> {
+fn sample(text: &str, latencies: &Histogram<u64>) -> Result<LoadSample> {
     let after = |label: &str| -> Result<&str> {
         let rest = text.lines().find_map(|line| line.trim().strip_prefix(label));
         // With `-t`, the count has the format "done/planned".
@@ -105,7 +105,7 @@ fn sample(text: &str, latencies: &Histogram<u64>) -> Result<Sample> {
     let per_second = after("tps =")?.parse()?;
     ensure!(failed == 0 && requests > 0, "pgbench transactions failed: {}", text.trim());
     let percentile = |quantile: f64| latencies.value_at_quantile(quantile) as f64;
-    Ok(Sample {
+    Ok(LoadSample {
         requests,
         per_second,
         p50_us: percentile(0.5),

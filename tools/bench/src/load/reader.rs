@@ -10,7 +10,7 @@ const EXCERPT_BYTES: usize = 300;
 
 /// The wire protocol of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(super) enum WireProtocol {
     Http,
     /// The Redis protocol, limited to one non-array reply at a time.
     Resp,
@@ -19,14 +19,14 @@ pub(super) enum Protocol {
 /// Parses the successive responses on one connection.
 #[derive(Debug)]
 pub(super) struct ResponseParser {
-    protocol: Protocol,
-    state: ParserState,
+    protocol: WireProtocol,
+    state: HttpParserState,
     /// Buffered bytes of incomplete headers or an incomplete chunk size.
     pending: Vec<u8>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ParserState {
+enum HttpParserState {
     Headers,
     /// The number of body bytes that remain.
     Body(usize),
@@ -39,11 +39,11 @@ enum ParserState {
 
 /// The result of one parser step, or `None` if more input is needed. It contains the number of
 /// bytes consumed and the next state, which is `None` at the end of the response.
-type ParseStep = Option<(usize, Option<ParserState>)>;
+type ParseStep = Option<(usize, Option<HttpParserState>)>;
 
 impl ResponseParser {
-    pub(super) const fn new(protocol: Protocol) -> Self {
-        Self { protocol, state: ParserState::Headers, pending: Vec::new() }
+    pub(super) const fn new(protocol: WireProtocol) -> Self {
+        Self { protocol, state: HttpParserState::Headers, pending: Vec::new() }
     }
 
     /// Parses received bytes and returns whether the response is complete.
@@ -67,7 +67,7 @@ impl ResponseParser {
             };
             bytes = bytes.get(used..).unwrap_or_default();
             let Some(next) = next else {
-                self.state = ParserState::Headers;
+                self.state = HttpParserState::Headers;
                 if !bytes.is_empty() {
                     bail!("unexpected bytes after the end of a response: {}", excerpt(bytes));
                 }
@@ -80,30 +80,32 @@ impl ResponseParser {
 
     fn step(&self, bytes: &[u8]) -> Result<ParseStep> {
         match self.state {
-            ParserState::Headers if self.protocol == Protocol::Http => parse_http_headers(bytes),
-            ParserState::Headers => parse_resp_header(bytes),
-            ParserState::Body(remaining) => {
-                Ok(Some(consume(bytes, remaining, ParserState::Body, None)))
+            HttpParserState::Headers if self.protocol == WireProtocol::Http => {
+                parse_http_headers(bytes)
             }
-            ParserState::Chunk(remaining) => Ok(Some(consume(
+            HttpParserState::Headers => parse_resp_header(bytes),
+            HttpParserState::Body(remaining) => {
+                Ok(Some(consume(bytes, remaining, HttpParserState::Body, None)))
+            }
+            HttpParserState::Chunk(remaining) => Ok(Some(consume(
                 bytes,
                 remaining,
-                ParserState::Chunk,
-                Some(ParserState::ChunkSize),
+                HttpParserState::Chunk,
+                Some(HttpParserState::ChunkSize),
             ))),
-            ParserState::ChunkSize => match httparse::parse_chunk_size(bytes) {
+            HttpParserState::ChunkSize => match httparse::parse_chunk_size(bytes) {
                 Ok(httparse::Status::Complete((used, 0))) => {
-                    Ok(Some((used, Some(ParserState::Trailer))))
+                    Ok(Some((used, Some(HttpParserState::Trailer))))
                 }
                 Ok(httparse::Status::Complete((used, size))) => {
-                    Ok(Some((used, Some(ParserState::Chunk(usize::try_from(size)? + 2)))))
+                    Ok(Some((used, Some(HttpParserState::Chunk(usize::try_from(size)? + 2)))))
                 }
                 Ok(httparse::Status::Partial) => Ok(None),
                 Err(_) => bail!("invalid chunk size: {}", excerpt(bytes)),
             },
-            ParserState::Trailer => {
+            HttpParserState::Trailer => {
                 let line = bytes.iter().position(|byte| *byte == b'\n');
-                Ok(line.map(|at| (at + 1, (at > 1).then_some(ParserState::Trailer))))
+                Ok(line.map(|at| (at + 1, (at > 1).then_some(HttpParserState::Trailer))))
             }
         }
     }
@@ -114,9 +116,9 @@ impl ResponseParser {
 fn consume(
     bytes: &[u8],
     remaining: usize,
-    more: fn(usize) -> ParserState,
-    then: Option<ParserState>,
-) -> (usize, Option<ParserState>) {
+    more: fn(usize) -> HttpParserState,
+    then: Option<HttpParserState>,
+) -> (usize, Option<HttpParserState>) {
     match remaining.checked_sub(bytes.len()) {
         None | Some(0) => (remaining, then),
         Some(rest) => (bytes.len(), Some(more(rest))),
@@ -143,11 +145,11 @@ fn parse_http_headers(bytes: &[u8]) -> Result<ParseStep> {
     if let Some(length) = value("content-length") {
         let length: usize =
             std::str::from_utf8(length)?.trim().parse().context("invalid Content-Length")?;
-        return Ok(Some((used, (length > 0).then_some(ParserState::Body(length)))));
+        return Ok(Some((used, (length > 0).then_some(HttpParserState::Body(length)))));
     }
     match value("transfer-encoding") {
         Some(coding) if coding.eq_ignore_ascii_case(b"chunked") => {
-            Ok(Some((used, Some(ParserState::ChunkSize))))
+            Ok(Some((used, Some(HttpParserState::ChunkSize))))
         }
         _ => bail!("the response has no length: {}", excerpt(bytes)),
     }
@@ -164,7 +166,7 @@ fn parse_resp_header(bytes: &[u8]) -> Result<ParseStep> {
                 std::str::from_utf8(length).ok().and_then(|text| text.parse::<usize>().ok());
             let length =
                 length.with_context(|| format!("Redis returned no value: {}", excerpt(bytes)))?;
-            Ok(Some((end + 1, Some(ParserState::Body(length + 2)))))
+            Ok(Some((end + 1, Some(HttpParserState::Body(length + 2)))))
         }
         _ => bail!("Redis replied with {}", excerpt(bytes)),
     }
@@ -189,10 +191,10 @@ mod tests {
     #[test]
     fn response_end_is_found_for_every_split() {
         let resp: [&[u8]; 3] = [b"+OK\r\n", b"$3\r\na\nb\r\n", b"$0\r\n\r\n"];
-        let http =
-            [WITH_LENGTH, EMPTY, CHUNKED, WITH_TRAILER].map(|response| (Protocol::Http, response));
+        let http = [WITH_LENGTH, EMPTY, CHUNKED, WITH_TRAILER]
+            .map(|response| (WireProtocol::Http, response));
         for (protocol, response) in
-            http.into_iter().chain(resp.map(|response| (Protocol::Resp, response)))
+            http.into_iter().chain(resp.map(|response| (WireProtocol::Resp, response)))
         {
             for cut in 1..response.len() {
                 let mut reader = ResponseParser::new(protocol);
@@ -214,17 +216,17 @@ mod tests {
     #[test]
     fn failed_or_malformed_response_is_an_error() {
         for (protocol, response) in [
-            (Protocol::Http, &b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n"[..]),
-            (Protocol::Http, b"HTTP/1.1 200 OK\r\n\r\n"),
-            (Protocol::Http, b"-ERR no\r\n"),
-            (Protocol::Resp, b"-ERR no\r\n"),
-            (Protocol::Resp, b"$-1\r\n"),
-            (Protocol::Resp, b"+OK\r\n+OK\r\n"),
+            (WireProtocol::Http, &b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n"[..]),
+            (WireProtocol::Http, b"HTTP/1.1 200 OK\r\n\r\n"),
+            (WireProtocol::Http, b"-ERR no\r\n"),
+            (WireProtocol::Resp, b"-ERR no\r\n"),
+            (WireProtocol::Resp, b"$-1\r\n"),
+            (WireProtocol::Resp, b"+OK\r\n+OK\r\n"),
         ] {
             let error = ResponseParser::new(protocol).feed(response).unwrap_err();
             assert!(!format!("{error:#}").is_empty());
         }
-        let error = ResponseParser::new(Protocol::Http)
+        let error = ResponseParser::new(WireProtocol::Http)
             .feed(b"HTTP/1.1 404 Not Found\r\nContent-Length: 4\r\n\r\ngone")
             .unwrap_err();
         assert!(error.to_string().contains("404") && error.to_string().contains("gone"), "{error}");

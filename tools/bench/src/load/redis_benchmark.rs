@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tokio::process::Command;
 
-use super::{LoadTarget, Sample};
+use super::{LoadSample, LoadTarget};
 use crate::{
     tools::run_tool,
-    usage::{Meter, children_time},
+    usage::{UsageMeter, children_time},
     workload::{VALUE_BYTES, key_count},
 };
 
@@ -39,7 +39,7 @@ impl RedisBenchmark {
     }
 
     /// Runs the test for about `time`. The first call starts with a short run to estimate the rate.
-    pub(crate) async fn run(&mut self, connections: usize, time: Duration) -> Result<Sample> {
+    pub(crate) async fn run(&mut self, connections: usize, time: Duration) -> Result<LoadSample> {
         let rate = match self.rate {
             Some(rate) => rate,
             None => {
@@ -52,7 +52,7 @@ impl RedisBenchmark {
         Ok(sample)
     }
 
-    async fn run_requests(&self, connections: usize, requests: u64) -> Result<Sample> {
+    async fn run_requests(&self, connections: usize, requests: u64) -> Result<LoadSample> {
         let mut command = Command::new("redis-benchmark");
         command.args(["-h", "127.0.0.1", "--csv", "-P", "1"]);
         command.arg("-p").arg(self.server.port.to_string()).arg("-d").arg(VALUE_BYTES.to_string());
@@ -65,15 +65,15 @@ impl RedisBenchmark {
         if self.test != RedisBenchmarkTest::HotGet {
             command.arg("-r").arg(key_count().to_string());
         }
-        let (meter, before) = (Meter::start(self.server.pid)?, children_time()?);
+        let (meter, before) = (UsageMeter::start(self.server.pid)?, children_time()?);
         let text = run_tool("redis-benchmark", command, Duration::from_secs(120)).await?;
         let usage = meter.stop(children_time()?.saturating_sub(before))?;
-        Ok(Sample { usage: Some(usage), ..parse(&text, name, requests)? })
+        Ok(LoadSample { usage: Some(usage), ..parse(&text, name, requests)? })
     }
 }
 
 /// Parses the CSV row of a test. Columns are located by name.
-fn parse(text: &str, test: &str, requests: u64) -> Result<Sample> {
+fn parse(text: &str, test: &str, requests: u64) -> Result<LoadSample> {
     let mut rows =
         text.lines().map(cells).skip_while(|row| row.first().is_none_or(|cell| *cell != "test"));
     let names = rows.next().with_context(|| format!("no header in: {}", text.trim()))?;
@@ -88,7 +88,15 @@ fn parse(text: &str, test: &str, requests: u64) -> Result<Sample> {
     let per_second = column("rps")?;
     ensure!(per_second > 0.0, "no requests completed: {}", text.trim());
     let (p50_us, p99_us) = (column("p50_latency_ms")? * 1e3, column("p99_latency_ms")? * 1e3);
-    Ok(Sample { requests, per_second, p50_us, p99_us, p90_us: None, p999_us: None, usage: None })
+    Ok(LoadSample {
+        requests,
+        per_second,
+        p50_us,
+        p99_us,
+        p90_us: None,
+        p999_us: None,
+        usage: None,
+    })
 }
 
 fn cells(line: &str) -> Vec<&str> {

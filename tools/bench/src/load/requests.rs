@@ -10,8 +10,8 @@ use anyhow::{Result, ensure};
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 
 use super::{
-    dialects::{Dialect, ValuePool},
-    operation::Operation,
+    dialects::{ServerDialect, ValuePool},
+    operation::LoadOperation,
 };
 use crate::workload::scattered;
 
@@ -50,7 +50,7 @@ pub(crate) enum KeyDistribution {
 
 /// Whether a request reads or writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RequestKind {
+pub(super) enum ReadOrWrite {
     Read,
     Write,
 }
@@ -58,15 +58,15 @@ pub(super) enum RequestKind {
 /// A workload, which consists of an operation, a key distribution and a value size.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WorkloadSpec {
-    pub(crate) operation: Operation,
+    pub(crate) operation: LoadOperation,
     pub(crate) keys: KeyDistribution,
     pub(crate) value_bytes: usize,
 }
 
 /// Generates the requests of one run.
-pub(super) struct Requests {
-    plan: WorkloadSpec,
-    dialect: Dialect,
+pub(super) struct LoadRequestGenerator {
+    workload: WorkloadSpec,
+    dialect: ServerDialect,
     random: SmallRng,
     values: ValuePool,
     draws: Vec<u32>,
@@ -80,11 +80,11 @@ pub(super) struct Requests {
 struct PrebuiltRequests {
     bytes: Vec<u8>,
     /// The end offset and kind of each request.
-    ends: Vec<(usize, RequestKind)>,
+    ends: Vec<(usize, ReadOrWrite)>,
 }
 
 impl PrebuiltRequests {
-    fn write(&self, number: u64, out: &mut Vec<u8>) -> Option<RequestKind> {
+    fn write(&self, number: u64, out: &mut Vec<u8>) -> Option<ReadOrWrite> {
         let index = usize::try_from(number).unwrap_or(0) % self.ends.len().max(1);
         let (end, kind) = *self.ends.get(index)?;
         let start = index
@@ -98,7 +98,7 @@ impl PrebuiltRequests {
 
 impl WorkloadSpec {
     /// Does the expensive preparation before the run starts.
-    pub(super) fn prepare(self, dialect: Dialect) -> Result<Requests> {
+    pub(super) fn prepare(self, dialect: ServerDialect) -> Result<LoadRequestGenerator> {
         let Self { operation, keys, value_bytes } = self;
         ensure!(dialect.supports(operation), "{dialect:?} does not support {operation:?}");
         let mut random = SmallRng::seed_from_u64(SEED.fetch_add(1, Ordering::Relaxed));
@@ -107,8 +107,8 @@ impl WorkloadSpec {
             _ => Vec::new(),
         };
         let values = ValuePool::new(TEXT_BYTES, value_bytes, &mut random);
-        let mut requests = Requests {
-            plan: self,
+        let mut requests = LoadRequestGenerator {
+            workload: self,
             dialect,
             random,
             values,
@@ -137,51 +137,51 @@ impl WorkloadSpec {
     }
 }
 
-impl Requests {
+impl LoadRequestGenerator {
     /// Appends request `number` to `out` and returns its kind.
-    pub(super) fn write(&mut self, number: u64, out: &mut Vec<u8>) -> RequestKind {
+    pub(super) fn write(&mut self, number: u64, out: &mut Vec<u8>) -> ReadOrWrite {
         self.prebuilt.write(number, out).unwrap_or_else(|| self.generate(number, out))
     }
 
-    fn generate(&mut self, number: u64, out: &mut Vec<u8>) -> RequestKind {
-        match self.plan.operation {
-            Operation::Get => self.get(number, out),
-            Operation::Put => self.put(number, out),
-            Operation::Mix { reads_percent }
+    fn generate(&mut self, number: u64, out: &mut Vec<u8>) -> ReadOrWrite {
+        match self.workload.operation {
+            LoadOperation::Get => self.get(number, out),
+            LoadOperation::Put => self.put(number, out),
+            LoadOperation::Mix { reads_percent }
                 if self.random.random_range(0..100) < reads_percent =>
             {
                 self.get(number, out)
             }
-            Operation::Mix { .. } => self.put(number, out),
-            Operation::Page { entries } => {
+            LoadOperation::Mix { .. } => self.put(number, out),
+            LoadOperation::Page { entries } => {
                 let key = self.key(number);
                 self.dialect.page(key, entries, &mut self.body, out);
-                RequestKind::Read
+                ReadOrWrite::Read
             }
-            Operation::Batch { items, response } => {
+            LoadOperation::Batch { items, response } => {
                 self.choose_batch(number, items as u64);
                 self.values.choose(&mut self.random);
                 self.dialect.batch(&self.keys, &self.values, response, &mut self.body, out);
-                RequestKind::Write
+                ReadOrWrite::Write
             }
         }
     }
 
-    fn get(&mut self, number: u64, out: &mut Vec<u8>) -> RequestKind {
+    fn get(&mut self, number: u64, out: &mut Vec<u8>) -> ReadOrWrite {
         let key = self.key(number);
         self.dialect.get(key, &mut self.body, out);
-        RequestKind::Read
+        ReadOrWrite::Read
     }
 
-    fn put(&mut self, number: u64, out: &mut Vec<u8>) -> RequestKind {
+    fn put(&mut self, number: u64, out: &mut Vec<u8>) -> ReadOrWrite {
         let key = self.key(number);
         self.values.choose(&mut self.random);
         self.dialect.put(key, self.values.first(), &mut self.body, out);
-        RequestKind::Write
+        ReadOrWrite::Write
     }
 
     fn key(&mut self, number: u64) -> u64 {
-        match self.plan.keys {
+        match self.workload.keys {
             KeyDistribution::One(key) => key,
             KeyDistribution::Uniform(count) | KeyDistribution::Scattered(count) => {
                 self.random.random_range(0..count)
@@ -196,7 +196,7 @@ impl Requests {
 
     fn choose_batch(&mut self, number: u64, items: u64) {
         self.keys.clear();
-        match self.plan.keys {
+        match self.workload.keys {
             KeyDistribution::Scattered(count) => {
                 self.keys.extend((0..items).map(|item| scattered(number * items + item, count)))
             }
@@ -239,10 +239,10 @@ mod tests {
     use std::collections::HashSet;
 
     use super::*;
-    use crate::load::BatchResponse;
+    use crate::load::BatchResponseMode;
 
-    fn requests(operation: Operation, keys: KeyDistribution) -> Requests {
-        WorkloadSpec { operation, keys, value_bytes: 10 }.prepare(Dialect::Kvstore).unwrap()
+    fn requests(operation: LoadOperation, keys: KeyDistribution) -> LoadRequestGenerator {
+        WorkloadSpec { operation, keys, value_bytes: 10 }.prepare(ServerDialect::Kvstore).unwrap()
     }
 
     #[test]
@@ -260,9 +260,9 @@ mod tests {
     #[test]
     fn mix_has_the_configured_read_percentage() {
         let mut requests =
-            requests(Operation::Mix { reads_percent: 95 }, KeyDistribution::Uniform(100));
+            requests(LoadOperation::Mix { reads_percent: 95 }, KeyDistribution::Uniform(100));
         let reads = (0..10_000)
-            .filter(|number| requests.write(*number, &mut Vec::new()) == RequestKind::Read)
+            .filter(|number| requests.write(*number, &mut Vec::new()) == ReadOrWrite::Read)
             .count();
         assert!((9_300..9_700).contains(&reads), "{reads} of 10,000");
     }
@@ -270,8 +270,10 @@ mod tests {
     #[test]
     fn batch_has_no_duplicate_keys() {
         for keys in [KeyDistribution::Uniform(1_000), KeyDistribution::Scattered(1_000)] {
-            let mut requests =
-                requests(Operation::Batch { items: 10, response: BatchResponse::Entries }, keys);
+            let mut requests = requests(
+                LoadOperation::Batch { items: 10, response: BatchResponseMode::Entries },
+                keys,
+            );
             let mut covered = HashSet::new();
             for number in 0..100 {
                 requests.choose_batch(number, 10);
@@ -289,7 +291,8 @@ mod tests {
     #[test]
     fn each_run_draws_different_keys() {
         let drawn = || {
-            let mut requests = requests(Operation::Get, KeyDistribution::Uniform(1_000_000_000));
+            let mut requests =
+                requests(LoadOperation::Get, KeyDistribution::Uniform(1_000_000_000));
             (0..100).map(|number| requests.key(number)).collect::<HashSet<_>>()
         };
         assert_eq!(drawn().intersection(&drawn()).count(), 0);
@@ -298,10 +301,10 @@ mod tests {
     #[test]
     fn redis_does_not_support_pages() {
         let plan = WorkloadSpec {
-            operation: Operation::Page { entries: 5 },
+            operation: LoadOperation::Page { entries: 5 },
             keys: KeyDistribution::One(1),
             value_bytes: 1,
         };
-        assert!(plan.prepare(Dialect::Redis).is_err());
+        assert!(plan.prepare(ServerDialect::Redis).is_err());
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::{load::Sample, usage::Usage};
+use crate::{load::LoadSample, usage::ResourceUsage};
 
 /// The results of one workload on one server in a closed loop.
 #[derive(Debug, Clone, Serialize)]
@@ -22,7 +22,7 @@ pub(crate) struct Measurement {
     /// This and the following fields are `None` if the load generator does not report them.
     pub(crate) p90_us: Option<f64>,
     pub(crate) p999_us: Option<f64>,
-    pub(crate) usage: Option<Usage>,
+    pub(crate) usage: Option<ResourceUsage>,
     /// The server's CPU time per request, in microseconds.
     pub(crate) server_us: Option<f64>,
 }
@@ -30,14 +30,14 @@ pub(crate) struct Measurement {
 /// The latencies of one workload on one server in an open loop, measured from the intended send
 /// times.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Latency {
+pub(crate) struct LatencyMeasurement {
     pub(crate) load: String,
     pub(crate) peer: &'static str,
     pub(crate) connections: usize,
     pub(crate) percent_of_peak: u32,
     /// The rate of the whole workload. `sample` may cover only its reads or only its writes.
     pub(crate) per_second: f64,
-    pub(crate) sample: Sample,
+    pub(crate) sample: LoadSample,
 }
 
 /// The unit of a rate, and the number of such units in one request.
@@ -53,14 +53,14 @@ pub(crate) struct RateUnit {
 /// machine affects both and cancels out. A ratio of the two medians could instead compare a slow
 /// period with a fast one.
 #[derive(Debug)]
-pub(crate) struct Ratio {
+pub(crate) struct SpeedupRatio {
     /// The median rates of the two measurements.
     ours: f64,
     theirs: f64,
     rounds: Vec<f64>,
 }
 
-impl Ratio {
+impl SpeedupRatio {
     /// Returns the median of the per-round ratios, or NaN if there are no rounds.
     pub(crate) fn median(&self) -> f64 {
         median(&self.rounds)
@@ -68,7 +68,7 @@ impl Ratio {
 }
 
 /// Formats both median rates and the ratio of each round.
-impl fmt::Display for Ratio {
+impl fmt::Display for SpeedupRatio {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.0} vs. {:.0} per second; ratios per round:", self.ours, self.theirs)?;
         self.rounds.iter().try_for_each(|ratio| write!(f, " {ratio:.2}"))
@@ -79,10 +79,10 @@ pub(crate) const REQUESTS: RateUnit = RateUnit { name: "requests", per_request: 
 
 impl Measurement {
     /// Returns the ratio of this rate to the rate of `other`.
-    pub(crate) fn ratio_to(&self, other: &Self) -> Ratio {
+    pub(crate) fn ratio_to(&self, other: &Self) -> SpeedupRatio {
         let rounds =
             self.rounds.iter().zip(&other.rounds).map(|(ours, theirs)| ours / theirs).collect();
-        Ratio { ours: self.median, theirs: other.median, rounds }
+        SpeedupRatio { ours: self.median, theirs: other.median, rounds }
     }
 
     /// Aggregates the rounds of a workload. Rates and latencies are medians over the rounds.
@@ -91,10 +91,10 @@ impl Measurement {
         peer: &'static str,
         connections: usize,
         unit: RateUnit,
-        samples: &[Sample],
+        samples: &[LoadSample],
     ) -> Self {
-        let all = |of: fn(&Sample) -> f64| samples.iter().map(of).collect::<Vec<f64>>();
-        let median_of = |of: fn(&Sample) -> Option<f64>| -> Option<f64> {
+        let all = |of: fn(&LoadSample) -> f64| samples.iter().map(of).collect::<Vec<f64>>();
+        let median_of = |of: fn(&LoadSample) -> Option<f64>| -> Option<f64> {
             let reported: Option<Vec<f64>> = samples.iter().map(of).collect();
             reported.filter(|reported| !reported.is_empty()).map(|reported| median(&reported))
         };
@@ -122,12 +122,15 @@ impl Measurement {
     }
 }
 
-/// Returns the median CPU usage and the memory usage of the last round.
-fn usage(samples: &[Sample]) -> Option<Usage> {
-    let reported: Vec<Usage> = samples.iter().map(|sample| sample.usage).collect::<Option<_>>()?;
-    let median_of = |of: fn(&Usage) -> f64| median(&reported.iter().map(of).collect::<Vec<f64>>());
+/// Combines the resource usage of all rounds. CPU usage is the median over the rounds, and memory
+/// usage is taken from the last round.
+fn usage(samples: &[LoadSample]) -> Option<ResourceUsage> {
+    let reported: Vec<ResourceUsage> =
+        samples.iter().map(|sample| sample.usage).collect::<Option<_>>()?;
+    let median_of =
+        |of: fn(&ResourceUsage) -> f64| median(&reported.iter().map(of).collect::<Vec<f64>>());
     let last = reported.last()?;
-    Some(Usage {
+    Some(ResourceUsage {
         server_cores: median_of(|usage| usage.server_cores),
         generator_cores: median_of(|usage| usage.generator_cores),
         ..*last

@@ -10,12 +10,14 @@ use std::{io::Write, path::Path, process::ExitCode};
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use self::finding::Finding;
-pub(crate) use self::measurement::{Latency, Measurement, REQUESTS, RateUnit, Ratio, median};
+use self::finding::TargetResult;
+pub(crate) use self::measurement::{
+    LatencyMeasurement, Measurement, REQUESTS, RateUnit, SpeedupRatio, median,
+};
 use crate::{
     machine::Machine,
     progress::progress,
-    targets::{Target, Verdict},
+    targets::{PerformanceTarget, TargetVerdict},
 };
 
 /// A measurement that has no target and could not run.
@@ -37,18 +39,18 @@ pub(crate) enum RunPurpose {
 
 /// The results of a benchmark run.
 #[derive(Debug, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct BenchReport {
     pub(crate) command: &'static str,
     pub(crate) machine: Machine,
     pub(crate) settings: Vec<(&'static str, String)>,
     purpose: RunPurpose,
     pub(crate) measurements: Vec<Measurement>,
-    pub(crate) latencies: Vec<Latency>,
-    pub(crate) findings: Vec<Finding>,
+    pub(crate) latencies: Vec<LatencyMeasurement>,
+    pub(crate) findings: Vec<TargetResult>,
     missing: Vec<SkippedMeasurement>,
 }
 
-impl Report {
+impl BenchReport {
     pub(crate) const fn new(
         command: &'static str,
         machine: Machine,
@@ -73,7 +75,7 @@ impl Report {
         load: &str,
         [peer, other]: [&str; 2],
         connections: usize,
-    ) -> Option<Ratio> {
+    ) -> Option<SpeedupRatio> {
         Some(self.measurement(load, peer, connections)?.ratio_to(self.measurement(
             load,
             other,
@@ -88,9 +90,14 @@ impl Report {
     }
 
     /// Compares a measured value with its target and records the verdict.
-    pub(crate) fn evaluate(&mut self, target: Target, figure: f64, detail: impl Into<String>) {
+    pub(crate) fn evaluate(
+        &mut self,
+        target: PerformanceTarget,
+        figure: f64,
+        detail: impl Into<String>,
+    ) {
         let verdict = target.evaluate(figure);
-        self.findings.push(Finding {
+        self.findings.push(TargetResult {
             target,
             figure: Some(figure),
             verdict,
@@ -99,11 +106,11 @@ impl Report {
     }
 
     /// Records why a target could not be measured.
-    pub(crate) fn not_run(&mut self, target: Target, why: impl Into<String>) {
-        self.findings.push(Finding {
+    pub(crate) fn not_run(&mut self, target: PerformanceTarget, why: impl Into<String>) {
+        self.findings.push(TargetResult {
             target,
             figure: None,
-            verdict: Verdict::NotRun,
+            verdict: TargetVerdict::NotRun,
             detail: why.into(),
         });
     }
@@ -120,9 +127,9 @@ impl Report {
     /// Returns 1 if a minimum target was missed, 3 if a measurement did not run, and 0 otherwise.
     pub(crate) fn exit_code(&self) -> ExitCode {
         let any = |verdict| self.findings.iter().any(|finding| finding.verdict == verdict);
-        if any(Verdict::NotMet) && self.purpose == RunPurpose::Judge {
+        if any(TargetVerdict::NotMet) && self.purpose == RunPurpose::Judge {
             ExitCode::from(1)
-        } else if any(Verdict::NotRun) || !self.missing.is_empty() {
+        } else if any(TargetVerdict::NotRun) || !self.missing.is_empty() {
             ExitCode::from(3)
         } else {
             ExitCode::SUCCESS
@@ -183,23 +190,23 @@ impl Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{load::Sample, targets, usage::Usage};
+    use crate::{load::LoadSample, targets, usage::ResourceUsage};
 
-    fn report() -> Report {
-        let mut report = Report::new(
+    fn report() -> BenchReport {
+        let mut report = BenchReport::new(
             "bench",
             Machine::detect(),
             RunPurpose::Judge,
             vec![("rounds", "3".to_owned())],
         );
         for (peer, rates) in [("kvstore", [50.0, 80.0, 60.0]), ("redis", [100.0, 90.0, 120.0])] {
-            let usage = Some(Usage {
+            let usage = Some(ResourceUsage {
                 server_cores: 1.2,
                 generator_cores: 0.6,
                 resident: 70 << 20,
                 anonymous: 50 << 20,
             });
-            let sample = Sample {
+            let sample = LoadSample {
                 requests: 1,
                 per_second: 0.0,
                 p50_us: 10.0,
@@ -208,7 +215,7 @@ mod tests {
                 p999_us: None,
                 usage,
             };
-            let samples = rates.map(|per_second| Sample { per_second, ..sample });
+            let samples = rates.map(|per_second| LoadSample { per_second, ..sample });
             report.measurements.push(Measurement::of("put", peer, 64, REQUESTS, &samples));
         }
         report
@@ -278,7 +285,7 @@ mod tests {
 
     #[test]
     fn smoke_test_ignores_missed_targets_but_not_skipped_ones() {
-        let mut report = Report { purpose: RunPurpose::Try, ..report() };
+        let mut report = BenchReport { purpose: RunPurpose::Try, ..report() };
         report.evaluate(targets::PUT_1, 0.1, "");
         assert_eq!(report.exit_code(), ExitCode::SUCCESS);
         report.not_run(targets::REOPEN, "no time");

@@ -3,10 +3,10 @@
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
 
 use super::{
-    finding::Finding,
-    measurement::{Latency, Measurement},
+    finding::TargetResult,
+    measurement::{LatencyMeasurement, Measurement},
 };
-use crate::usage::Usage;
+use crate::usage::ResourceUsage;
 
 pub(super) fn measurements(
     all: &[Measurement],
@@ -48,7 +48,7 @@ pub(super) fn measurements(
     aligned(table, &[0, 2, 4])
 }
 
-pub(super) fn latencies(all: &[Latency]) -> Table {
+pub(super) fn latencies(all: &[LatencyMeasurement]) -> Table {
     let names =
         ["Load", "% of peak", "Server", "Per second", "p50 ms", "p90 ms", "p99 ms", "p99.9 ms"];
     let mut table = table(&[&names[..], &USAGE_COLUMNS].concat());
@@ -79,7 +79,7 @@ pub(super) fn latencies(all: &[Latency]) -> Table {
     aligned(table, &[0, 2])
 }
 
-pub(super) fn findings(all: &[Finding]) -> Table {
+pub(super) fn findings(all: &[TargetResult]) -> Table {
     let mut table = table(&["Target", "Measured", "Minimum", "Goal", "Verdict", "Details"]);
     for finding in all {
         let target = &finding.target;
@@ -109,15 +109,15 @@ pub(super) const SATURATION_NOTE: &str = "* the single-threaded load generator w
     which may have increased these latencies";
 
 /// Returns whether the table needs the footnote.
-pub(super) fn is_any_saturated(all: &[Latency]) -> bool {
+pub(super) fn is_any_saturated(all: &[LatencyMeasurement]) -> bool {
     all.iter().any(|found| found.sample.usage.is_some_and(is_saturated))
 }
 
-fn is_saturated(usage: Usage) -> bool {
+fn is_saturated(usage: ResourceUsage) -> bool {
     usage.generator_cores >= GENERATOR_CORES_SATURATED
 }
 
-fn usage(usage: Option<Usage>) -> [String; 4] {
+fn usage(usage: Option<ResourceUsage>) -> [String; 4] {
     let Some(usage) = usage else { return [const { String::new() }; 4] };
     let mb = |bytes: u64| format!("{:.0}", bytes as f64 / 1e6);
     [

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use crate::{kvstore::Setup, report::RunPurpose, rounds::Schedule};
+use crate::{kvstore::KvstoreConfig, report::RunPurpose, rounds::RoundSchedule};
 
 pub(super) struct StandardBench<'a> {
     pub(super) binary: &'a Path,
     pub(super) work_dir: &'a Path,
-    pub(super) schedule: Schedule,
+    pub(super) schedule: RoundSchedule,
     pub(super) purpose: RunPurpose,
 }
 
@@ -18,7 +18,12 @@ impl<'a> StandardBench<'a> {
     }
 
     /// Returns the configuration of a server with default settings.
-    pub(super) const fn setup(&self) -> Setup<'a> {
-        Setup { binary: self.binary, work_dir: self.work_dir, cgroup: None, settings: Vec::new() }
+    pub(super) const fn setup(&self) -> KvstoreConfig<'a> {
+        KvstoreConfig {
+            binary: self.binary,
+            work_dir: self.work_dir,
+            cgroup: None,
+            settings: Vec::new(),
+        }
     }
 }

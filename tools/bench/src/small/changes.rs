@@ -19,13 +19,13 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 
-use super::{bench::StandardBench, closed_loops::plan, servers::start_loaded};
+use super::{bench::StandardBench, closed_loops::workload_spec, servers::start_loaded};
 use crate::{
     http::HttpClient,
     kvstore::Kvstore,
-    load::{KeyDistribution, Load, Operation, Pace},
+    load::{KeyDistribution, LoadOperation, LoadPacing, LoadSpec},
     progress::progress,
-    report::{Report, median},
+    report::{BenchReport, median},
     targets,
     workload::{BASE, key, key_count, key_path},
 };
@@ -37,17 +37,17 @@ const WATCHERS: u64 = 1_000;
 const CONNECTIONS: usize = 64;
 
 #[derive(Deserialize)]
-struct Changes {
-    changes: Vec<Change>,
+struct PolledChanges {
+    changes: Vec<PolledChange>,
     next_cursor: String,
 }
 
 #[derive(Deserialize)]
-struct Change {
+struct PolledChange {
     value: String,
 }
 
-pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> Result<()> {
+pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport) -> Result<()> {
     let server = start_loaded(bench.setup()).await?;
     one_watcher(bench, &server, report).await?;
     many_watchers(bench, &server, report).await?;
@@ -57,18 +57,19 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
 async fn one_watcher(
     bench: &StandardBench<'_>,
     server: &Kvstore,
-    report: &mut Report,
+    report: &mut BenchReport,
 ) -> Result<()> {
     progress!("latency from a PUT to a watcher");
     let (started_at, time) = (Instant::now(), bench.schedule.time * 2);
     let (mut watcher, mut latencies) = (server.connect().await?, Histogram::<u64>::new(3)?);
-    let mut cursor = watcher.get_json::<Changes>(&format!("{BASE}/changes/")).await?.next_cursor;
+    let mut cursor =
+        watcher.get_json::<PolledChanges>(&format!("{BASE}/changes/")).await?.next_cursor;
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
         writers.spawn(write(server.connect().await?, writer, started_at, time));
     }
     while started_at.elapsed() < time {
-        let page: Changes =
+        let page: PolledChanges =
             watcher.get_json(&format!("{BASE}/changes/?wait=5&cursor={cursor}")).await?;
         let now = micros(started_at);
         for change in page.changes {
@@ -118,16 +119,16 @@ fn micros(started_at: Instant) -> u64 {
 async fn many_watchers(
     bench: &StandardBench<'_>,
     server: &Kvstore,
-    report: &mut Report,
+    report: &mut BenchReport,
 ) -> Result<()> {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files)?;
-    let load = Load {
+    let load = LoadSpec {
         server: server.load_target(),
-        workload: plan(Operation::Put, KeyDistribution::Uniform(key_count())),
+        workload: workload_spec(LoadOperation::Put, KeyDistribution::Uniform(key_count())),
         connections: CONNECTIONS,
-        pace: Pace::Closed,
+        pace: LoadPacing::Closed,
     };
     let (mut ratios, mut rates) = (Vec::new(), Vec::new());
     for round in 1..=bench.schedule.rounds {

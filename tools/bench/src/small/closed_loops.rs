@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use super::{bench::StandardBench, servers::Servers};
+use super::{bench::StandardBench, servers::ComparedServers};
 use crate::{
+    baselines::etcd,
     load::{
-        BatchResponse, KeyDistribution, LoadTarget, Operation, WorkloadSpec,
+        BatchResponseMode, KeyDistribution, LoadOperation, LoadTarget, WorkloadSpec,
         redis_benchmark::{RedisBenchmark, RedisBenchmarkTest},
     },
-    peers::etcd,
-    report::{RateUnit, Report},
-    rounds::{Contender, Runner, contenders_for_servers, run_interleaved},
-    targets::{self, Target},
+    report::{BenchReport, RateUnit},
+    rounds::{Contender, LoadRunner, contenders_for_servers, run_interleaved},
+    targets::{self, PerformanceTarget},
     workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, VALUE_BYTES, key_count},
 };
 
@@ -25,7 +25,7 @@ const REDIS_BENCHMARK: &str = "redis (redis-benchmark)";
 const REDIS_MSET: &str = "redis, MSET";
 const RANDOM_GET: &str = "GET, random keys";
 const BATCH: &str = "batch of 1,000, durable";
-const BATCH_ENTRIES: &str = "batch of 1,000, durable, full response";
+const BATCH_FULL_RESPONSE: &str = "batch of 1,000, durable, full response";
 const PAGE: &str = "page of 100";
 const ITEMS: RateUnit = RateUnit { name: "items", per_request: BATCH_ITEMS as f64 };
 const ETCD_ITEMS: RateUnit = RateUnit { name: "items", per_request: etcd::BATCH_ITEMS as f64 };
@@ -42,8 +42,8 @@ const MIX_MOSTLY_READS: (&str, u32) = ("95 % GET, 5 % durable PUT, zipfian keys"
 pub(super) async fn measure(
     group: &str,
     bench: &StandardBench<'_>,
-    servers: &mut Servers,
-    report: &mut Report,
+    servers: &mut ComparedServers,
+    report: &mut BenchReport,
 ) -> Result<()> {
     let mut schedule = bench.schedule;
     if group == "batch" && !bench.is_quick() {
@@ -70,22 +70,22 @@ pub(super) async fn measure(
     evaluate_targets(group, report)
 }
 
-pub(super) const fn plan(operation: Operation, keys: KeyDistribution) -> WorkloadSpec {
+pub(super) const fn workload_spec(operation: LoadOperation, keys: KeyDistribution) -> WorkloadSpec {
     WorkloadSpec { operation, keys, value_bytes: VALUE_BYTES }
 }
 
 pub(super) fn mix(reads_percent: u32) -> WorkloadSpec {
-    plan(Operation::Mix { reads_percent }, KeyDistribution::Zipfian(key_count()))
+    workload_spec(LoadOperation::Mix { reads_percent }, KeyDistribution::Zipfian(key_count()))
 }
 
 /// Returns the workloads of a group, each with the servers that run it.
-fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
+fn contenders(group: &str, servers: &ComparedServers) -> Result<Vec<Vec<Contender>>> {
     Ok(match group {
         "hot-get" => {
             vec![with_redis_benchmark(
                 contenders_for_servers(
                     HOT_GET,
-                    plan(Operation::Get, KeyDistribution::One(HOT_KEY)),
+                    workload_spec(LoadOperation::Get, KeyDistribution::One(HOT_KEY)),
                     &servers.readers(),
                 ),
                 RedisBenchmarkTest::HotGet,
@@ -95,7 +95,7 @@ fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
         "random-get" => {
             let get = contenders_for_servers(
                 RANDOM_GET,
-                plan(Operation::Get, KeyDistribution::Uniform(key_count())),
+                workload_spec(LoadOperation::Get, KeyDistribution::Uniform(key_count())),
                 &servers.readers(),
             );
             vec![with_redis_benchmark(get, RedisBenchmarkTest::RandomGet, servers)]
@@ -103,7 +103,7 @@ fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
         "put" => {
             let put = contenders_for_servers(
                 PUT,
-                plan(Operation::Put, KeyDistribution::Uniform(key_count())),
+                workload_spec(LoadOperation::Put, KeyDistribution::Uniform(key_count())),
                 &servers.writers(),
             );
             vec![with_redis_benchmark(put, RedisBenchmarkTest::Set, servers)]
@@ -112,15 +112,15 @@ fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
         "pages" => {
             let mut pages = contenders_for_servers(
                 PAGE,
-                plan(
-                    Operation::Page { entries: PAGE_ENTRIES },
+                workload_spec(
+                    LoadOperation::Page { entries: PAGE_ENTRIES },
                     KeyDistribution::Uniform(key_count() - PAGE_ENTRIES as u64),
                 ),
                 &range_query_servers(servers),
             );
             pages.extend(contenders_for_servers(
                 PAGE,
-                plan(Operation::Get, KeyDistribution::One(HOT_KEY)),
+                workload_spec(LoadOperation::Get, KeyDistribution::One(HOT_KEY)),
                 &[("bare route", servers.bare.load_target())],
             ));
             vec![pages]
@@ -135,7 +135,7 @@ fn contenders(group: &str, servers: &Servers) -> Result<Vec<Vec<Contender>>> {
 }
 
 /// Returns the servers that support range queries.
-fn range_query_servers(servers: &Servers) -> Vec<(&'static str, LoadTarget)> {
+fn range_query_servers(servers: &ComparedServers) -> Vec<(&'static str, LoadTarget)> {
     servers.writers().into_iter().filter(|(name, _)| *name != "redis").collect()
 }
 
@@ -143,7 +143,7 @@ fn range_query_servers(servers: &Servers) -> Vec<(&'static str, LoadTarget)> {
 fn with_redis_benchmark(
     mut contenders: Vec<Contender>,
     test: RedisBenchmarkTest,
-    servers: &Servers,
+    servers: &ComparedServers,
 ) -> Vec<Contender> {
     if let Some(at) = contenders.iter().position(|contender| contender.peer == "redis") {
         let load = contenders.get(at).map_or_else(String::new, |contender| contender.load.clone());
@@ -152,26 +152,29 @@ fn with_redis_benchmark(
     contenders
 }
 
-fn redis_benchmark(load: &str, test: RedisBenchmarkTest, servers: &Servers) -> Contender {
+fn redis_benchmark(load: &str, test: RedisBenchmarkTest, servers: &ComparedServers) -> Contender {
     Contender::new(
         REDIS_BENCHMARK,
         load,
-        Runner::Redis(RedisBenchmark::new(servers.redis.load_target(), test)),
+        LoadRunner::Redis(RedisBenchmark::new(servers.redis.load_target(), test)),
     )
 }
 
-fn batches(servers: &Servers) -> Vec<Contender> {
+fn batches(servers: &ComparedServers) -> Vec<Contender> {
     let contender = |peer, load: &str, server, unit, items, response| {
-        let runner = Runner::BuiltIn(
+        let runner = LoadRunner::BuiltIn(
             server,
-            plan(Operation::Batch { items, response }, KeyDistribution::Uniform(key_count())),
+            workload_spec(
+                LoadOperation::Batch { items, response },
+                KeyDistribution::Uniform(key_count()),
+            ),
         );
         Contender { peer, load: load.to_owned(), unit, runner }
     };
     let (ours, redis_server) = (servers.kvstore.load_target(), servers.redis.load_target());
     let mut all = vec![
-        contender("kvstore", BATCH, ours, ITEMS, BATCH_ITEMS, BatchResponse::Minimal),
-        contender(REDIS_MSET, BATCH, redis_server, ITEMS, BATCH_ITEMS, BatchResponse::Minimal),
+        contender("kvstore", BATCH, ours, ITEMS, BATCH_ITEMS, BatchResponseMode::Minimal),
+        contender(REDIS_MSET, BATCH, redis_server, ITEMS, BATCH_ITEMS, BatchResponseMode::Minimal),
         redis_benchmark(BATCH, RedisBenchmarkTest::Set, servers),
     ];
     if let Some(etcd) = &servers.etcd {
@@ -181,18 +184,25 @@ fn batches(servers: &Servers) -> Vec<Contender> {
             etcd.load_target(),
             ETCD_ITEMS,
             etcd::BATCH_ITEMS,
-            BatchResponse::Minimal,
+            BatchResponseMode::Minimal,
         ));
     }
-    all.push(contender("kvstore", BATCH_ENTRIES, ours, ITEMS, BATCH_ITEMS, BatchResponse::Entries));
+    all.push(contender(
+        "kvstore",
+        BATCH_FULL_RESPONSE,
+        ours,
+        ITEMS,
+        BATCH_ITEMS,
+        BatchResponseMode::Entries,
+    ));
     all
 }
 
 /// Evaluates the group's targets. For comparisons with Redis, both servers are measured with the
-/// built-in load generator. The results of redis-benchmark are not used, because it is
-/// single-threaded and saturates its own core before it saturates Redis.
-fn evaluate_targets(group: &str, report: &mut Report) -> Result<()> {
-    let ratios: &[(Target, &str, &str, usize)] = match group {
+/// built-in load generator. The results of redis-benchmark are not used, because its single thread
+/// becomes the bottleneck before Redis does.
+fn evaluate_targets(group: &str, report: &mut BenchReport) -> Result<()> {
+    let ratios: &[(PerformanceTarget, &str, &str, usize)] = match group {
         "hot-get" => &[
             (targets::HOT_GET_BARE, HOT_GET, "bare route", 64),
             (targets::HOT_GET_REDIS, HOT_GET, "redis", 64),
@@ -218,7 +228,7 @@ fn evaluate_targets(group: &str, report: &mut Report) -> Result<()> {
 }
 
 /// Formats additional ratios for the report.
-fn more_ratios(load: &str, peer: &str, connections: usize, report: &Report) -> String {
+fn more_ratios(load: &str, peer: &str, connections: usize, report: &BenchReport) -> String {
     let ratio_to =
         |other| report.ratio(load, ["kvstore", other], connections).map(|ratio| ratio.median());
     match (load, peer) {

@@ -4,25 +4,25 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use kvstore_testkit::{Launch, Process};
+use kvstore_testkit::{ChildProcess, LaunchConfig};
 use serde::Deserialize;
 use tempfile::TempDir;
 
-use super::{bench::StandardBench, closed_loops::plan};
+use super::{bench::StandardBench, closed_loops::workload_spec};
 use crate::{
+    baselines::etcd,
     http::HttpClient,
     load::{
-        BatchResponse, Dialect, KeyDistribution, Load, LoadTarget, Operation, Pace, RunDeadline,
-        WorkloadSpec,
+        BatchResponseMode, KeyDistribution, LoadOperation, LoadPacing, LoadSpec, LoadTarget,
+        RunDeadline, ServerDialect, WorkloadSpec,
     },
-    peers::etcd,
-    report::Report,
+    report::BenchReport,
     rounds::{contenders_for_servers, run_interleaved},
-    targets::{self, Target},
+    targets::{self, PerformanceTarget},
     workload::{BASE, VALUE_BYTES, key_count},
 };
 
-pub(super) const TARGETS: &[Target] = &[targets::CLUSTER_PUT, targets::CLUSTER_GET];
+pub(super) const TARGETS: &[PerformanceTarget] = &[targets::CLUSTER_PUT, targets::CLUSTER_GET];
 const PUT: &str = "durable PUT on the leader of three nodes";
 const GET: &str = "linearizable GET on a follower of three nodes";
 const NODES: usize = 3;
@@ -31,16 +31,16 @@ const LOADING_CONNECTIONS: usize = 8;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running cluster. Its data is removed on drop.
-struct Cluster {
-    nodes: Vec<(Process, u16)>,
+struct BenchCluster {
+    nodes: Vec<(ChildProcess, u16)>,
     leader: usize,
-    dialect: Dialect,
+    dialect: ServerDialect,
     _dir: TempDir,
 }
 
-pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> Result<()> {
-    let ours = Cluster::start_kvstore(bench).await?;
-    let theirs = Cluster::start_etcd(bench.work_dir).await?;
+pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport) -> Result<()> {
+    let ours = BenchCluster::start_kvstore(bench).await?;
+    let theirs = BenchCluster::start_etcd(bench.work_dir).await?;
     for cluster in [&ours, &theirs] {
         cluster.load().await?;
     }
@@ -48,12 +48,12 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
     let followers = [("kvstore", ours.follower()), ("etcd", theirs.follower())];
     let put = contenders_for_servers(
         PUT,
-        plan(Operation::Put, KeyDistribution::Uniform(key_count())),
+        workload_spec(LoadOperation::Put, KeyDistribution::Uniform(key_count())),
         &leaders,
     );
     let get = contenders_for_servers(
         GET,
-        plan(Operation::Get, KeyDistribution::Uniform(key_count())),
+        workload_spec(LoadOperation::Get, KeyDistribution::Uniform(key_count())),
         &followers,
     );
     for (target, load, mut contenders) in
@@ -73,13 +73,13 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
     Ok(())
 }
 
-impl Cluster {
+impl BenchCluster {
     async fn start_kvstore(bench: &StandardBench<'_>) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("cluster-").tempdir_in(bench.work_dir)?;
-        let launches =
-            (1..=NODES).map(|node| Launch::new(bench.binary, dir.path(), &format!("node-{node}")));
+        let launches = (1..=NODES)
+            .map(|node| LaunchConfig::new(bench.binary, dir.path(), &format!("node-{node}")));
         let mut launches = launches.collect::<Result<Vec<_>>>()?;
-        let all: Vec<_> = launches.iter().map(Launch::url).collect();
+        let all: Vec<_> = launches.iter().map(LaunchConfig::url).collect();
         let mut nodes = Vec::new();
         for launch in &mut launches {
             launch.environment.insert("REPLICA_NODES", all.join(",").into());
@@ -93,7 +93,7 @@ impl Cluster {
                 .status
                 .is_success())
         });
-        Ok(Self { leader: leader.await?, nodes, dialect: Dialect::Kvstore, _dir: dir })
+        Ok(Self { leader: leader.await?, nodes, dialect: ServerDialect::Kvstore, _dir: dir })
     }
 
     async fn start_etcd(work_dir: &Path) -> Result<Self> {
@@ -106,7 +106,7 @@ impl Cluster {
                 .await?;
             Ok(status.leader == status.header.member_id)
         });
-        Ok(Self { leader: leader.await?, nodes, dialect: Dialect::Etcd, _dir: dir })
+        Ok(Self { leader: leader.await?, nodes, dialect: ServerDialect::Etcd, _dir: dir })
     }
 
     fn target(&self, node: usize) -> LoadTarget {
@@ -126,17 +126,17 @@ impl Cluster {
     /// Writes every key.
     async fn load(&self) -> Result<()> {
         let operation =
-            Operation::Batch { items: etcd::BATCH_ITEMS, response: BatchResponse::Minimal };
+            LoadOperation::Batch { items: etcd::BATCH_ITEMS, response: BatchResponseMode::Minimal };
         let plan = WorkloadSpec {
             operation,
             keys: KeyDistribution::Scattered(key_count()),
             value_bytes: VALUE_BYTES,
         };
-        let load = Load {
+        let load = LoadSpec {
             server: self.leader(),
             workload: plan,
             connections: LOADING_CONNECTIONS,
-            pace: Pace::Closed,
+            pace: LoadPacing::Closed,
         };
         let stop = RunDeadline::after_requests(
             READY_TIMEOUT,
@@ -159,7 +159,7 @@ struct EtcdHeader {
 
 /// Waits until a leader has been elected and returns its index.
 async fn wait_for_leader(
-    nodes: &mut [(Process, u16)],
+    nodes: &mut [(ChildProcess, u16)],
     is_leader: impl AsyncFn(u16) -> Result<bool>,
 ) -> Result<usize> {
     let deadline = tokio::time::Instant::now() + READY_TIMEOUT;

@@ -10,16 +10,16 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use hdrhistogram::Histogram;
 
-use super::{bench::StandardBench, closed_loops::plan, servers::start_loaded};
+use super::{bench::StandardBench, closed_loops::workload_spec, servers::start_loaded};
 use crate::{
     disk::FsyncStats,
     kvstore::Kvstore,
     load::{
-        BatchResponse, KeyDistribution, Load, Operation, Pace, RunDeadline, WorkloadSpec,
-        loader::Loader,
+        BatchResponseMode, KeyDistribution, LoadOperation, LoadPacing, LoadSpec, RunDeadline,
+        WorkloadSpec, loader::BulkLoader,
     },
     progress::progress,
-    report::{Report, median},
+    report::{BenchReport, median},
     targets,
     workload::key_count,
 };
@@ -67,13 +67,13 @@ struct CompactionRound {
     during: FsyncStats,
 }
 
-pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> Result<()> {
+pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport) -> Result<()> {
     let mut server = start_loaded(bench.setup()).await?;
     progress!(
         "loading {STREAM_KEYS} values of {STREAM_VALUE_BYTES} bytes, so that there is something \
          to compact"
     );
-    let preload = Loader {
+    let preload = BulkLoader {
         port: server.port,
         entries: STREAM_KEYS,
         value_bytes: STREAM_VALUE_BYTES,
@@ -86,7 +86,7 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
 
     // The preload has evicted the small values from the caches.
     progress!("warming up");
-    small_puts(&server, Pace::Closed).run_for(WARM_UP).await.context("warming up")?;
+    small_puts(&server, LoadPacing::Closed).run_for(WARM_UP).await.context("warming up")?;
 
     let mut rounds = Vec::new();
     for index in 1..=bench.schedule.rounds {
@@ -112,12 +112,12 @@ async fn round(
     wait_until_idle(server, &[RUNNING_FLUSHES_METRIC, RUNNING_COMPACTIONS_METRIC]).await?;
     // Measure the peak before each round, because it changes when other tenants use the machine.
     let rate =
-        small_puts(server, Pace::Closed).run_for(PEAK_TIME).await?.sample()?.per_second / 2.0;
+        small_puts(server, LoadPacing::Closed).run_for(PEAK_TIME).await?.sample()?.per_second / 2.0;
     wait_until_idle(server, &[RUNNING_FLUSHES_METRIC, RUNNING_COMPACTIONS_METRIC]).await?;
     let before = wait_for_stable_disk(bench).await?;
     progress!("PUT at {rate:.0} per second while 1 GiB is compacted, round {index}");
     let (stop, started) = (RunDeadline::after(TIME_MAX), Instant::now());
-    let puts = small_puts(server, Pace::Open(rate));
+    let puts = small_puts(server, LoadPacing::Open(rate));
     let stream = large_batches(server);
     let (latencies, _, during, compacted) = tokio::try_join!(
         async { puts.run(stop.clone()).await.context("PUT") },
@@ -165,7 +165,7 @@ async fn wait_for_stable_disk(bench: &StandardBench<'_>) -> Result<Vec<FsyncStat
 
 /// Evaluates the median of the rounds. The details include the disk probes, which show the rounds
 /// in which the disk itself stalled.
-fn evaluate_rounds(report: &mut Report, rounds: &[CompactionRound]) {
+fn evaluate_rounds(report: &mut BenchReport, rounds: &[CompactionRound]) {
     let each: Vec<String> = rounds.iter().map(CompactionRound::to_string).collect();
     let detail = each.join("; ");
     if rounds.is_empty() {
@@ -255,39 +255,40 @@ async fn wait_for_compacted_bytes(server: &Kvstore) -> Result<f64> {
     // The server updates its metrics periodically, so wait for an update before reading the
     // starting value.
     tokio::time::sleep(METRICS_LAG_MAX).await;
-    let before = compacted(server).await?;
+    let before = compacted_bytes(server).await?;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let volume = compacted(server).await? - before;
+        let volume = compacted_bytes(server).await? - before;
         if (volume >= GIB && started.elapsed() >= TIME_MIN) || started.elapsed() >= TIME_MAX {
             return Ok(volume);
         }
     }
 }
 
-async fn compacted(server: &Kvstore) -> Result<f64> {
+async fn compacted_bytes(server: &Kvstore) -> Result<f64> {
     server
         .metric(COMPACTION_BYTES_METRIC)
         .await?
         .with_context(|| format!("the server has no metric {COMPACTION_BYTES_METRIC}"))
 }
 
-fn small_puts(server: &Kvstore, pace: Pace) -> Load {
-    let plan = plan(Operation::Put, KeyDistribution::Uniform(key_count()));
-    Load { server: server.load_target(), workload: plan, connections: CONNECTIONS, pace }
+fn small_puts(server: &Kvstore, pace: LoadPacing) -> LoadSpec {
+    let plan = workload_spec(LoadOperation::Put, KeyDistribution::Uniform(key_count()));
+    LoadSpec { server: server.load_target(), workload: plan, connections: CONNECTIONS, pace }
 }
 
-fn large_batches(server: &Kvstore) -> Load {
-    let operation = Operation::Batch { items: STREAM_ITEMS, response: BatchResponse::Entries };
+fn large_batches(server: &Kvstore) -> LoadSpec {
+    let operation =
+        LoadOperation::Batch { items: STREAM_ITEMS, response: BatchResponseMode::Entries };
     let plan = WorkloadSpec {
         operation,
         keys: KeyDistribution::Scattered(STREAM_KEYS),
         value_bytes: STREAM_VALUE_BYTES,
     };
-    Load {
+    LoadSpec {
         server: server.load_target(),
         workload: plan,
         connections: 2,
-        pace: Pace::Open(STREAM_PER_SECOND),
+        pace: LoadPacing::Open(STREAM_PER_SECOND),
     }
 }

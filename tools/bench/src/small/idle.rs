@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use super::bench::StandardBench;
-use crate::{kvstore::Kvstore, report::Report, targets, usage::ProcessMemory};
+use crate::{kvstore::Kvstore, report::BenchReport, targets, usage::ProcessMemory};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const STABILITY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Memory usage counts as stable if it changes by less than this between two samples.
 const STABLE_BYTES: u64 = 64 << 10;
 
-pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> Result<()> {
+pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport) -> Result<()> {
     let server = Kvstore::start(bench.setup()).await?;
     let memory = stable_memory(server.process.pid()).await?;
     let mb = |bytes: u64| bytes as f64 / 1e6;

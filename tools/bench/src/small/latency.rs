@@ -6,13 +6,16 @@ use anyhow::{Context, Result};
 
 use super::{
     bench::StandardBench,
-    closed_loops::{MIX_HALF_READS, mix, plan},
-    servers::Servers,
+    closed_loops::{MIX_HALF_READS, mix, workload_spec},
+    servers::ComparedServers,
 };
 use crate::{
-    load::{KeyDistribution, Latencies, Load, LoadTarget, Operation, Pace, Sample, WorkloadSpec},
+    load::{
+        KeyDistribution, Latencies, LoadOperation, LoadPacing, LoadSample, LoadSpec, LoadTarget,
+        WorkloadSpec,
+    },
     progress::progress,
-    report::{Latency, Report},
+    report::{BenchReport, LatencyMeasurement},
     workload::key_count,
 };
 
@@ -25,18 +28,18 @@ const TIME_FACTOR: u32 = 2;
 
 pub(super) async fn measure(
     bench: &StandardBench<'_>,
-    servers: &mut Servers,
-    report: &mut Report,
+    servers: &mut ComparedServers,
+    report: &mut BenchReport,
 ) -> Result<()> {
     let loads = [
         (
             "GET, random keys",
-            plan(Operation::Get, KeyDistribution::Uniform(key_count())),
+            workload_spec(LoadOperation::Get, KeyDistribution::Uniform(key_count())),
             servers.readers(),
         ),
         (
             "durable PUT, random keys",
-            plan(Operation::Put, KeyDistribution::Uniform(key_count())),
+            workload_spec(LoadOperation::Put, KeyDistribution::Uniform(key_count())),
             servers.writers(),
         ),
         (MIX_HALF_READS.0, mix(MIX_HALF_READS.1), servers.writers()),
@@ -45,8 +48,12 @@ pub(super) async fn measure(
         let mut peaks = Vec::new();
         for (peer, server) in participants {
             progress!("{name} on {peer}: measuring the peak");
-            let load =
-                Load { server, workload: plan, connections: CONNECTIONS, pace: Pace::Closed };
+            let load = LoadSpec {
+                server,
+                workload: plan,
+                connections: CONNECTIONS,
+                pace: LoadPacing::Closed,
+            };
             let latencies = load
                 .run_for(bench.schedule.time)
                 .await
@@ -61,7 +68,7 @@ pub(super) async fn measure(
                 let latencies = run(bench, *server, plan, per_second).await;
                 let latencies = latencies
                     .with_context(|| format!("{name} on {peer} at {per_second:.0} per second"))?;
-                let row = |load: String, sample| Latency {
+                let row = |load: String, sample| LatencyMeasurement {
                     load,
                     peer,
                     connections: CONNECTIONS,
@@ -84,8 +91,12 @@ async fn run(
     plan: WorkloadSpec,
     per_second: f64,
 ) -> Result<Latencies> {
-    let load =
-        Load { server, workload: plan, connections: CONNECTIONS, pace: Pace::Open(per_second) };
+    let load = LoadSpec {
+        server,
+        workload: plan,
+        connections: CONNECTIONS,
+        pace: LoadPacing::Open(per_second),
+    };
     let time =
         if bench.is_quick() { bench.schedule.time } else { bench.schedule.time * TIME_FACTOR };
     load.run_for(time).await
@@ -93,11 +104,12 @@ async fn run(
 
 /// Returns the report rows for a run. A mixed workload gets separate rows for reads and writes
 /// because their latencies differ.
-fn rows(name: &str, latencies: &Latencies) -> Result<Vec<(String, Sample)>> {
+fn rows(name: &str, latencies: &Latencies) -> Result<Vec<(String, LoadSample)>> {
     if latencies.reads.is_empty() || latencies.writes.is_empty() {
         return Ok(vec![(name.to_owned(), latencies.sample()?)]);
     }
-    let part = |histogram| Sample::from_latencies(histogram, latencies.seconds, latencies.usage);
+    let part =
+        |histogram| LoadSample::from_latencies(histogram, latencies.seconds, latencies.usage);
     Ok(vec![
         (format!("GETs in {name}"), part(&latencies.reads)),
         (format!("PUTs in {name}"), part(&latencies.writes)),

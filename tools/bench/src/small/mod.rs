@@ -16,23 +16,23 @@ mod transfers;
 
 use anyhow::Result;
 
-use self::{bench::StandardBench, servers::Servers};
+use self::{bench::StandardBench, servers::ComparedServers};
 use crate::{
     kvstore,
     machine::Machine,
     progress::progress,
-    report::{Report, RunPurpose},
-    settings::{Defaults, Settings},
-    targets::{self, Target},
+    report::{BenchReport, RunPurpose},
+    settings::{BenchSettings, RoundDefaults},
+    targets::{self, PerformanceTarget},
     workload,
 };
 
 /// A shared machine can be slow for several seconds at a time. With five rounds, one such period
 /// does not affect the median.
-const DEFAULTS: Defaults = Defaults { rounds: 5, seconds: 2 };
+const DEFAULTS: RoundDefaults = RoundDefaults { rounds: 5, seconds: 2 };
 
 /// The benchmark groups in execution order, each with the targets that it measures.
-const GROUPS: &[(&str, &[Target])] = &[
+const GROUPS: &[(&str, &[PerformanceTarget])] = &[
     ("idle", &[targets::IDLE]),
     ("hot-get", &[targets::HOT_GET_BARE, targets::HOT_GET_REDIS]),
     ("random-get", &[]),
@@ -51,7 +51,7 @@ const GROUPS: &[(&str, &[Target])] = &[
 
 /// Runs the benchmark. If a group fails, it is reported as not run and the remaining groups
 /// continue.
-pub(crate) async fn run(settings: &Settings) -> Result<Report> {
+pub(crate) async fn run(settings: &BenchSettings) -> Result<BenchReport> {
     let names: Vec<&str> = GROUPS.iter().map(|(name, _)| *name).collect();
     settings.check_only(&names)?;
     let binary = kvstore::binary(settings.server.as_deref())?;
@@ -67,7 +67,7 @@ pub(crate) async fn run(settings: &Settings) -> Result<Report> {
         purpose,
     };
     let parameters = [settings.describe(DEFAULTS), servers::versions(&binary).await].concat();
-    let mut report = Report::new("bench", Machine::detect(), purpose, parameters);
+    let mut report = BenchReport::new("bench", Machine::detect(), purpose, parameters);
     let mut servers = None;
 
     for (name, group_targets) in GROUPS.iter().filter(|(name, _)| settings.is_selected(name)) {
@@ -90,8 +90,8 @@ pub(crate) async fn run(settings: &Settings) -> Result<Report> {
 async fn run_group(
     name: &str,
     bench: &StandardBench<'_>,
-    reusable: &mut Option<Servers>,
-    report: &mut Report,
+    reusable: &mut Option<ComparedServers>,
+    report: &mut BenchReport,
 ) -> Result<()> {
     match name {
         "idle" => idle::measure(bench, report).await,
@@ -104,7 +104,7 @@ async fn run_group(
         _ => {
             let mut servers = match reusable.take() {
                 Some(servers) => servers,
-                None => Servers::start(bench, report).await?,
+                None => ComparedServers::start(bench, report).await?,
             };
             if name == "latency" {
                 latency::measure(bench, &mut servers, report).await?;

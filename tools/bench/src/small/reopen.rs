@@ -11,7 +11,7 @@ use super::bench::StandardBench;
 use crate::{
     kvstore::Kvstore,
     progress::progress,
-    report::Report,
+    report::BenchReport,
     targets,
     workload::{BASE, BATCH_ITEMS, VALUE_BYTES, batch_body},
 };
@@ -20,7 +20,7 @@ const WAL_BYTES: u64 = 64 << 20;
 const FILL_TIMEOUT: Duration = Duration::from_secs(60);
 const WAL_BYTES_METRIC: &str = "kvstore_engine_wal_bytes_total";
 
-pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> Result<()> {
+pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport) -> Result<()> {
     let mut server = Kvstore::start(bench.setup()).await?;
     let (mut slowest, mut min_log_bytes, mut batches) = (Duration::ZERO, u64::MAX, 0);
     for _ in 0..bench.schedule.rounds {

@@ -6,30 +6,30 @@ use anyhow::Result;
 
 use super::bench::StandardBench;
 use crate::{
-    kvstore::{Kvstore, Setup},
-    load::{LoadTarget, loader::Loader},
+    baselines::{bare_route::BareRoute, etcd::Etcd, redis::RedisPeer},
+    kvstore::{Kvstore, KvstoreConfig},
+    load::{LoadTarget, loader::BulkLoader},
     machine::program_version,
-    peers::{bare_route::BareRoute, etcd::Etcd, redis::Redis},
-    report::Report,
+    report::BenchReport,
     workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, VALUE_BYTES, key_count},
 };
 
 const LOADING_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// kvstore and the servers that it is compared with.
-pub(super) struct Servers {
+pub(super) struct ComparedServers {
     pub(super) kvstore: Kvstore,
     pub(super) bare: BareRoute,
-    pub(super) redis: Redis,
+    pub(super) redis: RedisPeer,
     /// `None` if etcd could not be started. The report mentions this, and the other servers are
     /// still measured.
     pub(super) etcd: Option<Etcd>,
 }
 
 /// Starts a kvstore server with the given configuration and loads the keys.
-pub(super) async fn start_loaded(setup: Setup<'_>) -> Result<Kvstore> {
+pub(super) async fn start_loaded(setup: KvstoreConfig<'_>) -> Result<Kvstore> {
     let server = Kvstore::start(setup).await?;
-    let loader = Loader {
+    let loader = BulkLoader {
         port: server.port,
         entries: key_count(),
         value_bytes: VALUE_BYTES,
@@ -52,13 +52,13 @@ pub(super) async fn versions(kvstore: &Path) -> Vec<(&'static str, String)> {
     all
 }
 
-impl Servers {
-    pub(super) async fn start(bench: &StandardBench<'_>, report: &mut Report) -> Result<Self> {
+impl ComparedServers {
+    pub(super) async fn start(bench: &StandardBench<'_>, report: &mut BenchReport) -> Result<Self> {
         let kvstore = start_loaded(bench.setup()).await?;
         kvstore.check_operations(key_count(), VALUE_BYTES, PAGE_ENTRIES, BATCH_ITEMS).await?;
         let entry = kvstore.check_entry(HOT_KEY, VALUE_BYTES).await?;
         let bare = BareRoute::start(bench.work_dir, &entry).await?;
-        let redis = Redis::start(bench.work_dir).await?;
+        let redis = RedisPeer::start(bench.work_dir).await?;
         let etcd = match Etcd::start(bench.work_dir).await {
             Ok(etcd) => Some(etcd),
             Err(error) => {

@@ -10,20 +10,20 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use super::{bench::StandardBench, closed_loops::plan};
+use super::{bench::StandardBench, closed_loops::workload_spec};
 use crate::{
+    baselines::bare_route::BareRoute,
     kvstore::Kvstore,
-    load::{KeyDistribution, Load, Operation, Pace, RunDeadline, loader::Loader},
-    peers::bare_route::BareRoute,
+    load::{KeyDistribution, LoadOperation, LoadPacing, LoadSpec, RunDeadline, loader::BulkLoader},
     progress::progress,
-    report::{Report, median},
-    targets::{self, Target},
+    report::{BenchReport, median},
+    targets::{self, PerformanceTarget},
     tools::run_measured,
     usage::peak_resident,
     workload::{HOT_KEY, VALUE_BYTES, key, key_count, scattered, value},
 };
 
-pub(super) const TARGETS: &[Target] = &[
+pub(super) const TARGETS: &[PerformanceTarget] = &[
     targets::IMPORT,
     targets::EXPORT,
     targets::EXPORT_CLIENT,
@@ -41,7 +41,7 @@ const CONNECTIONS: usize = 64;
 const TOOL_TIMEOUT: Duration = Duration::from_secs(300);
 const MB: f64 = 1e6;
 
-pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> Result<()> {
+pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport) -> Result<()> {
     let entries = if bench.is_quick() { QUICK_ENTRIES } else { ENTRIES };
     let mut server = import(bench, entries, report).await?;
 
@@ -62,7 +62,11 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
 
 /// Compares `kvstore import` with a plain loader that sends the same batches. Returns the server of
 /// the last import.
-async fn import(bench: &StandardBench<'_>, entries: u64, report: &mut Report) -> Result<Kvstore> {
+async fn import(
+    bench: &StandardBench<'_>,
+    entries: u64,
+    report: &mut BenchReport,
+) -> Result<Kvstore> {
     let file = bench.work_dir.join("entries.ndjson");
     write_lines(&file, entries).with_context(|| format!("writing {}", file.display()))?;
     let (mut ours, mut baseline, mut last) = (Vec::new(), Vec::new(), None);
@@ -73,7 +77,7 @@ async fn import(bench: &StandardBench<'_>, entries: u64, report: &mut Report) ->
             Kvstore::stop(before).await?;
         }
         let server = Kvstore::start(bench.setup()).await?;
-        let loader = Loader {
+        let loader = BulkLoader {
             port: server.port,
             entries,
             value_bytes: VALUE_BYTES,
@@ -116,16 +120,16 @@ async fn export(
     bench: &StandardBench<'_>,
     server: &Kvstore,
     entries: u64,
-    report: &mut Report,
+    report: &mut BenchReport,
 ) -> Result<()> {
     let bare_route =
         BareRoute::start(bench.work_dir, &server.check_entry(HOT_KEY, VALUE_BYTES).await?).await?;
-    let gets = plan(Operation::Get, KeyDistribution::One(HOT_KEY));
-    let gets = Load {
+    let gets = workload_spec(LoadOperation::Get, KeyDistribution::One(HOT_KEY));
+    let gets = LoadSpec {
         server: bare_route.load_target(),
         workload: gets,
         connections: CONNECTIONS,
-        pace: Pace::Closed,
+        pace: LoadPacing::Closed,
     };
     let (mut ours, mut bare, mut client_peak) = (Vec::new(), Vec::new(), 0);
     for round in 1..=bench.schedule.rounds {
@@ -167,14 +171,15 @@ async fn backups(
     bench: &StandardBench<'_>,
     server: &Kvstore,
     entries: u64,
-    report: &mut Report,
+    report: &mut BenchReport,
 ) -> Result<()> {
-    let puts = plan(Operation::Put, KeyDistribution::Uniform(entries.min(key_count())));
-    let puts = Load {
+    let puts =
+        workload_spec(LoadOperation::Put, KeyDistribution::Uniform(entries.min(key_count())));
+    let puts = LoadSpec {
         server: server.load_target(),
         workload: puts,
         connections: CONNECTIONS,
-        pace: Pace::Closed,
+        pace: LoadPacing::Closed,
     };
     let (mut without_backups, mut with_backups, mut backup_count) = (Vec::new(), Vec::new(), 0);
     for round in 1..=bench.schedule.rounds {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvstore_embedded::{Proposal, ReadTier};
+use kvstore_embedded::{ReadTier, WriteProposal};
 use kvstore_storage::EngineError;
 use kvstore_types::{
     Edit, Expiry, Item, Kind, MediaType, Mutation, Outcome, Patch, Revision, Unfit, UnfitItem,
@@ -247,24 +247,17 @@ fn metadata_survives_reopening(harness: EngineHarness) -> Result<(), CaseError> 
             Some(&[round][..]),
             "the metadata after reopening"
         );
-        ensure_eq!(
-            harness.value("a")?.as_deref(),
-            Some(&[round][..]),
-            "the key written by the same group"
-        );
+        ensure_eq!(harness.value("a")?.as_deref(), Some(&[round][..]), "the value after reopening");
         let position = harness.engine.position();
         ensure_eq!(
             (position.revision, position.stamp),
             (done.revision, done.stamp),
-            "the position written by the same group"
+            "the position after reopening"
         );
         let again = harness
             .apply_group(vec![(vec![put("a", [round])], Some(&format!("once-{round}")))])?
             .remove(0);
-        ensure!(
-            applied(again)?.replayed,
-            "the idempotency record of the same group must be stored"
-        );
+        ensure!(applied(again)?.replayed, "the idempotency record must survive reopening");
     }
     Ok(())
 }
@@ -273,16 +266,16 @@ fn metadata_survives_reopening(harness: EngineHarness) -> Result<(), CaseError> 
 fn prefetched_proposal(
     harness: &EngineHarness,
     item: kvstore_types::Item,
-) -> Result<Proposal, CaseError> {
-    let Proposal { batch, .. } = proposal(vec![item], None)?;
+) -> Result<WriteProposal, CaseError> {
+    let WriteProposal { batch, .. } = proposal(vec![item], None)?;
     let prefetched = match harness.engine.prefetch(&batch, ReadTier::Memory) {
         Err(EngineError::WouldBlock) => harness.engine.prefetch(&batch, ReadTier::Disk)?,
         from_memory => from_memory?,
     };
-    Ok(Proposal { batch, headers: Some(prefetched) })
+    Ok(WriteProposal { batch, headers: Some(prefetched) })
 }
 
-fn apply_one(harness: &EngineHarness, proposal: Proposal) -> Result<Outcome, CaseError> {
+fn apply_one(harness: &EngineHarness, proposal: WriteProposal) -> Result<Outcome, CaseError> {
     Ok(harness.engine.apply(&[proposal], START)?.remove(0)?)
 }
 
@@ -300,7 +293,7 @@ fn stale_prefetched_headers_are_ignored(harness: EngineHarness) -> Result<(), Ca
         "an update whose key was deleted after the prefetch"
     );
 
-    // The change after the prefetch is in the same group.
+    // Here the write that makes the prefetched headers stale is in the same group.
     let (first, second) = (
         prefetched_proposal(&harness, put("b", "1"))?,
         prefetched_proposal(&harness, if_absent(put("b", "2")))?,

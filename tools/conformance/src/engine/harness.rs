@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_embedded::{Engine, Proposal, ReadTier};
+use kvstore_embedded::{Engine, ReadTier, WriteProposal};
 use kvstore_types::{Applied, Entry, Header, Item, Key, Outcome, Projection, Revision, Timestamp};
 
 use crate::{CaseError, test_store};
@@ -164,6 +164,9 @@ impl EngineHarness {
     }
 }
 
-pub(super) fn proposal(items: Vec<Item>, idempotency: Option<&str>) -> Result<Proposal, CaseError> {
-    Ok(Proposal { batch: test_store::batch(items, idempotency)?, headers: None })
+pub(super) fn proposal(
+    items: Vec<Item>,
+    idempotency: Option<&str>,
+) -> Result<WriteProposal, CaseError> {
+    Ok(WriteProposal { batch: test_store::batch(items, idempotency)?, headers: None })
 }

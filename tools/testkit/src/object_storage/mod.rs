@@ -8,5 +8,5 @@ mod response;
 
 pub use moto::Moto;
 pub use proxy::{ProxyAction, StorageProxy};
-pub use request::Request;
+pub use request::StorageRequest;
 pub use response::MockResponse;

@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::Result;
 
-use super::{moto::variables, request::Request, response::MockResponse};
+use super::{moto::variables, request::StorageRequest, response::MockResponse};
 
 /// The I/O timeout for connections to the client and the server.
 const IO_TIMEOUT: Duration = Duration::from_secs(300);
@@ -41,11 +41,11 @@ pub enum ProxyAction {
     Respond(MockResponse),
 }
 
-type Script = Box<dyn FnMut(&Request) -> ProxyAction + Send>;
+type ProxyScript = Box<dyn FnMut(&StorageRequest) -> ProxyAction + Send>;
 
 struct StorageProxyState {
-    script: Script,
-    requests: Vec<Request>,
+    script: ProxyScript,
+    requests: Vec<StorageRequest>,
     /// The number of requests that are being handled.
     in_flight: usize,
 }
@@ -57,7 +57,7 @@ pub struct StorageProxy {
 }
 
 impl StorageProxy {
-    /// Starts a proxy that forwards all requests to this port on 127.0.0.1.
+    /// Starts a proxy that forwards all requests to `upstream_port` on 127.0.0.1.
     ///
     /// # Errors
     /// Returns an error if no port is available.
@@ -78,7 +78,9 @@ impl StorageProxy {
     ///
     /// # Errors
     /// Returns an error if no port is available.
-    pub fn mock(mut script: impl FnMut(&Request) -> MockResponse + Send + 'static) -> Result<Self> {
+    pub fn mock(
+        mut script: impl FnMut(&StorageRequest) -> MockResponse + Send + 'static,
+    ) -> Result<Self> {
         let proxy = Self::start(0)?;
         proxy.script(move |request| ProxyAction::Respond(script(request)));
         Ok(proxy)
@@ -98,7 +100,7 @@ impl StorageProxy {
     }
 
     /// Sets the script that decides how each subsequent request is handled.
-    pub fn script(&self, script: impl FnMut(&Request) -> ProxyAction + Send + 'static) {
+    pub fn script(&self, script: impl FnMut(&StorageRequest) -> ProxyAction + Send + 'static) {
         lock(&self.state).script = Box::new(script);
     }
 
@@ -109,7 +111,7 @@ impl StorageProxy {
 
     /// Returns all requests so far, in order of arrival.
     #[must_use]
-    pub fn requests(&self) -> Vec<Request> {
+    pub fn requests(&self) -> Vec<StorageRequest> {
         lock(&self.state).requests.clone()
     }
 
@@ -153,7 +155,7 @@ fn serve(
     client.set_read_timeout(Some(IO_TIMEOUT))?;
     client.set_write_timeout(Some(IO_TIMEOUT))?;
     let mut reader = BufReader::new(client);
-    let (request, head) = Request::read(&mut reader)?;
+    let (request, head) = StorageRequest::read(&mut reader)?;
     let action = {
         let Some(state) = state.upgrade() else { return Ok(()) };
         let mut state = lock(&state);
@@ -173,16 +175,16 @@ fn serve(
 
 fn apply_action(
     reader: &mut BufReader<&TcpStream>,
-    request: &Request,
+    request: &StorageRequest,
     mut bytes: Vec<u8>,
     action: &ProxyAction,
     upstream_port: u16,
 ) -> io::Result<()> {
     let mut client = *reader.get_ref();
     let rate = if let ProxyAction::Slow(rate) = action { *rate } else { usize::MAX };
-    let head = bytes.len();
-    bytes.resize(head + request.length(), 0);
-    for chunk in bytes.split_at_mut(head).1.chunks_mut(rate / 10) {
+    let head_length = bytes.len();
+    bytes.resize(head_length + request.length(), 0);
+    for chunk in bytes.split_at_mut(head_length).1.chunks_mut(rate / 10) {
         reader.read_exact(chunk)?;
         throttle(chunk.len(), rate);
     }

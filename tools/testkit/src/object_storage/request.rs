@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 /// A request without its body.
 #[derive(Debug, Clone)]
-pub struct Request {
+pub struct StorageRequest {
     /// The HTTP method, such as `PUT`.
     pub method: String,
     /// The path and query string.
@@ -14,7 +14,7 @@ pub struct Request {
     headers: Vec<(String, String)>,
 }
 
-impl Request {
+impl StorageRequest {
     /// Returns the value of a header, or an empty string if it is missing. `name` must be in
     /// lowercase.
     #[must_use]

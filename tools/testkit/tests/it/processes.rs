@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use kvstore_testkit::Launch;
+use kvstore_testkit::LaunchConfig;
 
 #[tokio::test]
 async fn failed_startup_reports_its_log_and_inherits_no_environment() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut launch = Launch::new(Path::new("kvstore"), dir.path(), "data").expect("a port");
+    let mut launch = LaunchConfig::new(Path::new("kvstore"), dir.path(), "data").expect("a port");
     launch.environment.insert("REDIS_URL", "ours".into());
     launch.wrapper = ["sh", "-c", "env; echo $0 $*; exit 3"].map(Into::into).into();
     let error = launch

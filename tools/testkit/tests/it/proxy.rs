@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_testkit::{Direction, Flow, Proxy, wait_until};
+use kvstore_testkit::{Proxy, TrafficDirection, TrafficFlow, wait_until};
 
 /// The timeout for data that is expected to arrive.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -116,10 +116,10 @@ fn refusing_proxy_closes_every_connection_until_healed() {
 
 #[test]
 fn held_data_arrives_after_healing() {
-    for direction in [Direction::ToServer, Direction::ToClient] {
+    for direction in [TrafficDirection::ToServer, TrafficDirection::ToClient] {
         let proxy = echo();
         let mut stream = connect(&proxy);
-        proxy.set(direction, Flow::Hold);
+        proxy.set(direction, TrafficFlow::Hold);
         send(&mut stream, "1");
         assert_receives_nothing(&mut stream);
         proxy.heal();
@@ -131,7 +131,7 @@ fn held_data_arrives_after_healing() {
 fn delayed_data_arrives_after_the_delay() {
     let proxy = echo();
     let mut stream = connect(&proxy);
-    proxy.set_both(Flow::Delay(IDLE_WAIT));
+    proxy.set_both(TrafficFlow::Delay(IDLE_WAIT));
     let started = Instant::now();
     send(&mut stream, "1");
     assert_receives(&mut stream, "1");
@@ -148,7 +148,7 @@ fn response_can_be_lost_after_the_request_arrives() {
     let proxy = Proxy::start(listener.local_addr().expect("an address").port()).expect("a proxy");
     let mut client = connect(&proxy);
     let (mut server, _) = listener.accept().expect("a connection");
-    proxy.set(Direction::ToClient, Flow::CutAtNext);
+    proxy.set(TrafficDirection::ToClient, TrafficFlow::CutAtNext);
     send(&mut client, "do it");
     assert_receives(&mut server, "do it");
     send(&mut server, "done");
@@ -165,7 +165,7 @@ fn half_close_leaves_the_other_direction_open() {
     let (mut server, _) = listener.accept().expect("a connection");
     send(&mut client, "1");
     assert_receives(&mut server, "1");
-    proxy.half_close(Direction::ToServer);
+    proxy.half_close(TrafficDirection::ToServer);
     server.set_read_timeout(Some(DEADLINE)).expect("a timeout");
     assert_closed(&mut server);
     send(&mut server, "still here");

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kvstore_testkit::{Postgres, PostgresOptions, Redis, SyncMode};
+use kvstore_testkit::{PostgresOptions, PostgresServer, RedisServer, SyncMode};
 
 fn is_running(pid: i32) -> bool {
     Path::new(&format!("/proc/{pid}")).exists()
@@ -13,7 +13,7 @@ fn postgres_keeps_committed_data_when_killed() {
     let settings = vec![("max_connections".into(), "20".into())];
     let options =
         PostgresOptions { sync_mode: SyncMode::On, settings, ..PostgresOptions::default() };
-    let postgres = Postgres::start(options).expect("a cluster");
+    let postgres = PostgresServer::start(options).expect("a cluster");
     let url = postgres.create_database().expect("a database");
     let name = url.rsplit('/').next().expect("a name");
     postgres.sql(name, "CREATE TABLE t AS SELECT 42 AS x").expect("a table");
@@ -43,7 +43,7 @@ fn postgres_keeps_committed_data_when_killed() {
 
 #[test]
 fn each_database_is_distinct() {
-    let postgres = Postgres::shared().expect("a cluster");
+    let postgres = PostgresServer::shared().expect("a cluster");
     assert_ne!(
         postgres.create_database().expect("a database"),
         postgres.create_database().expect("another")
@@ -52,7 +52,7 @@ fn each_database_is_distinct() {
 
 #[test]
 fn redis_restarts_on_the_same_port() {
-    let redis = Redis::start(&["--maxmemory", "10mb"]).expect("a server");
+    let redis = RedisServer::start(&["--maxmemory", "10mb"]).expect("a server");
     for round in 0..2 {
         if round == 0 { redis.kill() } else { redis.stop() }.expect("the server stops");
         assert!(

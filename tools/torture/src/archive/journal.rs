@@ -16,7 +16,7 @@ use crate::value::value;
 pub(super) const PREFIX: &str = "archived/";
 
 /// A map from keys to values.
-pub(super) type Contents = BTreeMap<String, Bytes>;
+pub(super) type ValuesByKey = BTreeMap<String, Bytes>;
 
 /// A batch of puts, or one delete.
 #[derive(Debug, Clone)]
@@ -50,7 +50,8 @@ pub(super) enum ExpectedWrites {
     At(Timestamp),
     /// The store must contain no write with a revision above `last`. It must contain every write
     /// that was acknowledged before `sent`, which is when the write with revision `last` was sent.
-    /// The commit group of `last` is either complete or missing entirely.
+    /// That write itself may be missing, because its commit group is restored either completely or
+    /// not at all.
     Revision { last: u64, sent: Timestamp },
 }
 
@@ -80,7 +81,7 @@ impl ArchiveJournal {
     /// violation.
     pub(super) fn compare(
         &self,
-        contents: &Contents,
+        contents: &ValuesByKey,
         expected: ExpectedWrites,
     ) -> Result<Vec<usize>, String> {
         let mut counts = Vec::new();
@@ -213,7 +214,7 @@ mod tests {
         ArchiveJournal(vec![first, vec![write(2, &["1/0"], Some(30))]])
     }
 
-    fn contents(journal: &ArchiveJournal, counts: [usize; 2]) -> Contents {
+    fn contents(journal: &ArchiveJournal, counts: [usize; 2]) -> ValuesByKey {
         let states =
             journal.0.iter().zip(counts).flat_map(|(writes, count)| state_after(&writes[..count]));
         states.map(|(key, value)| (key.clone(), value)).collect()

@@ -22,7 +22,7 @@ use anyhow::Context as _;
 use self::{plan::plan, rounds::ArchiveRounds, storage::ArchiveStorage};
 use crate::{
     mount::LoopDisk,
-    setup::Setup,
+    setup::TortureSetup,
     summary::{TestReport, not_run, print_line},
 };
 
@@ -35,9 +35,10 @@ pub(crate) enum LocationKind {
     Directory,
 }
 
-/// Runs `count` rounds and performs `point_in_time_restores` restores to random times in total.
+/// Runs `count` rounds. `point_in_time_restores` is the total number of restores to a random point
+/// in time.
 pub(crate) async fn run(
-    setup: &Setup,
+    setup: &TortureSetup,
     location_kind: LocationKind,
     count: u32,
     point_in_time_restores: u32,

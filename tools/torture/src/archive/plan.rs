@@ -16,7 +16,7 @@ pub(super) enum ArchiveScenario {
     /// The storage stays in this condition until the server has terminated and started again.
     Storage(StorageCondition),
     /// No fault is injected, and `--archive-every` has its default value.
-    DefaultLag,
+    DefaultUploadInterval,
     /// The storage is unavailable for longer than the maximum backoff, and then recovers.
     LongOutage,
     /// The storage is unavailable while clients write more than the server's disk can hold, and
@@ -60,7 +60,7 @@ pub(super) fn plan(count: u32) -> impl Iterator<Item = ArchiveRound> {
             terminations.map(|termination| (ArchiveScenario::Storage(condition), termination))
         });
         let long = [
-            (ArchiveScenario::DefaultLag, Termination::MachineLost),
+            (ArchiveScenario::DefaultUploadInterval, Termination::MachineLost),
             (ArchiveScenario::LongOutage, Termination::Kill),
             (ArchiveScenario::DiskFills, Termination::PowerCut),
             (ArchiveScenario::Emptied, Termination::MachineLost),

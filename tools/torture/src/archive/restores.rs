@@ -4,7 +4,7 @@ use std::{ops::Range, path::Path, process::Output, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use jiff::Timestamp;
-use kvstore_testkit::Launch;
+use kvstore_testkit::LaunchConfig;
 use rand::{Rng as _, seq::IndexedRandom as _};
 
 use super::{
@@ -12,13 +12,13 @@ use super::{
     storage::ArchiveStorage,
     writers::contents,
 };
-use crate::server::Server;
+use crate::server::ServerUnderTest;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs restores on the second machine and counts the comparisons.
 pub(super) struct RestoreVerifier {
-    launch: Launch,
+    launch: LaunchConfig,
     location: std::ffi::OsString,
     /// The number of restores of the latest state. The next two fields count restores to a point in
     /// time and to a revision.
@@ -31,7 +31,7 @@ pub(super) struct RestoreVerifier {
 }
 
 impl RestoreVerifier {
-    pub(super) fn new(mut launch: Launch, storage: &ArchiveStorage) -> Self {
+    pub(super) fn new(mut launch: LaunchConfig, storage: &ArchiveStorage) -> Self {
         launch.environment = storage.direct_variables();
         Self {
             launch,
@@ -148,7 +148,7 @@ impl RestoreVerifier {
         journal: &ArchiveJournal,
         expected: ExpectedWrites,
     ) -> Result<Vec<usize>> {
-        let server = Server::start(&self.launch).await?;
+        let server = ServerUnderTest::start(&self.launch).await?;
         let contents = contents(&server.client).await?;
         server.kill().await?;
         match expected {

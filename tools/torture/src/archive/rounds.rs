@@ -12,21 +12,21 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
 use jiff::Timestamp;
 use kvstore_client::{Client, WriteOutcome};
-use kvstore_testkit::{Launch, Signal};
+use kvstore_testkit::{LaunchConfig, Signal};
 
 use super::{
     journal::{ArchiveJournal, ExpectedWrites},
     plan::{ArchiveRound, ArchiveScenario, Termination},
     restores::RestoreVerifier,
     storage::{ArchiveStorage, StorageCondition},
-    writers::{WRITERS, Writers, contents},
+    writers::{WRITERS, WriterTasks, contents},
 };
 use crate::{
     filler::{DiskFiller, FreeSpace},
     histories::random_duration,
     mount::LoopDisk,
-    server::Server,
-    setup::Setup,
+    server::ServerUnderTest,
+    setup::TortureSetup,
     workload::request,
 };
 
@@ -34,7 +34,7 @@ use crate::{
 const MAX_LOSS: Duration = Duration::from_secs(10);
 const LOAD_MS: Range<u64> = 1_500..5_000;
 /// A load duration that covers two to three uploads at the default interval.
-const DEFAULT_LAG_LOAD_MS: Range<u64> = 20_000..30_000;
+const DEFAULT_INTERVAL_LOAD_MS: Range<u64> = 20_000..30_000;
 const LONG_OUTAGE: Duration = Duration::from_secs(70);
 /// Allows for the maximum backoff and a snapshot upload, plus a margin.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(240);
@@ -47,7 +47,7 @@ const HEADROOM_MIB: u64 = 256;
 const BALLAST_MIB: u64 = 2 * HEADROOM_MIB;
 
 pub(super) struct ArchiveRounds {
-    launch: Launch,
+    launch: LaunchConfig,
     disk: LoopDisk,
     storage: ArchiveStorage,
     journal: ArchiveJournal,
@@ -61,14 +61,14 @@ pub(super) struct ArchiveRounds {
     /// The longest period of writes that a restore was missing while the storage was healthy.
     longest_loss: Duration,
     /// The second server of an overlapping deployment.
-    second_server: Launch,
+    second_server: LaunchConfig,
     /// The longest time that the health endpoint took to report an incident.
     slowest_report: Duration,
 }
 
 /// The `archive` section of the health response.
 #[derive(Debug)]
-struct ArchiveHealth {
+struct ArchiveHealthSection {
     /// All writes before this time are archived.
     archived_until: Timestamp,
     is_restorable: bool,
@@ -77,7 +77,7 @@ struct ArchiveHealth {
 
 impl ArchiveRounds {
     pub(super) fn new(
-        setup: &Setup,
+        setup: &TortureSetup,
         name: &str,
         disk: LoopDisk,
         storage: ArchiveStorage,
@@ -123,7 +123,7 @@ impl ArchiveRounds {
         self.launch.environment.insert("KVSTORE_ARCHIVE_EVERY", "1s".into());
         let uses_defaults = matches!(
             scenario,
-            ArchiveScenario::DefaultLag
+            ArchiveScenario::DefaultUploadInterval
                 | ArchiveScenario::Emptied
                 | ArchiveScenario::RolledBack
                 | ArchiveScenario::Overlap
@@ -142,7 +142,7 @@ impl ArchiveRounds {
             ArchiveScenario::Overlap => self.overlap(&server.client).await?,
             _ => {}
         }
-        let writers = Writers::start(&server.client);
+        let writers = WriterTasks::start(&server.client);
         let gap = self.run_scenario(scenario, &server.client).await?;
         let terminated_at = Timestamp::now();
         let is_archived = self.terminate(server, termination).await?;
@@ -219,8 +219,8 @@ impl ArchiveRounds {
     }
 
     /// Starts the server and uses its contents to determine the outcome of unacknowledged writes.
-    async fn start(&mut self) -> Result<Server> {
-        let server = Server::start(&self.launch).await?;
+    async fn start(&mut self) -> Result<ServerUnderTest> {
+        let server = ServerUnderTest::start(&self.launch).await?;
         let counts = self.journal.compare(&contents(&server.client).await?, self.on_disk);
         self.journal.truncate_to(
             &counts.map_err(|violation| {
@@ -242,8 +242,8 @@ impl ArchiveRounds {
         let mut gap = None;
         match scenario {
             ArchiveScenario::Storage(condition) => self.storage.set_condition(condition).await?,
-            ArchiveScenario::DefaultLag => {
-                self.track_progress(client, random_duration(DEFAULT_LAG_LOAD_MS)).await?
+            ArchiveScenario::DefaultUploadInterval => {
+                self.track_progress(client, random_duration(DEFAULT_INTERVAL_LOAD_MS)).await?
             }
             ArchiveScenario::LongOutage => {
                 self.storage.set_condition(StorageCondition::Unavailable).await?;
@@ -341,7 +341,11 @@ impl ArchiveRounds {
 
     /// Terminates the server. Returns whether its exit code indicates that all writes were
     /// archived.
-    async fn terminate(&mut self, server: Server, termination: Termination) -> Result<bool> {
+    async fn terminate(
+        &mut self,
+        server: ServerUnderTest,
+        termination: Termination,
+    ) -> Result<bool> {
         match termination {
             Termination::Kill | Termination::MachineLost => server.kill().await.map(|()| false),
             Termination::Shutdown => {
@@ -368,7 +372,7 @@ impl ArchiveRounds {
     }
 }
 
-async fn health(client: &Client) -> Result<ArchiveHealth> {
+async fn health(client: &Client) -> Result<ArchiveHealthSection> {
     let requested_at = Timestamp::now();
     let document = client.health().await?.document;
     let field = |name: &str| {
@@ -376,7 +380,7 @@ async fn health(client: &Client) -> Result<ArchiveHealth> {
             .pointer(&format!("/archive/{name}"))
             .with_context(|| format!("archive.{name} is missing from {document}"))
     };
-    Ok(ArchiveHealth {
+    Ok(ArchiveHealthSection {
         archived_until: requested_at
             - Duration::from_secs(
                 field("behind_seconds")?.as_u64().context("behind_seconds is not a number")?,

@@ -16,7 +16,7 @@ use kvstore_types::Key;
 use rand::{Rng as _, seq::index::sample};
 use tokio::task::JoinHandle;
 
-use super::journal::{ArchiveJournal, Contents, JournaledWrite, PREFIX, key_prefix};
+use super::journal::{ArchiveJournal, JournaledWrite, PREFIX, ValuesByKey, key_prefix};
 use crate::{histories::random_duration, workload::request};
 
 pub(super) const WRITERS: usize = 4;
@@ -26,12 +26,12 @@ const KEYS: usize = 64;
 const PAUSE_MS: std::ops::Range<u64> = 0..40;
 
 /// A set of running writer tasks.
-pub(super) struct Writers {
+pub(super) struct WriterTasks {
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<Result<Vec<JournaledWrite>>>>,
 }
 
-impl Writers {
+impl WriterTasks {
     pub(super) fn start(client: &Client) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let tasks = (0..WRITERS)
@@ -53,16 +53,16 @@ impl Writers {
     }
 }
 
-impl Drop for Writers {
+impl Drop for WriterTasks {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
 /// Reads all of the writers' keys and values from the store.
-pub(super) async fn contents(client: &Client) -> Result<Contents> {
+pub(super) async fn contents(client: &Client) -> Result<ValuesByKey> {
     let (mut contents, mut pages) = (
-        Contents::new(),
+        ValuesByKey::new(),
         client.pages(&PageQuery { prefix: Some(PREFIX.into()), ..PageQuery::default() }),
     );
     while let Some(page) = pages.next_page().await? {

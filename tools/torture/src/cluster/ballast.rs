@@ -1,5 +1,6 @@
-//! Writes data that the journal does not track. Ballast fills the log but compresses to almost
-//! nothing in SST files. Cold values stay in SST files and give Raft snapshots a realistic size.
+//! Writes two kinds of data that the journal does not track. Ballast is a large, repetitive value
+//! that fills the log but compresses to almost nothing in SST files. Cold values are random values
+//! that are written once, stay in SST files and give Raft snapshots a realistic size.
 
 use std::path::PathBuf;
 use std::time::Duration;

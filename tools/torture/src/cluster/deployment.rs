@@ -13,7 +13,7 @@ use super::fault::ClusterFault;
 use super::limits::PeakUsage;
 use super::node::ClusterNode;
 use super::retry::eventually;
-use crate::setup::Setup;
+use crate::setup::TortureSetup;
 use crate::shim::Shim;
 use crate::workload::request;
 
@@ -30,7 +30,7 @@ pub(super) struct ClusterDeployment {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Leader {
+pub(super) struct ObservedLeader {
     pub(super) index: usize,
     pub(super) term: u64,
 }
@@ -39,7 +39,7 @@ impl ClusterDeployment {
     /// Starts a cluster whose nodes have one additional environment variable. The inner error
     /// explains why the test cannot run on this machine.
     pub(super) async fn start(
-        setup: &Setup,
+        setup: &TortureSetup,
         count: u8,
         variable: (&'static str, &str),
     ) -> anyhow::Result<Result<Self, String>> {
@@ -92,8 +92,9 @@ impl ClusterDeployment {
         self.machines.get_mut(index).context("no such node")
     }
 
-    /// Starts a node with the current member addresses. The list must have three or five entries,
-    /// so the spare machine's list omits the first member.
+    /// Starts a node and passes it the list of current member addresses. That list must have three
+    /// or five entries, so when the spare machine is started, its own address takes the place of
+    /// the first member's.
     pub(super) async fn start_node(&mut self, index: usize) -> anyhow::Result<()> {
         let urls: Vec<_> = self
             .machines
@@ -129,13 +130,13 @@ impl ClusterDeployment {
         self.machines.iter().try_for_each(|node| self.peaks.measure(node))
     }
 
-    pub(super) async fn leader(&self) -> anyhow::Result<Leader> {
+    pub(super) async fn leader(&self) -> anyhow::Result<ObservedLeader> {
         self.leader_among(&self.all()).await
     }
 
     /// Waits until one of the given nodes reports that it is the leader and none of them knows a
     /// later term.
-    pub(super) async fn leader_among(&self, indexes: &[usize]) -> anyhow::Result<Leader> {
+    pub(super) async fn leader_among(&self, indexes: &[usize]) -> anyhow::Result<ObservedLeader> {
         eventually("a leader", async || {
             let mut views = Vec::new();
             for &index in indexes {
@@ -148,7 +149,7 @@ impl ClusterDeployment {
                 ));
             }
             match views.iter().max() {
-                Some(&(Some(term), true, index)) => Ok(Leader { index, term }),
+                Some(&(Some(term), true, index)) => Ok(ObservedLeader { index, term }),
                 _ => anyhow::bail!("(term, is leader, index) of each node: {views:?}"),
             }
         })

@@ -74,15 +74,16 @@ impl NodeDataDir {
             .await
     }
 
-    /// Flips a byte near the end of the log.
-    pub(super) fn flip_log_byte(&self, pick: usize) -> anyhow::Result<()> {
+    /// Flips a byte near the end of the log. `selector` is a random number that determines which
+    /// byte.
+    pub(super) fn flip_log_byte(&self, selector: usize) -> anyhow::Result<()> {
         let file = self.log_files().pop().context("no log file exists")?;
         // Find the end of the written data. The zeros after it are preallocated space.
         let written = fs::read(&file)?
             .iter()
             .rposition(|byte| *byte != 0)
             .context("the log file is empty")?;
-        flip_byte(&file, (written - pick % written.clamp(1, LOG_TAIL_BYTES)) as u64)
+        flip_byte(&file, (written - selector % written.clamp(1, LOG_TAIL_BYTES)) as u64)
     }
 
     /// Flips the byte at `distance` bytes after each occurrence of `text` in the SST and blob

@@ -2,8 +2,8 @@
 
 use super::node::{ClusterNode, MEMORY_MIB};
 
-/// The allowance above the configured budget covers fixed overhead that does not shrink with a
-/// small budget.
+/// A node's configured memory budget plus 128 MiB for fixed overhead, which is the same however
+/// small the budget is.
 const MEMORY_MIB_MAX: u64 = MEMORY_MIB + 128;
 /// Six log files. A snapshot transfer or an unresponsive node temporarily prevents the log from
 /// being purged.
@@ -11,7 +11,7 @@ const LOG_MIB_MAX: u64 = 384;
 const DISK_MIB_MAX: u64 = 640;
 /// Two log files plus preallocated space. This limit applies once nothing prevents the log from
 /// being purged.
-const LOG_AT_REST_MIB_MAX: u64 = 144;
+const STEADY_STATE_LOG_MIB_MAX: u64 = 144;
 
 /// The highest usage of any node so far, in MiB.
 #[derive(Debug, Default)]
@@ -49,11 +49,11 @@ impl PeakUsage {
 }
 
 /// Fails if a node still has log files or snapshots that were needed only during a fault.
-pub(super) fn check_at_rest(node: &ClusterNode) -> anyhow::Result<()> {
+pub(super) fn check_steady_state(node: &ClusterNode) -> anyhow::Result<()> {
     let (log, snapshots) = (node.files.log_bytes() >> 20, node.files.snapshots());
     anyhow::ensure!(
-        log <= LOG_AT_REST_MIB_MAX,
-        "{} retains {log} MiB of log; the limit is {LOG_AT_REST_MIB_MAX}",
+        log <= STEADY_STATE_LOG_MIB_MAX,
+        "{} retains {log} MiB of log; the limit is {STEADY_STATE_LOG_MIB_MAX}",
         node.name
     );
     anyhow::ensure!(snapshots.is_empty(), "{} still has snapshot files: {snapshots:?}", node.name);

@@ -27,12 +27,12 @@ use self::failovers::LeaderExit;
 use self::fault::ClusterFault;
 use self::rate::RequestRate;
 use self::rounds::ClusterRun;
-use crate::setup::Setup;
-use crate::summary::{Summary, not_run, print_line};
+use crate::setup::TortureSetup;
+use crate::summary::{TortureSummary, not_run, print_line};
 
 /// Options for the `cluster` subcommand.
 #[derive(Debug, Args)]
-pub(crate) struct Options {
+pub(crate) struct ClusterTortureCommand {
     /// Number of load rounds. Each round injects two faults.
     #[arg(long, default_value_t = 100)]
     rounds: u32,
@@ -61,7 +61,11 @@ pub(crate) struct Options {
     handovers: u32,
 }
 
-pub(crate) async fn run(setup: &Setup, options: &Options, summary: &mut Summary) {
+pub(crate) async fn run(
+    setup: &TortureSetup,
+    options: &ClusterTortureCommand,
+    summary: &mut TortureSummary,
+) {
     let mut deployment = match ClusterDeployment::start(
         setup,
         options.nodes,

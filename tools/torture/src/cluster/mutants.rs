@@ -12,12 +12,12 @@ use super::fault::ClusterFault::{self, *};
 use super::plan;
 use super::rate::RequestRate;
 use super::rounds::ClusterRun;
-use crate::setup::Setup;
+use crate::setup::TortureSetup;
 use crate::summary::{TestReport, not_run, print_line};
 
 /// Options for the `cluster-mutants` subcommand.
 #[derive(Debug, Args)]
-pub(crate) struct Options {
+pub(crate) struct ClusterMutantsCommand {
     /// Number of rounds after which a mutant counts as undetected.
     #[arg(long, default_value_t = 60)]
     rounds: u32,
@@ -78,14 +78,18 @@ const MUTANTS: [Mutant; 20] = [
     mutant("gathers-unsynced-entries", &[LeaderSyncStalled], "MiB of memory"),
 ];
 
-pub(crate) async fn run(setup: &Setup, options: &Options) -> anyhow::Result<TestReport> {
+pub(crate) async fn run(
+    setup: &TortureSetup,
+    options: &ClusterMutantsCommand,
+) -> anyhow::Result<TestReport> {
     let (mut missed, mut caught) = (Vec::new(), Vec::new());
     let is_selected = |mutant: &&Mutant| {
         options.mutants.is_empty() || options.mutants.iter().any(|name| name == mutant.name)
     };
     for Mutant { name, faults, symptom } in MUTANTS.iter().filter(is_selected) {
         let started_at = Instant::now();
-        let setup = Setup { binary: setup.binary.clone(), scratch: setup.scratch.join(name) };
+        let setup =
+            TortureSetup { binary: setup.binary.clone(), scratch: setup.scratch.join(name) };
         std::fs::create_dir(&setup.scratch)?;
         let deployment = match ClusterDeployment::start(&setup, 3, ("KVSTORE_MUTANT", name)).await?
         {

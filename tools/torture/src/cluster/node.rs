@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kvstore_client::{Client, Retries};
-use kvstore_testkit::{Launch, Proxy, Signal};
+use kvstore_testkit::{LaunchConfig, Proxy, Signal};
 
 use super::files::NodeDataDir;
 use crate::mount::LoopDisk;
-use crate::server::Server;
-use crate::setup::Setup;
+use crate::server::ServerUnderTest;
+use crate::setup::TortureSetup;
 use crate::shim::Shim;
 use crate::workload::request;
 
@@ -29,9 +29,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct ClusterNode {
     pub(super) name: String,
-    pub(super) launch: Launch,
+    pub(super) launch: LaunchConfig,
     /// `None` while the node is down.
-    pub(super) server: Option<Server>,
+    pub(super) server: Option<ServerUnderTest>,
     pub(super) client: Client,
     /// A client with a short timeout.
     pub(super) probe: Client,
@@ -63,7 +63,7 @@ impl ClusterNode {
     /// Creates a node with one additional environment variable, without starting it. The inner
     /// error explains why the test cannot run on this machine.
     pub(super) fn new(
-        setup: &Setup,
+        setup: &TortureSetup,
         shim: &Shim,
         number: u8,
         variable: (&'static str, &str),
@@ -129,7 +129,9 @@ impl ClusterNode {
         }
         self.launch.environment.insert("REPLICA_NODES", nodes.into());
         self.server = Some(
-            Server::start(&self.launch).await.with_context(|| format!("starting {}", self.name))?,
+            ServerUnderTest::start(&self.launch)
+                .await
+                .with_context(|| format!("starting {}", self.name))?,
         );
         Ok(())
     }

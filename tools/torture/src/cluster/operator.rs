@@ -13,7 +13,7 @@ use super::retry::{WAIT_TIMEOUT, eventually};
 
 /// A membership change.
 #[derive(Debug, Clone)]
-pub(super) enum MembershipChange {
+pub(super) enum OperatorAction {
     /// Adds an empty node, or updates the address of an existing member.
     Add {
         url: String,
@@ -91,10 +91,10 @@ pub(super) async fn lose_disk(
     deployment: &mut ClusterDeployment,
     index: usize,
     lost_id: String,
-) -> anyhow::Result<MembershipChange> {
+) -> anyhow::Result<OperatorAction> {
     deployment.node_mut(index)?.wipe().await?;
     deployment.start_node(index).await?;
-    Ok(MembershipChange::Replace { lost_id, url: deployment.node(index)?.url() })
+    Ok(OperatorAction::Replace { lost_id, url: deployment.node(index)?.url() })
 }
 
 /// Wipes a member and adds it back at the same address. This is the fix for a rejected or corrupt
@@ -115,7 +115,7 @@ pub(super) async fn remove_spare(
     via: usize,
 ) -> anyhow::Result<()> {
     let spare = deployment.count();
-    MembershipChange::Remove { id: member_id(deployment, spare).await? }
+    OperatorAction::Remove { id: member_id(deployment, spare).await? }
         .complete(deployment, via)
         .await?;
     // The old configuration may need this node for its quorum until the change is complete.
@@ -131,7 +131,7 @@ pub(super) async fn wait_until_healthy(
         .await
 }
 
-impl MembershipChange {
+impl OperatorAction {
     pub(super) fn command(&self, via: &ClusterNode) -> Command {
         match self {
             Self::Add { url } => command(via, &["add", url]),

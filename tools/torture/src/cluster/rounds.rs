@@ -18,7 +18,7 @@ use super::retry::{WAIT_TIMEOUT, eventually};
 use super::watchers::ClusterWatchers;
 use super::{limits, operator};
 use crate::histories::{self, Coverage, FaultSpan, HistoryStats, Recording};
-use crate::journal::Op;
+use crate::journal::JournalOperation;
 use crate::observe;
 use crate::round::RoundRunner;
 use crate::summary::{TestReport, print_line};
@@ -137,12 +137,13 @@ impl ClusterRun {
         for node in self.deployment.members() {
             anyhow::ensure!(
                 !node.has_logged("data differs from the leader's"),
-                "{} skipped an entry that was evaluated against a different state",
+                "{} skipped a log entry because its data differs from the state against which the \
+                 leader evaluated that entry",
                 node.name
             );
             anyhow::ensure!(!node.has_logged("panicked"), "{} panicked", node.name);
             eventually("the idle node to be within its limits", async || {
-                limits::check_at_rest(node)
+                limits::check_steady_state(node)
             })
             .await?;
         }
@@ -150,7 +151,11 @@ impl ClusterRun {
     }
 
     /// Injects the faults under load, checks the histories, and returns the journaled requests.
-    async fn load(&mut self, round: u32, steps: &[FaultStep]) -> anyhow::Result<Vec<Op>> {
+    async fn load(
+        &mut self,
+        round: u32,
+        steps: &[FaultStep],
+    ) -> anyhow::Result<Vec<JournalOperation>> {
         let clients = self.deployment.clients();
         let load = self.rounds.start_load(&clients);
         let recording =

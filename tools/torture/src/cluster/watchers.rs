@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use kvstore_client::Client;
 
 use super::retry::eventually;
-use crate::journal::{KeyChange, Op, RequestOutcome};
+use crate::journal::{JournalKeyChange, JournalOperation, ObservedOutcome};
 use crate::verify::StoreContents;
 use crate::watcher::{FeedWatcher, PutStream};
 
@@ -32,7 +32,7 @@ impl ClusterWatchers {
     /// store contents. The load must be stopped.
     pub(super) async fn check(
         &mut self,
-        ops: &[Op],
+        ops: &[JournalOperation],
         contents: &StoreContents,
     ) -> anyhow::Result<()> {
         for (number, watcher) in (1..).zip(&self.watchers) {
@@ -69,10 +69,10 @@ impl ClusterWatchers {
     }
 }
 
-fn check_streams(streams: &[PutStream], ops: &[Op]) -> anyhow::Result<()> {
+fn check_streams(streams: &[PutStream], ops: &[JournalOperation]) -> anyhow::Result<()> {
     let rejected: BTreeSet<u64> = ops
         .iter()
-        .filter(|op| matches!(op.outcome, RequestOutcome::NotApplied))
+        .filter(|op| matches!(op.outcome, ObservedOutcome::NotApplied))
         .map(|op| op.id)
         .collect();
     let longest = streams
@@ -106,8 +106,8 @@ fn check_streams(streams: &[PutStream], ops: &[Op]) -> anyhow::Result<()> {
         let agrees = if *follows_a_gap { longest.ends_with(puts) } else { longest == puts };
         anyhow::ensure!(
             agrees,
-            "the watcher on node-{number} disagrees with the other puts received: its stream has \
-             {} puts, and the longest stream of any watcher has {}",
+            "the watcher on node-{number} received other puts than the watcher with the longest \
+             stream: it has {} puts, and the longest stream has {}",
             puts.len(),
             longest.len()
         );
@@ -115,11 +115,12 @@ fn check_streams(streams: &[PutStream], ops: &[Op]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn acknowledged_puts(op: &Op) -> impl Iterator<Item = (u64, &str)> {
+fn acknowledged_puts(op: &JournalOperation) -> impl Iterator<Item = (u64, &str)> {
     op.writes.iter().filter_map(|write| match (op.outcome, write.change) {
-        (RequestOutcome::Applied { revision: Some(revision), .. }, KeyChange::Put { .. }) => {
-            Some((revision, write.key.as_str()))
-        }
+        (
+            ObservedOutcome::Applied { revision: Some(revision), .. },
+            JournalKeyChange::Put { .. },
+        ) => Some((revision, write.key.as_str())),
         _ => None,
     })
 }
@@ -137,7 +138,10 @@ mod tests {
         for id in 1..=4 {
             let ticket = journal.begin(
                 None,
-                vec![KeyWrite { key: "k".into(), change: KeyChange::Put { length: 1, ttl: None } }],
+                vec![KeyWrite {
+                    key: "k".into(),
+                    change: JournalKeyChange::Put { length: 1, ttl: None },
+                }],
                 None,
                 None,
             );

@@ -1,5 +1,6 @@
-//! Repeatedly fills and frees the server's disk while clients write and delete and entries expire.
-//! The server is killed, shut down or powered off, including while the disk is full.
+//! Repeatedly fills and frees the server's disk while clients write and delete keys, and while
+//! entries expire. The server is killed, shut down or powered off, including while the disk is
+//! full.
 //!
 //! The server must never exit unexpectedly, fail to start, or report an unknown outcome for a
 //! rejected write. After each restart, the data is compared with the journal of acknowledged
@@ -13,18 +14,18 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kvstore_testkit::Launch;
+use kvstore_testkit::LaunchConfig;
 use tokio::time::Instant;
 
 use self::plan::{DiskPressurePlan, ServerExit};
 use self::stats::DiskPressureStats;
 use crate::filler::DiskFiller;
 use crate::histories::random_duration;
-use crate::journal::{Op, RequestOutcome, discard_acks_after};
+use crate::journal::{JournalOperation, ObservedOutcome, discard_acks_after};
 use crate::mount::LoopDisk;
 use crate::round::RoundRunner;
-use crate::server::Server;
-use crate::setup::Setup;
+use crate::server::ServerUnderTest;
+use crate::setup::TortureSetup;
 use crate::summary::{TestReport, not_run, print_line};
 use crate::workload::RunningLoad;
 
@@ -50,7 +51,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// RocksDB first waits for compactions, which run at the lowest priority.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) async fn run(setup: &Setup, rounds: u32) -> anyhow::Result<TestReport> {
+pub(crate) async fn run(setup: &TortureSetup, rounds: u32) -> anyhow::Result<TestReport> {
     let mut stats = DiskPressureStats::default();
     let mut violations = Vec::new();
     let mut current = None;
@@ -92,14 +93,14 @@ pub(crate) async fn run(setup: &Setup, rounds: u32) -> anyhow::Result<TestReport
 /// A store on a dedicated disk. `disk` is the last field so that it is dropped, and therefore
 /// unmounted, last.
 struct StoreUnderTest {
-    launch: Launch,
+    launch: LaunchConfig,
     rounds: RoundRunner,
     filler: DiskFiller,
     disk: LoopDisk,
 }
 
 impl StoreUnderTest {
-    fn create(setup: &Setup, name: &str) -> anyhow::Result<Result<StoreUnderTest, String>> {
+    fn create(setup: &TortureSetup, name: &str) -> anyhow::Result<Result<StoreUnderTest, String>> {
         let disk = match LoopDisk::with_inodes(&setup.scratch, name, DISK_MIB, INODES)? {
             Ok(disk) => disk,
             Err(reason) => return Ok(Err(reason)),
@@ -160,8 +161,8 @@ impl StoreUnderTest {
         server.kill().await
     }
 
-    async fn start(&mut self) -> anyhow::Result<Server> {
-        let server = Server::start(&self.launch).await?;
+    async fn start(&mut self) -> anyhow::Result<ServerUnderTest> {
+        let server = ServerUnderTest::start(&self.launch).await?;
         self.rounds.watch(&server.client).await?;
         Ok(server)
     }
@@ -169,7 +170,7 @@ impl StoreUnderTest {
     /// Keeps the load running while the disk is full, and counts the successful requests.
     async fn stay_full(
         &mut self,
-        server: &mut Server,
+        server: &mut ServerUnderTest,
         load: &RunningLoad,
         stats: &mut DiskPressureStats,
     ) -> anyhow::Result<()> {
@@ -195,11 +196,11 @@ impl StoreUnderTest {
     /// Terminates the server and the load, and returns the load's requests.
     async fn terminate(
         &mut self,
-        mut server: Server,
+        mut server: ServerUnderTest,
         load: RunningLoad,
         termination: ServerExit,
         stats: &mut DiskPressureStats,
-    ) -> anyhow::Result<Vec<Op>> {
+    ) -> anyhow::Result<Vec<JournalOperation>> {
         server.process.check_running().context("the server exited unexpectedly")?;
         self.rounds.pause_watcher().await;
         let failures = load.shared.failures.lock().clone();
@@ -227,13 +228,15 @@ impl StoreUnderTest {
     }
 }
 
-/// Returns a violation for each request that failed while the server was running without being
-/// reported as not applied.
-fn unknown_outcome_violations(failures: &[(u64, u16)], ops: &[Op]) -> Vec<String> {
+/// Checks the requests that failed while the server was running. Each of them must have been
+/// rejected with 503 or 507 and the outcome `not_applied`. Returns a violation for each one that
+/// was not.
+fn unknown_outcome_violations(failures: &[(u64, u16)], ops: &[JournalOperation]) -> Vec<String> {
     // Skip requests with an idempotency key, because the client retries them and the journal
     // records their outcome as unknown.
-    let unknown =
-        |op: &&Op| matches!(op.outcome, RequestOutcome::Unknown) && op.idempotency_key.is_none();
+    let unknown = |op: &&JournalOperation| {
+        matches!(op.outcome, ObservedOutcome::Unknown) && op.idempotency_key.is_none()
+    };
     let unknown: HashSet<u64> = ops.iter().filter(unknown).map(|op| op.id).collect();
     let wrong = failures
         .iter()
@@ -241,8 +244,8 @@ fn unknown_outcome_violations(failures: &[(u64, u16)], ops: &[Op]) -> Vec<String
     wrong
         .map(|(op, status)| {
             format!(
-                "operation {op} got status {status} from the running server without being \
-                 rejected as not_applied"
+                "operation {op} failed with status {status} while the server was running, but was \
+                 not rejected as not_applied"
             )
         })
         .collect()

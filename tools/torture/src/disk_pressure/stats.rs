@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::workload::{AckCounts, RequestKind};
+use crate::workload::{AckCounts, WorkloadRequestKind};
 
 #[derive(Default)]
 pub(super) struct DiskPressureStats {
@@ -26,16 +26,16 @@ impl DiskPressureStats {
     /// Returns a violation for each required event that never occurred.
     pub(super) fn missing_coverage(&self) -> Vec<String> {
         let puts = [
-            RequestKind::Put,
-            RequestKind::Overwrite,
-            RequestKind::Large,
-            RequestKind::Expiring,
-            RequestKind::Batch,
+            WorkloadRequestKind::Put,
+            WorkloadRequestKind::Overwrite,
+            WorkloadRequestKind::Large,
+            WorkloadRequestKind::Expiring,
+            WorkloadRequestKind::Batch,
         ]
         .map(|kind| self.acknowledged.get(kind));
         let required_events = [
             (puts.iter().sum(), "put was acknowledged"),
-            (self.acknowledged.get(RequestKind::Delete), "delete was acknowledged"),
+            (self.acknowledged.get(WorkloadRequestKind::Delete), "delete was acknowledged"),
             (self.expired, "entry expired"),
             (self.rejected, "write was rejected"),
             (self.rejections_reported, "rejection was reported by the health endpoint"),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::linear::{Call, Condition, OperationOutcome};
+use crate::linear::{OperationOutcome, RegisterCall, RegisterCondition};
 
 /// Generates the operations of one task.
 pub(super) struct OperationGenerator {
@@ -46,32 +46,43 @@ impl OperationGenerator {
     }
 
     /// Returns a key index and an operation on that key. `value` must return a new unique value.
-    pub(super) fn choose(&mut self, value: impl FnOnce() -> u64) -> (usize, Call) {
+    pub(super) fn choose(&mut self, value: impl FnOnce() -> u64) -> (usize, RegisterCall) {
         let lease = self.known_revisions.len().saturating_sub(1);
         let must_renew =
             self.next_renewal.is_some_and(|next_renewal| Instant::now() >= next_renewal);
         let key = if must_renew { lease } else { self.random_index(self.known_revisions.len()) };
         let known_revision = self.known_revisions.get(key).copied().flatten();
-        let unchanged = known_revision.map_or(Condition::Absent, Condition::Revision);
+        let unchanged =
+            known_revision.map_or(RegisterCondition::Absent, RegisterCondition::Revision);
         if must_renew {
             self.next_renewal = Some(
                 Instant::now() + Duration::from_millis(self.rng.random_range(RENEWAL_INTERVAL_MS)),
             );
             let ttl = u64::try_from(LEASE_TTL_MIN.as_nanos()).ok();
-            return (key, Call::Put { value: value(), condition: Some(unchanged), ttl });
+            return (key, RegisterCall::Put { value: value(), condition: Some(unchanged), ttl });
         }
         if key == lease || self.next_renewal.is_some() {
-            return (key, Call::Get);
+            return (key, RegisterCall::Get);
         }
         let call = match self.rng.random_range(0..100) {
-            0..40 => Call::Get,
-            40..45 => Call::Check { condition: unchanged },
-            45..60 => Call::Put { value: value(), condition: None, ttl: None },
-            60..85 => Call::Put { value: value(), condition: Some(unchanged), ttl: None },
-            85..88 => Call::Put { value: value(), condition: Some(Condition::Absent), ttl: None },
-            88..90 => Call::Put { value: value(), condition: Some(Condition::Present), ttl: None },
-            90..96 => Call::Delete { condition: None },
-            _ => Call::Delete { condition: known_revision.map(Condition::Revision) },
+            0..40 => RegisterCall::Get,
+            40..45 => RegisterCall::Check { condition: unchanged },
+            45..60 => RegisterCall::Put { value: value(), condition: None, ttl: None },
+            60..85 => RegisterCall::Put { value: value(), condition: Some(unchanged), ttl: None },
+            85..88 => RegisterCall::Put {
+                value: value(),
+                condition: Some(RegisterCondition::Absent),
+                ttl: None,
+            },
+            88..90 => RegisterCall::Put {
+                value: value(),
+                condition: Some(RegisterCondition::Present),
+                ttl: None,
+            },
+            90..96 => RegisterCall::Delete { condition: None },
+            _ => {
+                RegisterCall::Delete { condition: known_revision.map(RegisterCondition::Revision) }
+            }
         };
         (key, call)
     }

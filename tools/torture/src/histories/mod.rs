@@ -11,14 +11,14 @@ mod verdict;
 use std::time::Duration;
 
 use kvstore_client::Client;
-use kvstore_testkit::{Launch, Signal};
+use kvstore_testkit::{LaunchConfig, Signal};
 use kvstore_types::Key;
 use rand::Rng as _;
 use tokio::time::Instant;
 
 use crate::linear;
-use crate::server::Server;
-use crate::setup::Setup;
+use crate::server::ServerUnderTest;
+use crate::setup::TortureSetup;
 use crate::summary::{TestReport, print_line};
 pub(crate) use record::RecordingPlan;
 pub(crate) use recorder::Recording;
@@ -27,7 +27,7 @@ pub(crate) use verdict::{Coverage, FaultSpan, HistoryStats};
 /// The number of concurrent tasks. They share only a few keys so that operations conflict.
 const TASKS: u32 = 12;
 const KEYS: usize = 4;
-const PAUSE_MAX: Duration = Duration::from_millis(4);
+const CLIENT_PAUSE_MAX: Duration = Duration::from_millis(4);
 
 /// The number of faults of each kind in a history.
 const KILLS: usize = 3;
@@ -37,19 +37,19 @@ const PAUSES: usize = 3;
 const FAULT_INTERVAL_MS: std::ops::Range<u64> = 300..1_200;
 
 /// The duration of a pause. It is shorter than the request timeout so that requests survive it.
-const PAUSED_MS: std::ops::Range<u64> = 100..1_500;
+const SERVER_PAUSE_MS: std::ops::Range<u64> = 100..1_500;
 
 const COVERAGE_MIN: Coverage = Coverage { successes: 1_000, during_faults: 100 };
 
 /// The number of histories between two progress messages.
 const PROGRESS_EVERY: u32 = 10;
 
-pub(crate) async fn run(setup: &Setup, histories: u32) -> anyhow::Result<TestReport> {
+pub(crate) async fn run(setup: &TortureSetup, histories: u32) -> anyhow::Result<TestReport> {
     let mut violations = Vec::new();
     detect_split_brain(setup, &mut violations).await?;
     let mut stats = HistoryStats::default();
     let launch = setup.launch("histories")?;
-    let mut server = Server::start(&launch).await?;
+    let mut server = ServerUnderTest::start(&launch).await?;
     for history in 1..=histories {
         let plan = plan(vec![server.client.clone()], history)?;
         let recording = Recording::start(plan);
@@ -85,22 +85,25 @@ pub(crate) fn plan(clients: Vec<Client>, history: u32) -> anyhow::Result<Recordi
     let keys = (0..KEYS)
         .map(|key| Key::new(&format!("history-{run_id:08x}-{history}/key-{key}")))
         .collect::<Result<Vec<_>, _>>()?;
-    Ok(RecordingPlan { clients, keys, tasks: TASKS, pause_max: PAUSE_MAX })
+    Ok(RecordingPlan { clients, keys, tasks: TASKS, pause_max: CLIENT_PAUSE_MAX })
 }
 
 /// Kills and pauses the server in random order, waiting between the faults.
-async fn inject_faults(launch: &Launch, mut server: Server) -> anyhow::Result<Server> {
+async fn inject_faults(
+    launch: &LaunchConfig,
+    mut server: ServerUnderTest,
+) -> anyhow::Result<ServerUnderTest> {
     let (mut kills, mut pauses) = (KILLS, PAUSES);
     while kills + pauses > 0 {
         tokio::time::sleep(random_duration(FAULT_INTERVAL_MS)).await;
         if rand::rng().random_range(0..kills + pauses) < kills {
             kills -= 1;
             server.kill().await?;
-            server = Server::start(launch).await?;
+            server = ServerUnderTest::start(launch).await?;
         } else {
             pauses -= 1;
             server.process.signal(Signal::STOP)?;
-            tokio::time::sleep(random_duration(PAUSED_MS)).await;
+            tokio::time::sleep(random_duration(SERVER_PAUSE_MS)).await;
             server.process.signal(Signal::CONT)?;
         }
     }
@@ -119,10 +122,13 @@ const SPLIT_BRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Tests the checker itself. It must reject a history in which clients use two separate stores as
 /// if they were one.
-async fn detect_split_brain(setup: &Setup, violations: &mut Vec<String>) -> anyhow::Result<()> {
+async fn detect_split_brain(
+    setup: &TortureSetup,
+    violations: &mut Vec<String>,
+) -> anyhow::Result<()> {
     let mut servers = Vec::new();
     for name in ["apart-1", "apart-2"] {
-        servers.push(Server::start(&setup.launch(name)?).await?);
+        servers.push(ServerUnderTest::start(&setup.launch(name)?).await?);
     }
     let recording =
         Recording::start(plan(servers.iter().map(|server| server.client.clone()).collect(), 0)?);

@@ -9,7 +9,7 @@ use kvstore_types::Key;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::linear::Operation;
+use crate::linear::RegisterOperation;
 
 /// The nodes, keys and tasks of a recording.
 #[derive(Debug, Clone)]
@@ -25,7 +25,7 @@ pub(crate) struct RecordingPlan {
 /// A recorded history.
 #[derive(Debug, Default)]
 pub(crate) struct RecordedHistory {
-    pub(crate) operations: Vec<Operation>,
+    pub(crate) operations: Vec<RegisterOperation>,
     /// Responses that are invalid regardless of any other operation.
     pub(crate) invalid: Vec<String>,
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::choose::OperationGenerator;
 use super::record::{RecordedHistory, RecordingPlan, RecordingState};
 use super::send::send;
-use crate::linear::{Operation, OperationOutcome};
+use crate::linear::{OperationOutcome, RegisterOperation};
 
 /// A recording in progress. Dropping it aborts its tasks.
 pub(crate) struct Recording {
@@ -70,7 +70,7 @@ impl Recording {
 }
 
 /// Returns whether an operation either succeeded or was rejected because its precondition failed.
-pub(crate) fn is_success(operation: &Operation) -> bool {
+pub(crate) fn is_success(operation: &RegisterOperation) -> bool {
     !matches!(operation.outcome, OperationOutcome::Unknown | OperationOutcome::NotApplied)
 }
 
@@ -90,7 +90,7 @@ async fn send_until_stopped(shared: &RecordingState, client: u32) {
         let index = {
             let mut record = shared.record.lock();
             let (key, invoked) = (key.as_str().to_owned(), shared.now());
-            record.operations.push(Operation {
+            record.operations.push(RegisterOperation {
                 client,
                 key,
                 call,

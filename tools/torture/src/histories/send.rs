@@ -9,7 +9,7 @@ use kvstore_types::{Condition as ClientCondition, Key, MediaType, Revision, Ttl}
 
 use super::choose::LEASE_SECONDS;
 use super::record::RecordingState;
-use crate::linear::{Call, Condition, OperationOutcome};
+use crate::linear::{OperationOutcome, RegisterCall, RegisterCondition};
 use crate::value;
 
 /// The request timeout. A request that times out has an unknown outcome.
@@ -19,16 +19,16 @@ pub(super) async fn send(
     shared: &RecordingState,
     client: &Client,
     key: &Key,
-    call: Call,
+    call: RegisterCall,
 ) -> OperationOutcome {
     let sent = async {
         match call {
-            Call::Get => get(shared, client, key).await,
-            Call::Put { value, condition, ttl } => {
+            RegisterCall::Get => get(shared, client, key).await,
+            RegisterCall::Put { value, condition, ttl } => {
                 put(shared, client, key, value, options(value, condition, ttl)).await
             }
-            Call::Delete { condition } => delete(client, key, condition).await,
-            Call::Check { condition } => check(client, key, condition).await,
+            RegisterCall::Delete { condition } => delete(client, key, condition).await,
+            RegisterCall::Check { condition } => check(client, key, condition).await,
         }
     };
     let error = match tokio::time::timeout(REQUEST_TIMEOUT, sent).await {
@@ -39,7 +39,7 @@ pub(super) async fn send(
     match error {
         // A batch response does not report the current revision, so a failed check provides no
         // usable information.
-        ClientError::ConditionFailed { .. } if matches!(call, Call::Check { .. }) => {
+        ClientError::ConditionFailed { .. } if matches!(call, RegisterCall::Check { .. }) => {
             return OperationOutcome::NotApplied;
         }
         ClientError::ConditionFailed { current, .. } => {
@@ -106,7 +106,7 @@ fn media_type(value: u64) -> Option<MediaType> {
     value.is_multiple_of(3).then(|| MediaType::new("application/x-tortured").ok()).flatten()
 }
 
-fn options(value: u64, condition: Option<Condition>, ttl: Option<u64>) -> PutOptions {
+fn options(value: u64, condition: Option<RegisterCondition>, ttl: Option<u64>) -> PutOptions {
     let ttl = ttl.and_then(|_| Ttl::from_seconds(LEASE_SECONDS).ok());
     PutOptions {
         ttl,
@@ -141,7 +141,7 @@ async fn put(
 async fn delete(
     client: &Client,
     key: &Key,
-    condition: Option<Condition>,
+    condition: Option<RegisterCondition>,
 ) -> Result<OperationOutcome, ClientError> {
     let options = DeleteOptions { condition: condition.map(client_condition), idempotency: None };
     Ok(if client.delete(key, &options).await? {
@@ -154,12 +154,12 @@ async fn delete(
 async fn check(
     client: &Client,
     key: &Key,
-    condition: Condition,
+    condition: RegisterCondition,
 ) -> Result<OperationOutcome, ClientError> {
     let condition = match condition {
-        Condition::Absent => "\"if_none_match\":\"*\"".to_owned(),
-        Condition::Present => "\"if_match\":\"*\"".to_owned(),
-        Condition::Revision(revision) => format!("\"if_match\":{revision}"),
+        RegisterCondition::Absent => "\"if_none_match\":\"*\"".to_owned(),
+        RegisterCondition::Present => "\"if_match\":\"*\"".to_owned(),
+        RegisterCondition::Revision(revision) => format!("\"if_match\":{revision}"),
     };
     let mut items = EncodedItems::default();
     items.push(format!("{{\"key\":{:?},\"check\":true,{condition}}}", key.as_str()).as_bytes());
@@ -172,10 +172,10 @@ fn value_bytes(value: u64) -> Bytes {
     value::value(value, 0, if value.is_multiple_of(7) { 5_000 } else { 40 })
 }
 
-fn client_condition(condition: Condition) -> ClientCondition {
+fn client_condition(condition: RegisterCondition) -> ClientCondition {
     match condition {
-        Condition::Absent => ClientCondition::Absent,
-        Condition::Present => ClientCondition::Present,
-        Condition::Revision(revision) => ClientCondition::Revision(Revision(revision)),
+        RegisterCondition::Absent => ClientCondition::Absent,
+        RegisterCondition::Present => ClientCondition::Present,
+        RegisterCondition::Revision(revision) => ClientCondition::Revision(Revision(revision)),
     }
 }

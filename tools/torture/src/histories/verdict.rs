@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{record::RecordedHistory, recorder::is_success};
-use crate::linear::{self, Call, Operation, OperationOutcome};
+use crate::linear::{self, OperationOutcome, RegisterCall, RegisterOperation};
 
 /// The start and end of a fault, measured by the recording's clock.
 #[derive(Debug, Clone, Copy)]
@@ -66,7 +66,7 @@ impl HistoryStats {
         )
     }
 
-    fn count<'a>(operations: impl Iterator<Item = &'a Operation>) -> HistoryStats {
+    fn count<'a>(operations: impl Iterator<Item = &'a RegisterOperation>) -> HistoryStats {
         let mut stats = HistoryStats::default();
         for operation in operations {
             if is_success(operation) {
@@ -74,17 +74,18 @@ impl HistoryStats {
                     stats.slowest.max(operation.returned.saturating_sub(operation.invoked));
             }
             match (operation.call, operation.outcome) {
-                (Call::Get, OperationOutcome::Unknown) | (_, OperationOutcome::NotApplied) => {}
+                (RegisterCall::Get, OperationOutcome::Unknown)
+                | (_, OperationOutcome::NotApplied) => {}
                 (_, OperationOutcome::Unknown) => stats.unknown += 1,
                 (_, OperationOutcome::PreconditionFailed { .. }) => stats.failed_preconditions += 1,
-                (Call::Get, _) => stats.reads += 1,
+                (RegisterCall::Get, _) => stats.reads += 1,
                 (
-                    Call::Put { condition: Some(_), .. }
-                    | Call::Delete { condition: Some(_) }
-                    | Call::Check { .. },
+                    RegisterCall::Put { condition: Some(_), .. }
+                    | RegisterCall::Delete { condition: Some(_) }
+                    | RegisterCall::Check { .. },
                     _,
                 ) => stats.conditional += 1,
-                (Call::Put { .. } | Call::Delete { .. }, _) => stats.writes += 1,
+                (RegisterCall::Put { .. } | RegisterCall::Delete { .. }, _) => stats.writes += 1,
             }
         }
         stats
@@ -106,7 +107,7 @@ impl RecordedHistory {
         violations: &mut Vec<String>,
     ) -> HistoryStats {
         let previous_count = violations.len();
-        let is_during = |operation: &&Operation| {
+        let is_during = |operation: &&RegisterOperation| {
             is_success(operation)
                 && spans
                     .iter()

@@ -1,19 +1,19 @@
 //! A brute-force linearizability checker that tries every order. It is slow but simple, so it
 //! serves as the test oracle for the search.
 
-use super::operation::{Operation, OperationOutcome};
+use super::operation::{OperationOutcome, RegisterOperation};
 use super::register::Register;
 
 /// Returns whether the operations on one key are linearizable.
-pub(super) fn is_linearizable(operations: &[Operation]) -> bool {
-    let relevant: Vec<&Operation> = operations
+pub(super) fn is_linearizable(operations: &[RegisterOperation]) -> bool {
+    let relevant: Vec<&RegisterOperation> = operations
         .iter()
         .filter(|operation| operation.outcome != OperationOutcome::NotApplied)
         .collect();
     can_linearize(Register::EMPTY, &relevant)
 }
 
-fn can_linearize(register: Register, remaining: &[&Operation]) -> bool {
+fn can_linearize(register: Register, remaining: &[&RegisterOperation]) -> bool {
     if remaining.iter().all(|operation| operation.response_time().is_none()) {
         return true;
     }

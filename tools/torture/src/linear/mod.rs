@@ -21,7 +21,7 @@ mod violation;
 
 use std::collections::BTreeMap;
 
-pub(crate) use operation::{Call, Condition, Operation, OperationOutcome};
+pub(crate) use operation::{OperationOutcome, RegisterCall, RegisterCondition, RegisterOperation};
 pub(crate) use violation::Violation;
 
 /// The maximum number of states that the search visits per key.
@@ -37,15 +37,15 @@ pub(crate) enum CheckFailure {
 }
 
 /// Checks the operations of every key, and returns at most one failure per key.
-pub(crate) fn check(operations: &[Operation]) -> Vec<CheckFailure> {
-    let mut keys: BTreeMap<&str, Vec<&Operation>> = BTreeMap::new();
+pub(crate) fn check(operations: &[RegisterOperation]) -> Vec<CheckFailure> {
+    let mut keys: BTreeMap<&str, Vec<&RegisterOperation>> = BTreeMap::new();
     for operation in operations {
         keys.entry(&operation.key).or_default().push(operation);
     }
     keys.into_iter().filter_map(|(key, operations)| check_key(key, &operations)).collect()
 }
 
-fn check_key(key: &str, operations: &[&Operation]) -> Option<CheckFailure> {
+fn check_key(key: &str, operations: &[&RegisterOperation]) -> Option<CheckFailure> {
     let history = history::KeyHistory::new(operations);
     match search::search(&history, MAX_STATES) {
         search::SearchOutcome::Linearizable => None,

@@ -6,24 +6,24 @@ use std::fmt;
 /// A request. Every put has a unique value, so a read identifies the put that wrote it. `ttl` is in
 /// nanoseconds. The entry may expire at any time after the TTL has elapsed, but not before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Call {
+pub(crate) enum RegisterCall {
     Get,
     Put {
         value: u64,
-        condition: Option<Condition>,
+        condition: Option<RegisterCondition>,
         ttl: Option<u64>,
     },
     Delete {
-        condition: Option<Condition>,
+        condition: Option<RegisterCondition>,
     },
     /// A batch item that only checks a condition.
     Check {
-        condition: Condition,
+        condition: RegisterCondition,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Condition {
+pub(crate) enum RegisterCondition {
     Absent,
     Present,
     Revision(u64),
@@ -53,24 +53,24 @@ pub(crate) enum OperationOutcome {
 
 /// A request and its response. Times are in nanoseconds on a single monotonic clock.
 #[derive(Debug, Clone)]
-pub(crate) struct Operation {
+pub(crate) struct RegisterOperation {
     pub(crate) client: u32,
     pub(crate) key: String,
-    pub(crate) call: Call,
+    pub(crate) call: RegisterCall,
     pub(crate) outcome: OperationOutcome,
     pub(crate) invoked: u64,
     /// The response time. It is meaningless if the outcome is unknown.
     pub(crate) returned: u64,
 }
 
-impl Operation {
+impl RegisterOperation {
     /// Returns the response time, or `None` if the outcome is unknown.
     pub(crate) fn response_time(&self) -> Option<u64> {
         (self.outcome != OperationOutcome::Unknown).then_some(self.returned)
     }
 }
 
-impl fmt::Display for Operation {
+impl fmt::Display for RegisterOperation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "[{} .. ", Millis(self.invoked))?;
         match self.response_time() {
@@ -89,31 +89,31 @@ impl fmt::Display for Millis {
     }
 }
 
-impl fmt::Display for Call {
+impl fmt::Display for RegisterCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let condition = match self {
-            Call::Get => return f.write_str("get"),
-            Call::Put { value, condition, ttl } => {
+            RegisterCall::Get => return f.write_str("get"),
+            RegisterCall::Put { value, condition, ttl } => {
                 write!(f, "put value {value}")?;
                 if let Some(ttl) = ttl {
                     write!(f, " for {} ms", ttl / 1_000_000)?;
                 }
                 condition
             }
-            Call::Delete { condition } => {
+            RegisterCall::Delete { condition } => {
                 f.write_str("delete")?;
                 condition
             }
-            Call::Check { condition } => {
+            RegisterCall::Check { condition } => {
                 f.write_str("check")?;
                 &Some(*condition)
             }
         };
         match condition {
             None => Ok(()),
-            Some(Condition::Absent) => f.write_str(" if absent"),
-            Some(Condition::Present) => f.write_str(" if present"),
-            Some(Condition::Revision(revision)) => write!(f, " if revision {revision}"),
+            Some(RegisterCondition::Absent) => f.write_str(" if absent"),
+            Some(RegisterCondition::Present) => f.write_str(" if present"),
+            Some(RegisterCondition::Revision(revision)) => write!(f, " if revision {revision}"),
         }
     }
 }

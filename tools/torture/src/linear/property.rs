@@ -5,7 +5,7 @@
 use proptest::prelude::*;
 use proptest::test_runner::{Config, FileFailurePersistence};
 
-use super::operation::{Call, Condition, Operation, OperationOutcome};
+use super::operation::{OperationOutcome, RegisterCall, RegisterCondition, RegisterOperation};
 use super::{brute_force, check};
 
 /// The random parameters of one operation.
@@ -33,20 +33,20 @@ fn step(max_delay: u64) -> impl Strategy<Value = RandomStep> {
 
 /// A correct register that executes operations sequentially and records their history.
 #[derive(Default)]
-struct Model {
+struct SequentialRegister {
     state: Option<(u64, u64, u64)>,
     /// The expiry time of the entry.
     expiry: Option<u64>,
     revision: u64,
-    operations: Vec<Operation>,
+    operations: Vec<RegisterOperation>,
 }
 
 /// The time between the effects of two consecutive operations.
 const INTERVAL: u64 = 10;
 
-impl Model {
-    fn run(steps: &[RandomStep]) -> Vec<Operation> {
-        let mut model = Model::default();
+impl SequentialRegister {
+    fn run(steps: &[RandomStep]) -> Vec<RegisterOperation> {
+        let mut model = SequentialRegister::default();
         for (n, step) in steps.iter().enumerate() {
             model.step(n as u64, *step);
         }
@@ -60,16 +60,20 @@ impl Model {
         }
         let current = self.state.map(|(_, _, revision)| revision);
         let call = match step.kind {
-            0..3 => Call::Get,
-            3 => Call::Put { value, condition: None, ttl: Some(step.response_delay) },
-            4 => Call::Put { value, condition: Some(Condition::Absent), ttl: None },
-            5 => Call::Put { value, condition: current.map(Condition::Revision), ttl: None },
-            6 => Call::Put {
+            0..3 => RegisterCall::Get,
+            3 => RegisterCall::Put { value, condition: None, ttl: Some(step.response_delay) },
+            4 => RegisterCall::Put { value, condition: Some(RegisterCondition::Absent), ttl: None },
+            5 => RegisterCall::Put {
                 value,
-                condition: Some(Condition::Revision(self.revision.saturating_sub(1))),
+                condition: current.map(RegisterCondition::Revision),
                 ttl: None,
             },
-            _ => Call::Delete { condition: None },
+            6 => RegisterCall::Put {
+                value,
+                condition: Some(RegisterCondition::Revision(self.revision.saturating_sub(1))),
+                ttl: None,
+            },
+            _ => RegisterCall::Delete { condition: None },
         };
         let outcome = match step.delivery {
             0 => OperationOutcome::Unknown,
@@ -81,7 +85,7 @@ impl Model {
             self.execute(call, now);
         }
         let (invoked, returned) = (now - step.effect_delay, now + step.response_delay);
-        self.operations.push(Operation {
+        self.operations.push(RegisterOperation {
             client: 0,
             key: "k".into(),
             call,
@@ -91,22 +95,23 @@ impl Model {
         });
     }
 
-    fn execute(&mut self, call: Call, now: u64) -> OperationOutcome {
+    fn execute(&mut self, call: RegisterCall, now: u64) -> OperationOutcome {
         let current = self.state.map(|(_, _, revision)| revision);
-        let (Call::Put { condition, .. } | Call::Delete { condition }) = call else {
+        let (RegisterCall::Put { condition, .. } | RegisterCall::Delete { condition }) = call
+        else {
             return self.state.map_or(OperationOutcome::NotFound, |(value, version, revision)| {
                 OperationOutcome::Found { value, version, revision }
             });
         };
         let is_satisfied = match condition {
             None => true,
-            Some(Condition::Absent) => current.is_none(),
-            Some(Condition::Present) => current.is_some(),
-            Some(Condition::Revision(revision)) => current == Some(revision),
+            Some(RegisterCondition::Absent) => current.is_none(),
+            Some(RegisterCondition::Present) => current.is_some(),
+            Some(RegisterCondition::Revision(revision)) => current == Some(revision),
         };
         match call {
             _ if !is_satisfied => OperationOutcome::PreconditionFailed { current },
-            Call::Put { value, ttl, .. } => {
+            RegisterCall::Put { value, ttl, .. } => {
                 self.expiry = ttl.map(|ttl| now + ttl);
                 self.revision += 2;
                 let version = self.state.map_or(1, |(_, version, _)| version + 1);
@@ -123,7 +128,7 @@ impl Model {
 }
 
 /// Changes the outcome of one operation. The resulting history may still be linearizable.
-fn mutate(operations: &mut [Operation], at: prop::sample::Index, mutation: u8) {
+fn mutate(operations: &mut [RegisterOperation], at: prop::sample::Index, mutation: u8) {
     let outcomes: Vec<OperationOutcome> =
         operations.iter().map(|operation| operation.outcome).collect();
     let operation = &mut operations[at.index(outcomes.len())];
@@ -138,10 +143,12 @@ fn mutate(operations: &mut [Operation], at: prop::sample::Index, mutation: u8) {
         (OperationOutcome::Stored { .. }, 1) => OperationOutcome::NotApplied,
         (OperationOutcome::Stored { .. }, 2) => OperationOutcome::Unknown,
         (OperationOutcome::Deleted, _) => OperationOutcome::NotFound,
-        (OperationOutcome::NotFound, 0) if matches!(operation.call, Call::Delete { .. }) => {
+        (OperationOutcome::NotFound, 0)
+            if matches!(operation.call, RegisterCall::Delete { .. }) =>
+        {
             OperationOutcome::Deleted
         }
-        (_, _) if operation.call == Call::Get => *outcomes
+        (_, _) if operation.call == RegisterCall::Get => *outcomes
             .iter()
             .rev()
             .find(|outcome| matches!(outcome, OperationOutcome::Found { .. }))
@@ -164,7 +171,7 @@ proptest! {
 
     #[test]
     fn correct_register_history_is_accepted(steps in prop::collection::vec(step(90), 1..200)) {
-        let failures = check(&Model::run(&steps));
+        let failures = check(&SequentialRegister::run(&steps));
         prop_assert!(failures.is_empty(), "{}", failures[0]);
     }
 
@@ -172,13 +179,13 @@ proptest! {
     fn read_with_wrong_version_or_revision_is_rejected(
         steps in prop::collection::vec(step(40), 1..100), at: prop::sample::Index, revision: bool,
     ) {
-        let mut operations = Model::run(&steps);
+        let mut operations = SequentialRegister::run(&steps);
         let acknowledged: Vec<u64> = operations.iter().filter_map(|operation| match (operation.call, operation.outcome) {
-            (Call::Put { value, .. }, OperationOutcome::Stored { .. }) => Some(value),
+            (RegisterCall::Put { value, .. }, OperationOutcome::Stored { .. }) => Some(value),
             _ => None,
         }).collect();
-        let is_read = |operation: &&mut Operation| matches!(operation.outcome, OperationOutcome::Found { value, .. } if acknowledged.contains(&value));
-        let mut reads: Vec<&mut Operation> = operations.iter_mut().filter(is_read).collect();
+        let is_read = |operation: &&mut RegisterOperation| matches!(operation.outcome, OperationOutcome::Found { value, .. } if acknowledged.contains(&value));
+        let mut reads: Vec<&mut RegisterOperation> = operations.iter_mut().filter(is_read).collect();
         prop_assume!(!reads.is_empty());
         let index = at.index(reads.len());
         if let OperationOutcome::Found { version: old_version, revision: old_revision, .. } = &mut reads[index].outcome {
@@ -189,18 +196,18 @@ proptest! {
 
     #[test]
     fn read_of_overwritten_value_is_rejected(steps in prop::collection::vec(step(40), 3..100), at: prop::sample::Index) {
-        let mut operations = Model::run(&steps);
+        let mut operations = SequentialRegister::run(&steps);
         let puts: Vec<(u64, u64, u64, u64, u64)> = operations.iter().filter_map(|operation| match (operation.call, operation.outcome) {
-            (Call::Put { value, .. }, OperationOutcome::Stored { version, revision }) => {
+            (RegisterCall::Put { value, .. }, OperationOutcome::Stored { version, revision }) => {
                 Some((value, version, revision, operation.invoked, operation.returned))
             }
             _ => None,
         }).collect();
         // Returns the newest value that had definitely been overwritten before the given time.
         let stale = |invoked: u64| puts.windows(2).filter(move |pair| pair[1].4 < invoked).map(|pair| pair[0]).next_back();
-        let mut reads: Vec<&mut Operation> = operations
+        let mut reads: Vec<&mut RegisterOperation> = operations
             .iter_mut()
-            .filter(|operation| operation.call == Call::Get && operation.response_time().is_some() && stale(operation.invoked).is_some())
+            .filter(|operation| operation.call == RegisterCall::Get && operation.response_time().is_some() && stale(operation.invoked).is_some())
             .collect();
         prop_assume!(!reads.is_empty());
         let index = at.index(reads.len());
@@ -218,7 +225,7 @@ proptest! {
         steps in prop::collection::vec(step(60), 1..7),
         mutations in prop::collection::vec((any::<prop::sample::Index>(), 0..3_u8), 0..3),
     ) {
-        let mut operations = Model::run(&steps);
+        let mut operations = SequentialRegister::run(&steps);
         for (at, mutation) in mutations {
             mutate(&mut operations, at, mutation);
         }

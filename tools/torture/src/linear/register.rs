@@ -4,7 +4,7 @@
 use std::fmt;
 
 use super::history::UNSEEN;
-use super::operation::{Call, Condition, OperationOutcome};
+use super::operation::{OperationOutcome, RegisterCall, RegisterCondition};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Register {
@@ -53,21 +53,22 @@ impl Register {
     /// `None` if that outcome is invalid in this state.
     pub(super) fn apply(
         self,
-        call: Call,
+        call: RegisterCall,
         outcome: OperationOutcome,
         invoked: u64,
     ) -> Option<Register> {
         match (call, outcome) {
             (_, OperationOutcome::Unknown) => self.apply_pending(call, invoked),
             (_, OperationOutcome::NotApplied) => Some(self),
-            (Call::Get | Call::Delete { condition: None }, OperationOutcome::NotFound) => {
-                self.is_absent().then_some(self)
-            }
-            (Call::Get, OperationOutcome::Found { value, version, revision }) => {
+            (
+                RegisterCall::Get | RegisterCall::Delete { condition: None },
+                OperationOutcome::NotFound,
+            ) => self.is_absent().then_some(self),
+            (RegisterCall::Get, OperationOutcome::Found { value, version, revision }) => {
                 self.require_entry(value, version, revision)
             }
             (
-                Call::Put { value, condition, ttl },
+                RegisterCall::Put { value, condition, ttl },
                 OperationOutcome::Stored { version, revision },
             ) => {
                 let before = self.require_condition(condition)?;
@@ -80,15 +81,15 @@ impl Register {
                     },
                 )
             }
-            (Call::Delete { condition }, OperationOutcome::Deleted) => {
+            (RegisterCall::Delete { condition }, OperationOutcome::Deleted) => {
                 self.require_condition(condition)?.deleted()
             }
-            (Call::Check { condition }, OperationOutcome::CheckPassed) => {
+            (RegisterCall::Check { condition }, OperationOutcome::CheckPassed) => {
                 self.require_condition(Some(condition))
             }
             (
-                Call::Put { condition: Some(condition), .. }
-                | Call::Delete { condition: Some(condition) },
+                RegisterCall::Put { condition: Some(condition), .. }
+                | RegisterCall::Delete { condition: Some(condition) },
                 OperationOutcome::PreconditionFailed { current },
             ) => self.require_failed_condition(condition, current),
             _ => None,
@@ -97,10 +98,10 @@ impl Register {
 
     /// Returns the state after `call` took effect without a response, or `None` if it would have no
     /// effect.
-    pub(super) fn apply_pending(self, call: Call, invoked: u64) -> Option<Register> {
+    pub(super) fn apply_pending(self, call: RegisterCall, invoked: u64) -> Option<Register> {
         match call {
-            Call::Get | Call::Check { .. } => None,
-            Call::Put { value, condition, ttl } => {
+            RegisterCall::Get | RegisterCall::Check { .. } => None,
+            RegisterCall::Put { value, condition, ttl } => {
                 let before = self.require_condition(condition)?;
                 Some(Register::Present {
                     value,
@@ -109,7 +110,7 @@ impl Register {
                     expiry: ttl.map(|ttl| invoked + ttl),
                 })
             }
-            Call::Delete { condition } => self.require_condition(condition)?.deleted(),
+            RegisterCall::Delete { condition } => self.require_condition(condition)?.deleted(),
         }
     }
 
@@ -122,24 +123,24 @@ impl Register {
         }
     }
 
-    fn require_condition(self, condition: Option<Condition>) -> Option<Register> {
+    fn require_condition(self, condition: Option<RegisterCondition>) -> Option<Register> {
         match condition {
             None => Some(self),
-            Some(Condition::Absent) => self.is_absent().then_some(self),
-            Some(Condition::Present) => (!self.is_absent()).then_some(self),
-            Some(Condition::Revision(revision)) => self.narrow_to(revision),
+            Some(RegisterCondition::Absent) => self.is_absent().then_some(self),
+            Some(RegisterCondition::Present) => (!self.is_absent()).then_some(self),
+            Some(RegisterCondition::Revision(revision)) => self.narrow_to(revision),
         }
     }
 
     fn require_failed_condition(
         self,
-        condition: Condition,
+        condition: RegisterCondition,
         current: Option<u64>,
     ) -> Option<Register> {
         let fails = match condition {
-            Condition::Absent => current.is_some(),
-            Condition::Present => current.is_none(),
-            Condition::Revision(revision) => current != Some(revision),
+            RegisterCondition::Absent => current.is_some(),
+            RegisterCondition::Present => current.is_none(),
+            RegisterCondition::Revision(revision) => current != Some(revision),
         };
         match current {
             _ if !fails => None,

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use foldhash::fast::RandomState;
 
-use super::history::{Completed, KeyHistory, Pending};
+use super::history::{CompletedOperation, KeyHistory, PendingOperation};
 use super::register::Register;
 use super::state::SearchState;
 
@@ -45,10 +45,11 @@ struct LinearizationSearch<'a> {
     visited: HashSet<SearchState, RandomState>,
     /// The stack of states to visit, each with its last step.
     stack: Vec<(SearchState, usize)>,
-    /// The latest time up to which some partial linearization covers all responses. For each such
-    /// linearization, `ends` holds the final state of the key and the index of the last step.
+    /// The furthest that any partial linearization has reached, expressed as the time of the first
+    /// response that it does not cover. For each linearization that got this far, `furthest_states`
+    /// holds the final state of the key and the index of the last step.
     furthest: u64,
-    ends: Vec<(Register, usize)>,
+    furthest_states: Vec<(Register, usize)>,
 }
 
 /// Searches for a linearization, visiting at most `max_states` states.
@@ -59,7 +60,7 @@ pub(super) fn search(history: &KeyHistory, max_states: usize) -> SearchOutcome {
         visited: HashSet::default(),
         stack: Vec::new(),
         furthest: 0,
-        ends: Vec::new(),
+        furthest_states: Vec::new(),
     };
     search.steps.push(LinearizationStep { previous: 0, original_index: usize::MAX });
     search.stack.push((SearchState::initial(history), 0));
@@ -77,16 +78,16 @@ pub(super) fn search(history: &KeyHistory, max_states: usize) -> SearchOutcome {
 impl<'a> LinearizationSearch<'a> {
     /// Visits a state and pushes its successors. Returns whether the linearization is complete.
     fn visit(&mut self, mut state: SearchState, mut step: usize) -> bool {
-        let (next, end) = self.linearize_reads(&mut state, &mut step);
+        let (next, earliest_response) = self.linearize_reads(&mut state, &mut step);
         if state.is_complete(self.history) {
             return true;
         }
         if !self.visited.insert(state.clone()) {
             return false;
         }
-        self.keep_longest(end, state.register, step);
-        self.push_pending(&state, step, end);
-        self.push_expired(&state, step, end);
+        self.keep_longest(earliest_response, state.register, step);
+        self.push_pending(&state, step, earliest_response);
+        self.push_expired(&state, step, earliest_response);
         self.push_completed(&state, step, next);
         false
     }
@@ -98,11 +99,11 @@ impl<'a> LinearizationSearch<'a> {
         &mut self,
         state: &mut SearchState,
         step: &mut usize,
-    ) -> (Vec<(u32, &'a Completed)>, u64) {
+    ) -> (Vec<(u32, &'a CompletedOperation)>, u64) {
         loop {
-            let (next, end) = state.candidates(self.history);
+            let (next, earliest_response) = state.candidates(self.history);
             let register = state.register;
-            let fits = |completed: &Completed| {
+            let fits = |completed: &CompletedOperation| {
                 register.apply(completed.call, completed.outcome, completed.invoked)
                     == Some(register)
             };
@@ -113,19 +114,21 @@ impl<'a> LinearizationSearch<'a> {
                 progressed = true;
             }
             if !progressed {
-                return (next, end);
+                return (next, earliest_response);
             }
         }
     }
 
     /// Pushes the pending operations. They are pushed first so that they are tried last, because
     /// most of them had no effect.
-    fn push_pending(&mut self, state: &SearchState, step: usize, end: u64) {
+    fn push_pending(&mut self, state: &SearchState, step: usize, earliest_response: u64) {
         let history = self.history;
         for (group_index, group) in history.pending.iter().enumerate() {
             let used = state.used.get(group_index).copied().unwrap_or(u16::MAX);
-            let Some(Pending { original_index, invoked }) =
-                group.operations.get(usize::from(used)).filter(|pending| pending.invoked <= end)
+            let Some(PendingOperation { original_index, invoked }) = group
+                .operations
+                .get(usize::from(used))
+                .filter(|pending| pending.invoked <= earliest_response)
             else {
                 continue;
             };
@@ -143,8 +146,8 @@ impl<'a> LinearizationSearch<'a> {
 
     /// Pushes the state in which the entry expires before all remaining operations. This is
     /// possible if its TTL elapsed before the first of their responses.
-    fn push_expired(&mut self, state: &SearchState, step: usize, end: u64) {
-        if let Some(register) = state.register.expired(end) {
+    fn push_expired(&mut self, state: &SearchState, step: usize, earliest_response: u64) {
+        if let Some(register) = state.register.expired(earliest_response) {
             let mut state = state.clone();
             state.register = register;
             self.stack.push((state, step));
@@ -156,7 +159,7 @@ impl<'a> LinearizationSearch<'a> {
         &mut self,
         state: &SearchState,
         step: usize,
-        mut next: Vec<(u32, &'a Completed)>,
+        mut next: Vec<(u32, &'a CompletedOperation)>,
     ) {
         // Revisions increase monotonically, so only the put with the lowest revision can come next.
         let min_revision =
@@ -182,14 +185,17 @@ impl<'a> LinearizationSearch<'a> {
         self.steps.len() - 1
     }
 
-    fn keep_longest(&mut self, end: u64, register: Register, step: usize) {
-        if end > self.furthest {
-            self.furthest = end;
-            self.ends.clear();
+    fn keep_longest(&mut self, earliest_response: u64, register: Register, step: usize) {
+        if earliest_response > self.furthest {
+            self.furthest = earliest_response;
+            self.furthest_states.clear();
         }
-        let is_new = self.ends.iter().all(|(known, _)| *known != register);
-        if end == self.furthest && is_new && self.ends.len() < MAX_REPORTED_STATES {
-            self.ends.push((register, step));
+        let is_new = self.furthest_states.iter().all(|(known, _)| *known != register);
+        if earliest_response == self.furthest
+            && is_new
+            && self.furthest_states.len() < MAX_REPORTED_STATES
+        {
+            self.furthest_states.push((register, step));
         }
     }
 
@@ -197,7 +203,7 @@ impl<'a> LinearizationSearch<'a> {
         let completed =
             self.history.completed.iter().find(|completed| completed.returned == self.furthest);
         let mut order = Vec::new();
-        let mut at = self.ends.first().map_or(0, |(_, step)| *step);
+        let mut at = self.furthest_states.first().map_or(0, |(_, step)| *step);
         while let Some(step) =
             self.steps.get(at).filter(|_| at != 0 && order.len() < MAX_REPORTED_OPERATIONS)
         {
@@ -207,7 +213,7 @@ impl<'a> LinearizationSearch<'a> {
         order.reverse();
         PartialLinearization {
             original_index: completed.map(|completed| completed.original_index),
-            registers: self.ends.iter().map(|(register, _)| *register).collect(),
+            registers: self.furthest_states.iter().map(|(register, _)| *register).collect(),
             order,
         }
     }

@@ -1,7 +1,7 @@
 //! A state of the search, consisting of the operations that have been linearized so far and the
 //! resulting state of the key.
 
-use super::history::{Completed, KeyHistory};
+use super::history::{CompletedOperation, KeyHistory};
 use super::register::Register;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -36,20 +36,20 @@ impl SearchState {
     pub(super) fn candidates<'a>(
         &self,
         history: &'a KeyHistory,
-    ) -> (Vec<(u32, &'a Completed)>, u64) {
+    ) -> (Vec<(u32, &'a CompletedOperation)>, u64) {
         let mut candidates = Vec::new();
-        let mut end = u64::MAX;
+        let mut earliest_response = u64::MAX;
         let remaining = (self.base..).zip(history.completed.iter().skip(self.base as usize));
         for (index, completed) in
             remaining.filter(|(index, _)| self.ahead.binary_search(index).is_err())
         {
-            if completed.invoked > end {
+            if completed.invoked > earliest_response {
                 break;
             }
-            end = end.min(completed.returned);
+            earliest_response = earliest_response.min(completed.returned);
             candidates.push((index, completed));
         }
-        (candidates, end)
+        (candidates, earliest_response)
     }
 
     /// Linearizes a completed operation.

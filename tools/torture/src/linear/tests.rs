@@ -1,25 +1,37 @@
 //! Tests the checker with fixed histories, covering both linearizable ones and violations such as
 //! stale reads and lost updates.
 
-use super::operation::{Call, Condition, Operation, OperationOutcome};
+use super::operation::{OperationOutcome, RegisterCall, RegisterCondition, RegisterOperation};
 use super::{CheckFailure, brute_force, check};
 
 /// A builder for histories. Times are in milliseconds.
 #[derive(Default)]
-struct HistoryBuilder(Vec<Operation>);
+struct HistoryBuilder(Vec<RegisterOperation>);
 
 impl HistoryBuilder {
-    fn op(mut self, times: (u64, u64), call: Call, outcome: OperationOutcome) -> HistoryBuilder {
+    fn op(
+        mut self,
+        times: (u64, u64),
+        call: RegisterCall,
+        outcome: OperationOutcome,
+    ) -> HistoryBuilder {
         let (invoked, returned) = (times.0 * 1_000_000, times.1 * 1_000_000);
         let client = u32::try_from(self.0.len()).unwrap();
-        self.0.push(Operation { client, key: "k".into(), call, outcome, invoked, returned });
+        self.0.push(RegisterOperation {
+            client,
+            key: "k".into(),
+            call,
+            outcome,
+            invoked,
+            returned,
+        });
         self
     }
 
     fn put(self, times: (u64, u64), value: u64, version: u64, revision: u64) -> HistoryBuilder {
         self.op(
             times,
-            Call::Put { value, condition: None, ttl: None },
+            RegisterCall::Put { value, condition: None, ttl: None },
             OperationOutcome::Stored { version, revision },
         )
     }
@@ -28,10 +40,10 @@ impl HistoryBuilder {
         self,
         times: (u64, u64),
         value: u64,
-        condition: Condition,
+        condition: RegisterCondition,
         outcome: OperationOutcome,
     ) -> HistoryBuilder {
-        self.op(times, Call::Put { value, condition: Some(condition), ttl: None }, outcome)
+        self.op(times, RegisterCall::Put { value, condition: Some(condition), ttl: None }, outcome)
     }
 
     /// Adds a put with a TTL.
@@ -40,12 +52,12 @@ impl HistoryBuilder {
         times: (u64, u64),
         value: u64,
         ttl: u64,
-        condition: Condition,
+        condition: RegisterCondition,
         outcome: OperationOutcome,
     ) -> HistoryBuilder {
         self.op(
             times,
-            Call::Put { value, condition: Some(condition), ttl: Some(ttl * 1_000_000) },
+            RegisterCall::Put { value, condition: Some(condition), ttl: Some(ttl * 1_000_000) },
             outcome,
         )
     }
@@ -53,25 +65,25 @@ impl HistoryBuilder {
     fn pending_put(self, at: u64, value: u64) -> HistoryBuilder {
         self.op(
             (at, at),
-            Call::Put { value, condition: None, ttl: None },
+            RegisterCall::Put { value, condition: None, ttl: None },
             OperationOutcome::Unknown,
         )
     }
 
     fn get(self, times: (u64, u64), value: u64, version: u64, revision: u64) -> HistoryBuilder {
-        self.op(times, Call::Get, OperationOutcome::Found { value, version, revision })
+        self.op(times, RegisterCall::Get, OperationOutcome::Found { value, version, revision })
     }
 
     fn get_absent(self, times: (u64, u64)) -> HistoryBuilder {
-        self.op(times, Call::Get, OperationOutcome::NotFound)
+        self.op(times, RegisterCall::Get, OperationOutcome::NotFound)
     }
 
     fn delete(self, times: (u64, u64)) -> HistoryBuilder {
-        self.op(times, Call::Delete { condition: None }, OperationOutcome::Deleted)
+        self.op(times, RegisterCall::Delete { condition: None }, OperationOutcome::Deleted)
     }
 
     fn pending_delete(self, at: u64) -> HistoryBuilder {
-        self.op((at, at), Call::Delete { condition: None }, OperationOutcome::Unknown)
+        self.op((at, at), RegisterCall::Delete { condition: None }, OperationOutcome::Unknown)
     }
 
     #[track_caller]
@@ -183,7 +195,7 @@ fn read_of_unwritten_value_is_rejected() {
 
 #[test]
 fn write_reported_as_not_applied_must_not_be_visible() {
-    let put = Call::Put { value: 1, condition: None, ttl: None };
+    let put = RegisterCall::Put { value: 1, condition: None, ttl: None };
     history()
         .op((0, 1), put, OperationOutcome::NotApplied)
         .get_absent((2, 3))
@@ -261,7 +273,7 @@ fn revisions_increase_across_a_delete() {
 
 #[test]
 fn only_one_of_two_writes_with_same_condition_succeeds() {
-    let (if_5, if_absent) = (Condition::Revision(5), Condition::Absent);
+    let (if_5, if_absent) = (RegisterCondition::Revision(5), RegisterCondition::Absent);
     let stored = |version, revision| OperationOutcome::Stored { version, revision };
     history()
         .put((0, 1), 1, 1, 5)
@@ -285,7 +297,7 @@ fn only_one_of_two_writes_with_same_condition_succeeds() {
 
 #[test]
 fn failed_precondition_counts_as_a_read() {
-    let if_9 = Condition::Revision(9);
+    let if_9 = RegisterCondition::Revision(9);
     history().put((0, 1), 1, 1, 5).put_if((2, 3), 2, if_9, REJECTED_AT_5).assert_linearizable();
     history()
         .put((0, 1), 1, 1, 5)
@@ -294,7 +306,7 @@ fn failed_precondition_counts_as_a_read() {
         .assert_violation_at(2);
     history()
         .put((0, 1), 1, 1, 5)
-        .put_if((2, 3), 2, Condition::Revision(5), REJECTED_AT_5)
+        .put_if((2, 3), 2, RegisterCondition::Revision(5), REJECTED_AT_5)
         .assert_violation_at(1);
     history()
         .put((0, 1), 1, 1, 5)
@@ -304,7 +316,7 @@ fn failed_precondition_counts_as_a_read() {
 
 #[test]
 fn pending_write_has_a_single_revision() {
-    let if_9 = Condition::Revision(9);
+    let if_9 = RegisterCondition::Revision(9);
     let rejected = |current| OperationOutcome::PreconditionFailed { current: Some(current) };
     history()
         .pending_put(0, 1)
@@ -322,7 +334,7 @@ fn pending_write_has_a_single_revision() {
 #[test]
 fn entry_expires_once_and_not_before_its_ttl() {
     let stored = |version, revision| OperationOutcome::Stored { version, revision };
-    let lease = || history().lease((0, 2), 1, 100, Condition::Absent, stored(1, 5));
+    let lease = || history().lease((0, 2), 1, 100, RegisterCondition::Absent, stored(1, 5));
     lease()
         .get((98, 99), 1, 1, 5)
         .get_absent((101, 102))
@@ -339,9 +351,9 @@ fn entry_expires_once_and_not_before_its_ttl() {
 #[test]
 fn lease_observed_as_expired_cannot_be_renewed() {
     let stored = |version, revision| OperationOutcome::Stored { version, revision };
-    let lease = || history().lease((0, 2), 1, 100, Condition::Absent, stored(1, 5));
+    let lease = || history().lease((0, 2), 1, 100, RegisterCondition::Absent, stored(1, 5));
     let renewed = |history: HistoryBuilder, outcome| {
-        history.lease((99, 130), 2, 100, Condition::Revision(5), outcome)
+        history.lease((99, 130), 2, 100, RegisterCondition::Revision(5), outcome)
     };
     renewed(lease(), stored(2, 6)).get((131, 132), 2, 2, 6).assert_linearizable();
     renewed(lease().get_absent((101, 102)), OperationOutcome::PreconditionFailed { current: None })
@@ -354,7 +366,8 @@ fn lease_observed_as_expired_cannot_be_renewed() {
 
 #[test]
 fn pending_put_may_create_an_expiring_entry() {
-    let lost = || history().lease((0, 0), 1, 100, Condition::Absent, OperationOutcome::Unknown);
+    let lost =
+        || history().lease((0, 0), 1, 100, RegisterCondition::Absent, OperationOutcome::Unknown);
     lost().get((50, 51), 1, 1, 5).get_absent((101, 102)).assert_linearizable();
     lost().get((50, 51), 1, 1, 5).get_absent((90, 91)).assert_violation_at(2);
     lost().put((50, 51), 2, 2, 6).assert_linearizable();

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use super::history::KeyHistory;
-use super::operation::{Call, Operation, OperationOutcome};
+use super::operation::{OperationOutcome, RegisterCall, RegisterOperation};
 use super::register::Register;
 use super::search::PartialLinearization;
 
@@ -12,15 +12,15 @@ use super::search::PartialLinearization;
 pub(crate) struct Violation {
     key: String,
     /// The operation whose outcome cannot be explained.
-    pub(crate) offender: Option<Operation>,
+    pub(crate) offender: Option<RegisterOperation>,
     /// The possible states of the key before the offending operation.
     registers: Vec<Register>,
     /// The last operations of a partial linearization.
-    before: Vec<Operation>,
+    before: Vec<RegisterOperation>,
     /// Operations that are concurrent with the offending one and are not listed in `before`.
-    concurrent: Vec<Operation>,
+    concurrent: Vec<RegisterOperation>,
     /// The put that wrote the value or revision that the offending operation returned.
-    writer: Option<Operation>,
+    writer: Option<RegisterOperation>,
     operations: usize,
     pending: usize,
 }
@@ -31,7 +31,7 @@ const MAX_REPORTED_CONCURRENT: usize = 16;
 impl Violation {
     pub(super) fn new(
         key: &str,
-        operations: &[&Operation],
+        operations: &[&RegisterOperation],
         history: &KeyHistory,
         partial: &PartialLinearization,
     ) -> Violation {
@@ -60,21 +60,27 @@ impl Violation {
 /// Returns whether two operations were concurrent. Strictly, a pending operation is concurrent with
 /// all later ones, but the report includes it only if it was invoked while the offending operation
 /// was running.
-fn overlaps(operation: &Operation, offender: &Operation) -> bool {
+fn overlaps(operation: &RegisterOperation, offender: &RegisterOperation) -> bool {
     let ended = operation.response_time().unwrap_or(operation.returned);
     operation.invoked <= offender.returned && ended >= offender.invoked
 }
 
 /// Finds the put that wrote the value or revision that `offender` returned.
-fn writer(operations: &[&Operation], offender: &Operation) -> Option<Operation> {
+fn writer(
+    operations: &[&RegisterOperation],
+    offender: &RegisterOperation,
+) -> Option<RegisterOperation> {
     let is_writer =
-        |operation: &Operation| match (offender.outcome, operation.call, operation.outcome) {
-            (OperationOutcome::Found { value, .. }, Call::Put { value: written, .. }, _) => {
-                value == written
-            }
+        |operation: &RegisterOperation| match (offender.outcome, operation.call, operation.outcome)
+        {
+            (
+                OperationOutcome::Found { value, .. },
+                RegisterCall::Put { value: written, .. },
+                _,
+            ) => value == written,
             (
                 OperationOutcome::PreconditionFailed { current: Some(current) },
-                Call::Put { .. },
+                RegisterCall::Put { .. },
                 OperationOutcome::Stored { revision, .. },
             ) => current == revision,
             _ => false,

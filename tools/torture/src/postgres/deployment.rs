@@ -3,38 +3,40 @@
 
 use anyhow::Context as _;
 use kvstore_client::Client;
-use kvstore_testkit::{Launch, Postgres, PostgresOptions, Proxy, Redis, SyncMode};
+use kvstore_testkit::{
+    LaunchConfig, PostgresOptions, PostgresServer, Proxy, RedisServer, SyncMode,
+};
 use tokio::task::block_in_place;
 
-use crate::server::Server;
-use crate::setup::Setup;
+use crate::server::ServerUnderTest;
+use crate::setup::TortureSetup;
 
 /// Whether the nodes use Redis as a cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Cache {
+pub(crate) enum CacheMode {
     Off,
     On,
 }
 
 /// A running deployment. Dropping it stops all processes.
 pub(crate) struct PostgresDeployment {
-    pub(crate) database: Database,
-    pub(crate) redis: Redis,
+    pub(crate) database: DatabaseUnderTest,
+    pub(crate) redis: RedisServer,
     pub(super) nodes: Vec<PostgresNode>,
 }
 
-pub(crate) enum Database {
+pub(crate) enum DatabaseUnderTest {
     /// A server that the test started and may kill.
-    Managed(Postgres),
+    Managed(PostgresServer),
     /// A database that the user supplied with `--database-url`. No faults are injected into it.
     External,
 }
 
 /// A kvstore node and its proxies.
 pub(super) struct PostgresNode {
-    launch: Launch,
+    launch: LaunchConfig,
     /// `None` while the node is down.
-    pub(super) server: Option<Server>,
+    pub(super) server: Option<ServerUnderTest>,
     pub(super) client: Client,
     /// The proxy to PostgreSQL, or `None` if the database is external.
     pub(super) postgres_proxy: Option<Proxy>,
@@ -47,29 +49,29 @@ impl PostgresDeployment {
     /// Starts the deployment. If `external_url` is set, that database is used instead of a new
     /// PostgreSQL server.
     pub(crate) async fn start(
-        setup: &Setup,
+        setup: &TortureSetup,
         name: &str,
-        cache: Cache,
+        cache: CacheMode,
         external_url: Option<&str>,
     ) -> anyhow::Result<PostgresDeployment> {
         let (database, managed_url) = match external_url {
-            Some(_) => (Database::External, None),
+            Some(_) => (DatabaseUnderTest::External, None),
             None => {
                 let postgres = block_in_place(|| {
-                    Postgres::start(PostgresOptions {
+                    PostgresServer::start(PostgresOptions {
                         sync_mode: SyncMode::On,
                         ..PostgresOptions::default()
                     })
                 })?;
                 let url = block_in_place(|| postgres.create_database())?;
-                (Database::Managed(postgres), Some(url))
+                (DatabaseUnderTest::Managed(postgres), Some(url))
             }
         };
-        let redis = block_in_place(|| Redis::start(&[]))?;
+        let redis = block_in_place(|| RedisServer::start(&[]))?;
         let mut deployment = PostgresDeployment { database, redis, nodes: Vec::new() };
         for number in 1..=NODES {
             let (postgres_proxy, url) = match (&deployment.database, &managed_url, external_url) {
-                (Database::Managed(postgres), Some(url), _) => {
+                (DatabaseUnderTest::Managed(postgres), Some(url), _) => {
                     let proxy = Proxy::start(postgres.port())?;
                     let url = url
                         .replace(&format!(":{}/", postgres.port()), &format!(":{}/", proxy.port()));
@@ -83,13 +85,13 @@ impl PostgresDeployment {
                 ("KVSTORE_STORAGE", "postgres".into()),
                 ("KVSTORE_DATABASE_URL", url.into()),
             ]);
-            if cache == Cache::On {
+            if cache == CacheMode::On {
                 launch.environment.insert(
                     "REDIS_URL",
                     format!("redis://127.0.0.1:{}", redis_proxy.port()).into(),
                 );
             }
-            let server = Server::start(&launch).await?;
+            let server = ServerUnderTest::start(&launch).await?;
             let client = server.client.clone();
             deployment.nodes.push(PostgresNode {
                 launch,
@@ -124,7 +126,7 @@ impl PostgresDeployment {
 }
 
 impl PostgresNode {
-    pub(super) fn running(&self) -> anyhow::Result<&Server> {
+    pub(super) fn running(&self) -> anyhow::Result<&ServerUnderTest> {
         self.server.as_ref().context("the node is not running")
     }
 
@@ -133,7 +135,7 @@ impl PostgresNode {
     }
 
     pub(super) async fn start(&mut self) -> anyhow::Result<()> {
-        self.server = Some(Server::start(&self.launch).await?);
+        self.server = Some(ServerUnderTest::start(&self.launch).await?);
         Ok(())
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rand::seq::SliceRandom as _;
 use tokio::time::Instant;
 
-use super::deployment::{Cache, Database, PostgresDeployment};
+use super::deployment::{CacheMode, DatabaseUnderTest, PostgresDeployment};
 use super::injected_fault::InjectedFault;
 use crate::histories::{Coverage, FaultSpan, HistoryStats, Recording, plan, random_duration};
 use crate::summary::{TestReport, print_line};
@@ -27,7 +27,7 @@ const PROGRESS_EVERY: u32 = 10;
 
 pub(super) async fn run(
     deployment: &mut PostgresDeployment,
-    cache: Cache,
+    cache: CacheMode,
     histories: u32,
     output_dir: &Path,
 ) -> anyhow::Result<TestReport> {
@@ -69,31 +69,31 @@ pub(super) async fn run(
 /// in both cases.
 fn plan_faults(
     deployment: &PostgresDeployment,
-    cache: Cache,
+    cache: CacheMode,
     history: u32,
 ) -> anyhow::Result<Vec<InjectedFault>> {
-    let mut plan_faults = if cache == Cache::Off {
+    let mut planned_faults = if cache == CacheMode::Off {
         InjectedFault::NODES.to_vec()
     } else {
         InjectedFault::REDIS.to_vec()
     };
-    plan_faults.push(match (&deployment.database, history % 3) {
-        (Database::External, _) | (_, 0) => InjectedFault::one_of(&InjectedFault::NODES)?,
-        (Database::Managed(_), _) => InjectedFault::one_of(&InjectedFault::POSTGRES)?,
+    planned_faults.push(match (&deployment.database, history % 3) {
+        (DatabaseUnderTest::External, _) | (_, 0) => InjectedFault::one_of(&InjectedFault::NODES)?,
+        (DatabaseUnderTest::Managed(_), _) => InjectedFault::one_of(&InjectedFault::POSTGRES)?,
     });
-    plan_faults.shuffle(&mut rand::rng());
-    Ok(plan_faults)
+    planned_faults.shuffle(&mut rand::rng());
+    Ok(planned_faults)
 }
 
 async fn inject_faults(
     deployment: &mut PostgresDeployment,
-    plan_faults: &[InjectedFault],
+    planned_faults: &[InjectedFault],
     recording: &Recording,
     injected: &mut BTreeMap<InjectedFault, u32>,
 ) -> anyhow::Result<Vec<FaultSpan>> {
     let started_at = Instant::now();
     let mut spans = Vec::new();
-    for fault in plan_faults {
+    for fault in planned_faults {
         tokio::time::sleep(random_duration(FAULT_INTERVAL_MS)).await;
         let from = recording.now();
         fault.inject(deployment, FAULT_MS).await?;

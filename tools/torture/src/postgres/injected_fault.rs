@@ -7,13 +7,13 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kvstore_testkit::{Direction, Flow, Postgres, Proxy, Redis, Signal};
+use kvstore_testkit::{PostgresServer, Proxy, RedisServer, Signal, TrafficDirection, TrafficFlow};
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
-use super::deployment::{Database, PostgresDeployment};
+use super::deployment::{DatabaseUnderTest, PostgresDeployment};
 use crate::histories::random_duration;
 
 /// A temporary fault.
@@ -91,7 +91,7 @@ impl InjectedFault {
             }
             Self::PostgresPartitioned => {
                 let proxy = postgres_proxy(deployment, index)?;
-                proxy.set(Direction::ToServer, Flow::Hold);
+                proxy.set(TrafficDirection::ToServer, TrafficFlow::Hold);
                 tokio::time::sleep(duration).await;
                 proxy.heal();
                 // Close the connections because the delayed data is stale.
@@ -127,7 +127,7 @@ impl InjectedFault {
                 Ok(())
             }
             Self::RedisPartitioned => {
-                deployment.node(index)?.redis_proxy.set_both(Flow::Hold);
+                deployment.node(index)?.redis_proxy.set_both(TrafficFlow::Hold);
                 tokio::time::sleep(duration).await;
                 deployment.node(index)?.redis_proxy.heal();
                 Ok(())
@@ -141,10 +141,12 @@ impl InjectedFault {
     }
 }
 
-fn managed_postgres(deployment: &PostgresDeployment) -> anyhow::Result<&Postgres> {
+fn managed_postgres(deployment: &PostgresDeployment) -> anyhow::Result<&PostgresServer> {
     match &deployment.database {
-        Database::Managed(postgres) => Ok(postgres),
-        Database::External => anyhow::bail!("cannot inject faults into an external database"),
+        DatabaseUnderTest::Managed(postgres) => Ok(postgres),
+        DatabaseUnderTest::External => {
+            anyhow::bail!("cannot inject faults into an external database")
+        }
     }
 }
 
@@ -165,7 +167,7 @@ const DELIVERED_MS: std::ops::Range<u64> = 30..150;
 async fn lose_responses(proxy: &Proxy, duration: Duration) -> anyhow::Result<()> {
     let deadline = Instant::now() + duration;
     while Instant::now() < deadline {
-        proxy.set(Direction::ToClient, Flow::CutAtNext);
+        proxy.set(TrafficDirection::ToClient, TrafficFlow::CutAtNext);
         tokio::time::sleep(random_duration(LOST_MS)).await;
         proxy.heal();
         tokio::time::sleep(random_duration(DELIVERED_MS)).await;
@@ -176,7 +178,7 @@ async fn lose_responses(proxy: &Proxy, duration: Duration) -> anyhow::Result<()>
 const REDIS_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends a command to Redis and checks that the reply is OK.
-fn send_command(redis: &Redis, command: &str) -> anyhow::Result<()> {
+fn send_command(redis: &RedisServer, command: &str) -> anyhow::Result<()> {
     block_in_place(|| {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, redis.port()))?;
         stream.set_read_timeout(Some(REDIS_REPLY_TIMEOUT))?;

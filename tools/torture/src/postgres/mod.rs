@@ -9,14 +9,14 @@ mod restarts;
 
 use clap::Args;
 
-use crate::setup::Setup;
-use crate::summary::{Summary, TestReport};
-pub(crate) use deployment::Cache;
+use crate::setup::TortureSetup;
+use crate::summary::{TestReport, TortureSummary};
+pub(crate) use deployment::CacheMode;
 use deployment::PostgresDeployment;
 
 /// Options for the `postgres` subcommand.
 #[derive(Debug, Args)]
-pub(crate) struct Options {
+pub(crate) struct PostgresTortureCommand {
     /// Number of times to restart PostgreSQL.
     #[arg(long, default_value_t = 50)]
     restarts: u32,
@@ -26,19 +26,23 @@ pub(crate) struct Options {
     histories: u32,
     /// Whether the nodes use Redis as a cache. You can repeat this option.
     #[arg(long, default_values = ["on"])]
-    cache: Vec<Cache>,
+    cache: Vec<CacheMode>,
     /// Use this existing database instead of starting PostgreSQL. Its entries are deleted, but no
     /// faults are injected into it.
     #[arg(long, env = "KVSTORE_TEST_DATABASE_URL", hide_env_values = true)]
     database_url: Option<String>,
 }
 
-pub(crate) async fn run(setup: &Setup, options: &Options, summary: &mut Summary) {
+pub(crate) async fn run(
+    setup: &TortureSetup,
+    options: &PostgresTortureCommand,
+    summary: &mut TortureSummary,
+) {
     let is_external = options.database_url.is_some();
     for cache in &options.cache {
         let (restarts, histories) = match cache {
-            Cache::Off => (("restarts, no cache", "cycles, no cache"), "histories, no cache"),
-            Cache::On => (("restarts", "cycles"), "histories"),
+            CacheMode::Off => (("restarts, no cache", "cycles, no cache"), "histories, no cache"),
+            CacheMode::On => (("restarts", "cycles"), "histories"),
         };
         if options.restarts > 0 {
             let restarts = if is_external { restarts.1 } else { restarts.0 };
@@ -56,9 +60,9 @@ pub(crate) async fn run(setup: &Setup, options: &Options, summary: &mut Summary)
 }
 
 async fn run_restarts(
-    setup: &Setup,
-    options: &Options,
-    cache: Cache,
+    setup: &TortureSetup,
+    options: &PostgresTortureCommand,
+    cache: CacheMode,
 ) -> anyhow::Result<TestReport> {
     let mut deployment = PostgresDeployment::start(
         setup,
@@ -74,9 +78,9 @@ async fn run_restarts(
 }
 
 async fn run_histories(
-    setup: &Setup,
-    options: &Options,
-    cache: Cache,
+    setup: &TortureSetup,
+    options: &PostgresTortureCommand,
+    cache: CacheMode,
 ) -> anyhow::Result<TestReport> {
     let mut deployment = PostgresDeployment::start(
         setup,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tokio::time::Instant;
 
-use super::deployment::{Database, PostgresDeployment};
+use super::deployment::{DatabaseUnderTest, PostgresDeployment};
 use super::injected_fault::InjectedFault;
 use crate::round::{ALL_KINDS_TIMEOUT, RoundRunner};
 use crate::summary::{TestReport, print_line};
@@ -68,15 +68,17 @@ impl RestartCycles {
         let load = self.rounds.start_load(&clients);
         RoundRunner::wait_for_all_kinds(&load, histories::random_duration(LOAD_MS)).await?;
         let secondary_fault = match (cycle % 3, &deployment.database) {
-            (0, _) | (1, Database::External) => InjectedFault::one_of(&InjectedFault::NODES)?,
-            (1, Database::Managed(_)) => InjectedFault::ResponsesLost,
+            (0, _) | (1, DatabaseUnderTest::External) => {
+                InjectedFault::one_of(&InjectedFault::NODES)?
+            }
+            (1, DatabaseUnderTest::Managed(_)) => InjectedFault::ResponsesLost,
             _ => InjectedFault::one_of(&InjectedFault::REDIS)?,
         };
         let before = load.shared.counts.total();
         self.inject(deployment, secondary_fault).await?;
         self.during_faults += load.shared.counts.total() - before;
         tokio::time::sleep(histories::random_duration(LOAD_MS)).await;
-        if matches!(deployment.database, Database::Managed(_)) {
+        if matches!(deployment.database, DatabaseUnderTest::Managed(_)) {
             self.inject(
                 deployment,
                 if cycle % 4 < 2 {
@@ -126,7 +128,7 @@ impl RestartCycles {
             |fault: &InjectedFault| self.injected.get(fault).copied().unwrap_or_default();
         let database_restarts =
             count_of(&InjectedFault::PostgresKilled) + count_of(&InjectedFault::PostgresRestarted);
-        if matches!(deployment.database, Database::Managed(_))
+        if matches!(deployment.database, DatabaseUnderTest::Managed(_))
             && database_restarts < restarts
             && self.rounds.violations.is_empty()
         {
@@ -143,7 +145,7 @@ impl RestartCycles {
         }
         let injected: Vec<String> =
             self.injected.iter().map(|(fault, times)| format!("{fault} {times} times")).collect();
-        let since = if matches!(deployment.database, Database::Managed(_)) {
+        let since = if matches!(deployment.database, DatabaseUnderTest::Managed(_)) {
             "PostgreSQL's startup"
         } else {
             "the end of a fault"

@@ -53,8 +53,8 @@ pub(super) fn analyze(text: &str) -> TraceAnalysis {
                 .written
                 .push(call.arguments.to_owned()),
             SyscallEvent::Start(call) if call.target.contains("TCP") => match acknowledged(&call) {
-                Some(Acknowledged::Key(key)) => check_key(&logs, key, &mut analysis),
-                Some(Acknowledged::Batch) => check_batch(&logs, &mut analysis),
+                Some(AcknowledgedRequest::Key(key)) => check_key(&logs, key, &mut analysis),
+                Some(AcknowledgedRequest::Batch) => check_batch(&logs, &mut analysis),
                 None => {}
             },
             SyscallEvent::Start(_) | SyscallEvent::End { .. } => {}
@@ -94,20 +94,24 @@ fn check_batch(logs: &HashMap<String, TracedLogFile>, analysis: &mut TraceAnalys
 }
 
 /// The request that a successful response acknowledges.
-enum Acknowledged<'a> {
+enum AcknowledgedRequest<'a> {
     Key(&'a str),
     Batch,
 }
 
-fn acknowledged<'a>(call: &Syscall<'a>) -> Option<Acknowledged<'a>> {
+fn acknowledged<'a>(call: &Syscall<'a>) -> Option<AcknowledgedRequest<'a>> {
     let (_, response) = call.arguments.split_once("HTTP/1.1 ")?;
     if !response.starts_with('2') {
         return None;
     }
     if let Some(at) = response.to_ascii_lowercase().find("kv-key: ") {
-        return response.get(at + "kv-key: ".len()..)?.split('\\').next().map(Acknowledged::Key);
+        return response
+            .get(at + "kv-key: ".len()..)?
+            .split('\\')
+            .next()
+            .map(AcknowledgedRequest::Key);
     }
-    response.contains(r#"{\"count\":"#).then_some(Acknowledged::Batch)
+    response.contains(r#"{\"count\":"#).then_some(AcknowledgedRequest::Batch)
 }
 
 fn is_sync(call: &Syscall<'_>) -> bool {

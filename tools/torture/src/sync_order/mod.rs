@@ -16,8 +16,8 @@ use bytes::Bytes;
 use kvstore_client::Client;
 use tokio::task::JoinSet;
 
-use crate::server::Server;
-use crate::setup::Setup;
+use crate::server::ServerUnderTest;
+use crate::setup::TortureSetup;
 use crate::summary::{TestReport, not_run};
 use crate::workload::request;
 use analyze::TraceAnalysis;
@@ -29,7 +29,7 @@ const SEQUENTIAL_WRITES: usize = 60;
 const TASKS: usize = 16;
 const WRITES_PER_TASK: usize = 20;
 
-pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
+pub(crate) async fn run(setup: &TortureSetup) -> anyhow::Result<TestReport> {
     match tokio::process::Command::new("strace")
         .args(["-f", "true"])
         .stdout(Stdio::null())
@@ -46,7 +46,7 @@ pub(crate) async fn run(setup: &Setup) -> anyhow::Result<TestReport> {
     let trace = setup.scratch.join("sync.trace");
     let mut launch = setup.launch("sync")?;
     launch.wrapper = strace(&trace);
-    let server = Server::start(&launch).await?;
+    let server = ServerUnderTest::start(&launch).await?;
     let acknowledged = send_writes(&server.client).await?;
     server.stop().await?;
     let text = std::fs::read(&trace).context("cannot read the trace")?;

@@ -16,7 +16,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use tokio::task::JoinSet;
 
 use self::serializable::{
-    KeyVersion, ReadSnapshot, Transaction, TransactionHistory, TransactionOutcome,
+    KeyVersion, ReadSnapshot, RecordedTransaction, TransactionHistory, TransactionOutcome,
 };
 
 /// The number of concurrent clients.
@@ -166,7 +166,7 @@ impl TransactionWorkload {
         let id = {
             let transactions = &mut self.history.lock().transactions;
             let (writes, conditions) = (vec![blind, written.0], vec![written, checked]);
-            transactions.push(Transaction {
+            transactions.push(RecordedTransaction {
                 invoked: self.now(),
                 writes,
                 conditions,

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(super) struct TransactionHistory {
     /// A transaction's index serves as both its ID and the value that it writes.
-    pub(super) transactions: Vec<Transaction>,
+    pub(super) transactions: Vec<RecordedTransaction>,
     pub(super) snapshots: Vec<ReadSnapshot>,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Transaction {
+pub(super) struct RecordedTransaction {
     pub(super) invoked: u64,
     pub(super) writes: Vec<usize>,
     /// The keys and the revisions that they must have. Revision 0 means that the key must not
@@ -47,7 +47,7 @@ pub(super) struct KeyVersion {
 }
 
 /// Maps revisions to the IDs of committed transactions.
-type Commits = BTreeMap<u64, usize>;
+type CommitsByRevision = BTreeMap<u64, usize>;
 
 impl TransactionHistory {
     pub(super) fn anomalies(&self) -> Vec<String> {
@@ -114,7 +114,7 @@ impl TransactionHistory {
         anomalies
     }
 
-    fn commits(&self, anomalies: &mut Vec<String>) -> Commits {
+    fn commits(&self, anomalies: &mut Vec<String>) -> CommitsByRevision {
         let acknowledged =
             self.transactions.iter().enumerate().filter_map(|(id, transaction)| match transaction
                 .outcome
@@ -130,7 +130,7 @@ impl TransactionHistory {
             .flat_map(|snapshot| &snapshot.versions)
             .filter(|version| version.revision > 0)
             .copied();
-        let (mut commits, mut revisions) = (Commits::new(), BTreeMap::new());
+        let (mut commits, mut revisions) = (CommitsByRevision::new(), BTreeMap::new());
         for KeyVersion { revision, writer } in acknowledged.chain(observed) {
             let may_commit = |id: &usize| {
                 self.transactions
@@ -139,8 +139,8 @@ impl TransactionHistory {
             };
             let Some(id) = writer.filter(may_commit) else {
                 anomalies.push(format!(
-                    "aborted read: revision {revision} has the value of {writer:?}, which was \
-                     rejected or never sent"
+                    "aborted read: revision {revision} has the value of transaction {writer:?}, \
+                     which was rejected or never sent"
                 ));
                 continue;
             };
@@ -156,7 +156,7 @@ impl TransactionHistory {
     }
 
     /// Returns the revision of `key` after all commits up to `revision`.
-    fn latest(&self, commits: &Commits, key: usize, revision: u64) -> u64 {
+    fn latest(&self, commits: &CommitsByRevision, key: usize, revision: u64) -> u64 {
         let writes = |id: usize| {
             self.transactions.get(id).is_some_and(|transaction| transaction.writes.contains(&key))
         };
@@ -181,9 +181,13 @@ mod tests {
     use super::*;
 
     /// Returns a committed transaction that runs from time 0 to time 10.
-    fn committed(revision: u64, writes: &[usize], conditions: &[(usize, u64)]) -> Transaction {
+    fn committed(
+        revision: u64,
+        writes: &[usize],
+        conditions: &[(usize, u64)],
+    ) -> RecordedTransaction {
         let outcome = TransactionOutcome::Committed { revision, returned: 10 };
-        Transaction {
+        RecordedTransaction {
             invoked: 0,
             writes: writes.to_vec(),
             conditions: conditions.to_vec(),
@@ -201,7 +205,7 @@ mod tests {
         ReadSnapshot { invoked, returned: invoked + 5, versions: revisions.map(version).to_vec() }
     }
 
-    fn anomalies(transactions: &[Transaction], snapshots: &[ReadSnapshot]) -> String {
+    fn anomalies(transactions: &[RecordedTransaction], snapshots: &[ReadSnapshot]) -> String {
         TransactionHistory { transactions: transactions.to_vec(), snapshots: snapshots.to_vec() }
             .anomalies()
             .join("; ")
@@ -209,8 +213,10 @@ mod tests {
 
     #[test]
     fn serial_history_passes_despite_a_lost_response() {
-        let pending =
-            Transaction { outcome: TransactionOutcome::Unknown, ..committed(2, &[1], &[(0, 1)]) };
+        let pending = RecordedTransaction {
+            outcome: TransactionOutcome::Unknown,
+            ..committed(2, &[1], &[(0, 1)])
+        };
         let transactions = [committed(1, &[0, 1], &[(0, 0)]), pending];
         assert_eq!(
             anomalies(
@@ -226,10 +232,14 @@ mod tests {
         let (both, separate) =
             ([committed(1, &[0, 1], &[])], [committed(1, &[0], &[]), committed(2, &[1], &[])]);
         let skew = [committed(1, &[0], &[(1, 0)]), committed(2, &[1], &[(0, 0)])];
-        let aborted =
-            [Transaction { outcome: TransactionOutcome::Aborted, ..committed(1, &[0, 1], &[]) }];
-        let late =
-            [Transaction { invoked: 11, ..committed(1, &[0], &[]) }, committed(2, &[1], &[])];
+        let aborted = [RecordedTransaction {
+            outcome: TransactionOutcome::Aborted,
+            ..committed(1, &[0, 1], &[])
+        }];
+        let late = [
+            RecordedTransaction { invoked: 11, ..committed(1, &[0], &[]) },
+            committed(2, &[1], &[]),
+        ];
         for (found, expected) in [
             (anomalies(&both, &[snapshot(1, [1, 0])]), "fractured read"),
             (anomalies(&separate, &[snapshot(1, [1, 0]), snapshot(1, [0, 2])]), "fractured read"),

@@ -4,9 +4,9 @@
 use std::time::{Duration, Instant};
 
 use super::types::{
-    Baseline, DurabilityViolation, KeyRequest, ReadEntry, ReadInterval, Revisions, ViolationKind,
+    Baseline, DurabilityViolation, KeyRequest, PutRevisions, ReadEntry, ReadInterval, ViolationKind,
 };
-use crate::journal::{KeyChange, RequestOutcome};
+use crate::journal::{JournalKeyChange, ObservedOutcome};
 use crate::value;
 
 /// The requests for one key, and the key's state before them.
@@ -14,7 +14,7 @@ pub(crate) struct KeyVerifier<'a> {
     pub(crate) name: &'a str,
     pub(crate) baseline: &'a Baseline,
     pub(crate) requests: &'a [KeyRequest<'a>],
-    pub(crate) revisions: &'a Revisions,
+    pub(crate) revisions: &'a PutRevisions,
     pub(crate) read_interval: ReadInterval,
 }
 
@@ -56,7 +56,7 @@ impl KeyVerifier<'_> {
     pub(super) fn puts(&self) -> impl Iterator<Item = (&KeyRequest<'_>, u64)> {
         self.requests
             .iter()
-            .filter(|request| matches!(request.change(), Some(KeyChange::Put { .. })))
+            .filter(|request| matches!(request.change(), Some(JournalKeyChange::Put { .. })))
             .filter_map(|request| {
                 self.revisions.get(&request.op.id).map(|revision| (request, *revision))
             })
@@ -97,7 +97,7 @@ impl KeyVerifier<'_> {
                 format!("the value differs from what operation {id} wrote"),
             ));
         }
-        if matches!(author.op.outcome, RequestOutcome::NotApplied) {
+        if matches!(author.op.outcome, ObservedOutcome::NotApplied) {
             violations.push(self.violation(
                 ViolationKind::RejectedWriteApplied,
                 format!("operation {id} was reported as not applied"),
@@ -182,8 +182,8 @@ impl KeyVerifier<'_> {
         violations: &mut Vec<DurabilityViolation>,
     ) {
         let (
-            Some(KeyChange::Put { ttl: Some(ttl), .. }),
-            RequestOutcome::Applied { completed_at, .. },
+            Some(JournalKeyChange::Put { ttl: Some(ttl), .. }),
+            ObservedOutcome::Applied { completed_at, .. },
         ) = (author.change(), author.op.outcome)
         else {
             return;
@@ -240,11 +240,13 @@ impl KeyVerifier<'_> {
         if remover.is_delete() {
             return remover.completed().is_none_or(|completed| completed > put.op.invoked);
         }
-        self.revisions.get(&remover.op.id).is_none_or(|expired| *expired >= revision)
+        self.revisions
+            .get(&remover.op.id)
+            .is_none_or(|remover_revision| *remover_revision >= revision)
     }
 
     fn missing_write(&self, request: &KeyRequest<'_>, detail: String) -> DurabilityViolation {
-        let kind = if matches!(request.op.outcome, RequestOutcome::Unknown) {
+        let kind = if matches!(request.op.outcome, ObservedOutcome::Unknown) {
             ViolationKind::PartialBatch
         } else {
             ViolationKind::Lost
@@ -254,18 +256,18 @@ impl KeyVerifier<'_> {
 }
 
 impl KeyRequest<'_> {
-    pub(super) fn change(&self) -> Option<KeyChange> {
+    pub(super) fn change(&self) -> Option<JournalKeyChange> {
         self.op.writes.get(self.item).map(|write| write.change)
     }
 
     pub(super) fn is_delete(&self) -> bool {
-        self.change() == Some(KeyChange::Delete)
+        self.change() == Some(JournalKeyChange::Delete)
     }
 
     /// Returns the logical time of the response if the request was applied.
     pub(super) fn completed(&self) -> Option<u64> {
         match self.op.outcome {
-            RequestOutcome::Applied { completed, .. } => Some(completed),
+            ObservedOutcome::Applied { completed, .. } => Some(completed),
             _ => None,
         }
     }
@@ -277,10 +279,10 @@ impl KeyRequest<'_> {
             ttl < SHORT_TTL_MAX && by.saturating_duration_since(self.op.invoked_at) >= ttl
         };
         match (self.op.outcome, self.change()) {
-            (RequestOutcome::NotApplied, _)
-            | (_, None | Some(KeyChange::Put { ttl: None, .. })) => false,
-            (_, Some(KeyChange::Delete)) => true,
-            (_, Some(KeyChange::Put { ttl: Some(ttl), .. })) => expired(ttl),
+            (ObservedOutcome::NotApplied, _)
+            | (_, None | Some(JournalKeyChange::Put { ttl: None, .. })) => false,
+            (_, Some(JournalKeyChange::Delete)) => true,
+            (_, Some(JournalKeyChange::Put { ttl: Some(ttl), .. })) => expired(ttl),
         }
     }
 }

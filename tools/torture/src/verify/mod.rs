@@ -5,9 +5,9 @@
 //! Puts to a key are ordered by revision. Delete responses have no revision, so deletes are ordered
 //! by real time: a request that was sent after another one's response comes after it.
 //!
-//! A request without a response may have taken effect at any time before the crash. Each check
-//! resolves that uncertainty, because the next check starts from the state that was read and allows
-//! no change without a new request.
+//! A request without a response may have taken effect at any time before the crash, or not at all.
+//! The first check after the crash accepts either outcome. The state that it reads becomes the
+//! baseline for the next check, so such a request must not take effect or be undone later.
 
 mod key;
 mod order;
@@ -20,15 +20,15 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) use types::{
     Baseline, DurabilityViolation, ReadEntry, ReadInterval, StoreContents, ViolationKind,
 };
-use types::{KeyRequest, Revisions};
+use types::{KeyRequest, PutRevisions};
 
-use crate::journal::{self, Op, RequestOutcome};
+use crate::journal::{self, JournalOperation, ObservedOutcome};
 use crate::value;
 
 /// Checks that the current state is consistent with the baseline and all requests since then.
 pub(crate) fn verify(
     baseline: &Baseline,
-    ops: &[Op],
+    ops: &[JournalOperation],
     current: &StoreContents,
     read_interval: ReadInterval,
 ) -> Vec<DurabilityViolation> {
@@ -49,7 +49,7 @@ pub(crate) fn verify(
     violations
 }
 
-fn by_key(ops: &[Op]) -> BTreeMap<&str, Vec<KeyRequest<'_>>> {
+fn by_key(ops: &[JournalOperation]) -> BTreeMap<&str, Vec<KeyRequest<'_>>> {
     let mut by_key: BTreeMap<&str, Vec<KeyRequest<'_>>> = BTreeMap::new();
     for op in ops {
         for (item, write) in op.writes.iter().enumerate() {
@@ -61,15 +61,15 @@ fn by_key(ops: &[Op]) -> BTreeMap<&str, Vec<KeyRequest<'_>>> {
 
 fn known_revisions(
     baseline: &Baseline,
-    ops: &[Op],
+    ops: &[JournalOperation],
     current: &StoreContents,
     violations: &mut Vec<DurabilityViolation>,
-) -> Revisions {
+) -> PutRevisions {
     let acknowledged = ops.iter().filter_map(|op| match op.outcome {
-        RequestOutcome::Applied { revision: Some(revision), .. } => Some((op.id, revision)),
+        ObservedOutcome::Applied { revision: Some(revision), .. } => Some((op.id, revision)),
         _ => None,
     });
-    let mut revisions: Revisions = acknowledged.collect();
+    let mut revisions: PutRevisions = acknowledged.collect();
     let op_ids: BTreeSet<u64> = ops.iter().map(|op| op.id).collect();
     for (key, entry) in current {
         let old = baseline.contents.get(key).is_some_and(|old| old.revision == entry.revision);

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 use super::{
     Baseline, DurabilityViolation, ReadEntry, ReadInterval, StoreContents, ViolationKind, verify,
 };
-use crate::journal::{KeyChange, KeyWrite, Op, RequestOutcome};
+use crate::journal::{JournalKeyChange, JournalOperation, KeyWrite, ObservedOutcome};
 use crate::value;
 
-const PUT: KeyChange = KeyChange::Put { length: 50, ttl: None };
+const PUT: JournalKeyChange = JournalKeyChange::Put { length: 50, ttl: None };
 
 /// A builder for histories. Logical time advances with each added operation.
 struct VerifierFixture {
     baseline: Baseline,
-    ops: Vec<Op>,
+    ops: Vec<JournalOperation>,
     current: StoreContents,
     start: Instant,
     time: u64,
@@ -35,20 +35,20 @@ impl VerifierFixture {
         &mut self,
         id: u64,
         keys: &[&str],
-        change: KeyChange,
+        change: JournalKeyChange,
         outcome: Option<Option<u64>>,
-    ) -> &mut Op {
+    ) -> &mut JournalOperation {
         self.time += 2;
         let outcome = match outcome {
-            Some(revision) => RequestOutcome::Applied {
+            Some(revision) => ObservedOutcome::Applied {
                 revision,
                 completed: self.time + 1,
                 completed_at: self.start,
             },
-            None => RequestOutcome::Unknown,
+            None => ObservedOutcome::Unknown,
         };
         let writes = keys.iter().map(|key| KeyWrite { key: (*key).to_owned(), change }).collect();
-        let op = Op {
+        let op = JournalOperation {
             id,
             writes,
             if_match: None,
@@ -61,12 +61,12 @@ impl VerifierFixture {
         self.ops.last_mut().unwrap()
     }
 
-    fn put(&mut self, id: u64, key: &str, revision: u64) -> &mut Op {
+    fn put(&mut self, id: u64, key: &str, revision: u64) -> &mut JournalOperation {
         self.op(id, &[key], PUT, Some(Some(revision)))
     }
 
     fn delete(&mut self, id: u64, key: &str) {
-        self.op(id, &[key], KeyChange::Delete, Some(None));
+        self.op(id, &[key], JournalKeyChange::Delete, Some(None));
     }
 
     fn observe(&mut self, key: &str, id: u64, item: usize, revision: u64) {
@@ -188,7 +188,7 @@ fn resurrected_baseline_entry_is_detected() {
 fn put_concurrent_with_delete_may_win_or_lose() {
     let mut history = VerifierFixture::new();
     history.put(1, "a", 10).outcome =
-        RequestOutcome::Applied { revision: Some(10), completed: 9, completed_at: Instant::now() };
+        ObservedOutcome::Applied { revision: Some(10), completed: 9, completed_at: Instant::now() };
     history.delete(2, "a");
     history.assert_valid();
     history.observe("a", 1, 0, 10);
@@ -227,7 +227,7 @@ fn partial_acknowledged_batch_counts_as_lost() {
 #[test]
 fn visible_write_reported_as_not_applied_is_detected() {
     let mut history = VerifierFixture::new();
-    history.op(1, &["a"], PUT, None).outcome = RequestOutcome::NotApplied;
+    history.op(1, &["a"], PUT, None).outcome = ObservedOutcome::NotApplied;
     history.assert_valid();
     history.observe("a", 1, 0, 10);
     history.assert_violation(ViolationKind::RejectedWriteApplied);
@@ -278,7 +278,7 @@ fn key_must_expire_neither_early_nor_late() {
     history.op(
         1,
         &["a"],
-        KeyChange::Put { length: 50, ttl: Some(Duration::from_secs(1)) },
+        JournalKeyChange::Put { length: 50, ttl: Some(Duration::from_secs(1)) },
         Some(Some(10)),
     );
     assert!(!history.violations(Duration::ZERO).is_empty(), "the key expired before its TTL");
@@ -300,7 +300,7 @@ fn key_expiring_during_the_scan_is_not_lost() {
     history.op(
         2,
         &["a"],
-        KeyChange::Put { length: 50, ttl: Some(Duration::from_secs(1)) },
+        JournalKeyChange::Put { length: 50, ttl: Some(Duration::from_secs(1)) },
         Some(Some(2)),
     );
     let (before, after) = (Duration::from_millis(900), Duration::from_millis(1_100));

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::journal::{Op, RequestOutcome};
+use crate::journal::{JournalOperation, ObservedOutcome};
 
 /// An entry as it was read from the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl fmt::Display for DurabilityViolation {
 
 impl Baseline {
     /// Returns the baseline for the next check.
-    pub(crate) fn after(&self, ops: &[Op], current: &StoreContents) -> Baseline {
+    pub(crate) fn after(&self, ops: &[JournalOperation], current: &StoreContents) -> Baseline {
         let mut highest_revisions = self.highest_revisions.clone();
         let mut raise = |key: &str, revision: u64| {
             let known = highest_revisions.entry(key.to_owned()).or_default();
@@ -82,7 +82,7 @@ impl Baseline {
             raise(key, entry.revision);
         }
         for op in ops {
-            if let RequestOutcome::Applied { revision: Some(revision), .. } = op.outcome {
+            if let ObservedOutcome::Applied { revision: Some(revision), .. } = op.outcome {
                 op.writes.iter().for_each(|write| raise(&write.key, revision));
             }
         }
@@ -92,10 +92,10 @@ impl Baseline {
 
 /// The part of a request that affects one key.
 pub(crate) struct KeyRequest<'a> {
-    pub(crate) op: &'a Op,
+    pub(crate) op: &'a JournalOperation,
     pub(crate) item: usize,
 }
 
 /// Maps the ID of each put that is known to have taken effect to its revision. The revision comes
 /// from the response or from the stored value.
-pub(crate) type Revisions = HashMap<u64, u64>;
+pub(crate) type PutRevisions = HashMap<u64, u64>;

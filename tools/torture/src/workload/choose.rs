@@ -7,13 +7,13 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::counts::RequestKind;
+use super::counts::WorkloadRequestKind;
 use super::request::Ack;
-use crate::journal::{KeyChange, KeyWrite, Op};
+use crate::journal::{JournalKeyChange, JournalOperation, KeyWrite};
 
 /// A request that has not been recorded in the journal yet.
 pub(crate) struct PlannedRequest {
-    pub(crate) kind: RequestKind,
+    pub(crate) kind: WorkloadRequestKind,
     pub(crate) writes: Vec<KeyWrite>,
     pub(crate) if_match: Option<u64>,
     pub(crate) idempotency_key: Option<String>,
@@ -46,43 +46,46 @@ impl RequestGenerator {
 
     pub(crate) fn choose(&mut self) -> PlannedRequest {
         match self.rng.random_range(0..100) {
-            0..25 => self.single_put(RequestKind::Put, 20..2_000, None),
+            0..25 => self.single_put(WorkloadRequestKind::Put, 20..2_000, None),
             25..40 => self.conditional(),
             40..52 => PlannedRequest {
-                kind: RequestKind::Delete,
-                writes: vec![KeyWrite { key: self.key(), change: KeyChange::Delete }],
+                kind: WorkloadRequestKind::Delete,
+                writes: vec![KeyWrite { key: self.key(), change: JournalKeyChange::Delete }],
                 if_match: None,
                 idempotency_key: None,
             },
             52..66 => self.batch(None),
             66..76 => self.idempotent(),
             // Values larger than 4 KiB are stored separately from their keys.
-            76..88 => self.single_put(RequestKind::Large, 4_097..100_000, None),
+            76..88 => self.single_put(WorkloadRequestKind::Large, 4_097..100_000, None),
             _ => {
                 let ttl = if self.rng.random_bool(0.5) { SHORT_TTL } else { LONG_TTL };
-                self.single_put(RequestKind::Expiring, 20..6_000, Some(ttl))
+                self.single_put(WorkloadRequestKind::Expiring, 20..6_000, Some(ttl))
             }
         }
     }
 
     /// Remembers the revisions in a response for later conditional writes.
-    pub(crate) fn observe(&mut self, op: &Op, ack: &Ack) {
+    pub(crate) fn observe(&mut self, op: &JournalOperation, ack: &Ack) {
         for write in &op.writes {
             match write.change {
-                KeyChange::Put { .. } => self.revisions.insert(write.key.clone(), ack.revision),
-                KeyChange::Delete => self.revisions.remove(&write.key),
+                JournalKeyChange::Put { .. } => {
+                    self.revisions.insert(write.key.clone(), ack.revision)
+                }
+                JournalKeyChange::Delete => self.revisions.remove(&write.key),
             };
         }
     }
 
     fn single_put(
         &mut self,
-        kind: RequestKind,
+        kind: WorkloadRequestKind,
         lengths: std::ops::Range<usize>,
         ttl: Option<Duration>,
     ) -> PlannedRequest {
         let length = self.rng.random_range(lengths);
-        let writes = vec![KeyWrite { key: self.key(), change: KeyChange::Put { length, ttl } }];
+        let writes =
+            vec![KeyWrite { key: self.key(), change: JournalKeyChange::Put { length, ttl } }];
         PlannedRequest { kind, writes, if_match: None, idempotency_key: None }
     }
 
@@ -90,11 +93,11 @@ impl RequestGenerator {
     fn conditional(&mut self) -> PlannedRequest {
         let newest = self.revisions.iter().max_by_key(|(_, revision)| **revision);
         let Some((key, revision)) = newest.map(|(key, revision)| (key.clone(), *revision)) else {
-            return self.single_put(RequestKind::Put, 20..2_000, None);
+            return self.single_put(WorkloadRequestKind::Put, 20..2_000, None);
         };
         // Forget the revision so that the next conditional put uses another key if this one fails.
         self.revisions.remove(&key);
-        let mut planned = self.single_put(RequestKind::Conditional, 20..6_000, None);
+        let mut planned = self.single_put(WorkloadRequestKind::Conditional, 20..6_000, None);
         if let Some(write) = planned.writes.first_mut() {
             write.key = key;
         }
@@ -107,10 +110,10 @@ impl RequestGenerator {
         let keys: BTreeSet<String> = (0..count).map(|_| self.key()).collect();
         let mut put = |key| KeyWrite {
             key,
-            change: KeyChange::Put { length: self.rng.random_range(20..6_000), ttl: None },
+            change: JournalKeyChange::Put { length: self.rng.random_range(20..6_000), ttl: None },
         };
         let writes = keys.into_iter().map(&mut put).collect();
-        PlannedRequest { kind: RequestKind::Batch, writes, if_match: None, idempotency_key }
+        PlannedRequest { kind: WorkloadRequestKind::Batch, writes, if_match: None, idempotency_key }
     }
 
     fn idempotent(&mut self) -> PlannedRequest {
@@ -118,9 +121,9 @@ impl RequestGenerator {
         let mut planned = if self.rng.random_bool(0.5) {
             self.batch(name.clone())
         } else {
-            self.single_put(RequestKind::Idempotent, 20..6_000, None)
+            self.single_put(WorkloadRequestKind::Idempotent, 20..6_000, None)
         };
-        planned.kind = RequestKind::Idempotent;
+        planned.kind = WorkloadRequestKind::Idempotent;
         planned.idempotency_key = name;
         planned
     }

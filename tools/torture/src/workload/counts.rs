@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::request::Ack;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RequestKind {
+pub(crate) enum WorkloadRequestKind {
     Put,
     Overwrite,
     Conditional,
@@ -18,16 +18,16 @@ pub(crate) enum RequestKind {
     Expiring,
 }
 
-const KINDS: [(RequestKind, &str); 9] = [
-    (RequestKind::Put, "creations"),
-    (RequestKind::Overwrite, "overwrites"),
-    (RequestKind::Conditional, "conditional"),
-    (RequestKind::Delete, "deletes"),
-    (RequestKind::Batch, "batches"),
-    (RequestKind::Idempotent, "idempotent"),
-    (RequestKind::Retry, "retries"),
-    (RequestKind::Large, "large"),
-    (RequestKind::Expiring, "expiring"),
+const KINDS: [(WorkloadRequestKind, &str); 9] = [
+    (WorkloadRequestKind::Put, "creations"),
+    (WorkloadRequestKind::Overwrite, "overwrites"),
+    (WorkloadRequestKind::Conditional, "conditional"),
+    (WorkloadRequestKind::Delete, "deletes"),
+    (WorkloadRequestKind::Batch, "batches"),
+    (WorkloadRequestKind::Idempotent, "idempotent"),
+    (WorkloadRequestKind::Retry, "retries"),
+    (WorkloadRequestKind::Large, "large"),
+    (WorkloadRequestKind::Expiring, "expiring"),
 ];
 
 /// The number of acknowledged requests of each kind.
@@ -36,11 +36,11 @@ pub(crate) struct AckCounts([AtomicU64; KINDS.len()]);
 
 impl AckCounts {
     /// Counts one acknowledgment.
-    pub(crate) fn add(&self, kind: RequestKind, ack: &Ack) {
+    pub(crate) fn add(&self, kind: WorkloadRequestKind, ack: &Ack) {
         let kind = match kind {
-            RequestKind::Put if !ack.created_or_deleted => RequestKind::Overwrite,
+            WorkloadRequestKind::Put if !ack.created_or_deleted => WorkloadRequestKind::Overwrite,
             // A delete of a missing key does not count as a write.
-            RequestKind::Delete if !ack.created_or_deleted => return,
+            WorkloadRequestKind::Delete if !ack.created_or_deleted => return,
             kind => kind,
         };
         self.increment(kind, 1);
@@ -53,7 +53,7 @@ impl AckCounts {
         }
     }
 
-    pub(crate) fn get(&self, kind: RequestKind) -> u64 {
+    pub(crate) fn get(&self, kind: WorkloadRequestKind) -> u64 {
         self.0.get(kind as usize).map_or(0, |count| count.load(Ordering::Relaxed))
     }
 
@@ -92,7 +92,7 @@ impl AckCounts {
         KINDS.map(|(kind, name)| format!("{} {name}", self.get(kind))).join(", ")
     }
 
-    fn increment(&self, kind: RequestKind, by: u64) {
+    fn increment(&self, kind: WorkloadRequestKind, by: u64) {
         if let Some(count) = self.0.get(kind as usize) {
             count.fetch_add(by, Ordering::Relaxed);
         }

@@ -16,10 +16,10 @@ use parking_lot::Mutex;
 use rand::Rng as _;
 use tokio::task::JoinSet;
 
-use crate::journal::{Journal, KeyChange, Op, RequestOutcome};
+use crate::journal::{Journal, JournalKeyChange, JournalOperation, ObservedOutcome};
 pub(crate) use choose::PREFIX;
 use choose::RequestGenerator;
-pub(crate) use counts::{AckCounts, RequestKind};
+pub(crate) use counts::{AckCounts, WorkloadRequestKind};
 
 /// The number of concurrent tasks.
 pub(crate) const TASKS: u32 = 16;
@@ -131,7 +131,8 @@ async fn write_until_stopped(shared: &LoadState) {
         };
         match request::send(client, &op).await {
             Ok(ack) => {
-                let deleted = op.writes.iter().all(|write| write.change == KeyChange::Delete);
+                let deleted =
+                    op.writes.iter().all(|write| write.change == JournalKeyChange::Delete);
                 match (deleted, ack.created_or_deleted) {
                     // A delete of a missing key has no effect.
                     (true, false) => shared.journal.not_applied(handle),
@@ -157,13 +158,13 @@ async fn write_until_stopped(shared: &LoadState) {
 }
 
 /// Immediately retries an acknowledged idempotent request and checks that the response is replayed.
-async fn check_replay(shared: &LoadState, op: &Op, revision: u64) {
+async fn check_replay(shared: &LoadState, op: &JournalOperation, revision: u64) {
     let Ok(client) = shared.client() else {
         return;
     };
     if let Ok(retry) = request::send(client, op).await {
         if retry.replayed && retry.revision == revision {
-            shared.counts.add(RequestKind::Retry, &retry);
+            shared.counts.add(WorkloadRequestKind::Retry, &retry);
         } else {
             let violation = format!(
                 "operation {}: got revision {revision}, but its retry got revision {} (replayed: \
@@ -175,7 +176,7 @@ async fn check_replay(shared: &LoadState, op: &Op, revision: u64) {
     }
 }
 
-async fn record_failure(shared: &LoadState, op: &Op, error: &ClientError) {
+async fn record_failure(shared: &LoadState, op: &JournalOperation, error: &ClientError) {
     match error {
         ClientError::ConditionFailed { .. } => return,
         ClientError::Refused { .. } | ClientError::Untrusted { .. } | ClientError::Address(_) => {
@@ -192,6 +193,6 @@ async fn record_failure(shared: &LoadState, op: &Op, error: &ClientError) {
 }
 
 /// Returns whether a request was acknowledged as applied.
-pub(crate) fn is_applied(op: &Op) -> bool {
-    matches!(op.outcome, RequestOutcome::Applied { .. })
+pub(crate) fn is_applied(op: &JournalOperation) -> bool {
+    matches!(op.outcome, ObservedOutcome::Applied { .. })
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvstore_client::{BatchItem, Client, ClientError, DeleteOptions, PutOptions};
 use kvstore_types::{Condition, IdempotencyKey, Key, Revision, Ttl};
 
-use crate::journal::{KeyChange, Op};
+use crate::journal::{JournalKeyChange, JournalOperation};
 
 /// The contents of an acknowledgment.
 #[derive(Debug, Clone, Copy)]
@@ -19,19 +19,19 @@ pub(crate) struct Ack {
 }
 
 /// Sends a request and returns its acknowledgment.
-pub(crate) async fn send(client: &Client, op: &Op) -> Result<Ack, ClientError> {
+pub(crate) async fn send(client: &Client, op: &JournalOperation) -> Result<Ack, ClientError> {
     let idempotency = op.idempotency_key.as_deref().and_then(|name| IdempotencyKey::new(name).ok());
     let condition = op.if_match.map(|revision| Condition::Revision(Revision(revision)));
     match op.writes.as_slice() {
         [write] => {
             let key = key(&write.key)?;
             match write.change {
-                KeyChange::Delete => {
-                    let created =
+                JournalKeyChange::Delete => {
+                    let existed =
                         client.delete(&key, &DeleteOptions { condition, idempotency }).await?;
-                    Ok(Ack { revision: 0, created_or_deleted: created, replayed: false })
+                    Ok(Ack { revision: 0, created_or_deleted: existed, replayed: false })
                 }
-                KeyChange::Put { .. } => {
+                JournalKeyChange::Put { .. } => {
                     let options = PutOptions {
                         ttl: ttl(write.change),
                         condition,
@@ -101,9 +101,9 @@ fn key(name: &str) -> Result<Key, ClientError> {
     })
 }
 
-fn ttl(change: KeyChange) -> Option<Ttl> {
+fn ttl(change: JournalKeyChange) -> Option<Ttl> {
     match change {
-        KeyChange::Put { ttl: Some(ttl), .. } => Ttl::from_seconds(ttl.as_secs()).ok(),
-        KeyChange::Put { ttl: None, .. } | KeyChange::Delete => None,
+        JournalKeyChange::Put { ttl: Some(ttl), .. } => Ttl::from_seconds(ttl.as_secs()).ok(),
+        JournalKeyChange::Put { ttl: None, .. } | JournalKeyChange::Delete => None,
     }
 }

@@ -17,7 +17,7 @@ const UNAPPLIED_ENTRIES_MAX: u64 = 512;
 
 /// The reason why a follower is not accepting entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Backlog {
+pub(crate) enum BacklogCause {
     #[error("the follower has no disk space for the log")]
     Full,
     #[error("the follower has not synced earlier entries yet")]
@@ -29,18 +29,18 @@ pub(crate) enum Backlog {
 impl RaftLog {
     /// Returns the reason why a follower that has applied `applied` entries cannot accept more, if
     /// there is one.
-    pub(crate) fn backlog(&self, applied: u64) -> Option<Backlog> {
+    pub(crate) fn backlog(&self, applied: u64) -> Option<BacklogCause> {
         let contents = self.contents();
         let unapplied = contents.committed.min(contents.last).next_index().saturating_sub(applied);
         if contents.is_full {
-            Some(Backlog::Full)
+            Some(BacklogCause::Full)
         } else if contents.unsynced_bytes > UNSYNCED_BYTES_MAX {
-            Some(Backlog::Unsynced)
+            Some(BacklogCause::Unsynced)
         } else {
             // Requiring unapplied entries to be in memory limits their total size. Otherwise, a
             // node that is catching up would fill its disk with entries that it cannot delete yet.
             (unapplied >= UNAPPLIED_ENTRIES_MAX || unapplied > 0 && !contents.is_recent(applied))
-                .then_some(Backlog::Unapplied)
+                .then_some(BacklogCause::Unapplied)
         }
     }
 

@@ -16,7 +16,7 @@ use super::{
     sync_times::SyncTimes,
     update::{LogUpdate, RecordLocation},
 };
-use crate::raft::raft_types::{Entry, LogId, Types, Vote};
+use crate::raft::raft_types::{LogId, RaftLogEntry, RaftVote, Types};
 
 /// The approximate distance between two locations in the sparse index.
 const INDEX_INTERVAL_BYTES: u64 = 64 << 10;
@@ -42,10 +42,10 @@ pub(super) struct LogContents {
     /// The last entry that was purged from the log.
     pub(super) purged: Option<LogId>,
     pub(super) last: Option<LogId>,
-    pub(super) vote: Option<Vote>,
+    pub(super) vote: Option<RaftVote>,
     pub(super) committed: Option<LogId>,
     /// The newest entries, contiguous up to the end of the log.
-    recent: VecDeque<Entry>,
+    recent: VecDeque<RaftLogEntry>,
     recent_bytes: u64,
     /// The size limit up to which synced entries stay in `recent`, for followers that lag slightly.
     recent_bytes_max: u64,
@@ -70,7 +70,7 @@ pub(super) struct LogContents {
     pub(super) is_stopping: bool,
 }
 
-fn entry_bytes(entry: &Entry) -> u64 {
+fn entry_bytes(entry: &RaftLogEntry) -> u64 {
     64 + if let EntryPayload::Normal(proposal) = &entry.payload { proposal.bytes() } else { 0 }
 }
 
@@ -103,7 +103,7 @@ impl LogContents {
         Ok(contents)
     }
 
-    fn push_recent(&mut self, entry: Entry) {
+    fn push_recent(&mut self, entry: RaftLogEntry) {
         self.recent_bytes += entry_bytes(&entry);
         self.recent.push_back(entry);
     }
@@ -151,7 +151,7 @@ impl LogContents {
     }
 
     /// Appends entries and queues them for writing.
-    pub(super) fn append(&mut self, entries: Vec<Entry>, flushed: Option<IOFlushed<Types>>) {
+    pub(super) fn append(&mut self, entries: Vec<RaftLogEntry>, flushed: Option<IOFlushed<Types>>) {
         let previous = self.last;
         for entry in &entries {
             self.last = Some(entry.log_id);
@@ -220,8 +220,9 @@ impl LogContents {
         is_empty
     }
 
-    /// Clears the sparse index and marks all indexed records as deletable. A leftover location
-    /// would permanently be mistaken for the location of the first file.
+    /// Clears the sparse index and marks all indexed records as deletable. If a location were left
+    /// in the index, its file would appear to be needed forever, and no later file could be
+    /// deleted.
     fn clear_locations(&mut self) {
         if let Some((_, last)) = std::mem::take(&mut self.locations).pop_last() {
             self.deletable = self.deletable.max(last.number);
@@ -246,7 +247,7 @@ impl LogContents {
 
     /// Splits `range` into the subrange that is only in the files and the entries that are in
     /// memory. `range` must start within the log.
-    pub(super) fn read_recent(&self, range: &Range<u64>) -> (Range<u64>, Vec<Entry>) {
+    pub(super) fn read_recent(&self, range: &Range<u64>) -> (Range<u64>, Vec<RaftLogEntry>) {
         let range = range.start..range.end.min(self.last.next_index());
         let first = self.recent.front().map_or(range.end, |entry| entry.log_id.index);
         let recent = self

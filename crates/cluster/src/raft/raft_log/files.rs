@@ -2,21 +2,21 @@
 
 use std::{io, ops::Range};
 
-use kvstore_embedded::replication::{LogOffset, LogReader, Record};
+use kvstore_embedded::replication::{LogOffset, LogReader, RawWalRecord};
 use kvstore_types::{DecodeError, encoding::Reader as _};
 use openraft::LogIdOptionExt as _;
 
 use super::update::{FORMAT, RecordLocation};
 use crate::raft::{
     codec::{self, EncodedEntry, take_values},
-    raft_types::{Entry, LogId, Vote},
+    raft_types::{LogId, RaftLogEntry, RaftVote},
 };
 
 pub(super) struct LogFiles(LogReader);
 
 /// A decoded write-ahead log record. Only the requested entries are decoded in full.
-pub(super) struct LogRecord {
-    pub(super) vote: Option<Vote>,
+pub(super) struct RaftLogRecord {
+    pub(super) vote: Option<RaftVote>,
     pub(super) committed: Option<LogId>,
     pub(super) updates: Vec<StoredUpdate>,
 }
@@ -26,7 +26,7 @@ pub(super) struct StoredUpdate {
     /// The IDs of all entries in the update.
     pub(super) ids: Vec<LogId>,
     /// The requested entries.
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<RaftLogEntry>,
 }
 
 fn corrupt(error: DecodeError) -> io::Error {
@@ -43,7 +43,7 @@ impl LogFiles {
     pub(super) fn read_all(
         &self,
         from: u64,
-        visit: &mut dyn FnMut(RecordLocation, LogRecord),
+        visit: &mut dyn FnMut(RecordLocation, RaftLogRecord),
     ) -> io::Result<()> {
         let (mut records, mut offset, range) =
             (self.0.records(), LogOffset::default(), from..u64::MAX);
@@ -66,7 +66,7 @@ impl LogFiles {
         &self,
         range: &Range<u64>,
         (mut offset, before): (LogOffset, Option<u64>),
-    ) -> io::Result<Vec<Entry>> {
+    ) -> io::Result<Vec<RaftLogEntry>> {
         let (mut records, mut found) = (self.0.records(), Vec::new());
         while let Some((record, next)) =
             records.read(offset, &mut |record| has_values_of(record, range))?
@@ -76,7 +76,7 @@ impl LogFiles {
             }
             for update in decode(&record, range).map_err(corrupt)?.updates {
                 let next = update.previous.next_index();
-                found.retain(|entry: &Entry| entry.log_id.index < next);
+                found.retain(|entry: &RaftLogEntry| entry.log_id.index < next);
                 found.extend(update.entries);
             }
             offset = next;
@@ -87,17 +87,17 @@ impl LogFiles {
 
 /// Returns whether a record contains values for entries in `range`. The record's values have not
 /// been loaded yet, so decoding fails only if such an entry needs them or if the record is corrupt.
-fn has_values_of(record: &Record, range: &Range<u64>) -> bool {
+fn has_values_of(record: &RawWalRecord, range: &Range<u64>) -> bool {
     decode(record, range).is_err()
 }
 
-fn decode(record: &Record, range: &Range<u64>) -> Result<LogRecord, DecodeError> {
+fn decode(record: &RawWalRecord, range: &Range<u64>) -> Result<RaftLogRecord, DecodeError> {
     let (headers, mut values) = (&mut &record.entry_headers[..], record.values.clone());
     match headers.take_u8()? {
         FORMAT => {}
         other => return Err(DecodeError::UnknownFormat(other)),
     }
-    let mut decoded = LogRecord {
+    let mut decoded = RaftLogRecord {
         vote: codec::take_vote(headers)?,
         committed: codec::take_log_id(headers)?,
         updates: Vec::new(),

@@ -4,7 +4,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
 use super::contents::LogContents;
-use crate::raft::raft_types::Vote;
+use crate::raft::raft_types::RaftVote;
 
 #[derive(Default)]
 pub(super) struct LogState {
@@ -14,7 +14,7 @@ pub(super) struct LogState {
     pub(super) changed: Condvar,
     /// Wakes async tasks when a record is written, a write fails or the vote changes.
     pub(super) progress: watch::Sender<()>,
-    pub(super) vote: watch::Sender<Option<Vote>>,
+    pub(super) vote: watch::Sender<Option<RaftVote>>,
     /// Writes block while a test holds this lock. If it contains an error, writes fail with that
     /// error.
     #[cfg(test)]

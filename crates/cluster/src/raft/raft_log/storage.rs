@@ -18,7 +18,7 @@ use openraft::{
 };
 
 use super::{RaftLog, contents::LogContents, update::LogUpdate};
-use crate::raft::raft_types::{Entry, LogId, Types, Vote};
+use crate::raft::raft_types::{LogId, RaftLogEntry, RaftVote, Types};
 
 fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
@@ -36,12 +36,12 @@ fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
 
 /// Returns whether a read failed because it started before the first entry of the log.
 pub(crate) fn is_purged(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|error| error.is::<Purged>())
+    error.get_ref().is_some_and(|error| error.is::<EntryPurgedError>())
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error("entry {wanted} is needed, but the log starts at entry {first}")]
-struct Purged {
+struct EntryPurgedError {
     first: u64,
     wanted: u64,
 }
@@ -49,7 +49,7 @@ struct Purged {
 fn check_start(contents: &LogContents, range: &Range<u64>) -> io::Result<()> {
     let first = contents.first();
     if range.start < first && !range.is_empty() {
-        Err(io::Error::other(Purged { first, wanted: range.start }))
+        Err(io::Error::other(EntryPurgedError { first, wanted: range.start }))
     } else {
         Ok(())
     }
@@ -61,7 +61,7 @@ impl RaftLog {
     ///
     /// # Errors
     /// Fails if the range starts before the log ([`is_purged`]) or the files cannot be read.
-    fn read(&self, range: &Range<u64>) -> io::Result<Vec<Entry>> {
+    fn read(&self, range: &Range<u64>) -> io::Result<Vec<RaftLogEntry>> {
         let contents = self.contents();
         check_start(&contents, range)?;
         let (in_files, recent) = contents.read_recent(range);
@@ -91,7 +91,7 @@ impl RaftLog {
     ///
     /// # Errors
     /// Fails if the range starts before the log ([`is_purged`]) or the files cannot be read.
-    pub(crate) fn read_chunk(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
+    pub(crate) fn read_chunk(&self, range: Range<u64>) -> io::Result<Vec<RaftLogEntry>> {
         let contents = self.contents();
         let start = if mutant::is_enabled("starts-with-a-hole") {
             range.start.max(contents.first())
@@ -120,14 +120,18 @@ impl RaftLogReader<Types> for RaftLog {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> io::Result<Vec<Entry>> {
+    ) -> io::Result<Vec<RaftLogEntry>> {
         let (range, first) = (bounds(&range), self.contents().first());
         tokio::task::block_in_place(|| self.read(&(range.start.max(first)..range.end)))
     }
 
     /// Reads entries for a replication task. A task that is shutting down may request entries that
     /// have been purged. It receives an empty result, because an error would stop the node.
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> io::Result<Vec<RaftLogEntry>> {
         match tokio::task::block_in_place(|| self.read_chunk(start..end)) {
             Err(error) if is_purged(&error) => Ok(Vec::new()),
             read => read,
@@ -138,7 +142,7 @@ impl RaftLogReader<Types> for RaftLog {
     async fn entries_stream<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
-    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
+    ) -> impl Stream<Item = io::Result<RaftLogEntry>> + OptionalSend {
         let (log, range) = (self.clone(), bounds(&range));
         let chunks = stream::try_unfold(range.start, move |from| {
             let log = log.clone();
@@ -154,7 +158,7 @@ impl RaftLogReader<Types> for RaftLog {
         Box::pin(chunks.try_flatten())
     }
 
-    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+    async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
         Ok(self.contents().vote)
     }
 }
@@ -171,7 +175,7 @@ impl RaftLogStorage<Types> for RaftLog {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+    async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
         let (sender, synced) = Types::oneshot();
         self.change(|contents| {
             contents.vote = Some(*vote);
@@ -195,7 +199,7 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftLogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().collect();

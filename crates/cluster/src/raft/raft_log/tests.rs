@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::raft::{
     quorum_log::QuorumLog,
-    raft_types::{Entry, Proposal, Types, log_id},
+    raft_types::{RaftLogEntry, RaftProposal, Types, log_id},
     state_machine::StateMachine,
 };
 
@@ -29,8 +29,8 @@ fn open(dir: &Path) -> RaftLog {
     RaftLog::open(dir, IDENTITY, None, MemoryPlan::from_mb(256)).expect("a log")
 }
 
-fn blank_entries(term: u64, range: std::ops::Range<u64>) -> Vec<Entry> {
-    range.map(|index| Entry::new(log_id(term, index), EntryPayload::Blank)).collect()
+fn blank_entries(term: u64, range: std::ops::Range<u64>) -> Vec<RaftLogEntry> {
+    range.map(|index| RaftLogEntry::new(log_id(term, index), EntryPayload::Blank)).collect()
 }
 
 async fn terms(log: &mut RaftLog) -> Vec<(u64, u64)> {
@@ -108,9 +108,9 @@ fn wait_for_single_file(dir: &Path) {
         .expect("in time");
 }
 
-struct Builder(AtomicUsize, TempDir);
+struct TestStoreBuilder(AtomicUsize, TempDir);
 
-impl StoreBuilder<Types, RaftLog, StateMachine> for Builder {
+impl StoreBuilder<Types, RaftLog, StateMachine> for TestStoreBuilder {
     async fn build(&self) -> Result<((), RaftLog, StateMachine), openraft::StorageError<Types>> {
         let dir = self.1.path().join(self.0.fetch_add(1, Ordering::Relaxed).to_string());
         let (mut log, config) =
@@ -139,7 +139,7 @@ fn openraft_storage_suite_passes() {
         .enable_all()
         .build()
         .expect("a runtime");
-    let builder = Builder(AtomicUsize::new(0), TempDir::new().expect("a directory"));
+    let builder = TestStoreBuilder(AtomicUsize::new(0), TempDir::new().expect("a directory"));
     runtime
         .block_on(async { tokio::spawn(async move { Suite::test_store(&builder).await }).await })
         .expect("no panic")
@@ -185,7 +185,7 @@ async fn unawaited_write_error_fails_all_later_updates() {
     progress.changed().await.expect("the write is attempted");
     *log.disk_fault().await = None;
     let voted =
-        tokio::time::timeout(Duration::from_secs(30), log.save_vote(&Vote::new(2, 1))).await;
+        tokio::time::timeout(Duration::from_secs(30), log.save_vote(&RaftVote::new(2, 1))).await;
     assert!(
         voted.expect("save_vote returns").is_err()
             && log.blocking_append(blank_entries(2, 2..3)).await.is_err()
@@ -228,8 +228,8 @@ async fn purged_files_are_deleted_while_disk_is_full() {
     assert_eq!(terms(&mut reopen(dir.path()).await).await, [3, 4, 5, 6, 7].map(|index| (1, index)));
 }
 
-/// Messages number entries by their position, so silently starting at a later entry would give the
-/// entries the wrong indexes.
+/// In a replication message, an entry's index is derived from its position. A read that silently
+/// started at a later entry would therefore give the entries the wrong indexes.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_before_log_start_does_not_return_later_entries() {
     use futures_util::TryStreamExt as _;
@@ -287,11 +287,11 @@ async fn leader_with_stalled_sync_limits_unsynced_entries() {
     let stalled = log.disk_fault().await;
     let record =
         CommitRecord { meta: vec![("large".into(), vec![0; 1 << 19])], ..CommitRecord::default() };
-    let proposal = Proposal::new(record.position, record);
+    let proposal = RaftProposal::new(record.position, record);
     let mut appended = 0;
     while log.wait_for_capacity(1).now_or_never().is_some() {
         log.contents().append(
-            vec![Entry::new(log_id(1, appended), EntryPayload::Normal(proposal.clone()))],
+            vec![RaftLogEntry::new(log_id(1, appended), EntryPayload::Normal(proposal.clone()))],
             None,
         );
         log.0.state.changed.notify_all();
@@ -317,11 +317,14 @@ async fn chunk_size_limit_applies_to_entries_in_files_and_in_memory() {
     let mut log = open(dir.path());
     let record =
         CommitRecord { meta: vec![("large".into(), vec![0; 1 << 20])], ..CommitRecord::default() };
-    let proposal = Proposal::new(record.position, record);
+    let proposal = RaftProposal::new(record.position, record);
     for index in 0..20 {
-        log.blocking_append([Entry::new(log_id(1, index), EntryPayload::Normal(proposal.clone()))])
-            .await
-            .expect("written");
+        log.blocking_append([RaftLogEntry::new(
+            log_id(1, index),
+            EntryPayload::Normal(proposal.clone()),
+        )])
+        .await
+        .expect("written");
     }
     assert!(!log.contents().is_recent(0) && log.contents().is_recent(18));
     for index in 0..20 {

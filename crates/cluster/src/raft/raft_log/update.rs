@@ -3,7 +3,7 @@
 use kvstore_embedded::replication::LogOffset;
 use openraft::storage::IOFlushed;
 
-use crate::raft::raft_types::{Entry, LogId, Types};
+use crate::raft::raft_types::{LogId, RaftLogEntry, Types};
 
 /// The format version, which is the first byte of a record's headers.
 pub(super) const FORMAT: u8 = 3;
@@ -11,7 +11,7 @@ pub(super) const FORMAT: u8 = 3;
 /// A pending write for one append, truncation or vote.
 pub(super) struct LogUpdate {
     pub(super) previous: Option<LogId>,
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<RaftLogEntry>,
     pub(super) flushed: Option<IOFlushed<Types>>,
 }
 

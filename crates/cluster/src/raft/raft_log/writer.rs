@@ -27,7 +27,7 @@ const FULL_DISK_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Retention was already applied when the entries were purged, so nothing more is retained here.
 const NO_RETENTION: ChangeRetention = ChangeRetention { bytes: 0, age: Duration::ZERO };
 
-pub(super) struct LogWriter {
+pub(super) struct RaftLogWriter {
     state: Arc<LogState>,
     wal: WriteAheadLog,
     high_water_mark: HighWaterMark,
@@ -37,7 +37,7 @@ pub(super) struct LogWriter {
     headers: Vec<u8>,
 }
 
-impl LogWriter {
+impl RaftLogWriter {
     pub(super) const fn new(
         state: Arc<LogState>,
         wal: WriteAheadLog,

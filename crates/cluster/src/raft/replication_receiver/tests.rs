@@ -20,11 +20,11 @@ use crate::{
     membership::log_ends::LogEnds,
     raft::{
         quorum_log::QuorumLog,
-        raft_types::{Entry, LogId, Proposal, SnapshotMeta, entry_id, log_id},
+        raft_types::{LogId, RaftLogEntry, RaftProposal, SnapshotMeta, entry_id, log_id},
         state_machine::StateMachine,
     },
-    snapshot::{SnapshotData, Snapshots},
-    transport::{handshake::Secrets, network::Network, peers::Peers},
+    snapshot::{SnapshotData, SnapshotManager},
+    transport::{handshake::HandshakeSecrets, network::PeerNetwork, peers::Peers},
 };
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -32,15 +32,15 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// hide a bug, but it cannot cause a false failure.
 const OBSERVATION_PERIOD: Duration = Duration::from_millis(300);
 
-struct Follower {
+struct TestFollower {
     receiver: ReplicationReceiver,
     engine: Arc<RocksEngine>,
     feed: Arc<ChangeFeed>,
-    network: Network,
+    network: PeerNetwork,
     state: StateMachine,
 }
 
-impl Follower {
+impl TestFollower {
     async fn start(dir: &Path) -> Self {
         let (mut opened, config) = (
             None,
@@ -76,13 +76,13 @@ impl Follower {
         // Outgoing requests never complete.
         let peers = Arc::new(Peers::new(
             1,
-            Secrets::new("unused", None),
+            HandshakeSecrets::new("unused", None),
             Arc::new(|_| Box::pin(std::future::pending())),
             DEADLINE,
         ));
-        let network = Network {
+        let network = PeerNetwork {
             peers,
-            snapshots: Snapshots::new(Arc::clone(&engine) as _),
+            snapshots: SnapshotManager::new(Arc::clone(&engine) as _),
             log: log.clone(),
             log_ends: Arc::new(LogEnds::open(dir)),
         };
@@ -99,7 +99,7 @@ impl Follower {
     }
 
     /// Appends committed entries and waits until they are applied.
-    async fn commit(&self, term: u64, entries: Vec<Entry>) {
+    async fn commit(&self, term: u64, entries: Vec<RaftLogEntry>) {
         let last = entries.last().map(|entry| entry.log_id);
         self.receiver
             .append(request(term, entry_id(self.engine.applied()), entries, last))
@@ -111,9 +111,9 @@ impl Follower {
             .expect("applied");
     }
 
-    fn snapshot(&self, last: LogId) -> Snapshot {
+    fn snapshot(&self, last: LogId) -> RaftSnapshot {
         let meta = SnapshotMeta { last_log_id: Some(last), ..SnapshotMeta::default() };
-        Snapshot { meta, snapshot: SnapshotData::Live(self.network.snapshots.clone()) }
+        RaftSnapshot { meta, snapshot: SnapshotData::Live(self.network.snapshots.clone()) }
     }
 
     /// Returns the keys of all changes, as a watcher would read them from the log.
@@ -138,25 +138,25 @@ impl Follower {
     }
 }
 
-fn leader(term: u64) -> Vote {
-    Vote::new_committed(term, 2)
+fn leader(term: u64) -> RaftVote {
+    RaftVote::new_committed(term, 2)
 }
 
 fn request(
     term: u64,
     prev_log_id: Option<LogId>,
-    entries: Vec<Entry>,
+    entries: Vec<RaftLogEntry>,
     leader_commit: Option<LogId>,
 ) -> AppendEntriesRequest<Types> {
     AppendEntriesRequest { vote: leader(term), prev_log_id, entries, leader_commit }
 }
 
-fn blank(term: u64, index: u64) -> Entry {
-    Entry::new(log_id(term, index), EntryPayload::Blank)
+fn blank(term: u64, index: u64) -> RaftLogEntry {
+    RaftLogEntry::new(log_id(term, index), EntryPayload::Blank)
 }
 
 /// Creates an entry that deletes `key` and was evaluated at `revision`.
-fn delete(term: u64, index: u64, key: &str, revision: u64) -> Entry {
+fn delete(term: u64, index: u64, key: &str, revision: u64) -> RaftLogEntry {
     let at = |revision| Position { revision: Revision(revision), ..Position::default() };
     let change = KeyChange {
         key: Key::new(key).expect("a key"),
@@ -165,7 +165,10 @@ fn delete(term: u64, index: u64, key: &str, revision: u64) -> Entry {
     };
     let record =
         CommitRecord { position: at(revision + 1), keys: vec![change], ..CommitRecord::default() };
-    Entry::new(log_id(term, index), EntryPayload::Normal(Proposal::new(at(revision), record)))
+    RaftLogEntry::new(
+        log_id(term, index),
+        EntryPayload::Normal(RaftProposal::new(at(revision), record)),
+    )
 }
 
 async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
@@ -177,7 +180,7 @@ async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
 #[tokio::test(flavor = "multi_thread")]
 async fn blocked_state_machine_does_not_stall_raft() {
     let dir = TempDir::new().expect("a directory");
-    let node = Follower::start(dir.path()).await;
+    let node = TestFollower::start(dir.path()).await;
     let (unblock, blocked) = tokio::sync::oneshot::channel::<()>();
     node.receiver
         .raft
@@ -203,9 +206,11 @@ async fn blocked_state_machine_does_not_stall_raft() {
         rejection.contains("has not applied earlier entries"),
         "after {accepted} entries: {rejection}"
     );
-    with_timeout(node.receiver.raft.vote(openraft::raft::VoteRequest::new(Vote::new(1, 3), None)))
-        .await
-        .expect("Raft should reply to the vote request");
+    with_timeout(
+        node.receiver.raft.vote(openraft::raft::VoteRequest::new(RaftVote::new(1, 3), None)),
+    )
+    .await
+    .expect("Raft should reply to the vote request");
     drop(unblock);
     with_timeout(async { while node.receiver.append(next(accepted)).await.is_err() {} }).await;
 }
@@ -215,7 +220,7 @@ async fn blocked_state_machine_does_not_stall_raft() {
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_with_full_disk_rejects_appends() {
     let dir = TempDir::new().expect("a directory");
-    let node = Follower::start(dir.path()).await;
+    let node = TestFollower::start(dir.path()).await;
     node.commit(1, vec![blank(1, 0)]).await;
     *node.receiver.log.disk_fault().await = Some(std::io::ErrorKind::StorageFull);
     let append = || node.receiver.append(request(1, Some(log_id(1, 0)), vec![blank(1, 1)], None));
@@ -231,7 +236,7 @@ async fn follower_with_full_disk_rejects_appends() {
 #[tokio::test(flavor = "multi_thread")]
 async fn redundant_snapshot_is_acknowledged_only_after_log_sync() {
     let dir = TempDir::new().expect("a directory");
-    let node = Follower::start(dir.path()).await;
+    let node = TestFollower::start(dir.path()).await;
     node.commit(1, vec![blank(1, 0)]).await;
     let stalled = node.receiver.log.disk_fault().await;
     let mut applied = node.receiver.applied.clone();
@@ -252,7 +257,7 @@ async fn redundant_snapshot_is_acknowledged_only_after_log_sync() {
 async fn pending_entries_are_not_applied_before_a_snapshot() {
     let dirs = [0; 2].map(|_| TempDir::new().expect("a directory"));
     let (node, other) =
-        (Follower::start(dirs[0].path()).await, Follower::start(dirs[1].path()).await);
+        (TestFollower::start(dirs[0].path()).await, TestFollower::start(dirs[1].path()).await);
     other.commit(1, (0..10).map(|index| blank(1, index)).collect()).await;
     node.commit(1, vec![blank(1, 0)]).await;
     let stalled = node.receiver.log.disk_fault().await;
@@ -288,7 +293,7 @@ async fn pending_entries_are_not_applied_before_a_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_term_with_later_commit_index_commits_nothing() {
     let dir = TempDir::new().expect("a directory");
-    let mut node = Follower::start(dir.path()).await;
+    let mut node = TestFollower::start(dir.path()).await;
     node.commit(1, vec![blank(1, 0)]).await;
     let stale =
         || request(1, Some(log_id(1, 0)), vec![delete(1, 1, "overwritten", 0)], Some(log_id(3, 2)));
@@ -306,7 +311,7 @@ async fn stale_term_with_later_commit_index_commits_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn applying_stops_at_entry_evaluated_on_different_state() {
     let dir = TempDir::new().expect("a directory");
-    let node = Follower::start(dir.path()).await;
+    let node = TestFollower::start(dir.path()).await;
     let entries = [
         delete(1, 0, "first", 0),
         delete(1, 1, "decided on another state", 0),
@@ -331,7 +336,7 @@ async fn applying_stops_at_entry_evaluated_on_different_state() {
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_cannot_read_an_entry_that_an_earlier_version_skipped() {
     let dir = TempDir::new().expect("a directory");
-    let node = Follower::start(dir.path()).await;
+    let node = TestFollower::start(dir.path()).await;
     node.commit(1, vec![delete(1, 0, "first", 0)]).await;
     let cursor = node.feed.end();
     // The stored list of skipped entries starts with the index from which it is complete.
@@ -341,9 +346,9 @@ async fn watchers_cannot_read_an_entry_that_an_earlier_version_skipped() {
     };
     node.commit(
         1,
-        vec![Entry::new(
+        vec![RaftLogEntry::new(
             log_id(1, 1),
-            EntryPayload::Normal(Proposal::new(node.engine.position(), record)),
+            EntryPayload::Normal(RaftProposal::new(node.engine.position(), record)),
         )],
     )
     .await;

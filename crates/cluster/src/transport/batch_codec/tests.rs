@@ -14,7 +14,7 @@ fn decoded(bytes: &[u8]) -> StoreError {
 
 #[test]
 fn every_rejection_reason_round_trips() {
-    for &reason in Reason::ALL {
+    for &reason in RejectionReason::ALL {
         for error in [reason.into(), reason.caused_by("why")] {
             assert_eq!(decoded(&encoded(&error)).rejection_reason(), Some(reason));
         }
@@ -26,11 +26,15 @@ fn every_rejection_reason_round_trips() {
 #[test]
 fn unknown_reason_code_preserves_write_outcome() {
     for (error, old_encoding, reason) in [
-        (Reason::NoMajority.outcome_unknown("x"), &b"\x00\x00\x01x"[..], None),
-        (Reason::WriteStalled.into(), b"\x01\x00\x00", Some(Reason::Unspecified)),
-        (Reason::NoMajority.into(), b"\x02\x00\x00", Some(Reason::Unspecified)),
-        (Reason::DiskFull.caused_by("x"), b"\x06\x00\x01x", Some(Reason::DiskFull)),
-        (Reason::DataDamaged.into(), b"\x07\x00\x00", Some(Reason::DataDamaged)),
+        (RejectionReason::NoMajority.outcome_unknown("x"), &b"\x00\x00\x01x"[..], None),
+        (RejectionReason::WriteStalled.into(), b"\x01\x00\x00", Some(RejectionReason::Unspecified)),
+        (RejectionReason::NoMajority.into(), b"\x02\x00\x00", Some(RejectionReason::Unspecified)),
+        (
+            RejectionReason::DiskFull.caused_by("x"),
+            b"\x06\x00\x01x",
+            Some(RejectionReason::DiskFull),
+        ),
+        (RejectionReason::DataDamaged.into(), b"\x07\x00\x00", Some(RejectionReason::DataDamaged)),
     ] {
         assert!(encoded(&error).starts_with(old_encoding), "{error}");
         let other = decoded(&[old_encoding, b"\x05newer"].concat());

@@ -20,7 +20,7 @@ fn scans_and_multi_key_reads_include_dirty_data() {
     let mut write = |groups: u32| {
         for _ in 0..groups {
             let batch = rng.batch(model.position().revision);
-            let group = [Proposal { batch, headers: None }];
+            let group = [WriteProposal { batch, headers: None }];
             let found = engine.apply(&group, START).expect("the write should be logged");
             let expected = model.apply(&group, START).expect("the model should accept the write");
             assert_eq!(format!("{found:?}"), format!("{expected:?}"));
@@ -59,10 +59,10 @@ fn scans_and_multi_key_reads_include_dirty_data() {
     assert!(database.dirty.lock().overlay().is_empty());
 }
 
-fn put(value: Value, request: Option<&str>) -> Proposal {
+fn put(value: Value, request: Option<&str>) -> WriteProposal {
     let item =
         Item { key: test_key(0), mutation: Mutation::Put { value, ttl: None }, condition: None };
-    Proposal {
+    WriteProposal {
         batch: Arc::new(WriteBatch::one(
             item,
             request.map(|key| IdempotencyKey::new(key).expect("a key")),
@@ -73,7 +73,7 @@ fn put(value: Value, request: Option<&str>) -> Proposal {
 
 /// Applies batches one by one while write-back is blocked, and returns which of them were
 /// idempotent replays. Panics if the committer blocks too.
-fn apply_with_blocked_write_back(engine: &RocksEngine, proposals: Vec<Proposal>) -> Vec<bool> {
+fn apply_with_blocked_write_back(engine: &RocksEngine, proposals: Vec<WriteProposal>) -> Vec<bool> {
     let (database, (reply, receiver)) = (engine.database.load_full(), channel());
     let apply = |proposal| match engine
         .apply(&[proposal], START)

@@ -4,10 +4,10 @@ use std::io;
 
 use kvstore_types::FeedCursor;
 
-use crate::log::wal::{LogOffset, LogReader, Record, RecordReader};
+use crate::log::wal::{LogOffset, LogReader, RawWalRecord, RecordReader};
 
 /// A log that can be read at any position while it is being appended to.
-pub trait History: Send + Sync {
+pub trait ReadableLog: Send + Sync {
     /// Returns a new reader.
     fn records(&self) -> Box<dyn HistoryReader + '_>;
 
@@ -32,11 +32,11 @@ pub trait HistoryReader {
     fn record_after(
         &mut self,
         from: &FeedCursor,
-        wants_values: &mut dyn FnMut(&Record) -> bool,
-    ) -> io::Result<Option<(Record, LogOffset)>>;
+        wants_values: &mut dyn FnMut(&RawWalRecord) -> bool,
+    ) -> io::Result<Option<(RawWalRecord, LogOffset)>>;
 }
 
-impl History for LogReader {
+impl ReadableLog for LogReader {
     fn records(&self) -> Box<dyn HistoryReader + '_> {
         Box::new(Self::records(self))
     }
@@ -50,8 +50,8 @@ impl HistoryReader for RecordReader<'_> {
     fn record_after(
         &mut self,
         from: &FeedCursor,
-        wants_values: &mut dyn FnMut(&Record) -> bool,
-    ) -> io::Result<Option<(Record, LogOffset)>> {
+        wants_values: &mut dyn FnMut(&RawWalRecord) -> bool,
+    ) -> io::Result<Option<(RawWalRecord, LogOffset)>> {
         self.read(LogOffset { segment: from.place.0, offset: from.place.1 }, wants_values)
     }
 }

@@ -10,18 +10,18 @@ use kvstore_types::{
 
 use super::{
     applied::AppliedRecord,
-    history::{History, HistoryReader},
+    history::{HistoryReader, ReadableLog},
 };
 use crate::{
     engine::ReadTier,
     log::{
         commit_record::{CommitRecord, KeyChange, NewState, add_values},
-        wal::{Record, RecordId},
+        wal::{RawWalRecord, RecordId},
     },
 };
 
 pub(super) struct FeedPageBuilder<'a> {
-    history: &'a dyn History,
+    history: &'a dyn ReadableLog,
     /// Created on the first read from the log files.
     records: Option<Box<dyn HistoryReader + 'a>>,
     budget_bytes: u64,
@@ -33,7 +33,7 @@ pub(super) struct FeedPageBuilder<'a> {
 
 impl<'a> FeedPageBuilder<'a> {
     pub(super) fn new(
-        history: &'a dyn History,
+        history: &'a dyn ReadableLog,
         budget: &Budget,
         query: &'a FeedQuery,
         tier: ReadTier,
@@ -105,7 +105,7 @@ impl<'a> FeedPageBuilder<'a> {
         let (mut changes, mut indexes, mut scan_result) = (Vec::new(), Vec::new(), Ok(()));
         let (query, reservation, limit) = (self.query, &mut self.reservation, self.budget_bytes);
         // Read the values only after memory has been reserved for them.
-        let mut wants_values = |record: &Record| {
+        let mut wants_values = |record: &RawWalRecord| {
             if !is_next(from, record.id, record.predecessor_incarnation) {
                 return false;
             }
@@ -211,9 +211,9 @@ const fn batch_revision(change: &KeyChange) -> Option<Revision> {
 /// Returns whether a record directly follows a cursor. A cursor within a record carries that
 /// record's incarnation (`run`), and any other cursor carries the incarnation of the previous
 /// record.
-const fn is_next(from: &FeedCursor, id: RecordId, predecessor_run: u64) -> bool {
+const fn is_next(from: &FeedCursor, id: RecordId, predecessor_incarnation: u64) -> bool {
     id.number == from.record + 1
-        && from.run == if from.changes > 0 { id.incarnation } else { predecessor_run }
+        && from.run == if from.changes > 0 { id.incarnation } else { predecessor_incarnation }
 }
 
 /// Returns how many changes of the record after the cursor have already been read.

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::log::{
     commit_record::{KeyChange, NewState},
-    wal::Recovery,
+    wal::WalRecovery,
 };
 
 const STORE: &str = "0123456789abcdef0123456789abcdef";
@@ -50,7 +50,7 @@ fn change(number: u64, batch: u64, value_bytes: usize) -> KeyChange {
 impl FeedHarness {
     fn new(budget: Budget) -> Self {
         let dir = TempDir::new().expect("a directory");
-        let found = Recovery::read(dir.path(), STORE, RecordId::default()).expect("readable");
+        let found = WalRecovery::read(dir.path(), STORE, RecordId::default()).expect("readable");
         let log = WriteAheadLog::open(dir.path(), STORE, &found).expect("a log");
         Self { feed: ChangeFeed::from_wal(STORE, dir.path(), &log, budget), dir, log }
     }
@@ -73,7 +73,7 @@ impl FeedHarness {
     }
 }
 
-fn after(after: FeedCursor, prefix: &str) -> FeedQuery {
+fn query_after(after: FeedCursor, prefix: &str) -> FeedQuery {
     FeedQuery { after, prefix: prefix.into(), limit: 1_000, projection: Projection::Full }
 }
 
@@ -96,26 +96,26 @@ fn lagging_watcher_opens_log_file_once_per_page() {
     (0..200).for_each(|number| harness.commit(vec![change(number, number, 10)]));
     let log = Arc::new(harness.log.reader());
     let feed = ChangeFeed::new(Arc::clone(&log) as _, harness.feed.end(), Budget::default());
-    let page = read(&feed, &after(start, "none"), ReadTier::Disk).expect("readable");
+    let page = read(&feed, &query_after(start, "none"), ReadTier::Disk).expect("readable");
     assert_eq!((page.events.len(), page.next), (0, harness.feed.end()));
     assert_eq!(log.opened.load(Ordering::Relaxed), 1, "number of files opened");
 }
 
-/// Otherwise every watcher would have to read and decode the entire group.
+/// If large groups were not cached, every watcher would have to read and decode the entire group.
 #[test]
 fn large_group_is_read_from_memory() {
     let mut harness = FeedHarness::new(Budget::new(64 * MIB));
     let start = harness.feed.end();
     // Simulate an active watcher, which enables the cache.
-    read(&harness.feed, &after(start, ""), ReadTier::Memory).expect("an empty page");
+    read(&harness.feed, &query_after(start, ""), ReadTier::Memory).expect("an empty page");
     harness.feed.cached_record(1);
     harness.commit_group(5_000, 100);
-    let page = read(&harness.feed, &after(start, "42/"), ReadTier::Memory)
+    let page = read(&harness.feed, &query_after(start, "42/"), ReadTier::Memory)
         .expect("the group should be cached");
     assert_eq!(page.events.len(), 50);
     assert_eq!(
         page,
-        read(&harness.restarted(), &after(start, "42/"), ReadTier::Disk).expect("readable")
+        read(&harness.restarted(), &query_after(start, "42/"), ReadTier::Disk).expect("readable")
     );
 }
 
@@ -125,7 +125,7 @@ fn oversized_group_is_cached_without_values() {
     let start = harness.feed.end();
     harness.feed.cached_record(1);
     harness.commit_group(1_000, 10_000);
-    let full = after(start, "42/");
+    let full = query_after(start, "42/");
     assert!(matches!(read(&harness.feed, &full, ReadTier::Memory), Err(EngineError::WouldBlock)));
     let page = read(&harness.feed, &full, ReadTier::Disk).expect("readable");
     assert!(
@@ -136,7 +136,8 @@ fn oversized_group_is_cached_without_values() {
         read(&harness.feed, &headers, ReadTier::Memory).expect("in memory").events.len(),
         page.events.len()
     );
-    let none = read(&harness.feed, &after(start, "none"), ReadTier::Memory).expect("in memory");
+    let none =
+        read(&harness.feed, &query_after(start, "none"), ReadTier::Memory).expect("in memory");
     assert_eq!((none.events.len(), none.next), (0, harness.feed.end()));
 }
 
@@ -152,7 +153,7 @@ fn pages_from_memory_and_from_files_are_the_same() {
     let restarted = harness.restarted();
     for prefix in ["", "0", "42/", "42/6", "99/", "none"] {
         for limit in [1, 2, 10, 1_000] {
-            let (mut query, mut pages) = (FeedQuery { limit, ..after(start, prefix) }, 0);
+            let (mut query, mut pages) = (FeedQuery { limit, ..query_after(start, prefix) }, 0);
             while query.after != harness.feed.end() {
                 let page = read(&harness.feed, &query, ReadTier::Memory).expect("in memory");
                 assert_eq!(
@@ -186,7 +187,7 @@ fn record_cache_leaves_budget_for_pages() {
         budget.used()
     );
     drop(reserved);
-    let mut query = after(start, "42/");
+    let mut query = query_after(start, "42/");
     while query.after != harness.feed.end() {
         query.after = read(&harness.feed, &query, ReadTier::Disk).expect("readable").next;
     }
@@ -197,8 +198,8 @@ fn waiting_at_five() -> (FeedHarness, Arc<ChangeFeed>, FeedQuery, WatchRegistrat
     let mut harness = FeedHarness::new(Budget::default());
     (0..5).for_each(|number| harness.commit(vec![change(number, number, 10)]));
     let feed = Arc::new(harness.restarted());
-    let query = after(feed.end(), "");
-    let waiting = feed.wait(&query).expect("the watcher should be caught up");
+    let query = query_after(feed.end(), "");
+    let waiting = feed.register_watcher(&query).expect("the watcher should be caught up");
     (harness, feed, query, waiting)
 }
 

@@ -20,7 +20,7 @@ const MATCHES_MAX: usize = 64;
 
 /// Notifies a watcher that a matching change exists.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wakeup {
+pub(crate) struct WatcherWakeup {
     /// Nothing matched up to this cursor.
     pub(crate) after: FeedCursor,
     /// The time at which the watcher may start reading.
@@ -51,7 +51,7 @@ impl MatchingRecords {
 /// The watchers of one prefix.
 #[derive(Default)]
 struct PrefixWatchers {
-    asleep: BTreeMap<u64, oneshot::Sender<Wakeup>>,
+    asleep: BTreeMap<u64, oneshot::Sender<WatcherWakeup>>,
     /// Maps the ID of each watcher that was woken but has not read yet to the record after which it
     /// was woken. Watchers with lower IDs were woken earlier.
     woken: BTreeMap<u64, u64>,
@@ -78,7 +78,7 @@ impl FeedWaiters {
 
     /// Registers a watcher for `prefix` and returns its ID and wakeup channel. After `close`, the
     /// returned channel is already closed.
-    pub(super) fn add(&mut self, prefix: &str) -> (u64, oneshot::Receiver<Wakeup>) {
+    pub(super) fn add(&mut self, prefix: &str) -> (u64, oneshot::Receiver<WatcherWakeup>) {
         let (wake, woken) = oneshot::channel();
         self.last_id += 1;
         if !self.closed {
@@ -156,7 +156,7 @@ impl FeedWaiters {
                     self.next_read_at = Some(read_at + WAKEUP_INTERVAL);
                     woken.insert(id, after.record);
                     // Sending fails only if the watcher is no longer waiting.
-                    let _ = wake.send(Wakeup { after, read_at });
+                    let _ = wake.send(WatcherWakeup { after, read_at });
                 }
             }
         }
@@ -170,7 +170,7 @@ impl FeedWaiters {
             std::mem::take(&mut self.by_length).into_values().flat_map(HashMap::into_values);
         for wake in prefixes.flat_map(|watchers| watchers.asleep.into_values()) {
             // Sending fails only if the watcher is no longer waiting.
-            let _ = wake.send(Wakeup { after, read_at });
+            let _ = wake.send(WatcherWakeup { after, read_at });
         }
         self.woken = 0;
     }

@@ -5,16 +5,16 @@
 //! use LEB128, times take eight bytes, and names and keys have a length prefix.
 //!
 //! ```text
-//! headers   format (1), revision, timestamp, total size of idempotency records,
-//!           then the key, request and meta lists, each preceded by its count
-//! key       tag, key
-//!           if bit 2 of the tag is set: previous revision, expiry (0: none), out-of-line flag
-//!           put: header, media type (empty: none)
-//!           delete: revision
-//! request   tag, idempotency key
-//!           inserted (tag 0): timestamp of the replaced record (0: none), record
-//!           evicted (tag 1): timestamp
-//! meta      name, value
+//! headers      format (1), revision, timestamp, total size of idempotency records,
+//!              then the key, idempotency and meta lists, each preceded by its count
+//! key          tag, key
+//!              if bit 2 of the tag is set: previous revision, expiry (0: none), out-of-line flag
+//!              put: header, media type (empty: none)
+//!              delete: revision
+//! idempotency  tag, idempotency key
+//!              inserted (tag 0): timestamp of the replaced record (0: none), record
+//!              evicted (tag 1): timestamp
+//! meta         name, value
 //! ```
 
 use bytes::Bytes;
@@ -89,12 +89,12 @@ impl CommitRecord {
         let position = decode_position(headers)?;
         let idempotency_bytes = headers.take_varint()?;
         let keys = take_list(headers, KeyChange::decode)?;
-        let requests = take_list(headers, IdempotencyChange::decode)?;
+        let idempotency_changes = take_list(headers, IdempotencyChange::decode)?;
         let meta = take_list(headers, |headers| {
             Ok((text(headers.take_bytes()?)?.to_owned(), headers.take_bytes()?.to_vec()))
         })?;
         if headers.is_empty() {
-            Ok(Self { position, idempotency_bytes, keys, idempotency_changes: requests, meta })
+            Ok(Self { position, idempotency_bytes, keys, idempotency_changes, meta })
         } else {
             Err(DecodeError::TrailingBytes)
         }

@@ -31,7 +31,7 @@ pub struct ClosedSegment {
 pub(super) struct ClosedSegments {
     segments: VecDeque<ClosedSegment>,
     bytes: u64,
-    /// The time from which all records are known to be retained, if known.
+    /// All records written after this time are still in the log. `None` if no such time is known.
     retained_since: Option<SystemTime>,
 }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    reader::{Record, RecordError, SegmentReader, first_number},
+    reader::{RawWalRecord, RecordError, SegmentReader, first_number},
     segment::{self, FIRST_RECORD, SegmentName},
 };
 
@@ -88,8 +88,8 @@ impl RecordReader<'_> {
     pub fn read(
         &mut self,
         position: LogOffset,
-        wants_values: &mut dyn FnMut(&Record) -> bool,
-    ) -> io::Result<Option<(Record, LogOffset)>> {
+        wants_values: &mut dyn FnMut(&RawWalRecord) -> bool,
+    ) -> io::Result<Option<(RawWalRecord, LogOffset)>> {
         if let Some(found) = self.read_at(
             SegmentName::new(&self.log.dir, &self.log.store, position.segment),
             position.offset,
@@ -107,8 +107,8 @@ impl RecordReader<'_> {
         &mut self,
         name: SegmentName,
         offset: u64,
-        wants_values: &mut dyn FnMut(&Record) -> bool,
-    ) -> io::Result<Option<(Record, LogOffset)>> {
+        wants_values: &mut dyn FnMut(&RawWalRecord) -> bool,
+    ) -> io::Result<Option<(RawWalRecord, LogOffset)>> {
         let opened = match self.segment.take() {
             Some((open, mut reader)) if open == name => {
                 reader.seek(offset)?;

@@ -45,8 +45,8 @@ use rustix::{
 pub use self::{
     closed::ClosedSegment,
     log_reader::{LogOffset, LogReader},
-    reader::Record,
-    recovery::Recovery,
+    reader::RawWalRecord,
+    recovery::WalRecovery,
     stats::LogStats,
 };
 use self::{
@@ -104,7 +104,7 @@ pub struct WriteAheadLog {
 
 impl WriteAheadLog {
     /// Opens the log for appending after the recovered records, in a new segment.
-    pub fn open(dir: &Path, store: &str, recovered: &Recovery) -> io::Result<Self> {
+    pub fn open(dir: &Path, store: &str, recovered: &WalRecovery) -> io::Result<Self> {
         create_private_dir(dir)?;
         segment::sync_parent(dir)?;
         let (last, _) = recovered.last();

@@ -31,7 +31,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(4);
 pub(super) struct PreparedSegment {
     pub(super) name: SegmentName,
     pub(super) file: File,
-    /// The end of the zero-filled region.
+    /// The end of the region that is zero-filled or already allocated to records. Zero-filling
+    /// continues from here.
     pub(super) zeros_until: u64,
 }
 

@@ -17,7 +17,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// A raw log record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub struct RawWalRecord {
     pub id: RecordId,
     pub predecessor_incarnation: u64,
     pub entry_headers: Bytes,
@@ -73,7 +73,7 @@ impl SegmentReader {
     }
 
     /// Reads the next record. After a `RecordError`, the reader cannot be used again.
-    pub(super) fn next(&mut self) -> io::Result<Result<Record, RecordError>> {
+    pub(super) fn next(&mut self) -> io::Result<Result<RawWalRecord, RecordError>> {
         self.next_with(&mut |_| true)
     }
 
@@ -92,8 +92,8 @@ impl SegmentReader {
     /// Reads the next record. The values are loaded only if `wants_values` returns `true` for it.
     pub(super) fn next_with(
         &mut self,
-        wants_values: &mut dyn FnMut(&Record) -> bool,
-    ) -> io::Result<Result<Record, RecordError>> {
+        wants_values: &mut dyn FnMut(&RawWalRecord) -> bool,
+    ) -> io::Result<Result<RawWalRecord, RecordError>> {
         let header = match self.header()? {
             Ok(header) => header,
             Err(error) => return Ok(Err(error)),
@@ -104,8 +104,13 @@ impl SegmentReader {
         }
         let entry_headers = self.read_part(u64::from(header.entry_headers_len))?;
         let RecordHeader { id, predecessor_incarnation, values_len, .. } = header;
-        let mut record =
-            Record { id, predecessor_incarnation, entry_headers, values: Bytes::new(), values_len };
+        let mut record = RawWalRecord {
+            id,
+            predecessor_incarnation,
+            entry_headers,
+            values: Bytes::new(),
+            values_len,
+        };
         if crc32c::crc32c(&record.entry_headers) != header.entry_headers_checksum {
             return Ok(Err(RecordError::ChecksumMismatch));
         }

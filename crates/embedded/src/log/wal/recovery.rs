@@ -21,14 +21,14 @@ use bytes::Bytes;
 use kvstore_storage::create_private_dir;
 
 use super::{
-    reader::{Record, RecordError, SegmentReader, first_header, first_number},
+    reader::{RawWalRecord, RecordError, SegmentReader, first_header, first_number},
     record::{ALIGNMENT, HEADER_BYTES, RecordHeader, RecordId},
     segment::{self, FIRST_RECORD, SegmentName},
 };
 
 /// The result of scanning the log for records that the state does not contain yet.
 #[derive(Debug)]
-pub struct Recovery {
+pub struct WalRecovery {
     /// The last record that the state contains.
     applied: RecordId,
     /// The last complete record in sequence, or `applied` if the log has no later record.
@@ -74,7 +74,7 @@ impl std::fmt::Display for CorruptTail {
     }
 }
 
-impl Recovery {
+impl WalRecovery {
     /// Scans the log from the record after `applied`, without modifying any file.
     pub(crate) fn read(dir: &Path, store: &str, applied: RecordId) -> io::Result<Self> {
         let mut names = segment::list(dir, store)?;
@@ -127,7 +127,7 @@ impl Recovery {
     fn read_segment(&mut self, name: SegmentName) -> io::Result<()> {
         let mut reader = SegmentReader::open(&name)?;
         let (mut last, mut replayed_from, mut seen) = (None, None, 0);
-        let (offset, gap, error) = loop {
+        let (offset, sequence_error, error) = loop {
             let at = reader.offset();
             match reader.next()?.map(|record| (record.id.number, self.accept_record(record))) {
                 Ok((number, Ok(()))) => {
@@ -136,7 +136,9 @@ impl Recovery {
                         replayed_from.get_or_insert(at);
                     }
                 }
-                Ok((_, Err(gap))) => break (at, Some(gap), RecordError::NoRecord),
+                Ok((_, Err(sequence_error))) => {
+                    break (at, Some(sequence_error), RecordError::NoRecord);
+                }
                 Err(error) => match self.skip_applied_corruption(&name, at, seen)? {
                     Some(next) => reader = SegmentReader::open_at(&name, next)?,
                     None => break (at, None, error),
@@ -154,8 +156,8 @@ impl Recovery {
         if bytes > 0 {
             let header_problem = if last.is_none() { segment_header_problem(&name)? } else { None };
             let has_later_records =
-                scan.next_record.is_some() || gap.is_some() || header_problem.is_some();
-            let reason = gap.or(header_problem).unwrap_or_else(|| error.to_string());
+                scan.next_record.is_some() || sequence_error.is_some() || header_problem.is_some();
+            let reason = sequence_error.or(header_problem).unwrap_or_else(|| error.to_string());
             self.corruption = Some(CorruptTail {
                 file: name.path.clone(),
                 offset,
@@ -191,9 +193,8 @@ impl Recovery {
     }
 
     /// Accepts the next record if it is the successor of the previous one.
-    fn accept_record(&mut self, record: Record) -> Result<(), String> {
-        let Record { id, predecessor_incarnation: predecessor_run, entry_headers: headers, .. } =
-            record;
+    fn accept_record(&mut self, record: RawWalRecord) -> Result<(), String> {
+        let RawWalRecord { id, predecessor_incarnation, entry_headers: headers, .. } = record;
         if id.number < self.applied.number || id == self.applied {
             return Ok(());
         }
@@ -203,7 +204,7 @@ impl Recovery {
                 id.number, self.last.number
             ));
         }
-        if predecessor_run != self.last.incarnation {
+        if predecessor_incarnation != self.last.incarnation {
             return Err(format!(
                 "record {} does not continue from the previous record, so a log file was replaced",
                 id.number
@@ -230,7 +231,7 @@ impl Recovery {
     /// Calls `apply` for each record that the state does not contain, in order.
     pub(crate) fn replay<E: From<io::Error>>(
         &self,
-        mut apply: impl FnMut(Record) -> Result<(), E>,
+        mut apply: impl FnMut(RawWalRecord) -> Result<(), E>,
     ) -> Result<(), E> {
         for segment in &self.segments {
             let Some(from) = segment.replayed_from else { continue };
@@ -263,7 +264,8 @@ impl Recovery {
         let file = OpenOptions::new().read(true).write(true).open(&name.path)?;
         file.set_len(*end)?;
         // Rewrite the last record before syncing. If the process was killed, the record may exist
-        // only in the page cache, and after a failed sync, another sync would not write it.
+        // only in the page cache. If an earlier sync failed, the kernel may have marked those pages
+        // as clean, so another sync would skip them unless they are written again.
         let mut record = vec![0; usize::try_from(end - last).map_err(io::Error::other)?];
         file.read_exact_at(&mut record, *last)?;
         file.write_all_at(&record, *last)?;

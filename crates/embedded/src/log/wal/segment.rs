@@ -104,7 +104,7 @@ fn checksummed_header(store: &str, number: u64) -> [u8; CHECKSUMMED_BYTES] {
     out
 }
 
-/// The segments in a directory, in their order.
+/// Returns the segments in a directory, sorted by number.
 pub(super) fn list(dir: &Path, store: &str) -> io::Result<Vec<SegmentName>> {
     let files = match fs::read_dir(dir) {
         Ok(files) => files,

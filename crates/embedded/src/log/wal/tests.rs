@@ -39,8 +39,8 @@ impl TestLog {
         self.dir.path().join("wal")
     }
 
-    fn read(&self) -> Recovery {
-        Recovery::read(&self.path(), STORE, RecordId::default()).expect("readable")
+    fn read(&self) -> WalRecovery {
+        WalRecovery::read(&self.path(), STORE, RecordId::default()).expect("readable")
     }
 
     /// Opens the log the way startup does.
@@ -71,7 +71,7 @@ impl TestLog {
 
 /// Replays the log, checks that each record matches what was written, and returns the number of
 /// records.
-fn replayed(recovery: &Recovery) -> u64 {
+fn replayed(recovery: &WalRecovery) -> u64 {
     let mut last = 0;
     let read = recovery.replay(|record| {
         last += 1;
@@ -99,7 +99,7 @@ fn records_replay_in_order_across_restarts() {
         assert_eq!((replayed(&recovery), recovery.last().0.number), (3 * round, 3 * round));
     }
     let later =
-        Recovery::read(&test_log.path(), STORE, test_log.read().last().0).expect("readable");
+        WalRecovery::read(&test_log.path(), STORE, test_log.read().last().0).expect("readable");
     assert_eq!(replayed(&later), 0, "the state already contains every record");
 }
 
@@ -133,7 +133,7 @@ fn full_segment_is_rotated_and_deleted_when_obsolete() {
     drop(log);
     let left = segment::list(&test_log.path(), STORE).expect("a directory");
     assert!(left.len() < before, "{left:?}");
-    let after = Recovery::read(
+    let after = WalRecovery::read(
         &test_log.path(),
         STORE,
         RecordId { number: 4, incarnation: test_log.incarnation_of(4) },
@@ -178,8 +178,9 @@ fn failed_zero_fill_does_not_overwrite_later_records() {
 }
 
 /// Asserts that recovery of a corrupted log either finds all `total` acknowledged records or can
-/// detect the loss. The high-water mark would supply `total`.
-fn assert_complete_or_detected(recovery: &Recovery, total: u64, context: &str) {
+/// detect the loss. Finding fewer than `total` records counts as detection, because a real startup
+/// learns `total` from the high-water mark.
+fn assert_complete_or_detected(recovery: &WalRecovery, total: u64, context: &str) {
     let last = replayed(recovery);
     assert_eq!(last, recovery.last().0.number, "{context}");
     let is_detected = last < total
@@ -286,7 +287,8 @@ fn missing_or_foreign_segments_are_detected() {
     let names = segment::list(&test_log.path(), STORE).expect("a directory");
     let [first, second, third, last] = &names[..] else { panic!("{names:?}") };
     let other = TestLog::new();
-    let foreign = Recovery::read(&other.path(), "another", RecordId::default()).expect("readable");
+    let foreign =
+        WalRecovery::read(&other.path(), "another", RecordId::default()).expect("readable");
     WriteAheadLog::open(&other.path(), "another", &foreign)
         .expect("a log")
         .append(b"x", std::iter::empty())
@@ -316,7 +318,7 @@ fn missing_or_foreign_segments_are_detected() {
 
 /// A corruption of the log files. Indexes and offsets wrap around to fit the actual files.
 #[derive(Debug, Clone)]
-enum Corruption {
+enum WalCorruption {
     Flip { file: usize, place: usize, mask: u8 },
     Truncate { file: usize, length: usize },
     Zeros { file: usize, from: usize, length: usize },
@@ -325,29 +327,29 @@ enum Corruption {
     Remove(usize),
 }
 
-fn any_corruption() -> impl Strategy<Value = Corruption> {
+fn any_corruption() -> impl Strategy<Value = WalCorruption> {
     let (file, place) = (any::<usize>(), any::<usize>());
     let length = 0..600_usize;
     prop_oneof![
-        (file, place, 1..=u8::MAX).prop_map(|(file, place, mask)| Corruption::Flip {
+        (file, place, 1..=u8::MAX).prop_map(|(file, place, mask)| WalCorruption::Flip {
             file,
             place,
             mask
         }),
-        (file, place).prop_map(|(file, length)| Corruption::Truncate { file, length }),
-        (file, place, length.clone()).prop_map(|(file, from, length)| Corruption::Zeros {
+        (file, place).prop_map(|(file, length)| WalCorruption::Truncate { file, length }),
+        (file, place, length.clone()).prop_map(|(file, from, length)| WalCorruption::Zeros {
             file,
             from,
             length
         }),
         (file, place, length, (file, place))
-            .prop_map(|(file, from, length, to)| Corruption::Copy { file, from, length, to }),
-        (file, file).prop_map(|(one, other)| Corruption::Swap(one, other)),
-        file.prop_map(Corruption::Remove),
+            .prop_map(|(file, from, length, to)| WalCorruption::Copy { file, from, length, to }),
+        (file, file).prop_map(|(one, other)| WalCorruption::Swap(one, other)),
+        file.prop_map(WalCorruption::Remove),
     ]
 }
 
-impl Corruption {
+impl WalCorruption {
     fn apply(&self, files: &mut [Vec<u8>]) {
         let count = files.len();
         match *self {

@@ -6,7 +6,7 @@ use kvstore_types::Key;
 use super::IntegrityCheck;
 use crate::{
     rocksdb::column_families::ENTRIES,
-    storage_engine::layout::{EntryRecord, Placement},
+    storage_engine::layout::{EntryRecord, ValuePlacement},
 };
 
 impl IntegrityCheck<'_> {
@@ -23,8 +23,9 @@ impl IntegrityCheck<'_> {
             Err(error) => return self.finding(ENTRIES, Some(key), error.to_string()),
         };
         self.check_revision(ENTRIES, key, header.revision);
-        let placement = if inline.is_some() { Placement::Inline } else { Placement::OutOfLine };
-        if placement != Placement::of(header.value_len) {
+        let placement =
+            if inline.is_some() { ValuePlacement::Inline } else { ValuePlacement::OutOfLine };
+        if placement != ValuePlacement::of(header.value_len) {
             let message = format!(
                 "its value of {} bytes does not lie where one of that length does",
                 header.value_len
@@ -51,7 +52,7 @@ impl IntegrityCheck<'_> {
             );
             self.finding(ENTRIES, Some(key), message);
         }
-        self.out_of_line += u64::from(placement == Placement::OutOfLine);
+        self.out_of_line += u64::from(placement == ValuePlacement::OutOfLine);
         self.expiring += u64::from(header.expires_at.is_some());
     }
 }

@@ -5,45 +5,47 @@ use kvstore_types::{IdempotencyKey, IdempotencyRecord};
 
 use super::{IntegrityCheck, read_options};
 use crate::{
-    rocksdb::column_families::REQUESTS,
+    rocksdb::column_families::IDEMPOTENCY,
     storage_engine::layout::{
-        QUEUE_PREFIX, RECORD_PREFIX, idempotency_record_key, parse_queue_key, queue_key,
+        IDEMPOTENCY_RECORD_PREFIX, QUEUE_PREFIX, idempotency_record_key, parse_queue_key, queue_key,
     },
 };
 
 impl IntegrityCheck<'_> {
     pub(super) fn check_idempotency_records(&mut self) {
-        self.walk(REQUESTS, &mut |check, key, value| match key.split_first() {
-            Some((&RECORD_PREFIX, name)) => check.check_idempotency_record(key, name, value),
+        self.walk(IDEMPOTENCY, &mut |check, key, value| match key.split_first() {
+            Some((&IDEMPOTENCY_RECORD_PREFIX, name)) => {
+                check.check_idempotency_record(key, name, value)
+            }
             Some((&QUEUE_PREFIX, rest)) => check.check_queue_entry(key, rest, value),
-            _ => check.finding(REQUESTS, Some(key), "this version knows no such record"),
+            _ => check.finding(IDEMPOTENCY, Some(key), "this version knows no such record"),
         });
     }
 
     fn check_idempotency_record(&mut self, key: &[u8], name: &[u8], stored: &[u8]) {
         let name = std::str::from_utf8(name).ok().filter(|name| IdempotencyKey::new(name).is_ok());
         let Some(name) = name else {
-            return self.finding(REQUESTS, Some(key), "its key is not an idempotency key");
+            return self.finding(IDEMPOTENCY, Some(key), "its key is not an idempotency key");
         };
         let record = match IdempotencyRecord::decode(stored) {
             Ok(record) => record,
-            Err(error) => return self.finding(REQUESTS, Some(key), error.to_string()),
+            Err(error) => return self.finding(IDEMPOTENCY, Some(key), error.to_string()),
         };
-        self.check_revision(REQUESTS, key, record.revision);
+        self.check_revision(IDEMPOTENCY, key, record.revision);
         if record.stamp > self.limit.stamp {
             let (stamp, last) = (record.stamp.as_micros(), self.limit.stamp.as_micros());
             self.finding(
-                REQUESTS,
+                IDEMPOTENCY,
                 Some(key),
                 format!("it has stamp {stamp}, and the store's last is {last}"),
             );
         }
-        let Some(requests) = self.column_family(REQUESTS) else { return };
+        let Some(requests) = self.column_family(IDEMPOTENCY) else { return };
         if let Ok(None) =
             self.db.get_pinned_cf_opt(requests, queue_key(record.stamp, name), &read_options())
         {
             self.finding(
-                REQUESTS,
+                IDEMPOTENCY,
                 Some(key),
                 "it is not queued for its end, so it would be kept for ever",
             );
@@ -52,16 +54,16 @@ impl IntegrityCheck<'_> {
 
     fn check_queue_entry(&mut self, key: &[u8], rest: &[u8], value: &[u8]) {
         let Some((stamp, name)) = parse_queue_key(rest) else {
-            return self.finding(REQUESTS, Some(key), "its key is not that of the queue");
+            return self.finding(IDEMPOTENCY, Some(key), "its key is not that of the queue");
         };
         if value.len() != 4 && !(self.is_format_1 && value.is_empty()) {
             self.finding(
-                REQUESTS,
+                IDEMPOTENCY,
                 Some(key),
                 format!("the record holds {} bytes and should hold 4", value.len()),
             );
         }
-        let Some(requests) = self.column_family(REQUESTS) else { return };
+        let Some(requests) = self.column_family(IDEMPOTENCY) else { return };
         // An unreadable record has already been reported.
         let Ok(stored) =
             self.db.get_pinned_cf_opt(requests, idempotency_record_key(name), &read_options())
@@ -69,12 +71,14 @@ impl IntegrityCheck<'_> {
             return;
         };
         match stored.map(|stored| IdempotencyRecord::decode(&stored)) {
-            None => self.finding(REQUESTS, Some(key), "the queue names a record that is not there"),
+            None => {
+                self.finding(IDEMPOTENCY, Some(key), "the queue names a record that is not there")
+            }
             // The record may be newer than its queue entry, because a key can be reused after its
             // record has expired.
             Some(Ok(record)) if record.stamp < stamp => {
                 self.finding(
-                    REQUESTS,
+                    IDEMPOTENCY,
                     Some(key),
                     "the queue names a record that is not there; the key has an earlier one",
                 );

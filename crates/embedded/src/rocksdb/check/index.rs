@@ -6,7 +6,9 @@ use kvstore_types::Key;
 use super::{IntegrityCheck, OwningEntry, read_options};
 use crate::{
     rocksdb::column_families::{ENTRIES, EXPIRY},
-    storage_engine::layout::{EntryRecord, Placement, decode_expiry, expiry_key, parse_expiry_key},
+    storage_engine::layout::{
+        EntryRecord, ValuePlacement, decode_expiry, expiry_key, parse_expiry_key,
+    },
 };
 
 impl IntegrityCheck<'_> {
@@ -44,7 +46,9 @@ impl IntegrityCheck<'_> {
             OwningEntry::Found(header)
                 if header.revision == revision && header.expires_at == Some(at) =>
             {
-                if placement.is_ok_and(|placement| placement != Placement::of(header.value_len)) {
+                if placement
+                    .is_ok_and(|placement| placement != ValuePlacement::of(header.value_len))
+                {
                     self.finding(
                         EXPIRY,
                         Some(key.as_bytes()),

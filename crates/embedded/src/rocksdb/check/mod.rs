@@ -2,9 +2,10 @@
 //! rules in `layout.rs` and against related records in other column families. It modifies nothing
 //! and continues after finding corruption.
 //!
-//! For a two-way relationship, such as an entry and its value, the check counts one side and looks
-//! up from the other. It does lookups in both directions only if the counts differ, so an intact
-//! store is read just once.
+//! Some records come in pairs, such as an entry and its out-of-line value. The check counts the
+//! entries that need such a value, and looks up the entry of each value that it finds. Only if the
+//! counts differ does it also look up the value of each entry, so an intact store is read just
+//! once.
 //!
 //! The filter blocks of SST files are not checked, because corruption there affects only
 //! performance.
@@ -17,7 +18,9 @@ mod walk;
 
 use std::path::Path;
 
-use kvstore_storage::{CheckObserver, CheckProgress, CheckSummary, Finding, OpenError, Position};
+use kvstore_storage::{
+    CheckFinding, CheckObserver, CheckProgress, CheckSummary, OpenError, Position,
+};
 use kvstore_types::{Header, Key, Revision, Timestamp};
 use rocksdb::{ColumnFamily, DB, Options, ReadOptions};
 
@@ -111,7 +114,7 @@ fn check_cluster_log(
         Ok(entries) => summary.items += entries,
         Err(error) => {
             summary.findings += 1;
-            observer.finding(Finding {
+            observer.finding(CheckFinding {
                 location: "the cluster's log".into(),
                 key: None,
                 description: error.to_string(),
@@ -151,7 +154,7 @@ fn check_database_against_mark(
             summary.findings = 1;
             let message =
                 format!("it can't be opened, so nothing in it was read: {}", reason(error));
-            observer.finding(Finding {
+            observer.finding(CheckFinding {
                 location: format!("the database {}", path.display()),
                 key: None,
                 description: message,
@@ -215,7 +218,7 @@ enum OwningEntry {
 impl<'a> IntegrityCheck<'a> {
     fn finding(&mut self, location: &str, key: Option<&[u8]>, message: impl Into<String>) {
         self.summary.findings += 1;
-        self.observer.finding(Finding {
+        self.observer.finding(CheckFinding {
             location: location.into(),
             key: key.map(<[u8]>::to_vec),
             description: message.into(),

@@ -6,7 +6,7 @@ use kvstore_types::Key;
 use super::{IntegrityCheck, OwningEntry, read_options};
 use crate::{
     rocksdb::column_families::{ENTRIES, VALUES},
-    storage_engine::layout::{EntryRecord, Placement, parse_value_key, value_key},
+    storage_engine::layout::{EntryRecord, ValuePlacement, parse_value_key, value_key},
 };
 
 impl IntegrityCheck<'_> {
@@ -47,7 +47,7 @@ impl IntegrityCheck<'_> {
             }
             OwningEntry::Found(header)
                 if header.revision != revision
-                    || Placement::of(header.value_len) == Placement::Inline =>
+                    || ValuePlacement::of(header.value_len) == ValuePlacement::Inline =>
             {
                 let message = format!(
                     "a value of revision {revision} belongs to no entry: the key has revision {}",

@@ -6,11 +6,11 @@ use rocksdb::DBRawIterator;
 
 use super::{IntegrityCheck, read_options};
 
-type Visit<'v, 'a> = &'v mut dyn FnMut(&mut IntegrityCheck<'a>, &[u8], &[u8]);
+type RowVisitor<'v, 'a> = &'v mut dyn FnMut(&mut IntegrityCheck<'a>, &[u8], &[u8]);
 
 impl<'a> IntegrityCheck<'a> {
     /// Visits and counts each record in order, and reports unreadable ranges.
-    pub(super) fn walk(&mut self, column_family: &'static str, visit: Visit<'_, 'a>) {
+    pub(super) fn walk(&mut self, column_family: &'static str, visit: RowVisitor<'_, 'a>) {
         let mut read_errors = Vec::new();
         self.for_each_record(column_family, &mut read_errors, &mut |check, key, value| {
             check.summary.items += 1;
@@ -32,7 +32,7 @@ impl<'a> IntegrityCheck<'a> {
     }
 
     /// Visits each record again, without counting it or reporting unreadable ranges a second time.
-    pub(super) fn walk_again(&mut self, column_family: &'static str, visit: Visit<'_, 'a>) {
+    pub(super) fn walk_again(&mut self, column_family: &'static str, visit: RowVisitor<'_, 'a>) {
         self.for_each_record(column_family, &mut Vec::new(), visit);
     }
 
@@ -40,7 +40,7 @@ impl<'a> IntegrityCheck<'a> {
         &mut self,
         column_family: &'static str,
         read_errors: &mut Vec<(Option<Vec<u8>>, String)>,
-        visit: Visit<'_, 'a>,
+        visit: RowVisitor<'_, 'a>,
     ) {
         let file_start_keys = self.file_start_keys(column_family);
         let Some(mut records) = self.iterator(column_family) else { return };

@@ -83,7 +83,7 @@ struct LogScanner {
     offset: u64,
     /// The first bytes of the record that is being parsed.
     batch_header: Option<Vec<u8>>,
-    /// Set from a corrupt byte until the end of its block.
+    /// Whether a corrupt byte has been found in the current block.
     is_after_corruption: bool,
     recovered: u64,
     max_plausible_sequence: u64,

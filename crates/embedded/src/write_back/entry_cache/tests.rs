@@ -31,7 +31,7 @@ impl StripeLock for LoomMutex<u64> {
 }
 
 /// A model of one key, with its value in the storage engine and its cached value and write number.
-struct Model {
+struct CachedKeyModel {
     gate: FillGate<LoomMutex<u64>>,
     engine: AtomicUsize,
     cache: LoomMutex<Option<(usize, usize)>>,
@@ -39,7 +39,7 @@ struct Model {
     written: AtomicUsize,
 }
 
-impl Model {
+impl CachedKeyModel {
     fn new(value: usize) -> Self {
         Self {
             gate: FillGate::new(1),
@@ -90,7 +90,7 @@ impl Model {
 #[test]
 fn reads_are_monotonic_during_fill_write_and_write_back() {
     model(|| {
-        let state = Arc::new(Model::new(1));
+        let state = Arc::new(CachedKeyModel::new(1));
         let writer = {
             let state = Arc::clone(&state);
             thread::spawn(move || {
@@ -116,7 +116,7 @@ fn reads_are_monotonic_during_fill_write_and_write_back() {
 #[test]
 fn dirty_entry_is_not_evicted() {
     model(|| {
-        let state = Arc::new(Model::new(1));
+        let state = Arc::new(CachedKeyModel::new(1));
         let evicter = {
             let state = Arc::clone(&state);
             thread::spawn(move || {
@@ -136,7 +136,7 @@ fn dirty_entry_is_not_evicted() {
 #[test]
 fn fill_of_old_generation_does_not_affect_new_one() {
     model(|| {
-        let generations = Arc::new([Model::new(1), Model::new(5)]);
+        let generations = Arc::new([CachedKeyModel::new(1), CachedKeyModel::new(5)]);
         let current = Arc::new(AtomicUsize::new(0));
         let filler = {
             let (generations, current) = (Arc::clone(&generations), Arc::clone(&current));
@@ -159,7 +159,7 @@ fn fill_of_old_generation_does_not_affect_new_one() {
 #[should_panic(expected = "a slow fill cached a stale value")]
 fn loom_detects_stale_fill_without_second_check() {
     model(|| {
-        let state = Arc::new(Model::new(1));
+        let state = Arc::new(CachedKeyModel::new(1));
         let writer = {
             let state = Arc::clone(&state);
             thread::spawn(move || state.write(2))
@@ -233,14 +233,14 @@ fn dirty_entries_stay_pinned_beyond_capacity() {
         write(&cache, key, number, &value);
     }
     for key in keys("read").take(5_000) {
-        let Ok(Lookup::Miss(ticket)) = cache.find(&key, ReadTier::Disk) else {
+        let Ok(EntryCacheLookup::Miss(ticket)) = cache.find(&key, ReadTier::Disk) else {
             panic!("the key should not be cached")
         };
         cache.fill(&ticket, &key, header(0), &value);
     }
     let cached = unwritten
         .iter()
-        .filter(|key| matches!(cache.find(key, ReadTier::Cache), Ok(Lookup::Hit(_))))
+        .filter(|key| matches!(cache.find(key, ReadTier::Cache), Ok(EntryCacheLookup::Hit(_))))
         .count();
     assert_eq!(cached, unwritten.len());
     written.store(unwritten.len() as u64, Ordering::Release);
@@ -263,13 +263,15 @@ fn changes_of_one_record_become_visible_atomically() {
     );
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
-            cache.find(&one, ReadTier::Disk).is_ok_and(|found| matches!(found, Lookup::Hit(_)))
+            cache
+                .find(&one, ReadTier::Disk)
+                .is_ok_and(|found| matches!(found, EntryCacheLookup::Hit(_)))
         });
         pending_write.put(&other, Some((header(1), &value)));
         drop(pending_write);
         assert!(reader.join().unwrap(), "the read should succeed once the write has finished");
     });
-    assert!(matches!(cache.find(&other, ReadTier::Cache), Ok(Lookup::Hit(_))));
+    assert!(matches!(cache.find(&other, ReadTier::Cache), Ok(EntryCacheLookup::Hit(_))));
 }
 
 #[test]

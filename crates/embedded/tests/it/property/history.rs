@@ -16,7 +16,7 @@ use proptest::prelude::*;
 
 /// One step of a history.
 #[derive(Debug, Clone)]
-pub(super) enum Op {
+pub(super) enum HistoryStep {
     Batch(WriteSpec),
     Read(usize, Projection),
     ReadMany(Vec<usize>),
@@ -165,16 +165,16 @@ fn scan_spec() -> impl Strategy<Value = ScanSpec> {
     )
 }
 
-pub(super) fn op() -> impl Strategy<Value = Op> {
+pub(super) fn op() -> impl Strategy<Value = HistoryStep> {
     prop_oneof![
-        12 => write().prop_map(Op::Batch),
-        5 => (a_key(), projection()).prop_map(|(key, projection)| Op::Read(key, projection)),
-        2 => prop::collection::vec(a_key(), 0..8).prop_map(Op::ReadMany),
-        5 => scan_spec().prop_map(Op::RangeQuery),
-        2 => (0..15_000_000_i64).prop_map(Op::Clock),
-        1 => (-20_000_000..0_i64).prop_map(Op::Clock),
-        1 => Just(Op::Clock(13 * 3600 * 1_000_000)),
-        1 => Just(Op::Reopen),
+        12 => write().prop_map(HistoryStep::Batch),
+        5 => (a_key(), projection()).prop_map(|(key, projection)| HistoryStep::Read(key, projection)),
+        2 => prop::collection::vec(a_key(), 0..8).prop_map(HistoryStep::ReadMany),
+        5 => scan_spec().prop_map(HistoryStep::RangeQuery),
+        2 => (0..15_000_000_i64).prop_map(HistoryStep::Clock),
+        1 => (-20_000_000..0_i64).prop_map(HistoryStep::Clock),
+        1 => Just(HistoryStep::Clock(13 * 3600 * 1_000_000)),
+        1 => Just(HistoryStep::Reopen),
     ]
 }
 

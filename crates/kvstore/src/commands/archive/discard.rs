@@ -8,7 +8,7 @@ use kvstore_objects::ArchiveLocation;
 use serde_json::json;
 
 use crate::{
-    error::Fatal,
+    error::FatalError,
     exit::Exit,
     serve::archive,
     terminal::{
@@ -23,7 +23,7 @@ use crate::{
 /// Objects that other histories need are kept. A running server stops reporting the history within
 /// a minute.
 #[derive(Debug, Args)]
-pub(super) struct Discard {
+pub(super) struct ArchiveDiscardCommand {
     /// Archive location: `s3://BUCKET/PATH` or a directory
     #[arg(env = "KVSTORE_ARCHIVE")]
     location: ArchiveLocation,
@@ -40,11 +40,12 @@ pub(super) struct Discard {
     output: OutputArgs,
 }
 
-impl Discard {
+impl ArchiveDiscardCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let (archive, history) = (archive::open_for_reading(&self.location)?, self.history);
-        let plan =
-            kvstore_archive::DiscardPlan::plan(&archive, history).await.map_err(Fatal::from)?;
+        let plan = kvstore_archive::DiscardPlan::plan(&archive, history)
+            .await
+            .map_err(FatalError::from)?;
         let writes = match plan.revisions {
             Some((first, last)) => {
                 format!("is the only one that contains revisions {first} to {last}")
@@ -56,8 +57,8 @@ impl Discard {
             format_time(plan.last_upload)
         );
         if plan.is_newest {
-            let check = "Check that the server's health response reports a missing_writes problem \
-                for this history";
+            let check = "Discard it only if the server's health response reports a missing_writes \
+                problem for this history";
             writeln!(
                 io::stderr(),
                 "warning: history {history} is the most recently written one, so it may belong to \
@@ -73,7 +74,7 @@ impl Discard {
             writeln!(io::stdout(), "nothing was deleted")?;
             return Ok(Exit::Ok);
         }
-        let objects = plan.apply(&archive).await.map_err(Fatal::from)?;
+        let objects = plan.apply(&archive).await.map_err(FatalError::from)?;
         if self.output.is_json() {
             output::print_json_line(
                 &json!({"history": history.to_string(), "deleted_objects": objects}),

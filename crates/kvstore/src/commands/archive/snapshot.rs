@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
-    client_args::server::{Server, explain},
+    client_args::server::{ServerArgs, explain},
     exit::Exit,
     terminal::output::{self, OutputArgs},
 };
@@ -28,9 +28,9 @@ const BLOCKING_PROBLEMS: [&str; 2] = ["snapshot", "upload"];
 /// failing for `--timeout` seconds, the command fails, but the server continues to retry. In a
 /// cluster, set `--url` to the leader.
 #[derive(Debug, Args)]
-pub(super) struct Snapshot {
+pub(super) struct ArchiveSnapshotCommand {
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 
     #[command(flatten)]
     output: OutputArgs,
@@ -39,27 +39,27 @@ pub(super) struct Snapshot {
 /// The fields of `archive` in the health response that this command needs.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct ArchiveHealth {
+struct ArchiveSnapshotHealth {
     last_snapshot_at: Option<String>,
     snapshot_requested: bool,
     problem: Option<String>,
     problem_kinds: Vec<String>,
 }
 
-impl Snapshot {
+impl ArchiveSnapshotCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
         let previous = archive_health(&client).await?.last_snapshot_at;
         client.request_archive_snapshot().await.map_err(explain)?;
-        let mut unblocked_at = Instant::now();
+        let mut last_seen_unblocked = Instant::now();
         let health = loop {
             let health = archive_health(&client).await?;
             if !health.snapshot_requested {
                 break health;
             }
             if !health.problem_kinds.iter().any(|kind| BLOCKING_PROBLEMS.contains(&kind.as_str())) {
-                unblocked_at = Instant::now();
-            } else if unblocked_at.elapsed() >= self.server.timeout() {
+                last_seen_unblocked = Instant::now();
+            } else if last_seen_unblocked.elapsed() >= self.server.timeout() {
                 let problem = health.problem.unwrap_or_default();
                 bail!("the snapshot is failing, and the server will keep retrying it: {problem}");
             }
@@ -82,7 +82,11 @@ impl Snapshot {
 }
 
 /// Returns empty fields if the node does not write an archive.
-async fn archive_health(client: &Client) -> anyhow::Result<ArchiveHealth> {
+async fn archive_health(client: &Client) -> anyhow::Result<ArchiveSnapshotHealth> {
     let document = client.health().await.map_err(explain)?.document;
-    Ok(document.get("archive").map(ArchiveHealth::deserialize).transpose()?.unwrap_or_default())
+    Ok(document
+        .get("archive")
+        .map(ArchiveSnapshotHealth::deserialize)
+        .transpose()?
+        .unwrap_or_default())
 }

@@ -9,7 +9,7 @@ use kvstore_transfer::escape_for_terminal;
 use serde_json::{Value, json};
 
 use crate::{
-    error::Fatal,
+    error::FatalError,
     exit::Exit,
     serve::archive,
     terminal::output::{self, OutputArgs, counted},
@@ -20,7 +20,7 @@ use crate::{
 /// This command reads only listings and manifests, and does not need a running server. To detect
 /// corrupt objects, use `kvstore check`.
 #[derive(Debug, Args)]
-pub(super) struct Status {
+pub(super) struct ArchiveStatusCommand {
     /// Archive location: `s3://BUCKET/PATH` or a directory
     #[arg(env = "KVSTORE_ARCHIVE")]
     location: ArchiveLocation,
@@ -29,10 +29,11 @@ pub(super) struct Status {
     output: OutputArgs,
 }
 
-impl Status {
+impl ArchiveStatusCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let histories =
-            overview(&archive::open_for_reading(&self.location)?).await.map_err(Fatal::from)?;
+        let histories = overview(&archive::open_for_reading(&self.location)?)
+            .await
+            .map_err(FatalError::from)?;
         if self.output.is_json() {
             output::print_json_line(
                 &json!({"location": self.location.to_string(), "histories": histories.iter().map(to_json).collect::<Vec<_>>()}),

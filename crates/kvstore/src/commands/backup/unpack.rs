@@ -13,7 +13,7 @@ use kvstore_types::{
 };
 use tar::{Archive, Entries, Entry};
 
-use crate::{error::Fatal, exit::Exit};
+use crate::{error::FatalError, exit::Exit};
 
 /// A progress update, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,28 +27,29 @@ pub(super) fn unpack(
     archive: impl Read,
     dir: &Path,
     on_progress: &mut dyn FnMut(UnpackProgress),
-) -> Result<Manifest, Fatal> {
+) -> Result<Manifest, FatalError> {
     let mut archive = Archive::new(archive);
     // Do not parse extended headers, because their length is unbounded and backups never contain
     // them.
     let entries = archive.entries().map_err(interrupted)?.raw(true);
-    let mut unpacker = Unpacker { entries, dir, sums: Sums::default() };
-    let manifest_bytes = unpacker.metadata_file(MANIFEST)?;
+    let mut unpacker = BackupUnpacker { entries, dir, sums: Sums::default() };
+    let manifest_bytes = unpacker.unpack_metadata_file(MANIFEST)?;
     let manifest = Manifest::parse(&manifest_bytes).map_err(|error| match error {
         BackupFormatError::Damaged(_) => corrupt(error.to_string()),
-        error => {
-            Fatal::new(Exit::DataDir, format!("cannot use the backup sent by the server: {error}"))
-        }
+        error => FatalError::new(
+            Exit::DataDir,
+            format!("cannot use the backup sent by the server: {error}"),
+        ),
     })?;
     on_progress(UnpackProgress::Total(manifest.bytes()));
     let database_dir = dir.join(FOLDER);
     fs::create_dir(&database_dir).map_err(|error| write_error(&database_dir, &error))?;
     for file in &manifest.files {
-        unpacker.file(&file.path(), file.bytes, on_progress)?;
+        unpacker.unpack_file(&file.path(), file.bytes, on_progress)?;
     }
     let received = unpacker.sums.clone();
-    let sent =
-        Sums::parse(&unpacker.metadata_file(SUMS)?).map_err(|error| corrupt(error.to_string()))?;
+    let sent = Sums::parse(&unpacker.unpack_metadata_file(SUMS)?)
+        .map_err(|error| corrupt(error.to_string()))?;
     for path in manifest.files.iter().map(|file| file.path()).chain([MANIFEST.to_owned()]) {
         if sent.get(&path).is_none() || sent.get(&path) != received.get(&path) {
             return Err(corrupt(format!(
@@ -62,15 +63,15 @@ pub(super) fn unpack(
     }
 }
 
-struct Unpacker<'a, R: Read> {
+struct BackupUnpacker<'a, R: Read> {
     entries: Entries<'a, R>,
     dir: &'a Path,
     sums: Sums,
 }
 
-impl<'a, R: Read> Unpacker<'a, R> {
+impl<'a, R: Read> BackupUnpacker<'a, R> {
     /// Returns the next entry, which must be a regular file named `path`.
-    fn next(&mut self, path: &str) -> Result<Entry<'a, R>, Fatal> {
+    fn next(&mut self, path: &str) -> Result<Entry<'a, R>, FatalError> {
         let entry = match self.entries.next() {
             Some(entry) => entry.map_err(interrupted)?,
             None => return Err(interrupted(io::ErrorKind::UnexpectedEof.into())),
@@ -84,7 +85,7 @@ impl<'a, R: Read> Unpacker<'a, R> {
 
     /// Reads a metadata file (the manifest or the checksums), writes it to disk and returns its
     /// contents.
-    fn metadata_file(&mut self, path: &str) -> Result<Vec<u8>, Fatal> {
+    fn unpack_metadata_file(&mut self, path: &str) -> Result<Vec<u8>, FatalError> {
         let mut entry = self.next(path)?;
         if entry.size() > BACKUP_LIST_BYTES_MAX {
             return Err(corrupt(format!(
@@ -104,12 +105,12 @@ impl<'a, R: Read> Unpacker<'a, R> {
         Ok(bytes)
     }
 
-    fn file(
+    fn unpack_file(
         &mut self,
         path: &str,
         bytes: u64,
         on_progress: &mut dyn FnMut(UnpackProgress),
-    ) -> Result<(), Fatal> {
+    ) -> Result<(), FatalError> {
         let mut entry = self.next(path)?;
         if entry.size() != bytes {
             return Err(corrupt(format!(
@@ -139,8 +140,8 @@ impl<'a, R: Read> Unpacker<'a, R> {
     }
 }
 
-fn interrupted(error: io::Error) -> Fatal {
-    Fatal::new(
+fn interrupted(error: io::Error) -> FatalError {
+    FatalError::new(
         Exit::Error,
         format!(
             "the backup was interrupted ({error}); the partial backup was removed. Check the \
@@ -149,8 +150,8 @@ fn interrupted(error: io::Error) -> Fatal {
     )
 }
 
-fn corrupt(reason: String) -> Fatal {
-    Fatal::new(
+fn corrupt(reason: String) -> FatalError {
+    FatalError::new(
         Exit::Corrupt,
         format!(
             "the downloaded backup is corrupt: {reason}; the partial backup was removed. Try \
@@ -159,8 +160,8 @@ fn corrupt(reason: String) -> Fatal {
     )
 }
 
-fn write_error(path: &Path, error: &io::Error) -> Fatal {
-    Fatal::new(
+fn write_error(path: &Path, error: &io::Error) -> FatalError {
+    FatalError::new(
         Exit::DataDir,
         format!("cannot write {}: {error}; the partial backup was removed", path.display()),
     )

@@ -20,7 +20,7 @@ const EXACT_TERMS: u64 = 10_000;
 /// How the benchmark chooses which record to access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Distribution {
+pub(super) enum RecordDistribution {
     /// A few popular records, scattered across the key range, get most accesses
     Zipfian,
     /// Every record is equally likely to be accessed
@@ -29,7 +29,7 @@ pub(super) enum Distribution {
     Latest,
 }
 
-impl Distribution {
+impl RecordDistribution {
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Zipfian => "zipfian",
@@ -42,11 +42,11 @@ impl Distribution {
 #[derive(Debug, Clone)]
 pub(super) struct KeyChooser {
     records: u64,
-    sampler: Sampler,
+    sampler: RecordSampler,
 }
 
 #[derive(Debug, Clone)]
-enum Sampler {
+enum RecordSampler {
     Scrambled(Zipfian),
     Uniform,
     Latest(Zipfian),
@@ -54,12 +54,12 @@ enum Sampler {
 
 impl KeyChooser {
     /// Creates a chooser for the given number of records. Zero is treated as one.
-    pub(super) fn new(distribution: Distribution, records: u64) -> Self {
+    pub(super) fn new(distribution: RecordDistribution, records: u64) -> Self {
         let records = records.max(1);
         let sampler = match distribution {
-            Distribution::Zipfian => Sampler::Scrambled(Zipfian::new(SCRAMBLED_ITEMS)),
-            Distribution::Uniform => Sampler::Uniform,
-            Distribution::Latest => Sampler::Latest(Zipfian::new(records)),
+            RecordDistribution::Zipfian => RecordSampler::Scrambled(Zipfian::new(SCRAMBLED_ITEMS)),
+            RecordDistribution::Uniform => RecordSampler::Uniform,
+            RecordDistribution::Latest => RecordSampler::Latest(Zipfian::new(records)),
         };
         Self { records, sampler }
     }
@@ -68,9 +68,9 @@ impl KeyChooser {
     /// inserted during the benchmark.
     pub(super) fn draw(&self, count: u64, random: &mut impl Rng) -> u64 {
         match &self.sampler {
-            Sampler::Scrambled(zipfian) => scramble(zipfian.draw(random)) % self.records,
-            Sampler::Uniform => random.random_range(0..self.records),
-            Sampler::Latest(zipfian) => count.max(self.records) - 1 - zipfian.draw(random),
+            RecordSampler::Scrambled(zipfian) => scramble(zipfian.draw(random)) % self.records,
+            RecordSampler::Uniform => random.random_range(0..self.records),
+            RecordSampler::Latest(zipfian) => count.max(self.records) - 1 - zipfian.draw(random),
         }
     }
 }
@@ -140,7 +140,7 @@ mod tests {
     const RECORDS: u64 = 1_000;
     const DRAWS: usize = 200_000;
 
-    fn drawn(distribution: Distribution, count: u64, seed: u64) -> Vec<u64> {
+    fn drawn(distribution: RecordDistribution, count: u64, seed: u64) -> Vec<u64> {
         let chooser = KeyChooser::new(distribution, RECORDS);
         let mut random = StdRng::seed_from_u64(seed);
         (0..DRAWS).map(|_| chooser.draw(count, &mut random)).collect()
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn samples_are_deterministic_and_in_range() {
-        for distribution in Distribution::value_variants() {
+        for distribution in RecordDistribution::value_variants() {
             let first = drawn(*distribution, RECORDS, 3);
             assert_eq!(first, drawn(*distribution, RECORDS, 3), "{distribution:?}");
             assert_ne!(first, drawn(*distribution, RECORDS, 4), "{distribution:?}");
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn hottest_records_are_scrambled_and_have_zipfian_shares() {
-        let shares = shares(&drawn(Distribution::Zipfian, RECORDS, 5));
+        let shares = shares(&drawn(RecordDistribution::Zipfian, RECORDS, 5));
         // The expected share is that of the rank itself. The tolerance covers the many rare ranks
         // that hash to the same record.
         let (first, second) =
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn latest_distribution_prefers_recent_inserts() {
         let count = RECORDS + 50;
-        let drawn = drawn(Distribution::Latest, count, 5);
+        let drawn = drawn(RecordDistribution::Latest, count, 5);
         let shares = shares(&drawn);
         assert_eq!((shares[0].0, shares[1].0), (count - 1, count - 2), "{:?}", &shares[..4]);
         assert!((shares[0].1 - 1.0 / zeta(RECORDS)).abs() < 0.005, "{:?}", shares[0]);
@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn uniform_distribution_is_unbiased() {
-        let shares = shares(&drawn(Distribution::Uniform, RECORDS, 5));
+        let shares = shares(&drawn(RecordDistribution::Uniform, RECORDS, 5));
         assert_eq!(shares.len() as u64, RECORDS);
         assert!(
             shares[0].1 < 0.0015 && shares[999].1 > 0.0006,

@@ -29,19 +29,19 @@ use kvstore_types::limits::VALUE_BYTES_MAX_DEFAULT;
 use tokio_util::sync::CancellationToken;
 
 use self::{
-    distribution::{Distribution, KeyChooser},
+    distribution::{KeyChooser, RecordDistribution},
     pacer::RunLimit,
-    records::{PrefixContents, Records},
-    report::{LoadReport, Pacing, Report, ReportHeader},
+    records::{BenchRecords, PrefixContents},
+    report::{LoadReport, Pacing, ReportHeader, WorkloadReport},
     run::BenchPlan,
     stats::BenchOutcome,
     workload::Workload,
 };
 use crate::{
-    client_args::server::{Server, check_connection},
-    error::Fatal,
+    client_args::server::{ServerArgs, check_connection},
+    error::FatalError,
     exit::Exit,
-    serve::shutdown::Signals,
+    serve::shutdown::ShutdownSignals,
     terminal::{
         bar,
         output::{self, OutputArgs},
@@ -61,7 +61,7 @@ const PREFIX_CHARS_MAX: usize = 200;
     after_help = "Exit codes: 0 success; 2 invalid usage, or no operation succeeded; 7 the server \
         is unreachable; 130 interrupted by a signal."
 )]
-pub(super) struct Bench {
+pub(super) struct BenchCommand {
     /// YCSB workload to run
     #[arg(
         long,
@@ -100,7 +100,7 @@ pub(super) struct Bench {
 
     /// Distribution of accesses across the records
     #[arg(long, value_name = "NAME", default_value = "zipfian", help_heading = "Workload options")]
-    distribution: Distribution,
+    distribution: RecordDistribution,
 
     /// Fixed rate in operations per second (open loop)
     ///
@@ -133,7 +133,7 @@ pub(super) struct Bench {
     output_args: OutputArgs,
 
     #[command(flatten)]
-    server: Server,
+    server: ServerArgs,
 }
 
 fn parse_prefix(text: &str) -> Result<String, String> {
@@ -151,34 +151,34 @@ fn parse_prefix(text: &str) -> Result<String, String> {
 }
 
 struct BenchSession {
-    signals: Signals,
+    signals: ShutdownSignals,
     /// Canceled by the first signal.
     stop: CancellationToken,
     /// Set by the second signal, which skips all remaining work, including the cleanup.
     aborted: bool,
     client: Client,
     clients: Vec<Client>,
-    records: Arc<Records>,
+    records: Arc<BenchRecords>,
 }
 
-impl Bench {
+impl BenchCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
         check_connection(&client).await?;
-        let records = Arc::new(Records::new(
+        let records = Arc::new(BenchRecords::new(
             &self.prefix,
             self.records,
             self.value_bytes as usize,
             self.seed,
         ));
-        self.prepare(&client, &records).await?;
+        self.check_prefix(&client, &records).await?;
         // Give each connection a separate client, so that each pool has exactly one connection.
         // Disable retries, because a retry would report a failure as high latency.
         let client_without_retries =
             |_| Ok(self.server.client()?.with_retries(kvstore_client::Retries::AtMost(0)));
         let clients =
             (0..self.connections).map(client_without_retries).collect::<anyhow::Result<_>>()?;
-        let signals = Signals::register().context("failed to register signal handlers")?;
+        let signals = ShutdownSignals::register().context("failed to register signal handlers")?;
         let mut session = BenchSession {
             signals,
             stop: CancellationToken::new(),
@@ -215,9 +215,9 @@ impl Bench {
     }
 
     /// Checks that the benchmark will not overwrite any of the user's data.
-    async fn prepare(&self, client: &Client, records: &Records) -> anyhow::Result<()> {
+    async fn check_prefix(&self, client: &Client, records: &BenchRecords) -> anyhow::Result<()> {
         if self.no_load {
-            return records.expect_loaded(client).await;
+            return records.check_loaded(client).await;
         }
         match records.inspect_prefix(client).await? {
             PrefixContents::Nothing => Ok(()),
@@ -286,7 +286,7 @@ impl Bench {
             interrupted,
             load,
         };
-        let report = Report::new(header, &outcome);
+        let report = WorkloadReport::new(header, &outcome);
         if self.output_args.is_json() {
             output::print_document(&report)?;
         } else {
@@ -327,16 +327,16 @@ impl BenchSession {
         }
         let bar = bar::counted(self.records.count(), "deleting");
         let (records, client) = (Arc::clone(&self.records), self.client.clone());
-        let stopped = std::mem::replace(&mut self.stop, CancellationToken::new());
+        let previous_stop_token = std::mem::replace(&mut self.stop, CancellationToken::new());
         let stop = self.stop.clone();
         let deleted = self.await_with_signals(records.delete(&client, &bar, &stop)).await;
         bar.finish_and_clear();
         let interrupted = self.stop.is_cancelled();
-        self.stop = stopped;
+        self.stop = previous_stop_token;
         deleted?;
         if interrupted {
             self.stop.cancel();
-            return Err(Fatal::new(Exit::Interrupted, "interrupted while deleting").into());
+            return Err(FatalError::new(Exit::Interrupted, "interrupted while deleting").into());
         }
         Ok(())
     }
@@ -354,7 +354,7 @@ impl BenchSession {
                 _ = self.signals.next() => {
                     if self.stop.is_cancelled() {
                         self.aborted = true;
-                        return Err(Fatal::new(Exit::Interrupted, "aborted by a second signal").into());
+                        return Err(FatalError::new(Exit::Interrupted, "aborted by a second signal").into());
                     }
                     self.stop.cancel();
                 }

@@ -5,7 +5,7 @@ use kvstore_client::{Client, ClientError, PageQuery, PutOptions};
 use kvstore_types::{Condition, Key};
 use rand::Rng;
 
-use super::{distribution::KeyChooser, records::Records, workload::OperationKind};
+use super::{distribution::KeyChooser, records::BenchRecords, workload::OperationKind};
 
 /// The maximum number of entries that a scan requests.
 const SCAN_ENTRIES_MAX: usize = 100;
@@ -31,7 +31,7 @@ pub(super) struct OperationFailure {
 pub(super) async fn perform(
     kind: OperationKind,
     client: &Client,
-    records: &Records,
+    records: &BenchRecords,
     chooser: &KeyChooser,
     random: &mut impl Rng,
 ) -> Result<OperationCounts, OperationFailure> {
@@ -69,13 +69,13 @@ pub(super) async fn perform(
 async fn read_modify_write(
     client: &Client,
     key: &Key,
-    records: &Records,
+    records: &BenchRecords,
     random: &mut impl Rng,
 ) -> Result<OperationCounts, OperationFailure> {
     let mut retries = RetryCounter(0);
     loop {
         let attempt = attempt(client, key, records.value(random)).await;
-        if let Some(result) = retries.resolve(attempt) {
+        if let Some(result) = retries.record_attempt(attempt) {
             return result;
         }
     }
@@ -83,18 +83,22 @@ async fn read_modify_write(
 
 /// The outcome of one read-modify-write attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Attempt {
+enum ReadModifyWriteOutcome {
     Succeeded,
     Conflict,
 }
 
-async fn attempt(client: &Client, key: &Key, value: Bytes) -> Result<Attempt, OperationFailure> {
+async fn attempt(
+    client: &Client,
+    key: &Key,
+    value: Bytes,
+) -> Result<ReadModifyWriteOutcome, OperationFailure> {
     let read = client.get_raw(key).await?.ok_or_else(|| OperationFailure::not_found(key))?;
     let options =
         PutOptions { condition: Some(Condition::Revision(read.revision)), ..PutOptions::default() };
     match client.put(key, value, &options).await {
-        Ok(_) => Ok(Attempt::Succeeded),
-        Err(ClientError::ConditionFailed { .. }) => Ok(Attempt::Conflict),
+        Ok(_) => Ok(ReadModifyWriteOutcome::Succeeded),
+        Err(ClientError::ConditionFailed { .. }) => Ok(ReadModifyWriteOutcome::Conflict),
         Err(error) => Err(error.into()),
     }
 }
@@ -104,17 +108,19 @@ struct RetryCounter(u64);
 
 impl RetryCounter {
     /// Returns the result of the operation after an attempt, or `None` if it should be retried.
-    fn resolve(
+    fn record_attempt(
         &mut self,
-        attempt: Result<Attempt, OperationFailure>,
+        attempt: Result<ReadModifyWriteOutcome, OperationFailure>,
     ) -> Option<Result<OperationCounts, OperationFailure>> {
         match attempt {
-            Ok(Attempt::Succeeded) => Some(Ok(OperationCounts { retries: self.0, entries: 0 })),
-            Ok(Attempt::Conflict) if self.0 + 1 < ATTEMPTS_MAX => {
+            Ok(ReadModifyWriteOutcome::Succeeded) => {
+                Some(Ok(OperationCounts { retries: self.0, entries: 0 }))
+            }
+            Ok(ReadModifyWriteOutcome::Conflict) if self.0 + 1 < ATTEMPTS_MAX => {
                 self.0 += 1;
                 None
             }
-            Ok(Attempt::Conflict) => {
+            Ok(ReadModifyWriteOutcome::Conflict) => {
                 let text = format!(
                     "gave up after {ATTEMPTS_MAX} write conflicts; use fewer connections or more \
                      records"
@@ -158,16 +164,24 @@ mod tests {
     use super::*;
 
     fn run(
-        mut outcomes: impl FnMut(u64) -> Result<Attempt, OperationFailure>,
+        mut outcomes: impl FnMut(u64) -> Result<ReadModifyWriteOutcome, OperationFailure>,
     ) -> Result<OperationCounts, OperationFailure> {
         let mut retries = RetryCounter(0);
-        (1..).find_map(|attempt| retries.resolve(outcomes(attempt))).expect("the retries terminate")
+        (1..)
+            .find_map(|attempt| retries.record_attempt(outcomes(attempt)))
+            .expect("the retries terminate")
     }
 
     #[test]
     fn conflicting_write_is_retried_and_counted() {
         let conflict_until = |last: u64| {
-            move |attempt| Ok(if attempt < last { Attempt::Conflict } else { Attempt::Succeeded })
+            move |attempt| {
+                Ok(if attempt < last {
+                    ReadModifyWriteOutcome::Conflict
+                } else {
+                    ReadModifyWriteOutcome::Succeeded
+                })
+            }
         };
         assert_eq!(run(conflict_until(1)), Ok(OperationCounts { retries: 0, entries: 0 }));
         assert_eq!(run(conflict_until(4)), Ok(OperationCounts { retries: 3, entries: 0 }));
@@ -182,7 +196,11 @@ mod tests {
     fn error_stops_retries_and_keeps_the_retry_count() {
         let key = Key::new("k").expect("a key");
         let failed = run(|attempt| {
-            if attempt < 3 { Ok(Attempt::Conflict) } else { Err(OperationFailure::not_found(&key)) }
+            if attempt < 3 {
+                Ok(ReadModifyWriteOutcome::Conflict)
+            } else {
+                Err(OperationFailure::not_found(&key))
+            }
         });
         let failed = failed.expect_err("the key does not exist");
         assert_eq!((failed.kind.as_str(), failed.retries), ("absent", 2));

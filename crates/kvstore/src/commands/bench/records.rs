@@ -36,13 +36,13 @@ const DELETES_IN_FLIGHT: usize = 64;
 const ATTEMPTS_MAX: u32 = 5;
 
 #[derive(Debug)]
-pub(super) struct Records {
+pub(super) struct BenchRecords {
     prefix: String,
     loaded: u64,
     /// The current number of records, including inserts that are still in flight.
     count: AtomicU64,
     value_bytes: usize,
-    random: Bytes,
+    random_bytes: Bytes,
 }
 
 /// The contents of the prefix before the benchmark starts.
@@ -55,7 +55,7 @@ pub(super) enum PrefixContents {
     Foreign(Key),
 }
 
-impl Records {
+impl BenchRecords {
     pub(super) fn new(prefix: &str, loaded: u64, value_bytes: usize, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let letter =
@@ -66,7 +66,7 @@ impl Records {
             loaded,
             count: AtomicU64::new(loaded),
             value_bytes,
-            random,
+            random_bytes: random,
         }
     }
 
@@ -97,7 +97,7 @@ impl Records {
     /// Returns a random string value that compresses poorly.
     pub(super) fn value(&self, random: &mut impl Rng) -> Bytes {
         let from = random.random_range(0..=EXTRA_RANDOM_BYTES);
-        self.random.slice(from..from + self.value_bytes)
+        self.random_bytes.slice(from..from + self.value_bytes)
     }
 
     fn is_record_key(&self, key: &Key) -> bool {
@@ -135,7 +135,7 @@ impl Records {
     }
 
     /// Checks that the first and last records exist.
-    pub(super) async fn expect_loaded(&self, client: &Client) -> anyhow::Result<()> {
+    pub(super) async fn check_loaded(&self, client: &Client) -> anyhow::Result<()> {
         let keys = [self.key(0)?, self.key(self.loaded.saturating_sub(1))?];
         let entries = client.read_many(&keys).await.map_err(explain)?;
         if entries.iter().any(Option::is_none) {
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn only_generated_keys_are_recognized_as_records() {
-        let records = Records::new("bench/", 10, 100, 1);
+        let records = BenchRecords::new("bench/", 10, 100, 1);
         for number in [0, 1, 9, u64::MAX - 1] {
             assert!(records.is_record_key(&records.key(number).expect("a key")), "{number}");
         }
@@ -314,11 +314,11 @@ mod tests {
     #[test]
     fn values_have_the_requested_length_and_differ() {
         for bytes in [1, 100, 100_000] {
-            let records = Records::new("bench/", 10, bytes, 1);
+            let records = BenchRecords::new("bench/", 10, bytes, 1);
             let mut random = StdRng::seed_from_u64(1);
             assert_eq!(records.value(&mut random).len(), bytes);
         }
-        let records = Records::new("bench/", 10, 100, 1);
+        let records = BenchRecords::new("bench/", 10, 100, 1);
         let mut random = StdRng::seed_from_u64(1);
         assert_ne!(records.value(&mut random), records.value(&mut random));
     }

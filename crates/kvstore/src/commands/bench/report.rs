@@ -8,7 +8,7 @@ use kvstore_transfer::escape_for_terminal;
 use serde::Serialize;
 
 use super::{
-    distribution::Distribution,
+    distribution::RecordDistribution,
     stats::{BenchOutcome, OperationStats},
     workload::Workload,
 };
@@ -16,7 +16,7 @@ use super::{
 /// The width of the longest histogram bar, in columns.
 const BAR_COLUMNS: u64 = 40;
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
+pub(super) struct WorkloadReport {
     #[serde(flatten)]
     head: ReportHeader,
     seconds: f64,
@@ -35,7 +35,7 @@ pub(super) struct Report {
 pub(super) struct ReportHeader {
     pub(super) url: String,
     pub(super) workload: Workload,
-    pub(super) distribution: Distribution,
+    pub(super) distribution: RecordDistribution,
     pub(super) records: u64,
     pub(super) value_bytes: usize,
     pub(super) connections: usize,
@@ -70,8 +70,8 @@ struct KindReport {
     count: u64,
     per_second: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    latency_us: Option<Latency>,
-    buckets: Vec<Bucket>,
+    latency_us: Option<LatencyPercentiles>,
+    buckets: Vec<LatencyBucket>,
     errors: u64,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     errors_by_kind: BTreeMap<String, u64>,
@@ -82,7 +82,7 @@ struct KindReport {
 }
 
 #[derive(Debug, Serialize)]
-struct Latency {
+struct LatencyPercentiles {
     p50: u64,
     p95: u64,
     p99: u64,
@@ -92,7 +92,7 @@ struct Latency {
 
 /// Operations that took at least `from_us` microseconds, and less than `to_us`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-struct Bucket {
+struct LatencyBucket {
     from_us: u64,
     to_us: u64,
     count: u64,
@@ -108,7 +108,7 @@ impl LoadReport {
     }
 }
 
-impl Report {
+impl WorkloadReport {
     pub(super) fn new(head: ReportHeader, outcome: &BenchOutcome) -> Self {
         let BenchOutcome { stats: tally, elapsed, unsent } = outcome;
         let by_kind = || tally.by_kind();
@@ -244,7 +244,7 @@ impl KindReport {
     fn new(name: &str, stats: &OperationStats, elapsed: Duration) -> Self {
         let latencies = &stats.latencies;
         let at = |quantile| latencies.value_at_quantile(quantile);
-        let latency = Latency {
+        let latency = LatencyPercentiles {
             p50: at(0.5),
             p95: at(0.95),
             p99: at(0.99),
@@ -258,7 +258,7 @@ impl KindReport {
             buckets: stats
                 .log2_buckets()
                 .into_iter()
-                .map(|(from_us, count)| Bucket { from_us, to_us: from_us * 2, count })
+                .map(|(from_us, count)| LatencyBucket { from_us, to_us: from_us * 2, count })
                 .collect(),
             errors: stats.failed(),
             errors_by_kind: stats
@@ -282,7 +282,8 @@ impl KindReport {
         let bars = self.buckets.iter().map(|bucket| {
             let columns = (bucket.count * BAR_COLUMNS).div_ceil(max_count);
             let percent = bucket.count as f64 * 100.0 / self.count.max(1) as f64;
-            let range = format!("{} to {}", micros(bucket.from_us), micros(bucket.to_us));
+            let range =
+                format!("{} to {}", format_micros(bucket.from_us), format_micros(bucket.to_us));
             format!("{range:>18}  {:<40}  {percent:.2} %", "█".repeat(columns as usize))
         });
         Some(format!("latency of {name}:\n{}", bars.collect::<Vec<_>>().join("\n")))
@@ -294,7 +295,7 @@ impl KindReport {
             .as_ref()
             .map(|latency| [latency.p50, latency.p95, latency.p99, latency.p999, latency.max]);
         let latencies = latencies
-            .map_or_else(|| vec!["-".to_owned(); 5], |latency| latency.map(micros).to_vec());
+            .map_or_else(|| vec!["-".to_owned(); 5], |latency| latency.map(format_micros).to_vec());
         let mut row = vec![
             name.to_owned(),
             HumanCount(self.count).to_string(),
@@ -307,7 +308,7 @@ impl KindReport {
 }
 
 /// Formats a duration in microseconds with a suitable unit.
-pub(super) fn micros(micros: u64) -> String {
+pub(super) fn format_micros(micros: u64) -> String {
     match micros {
         0..1_000 => format!("{micros} µs"),
         1_000..10_000 => format!("{:.2} ms", micros as f64 / 1_000.0),
@@ -333,7 +334,7 @@ mod tests {
         workload::OperationKind,
     };
 
-    fn report(results: Vec<Result<OperationCounts, OperationFailure>>) -> Report {
+    fn report(results: Vec<Result<OperationCounts, OperationFailure>>) -> WorkloadReport {
         let mut tally = BenchStats::new(Workload::F.mix()).expect("room");
         for result in results {
             tally.add(OperationKind::ReadModifyWrite, Duration::from_millis(3), result);
@@ -341,7 +342,7 @@ mod tests {
         let head = ReportHeader {
             url: "http://here".into(),
             workload: Workload::F,
-            distribution: Distribution::Zipfian,
+            distribution: RecordDistribution::Zipfian,
             records: 10,
             value_bytes: 100,
             connections: 4,
@@ -351,7 +352,7 @@ mod tests {
             interrupted: false,
             load: None,
         };
-        Report::new(
+        WorkloadReport::new(
             head,
             &BenchOutcome { stats: tally, elapsed: Duration::from_secs(2), unsent: 7 },
         )
@@ -390,7 +391,7 @@ mod tests {
 
     #[test]
     fn durations_are_formatted_with_a_suitable_unit() {
-        let shown = [0, 999, 1_000, 9_990, 12_345, 2_345_000].map(micros);
+        let shown = [0, 999, 1_000, 9_990, 12_345, 2_345_000].map(format_micros);
         assert_eq!(shown, ["0 µs", "999 µs", "1.00 ms", "9.99 ms", "12 ms", "2.35 s"]);
     }
 }

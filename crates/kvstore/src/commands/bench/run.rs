@@ -17,8 +17,8 @@ use super::{
     distribution::KeyChooser,
     operation::perform,
     pacer::{Pacer, RunLimit},
-    records::Records,
-    report::micros,
+    records::BenchRecords,
+    report::format_micros,
     stats::{BenchOutcome, BenchStats},
     workload::Workload,
 };
@@ -32,7 +32,7 @@ const ERROR_BACKOFF: Duration = Duration::from_millis(50);
 pub(super) struct BenchPlan {
     pub(super) workload: Workload,
     pub(super) chooser: KeyChooser,
-    pub(super) records: Arc<Records>,
+    pub(super) records: Arc<BenchRecords>,
     pub(super) limit: RunLimit,
     pub(super) rate: Option<f64>,
     pub(super) seed: u64,
@@ -75,7 +75,7 @@ impl BenchPlan {
                     let (done, p99) = stats.lock().take_recent();
                     let rate = done as f64 / last_tick.elapsed().as_secs_f64().max(0.001);
                     last_tick = Instant::now();
-                    bar.set_message(format!("{rate:.0} operations/s now, p99 {} now", micros(p99)));
+                    bar.set_message(format!("{rate:.0} operations/s now, p99 {} now", format_micros(p99)));
                     self.show_position(bar, &pacer, &stats);
                 }
             }

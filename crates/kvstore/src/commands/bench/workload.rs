@@ -1,6 +1,7 @@
 //! The operation mixes of the YCSB core workloads (Cooper et al., "Benchmarking Cloud Serving
-//! Systems with YCSB", SoCC 2010). Workload D is omitted, because its reads differ from those of
-//! workload A only in their key distribution, which `--distribution latest` provides.
+//! Systems with YCSB", SoCC 2010). Workload D is omitted. Its distinguishing feature is that reads
+//! favor the most recently inserted records, and `--distribution latest` provides that for any
+//! workload.
 
 use clap::ValueEnum;
 use rand::Rng;

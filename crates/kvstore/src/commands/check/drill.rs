@@ -11,14 +11,14 @@ use indicatif::HumanBytes;
 use kvstore_archive::{RestoreRequest, format_time};
 use kvstore_embedded::{TokenPolicy, check_embedded};
 use kvstore_objects::ArchiveLocation;
-use kvstore_storage::{CheckObserver as _, CheckSummary, Clock as _, Finding, SystemClock};
+use kvstore_storage::{CheckFinding, CheckObserver as _, CheckSummary, Clock as _, SystemClock};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::report::{FindingPrinter, print_summary};
 use crate::{
-    commands::restore::download, error::Fatal, exit::Exit, resources::keep_files_private,
+    commands::restore::download, error::FatalError, exit::Exit, resources::keep_files_private,
     terminal::output,
 };
 
@@ -36,18 +36,24 @@ pub(super) async fn run(
     builder.prefix("kvstore-drill-");
     let temporary = parent.map_or_else(|| builder.tempdir(), |parent| builder.tempdir_in(parent));
     let temporary = temporary.map_err(|error| {
-        Fatal::new(Exit::DataDir, format!("cannot create a directory: {error}; set --temp-dir"))
+        FatalError::new(
+            Exit::DataDir,
+            format!("cannot create a directory: {error}; set --temp-dir"),
+        )
     })?;
     let downloaded = tokio::select! {
         downloaded = download(location, RestoreRequest::default(), temporary.path(), &mut observer.progress) => downloaded?,
         _ = interrupt.recv() => return Ok(Exit::Interrupted),
         _ = terminate.recv() => return Ok(Exit::Interrupted),
     };
-    let restored = downloaded.map_err(Fatal::from)?;
-    let position =
-        restored.sink.finish(&restored.point, TokenPolicy::Drop).map_err(Fatal::from)?.position;
+    let restored = downloaded.map_err(FatalError::from)?;
+    let position = restored
+        .sink
+        .finish(&restored.point, TokenPolicy::Drop)
+        .map_err(FatalError::from)?
+        .position;
     for description in restored.avoided_errors {
-        observer.finding(Finding { location: "the archive".into(), key: None, description });
+        observer.finding(CheckFinding { location: "the archive".into(), key: None, description });
     }
     for missing in restored.missing {
         observer.note(format!("the restored store does not contain {missing}"));
@@ -59,7 +65,7 @@ pub(super) async fn run(
     if let Some(error) = observer.output_error {
         return Err(error.into());
     }
-    let CheckSummary { items, bytes, .. } = checked.map_err(Fatal::from)?;
+    let CheckSummary { items, bytes, .. } = checked.map_err(FatalError::from)?;
     let (revision, last_write) = (position.revision, format_time(position.stamp));
     let age = SystemClock::default()
         .wall()

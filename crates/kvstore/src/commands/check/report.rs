@@ -5,14 +5,14 @@ use std::{
     io::{self, Write},
 };
 
-use kvstore_storage::{CheckObserver, CheckProgress, Finding};
+use kvstore_storage::{CheckFinding, CheckObserver, CheckProgress};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, escape};
 
-use crate::terminal::progress::Progress;
+use crate::terminal::progress::TerminalProgress;
 
 /// Prints each finding as soon as it is reported.
 pub(super) struct FindingPrinter {
-    pub(super) progress: Progress,
+    pub(super) progress: TerminalProgress,
     pub(super) is_json: bool,
     pub(super) findings: u64,
     pub(super) processed: ProgressAmount,
@@ -29,7 +29,7 @@ impl FindingPrinter {
 }
 
 impl CheckObserver for FindingPrinter {
-    fn finding(&mut self, Finding { location: place, key, description }: Finding) {
+    fn finding(&mut self, CheckFinding { location: place, key, description }: CheckFinding) {
         self.findings += 1;
         let (place, description) = (escape(place.as_bytes()), escape(description.as_bytes()));
         let key = key.map(|key| escape(&key));

@@ -1,13 +1,13 @@
 //! Checks network exposure and authentication.
 
 use super::diagnosis::Diagnosis;
-use crate::settings::Settings;
+use crate::settings::ServerSettings;
 
 const CHECK: &str = "access";
 /// The minimum length of a token that is not considered guessable.
 const TOKEN_CHARS_MIN: usize = 16;
 
-pub(super) fn diagnose(settings: &Settings) -> Diagnosis {
+pub(super) fn diagnose(settings: &ServerSettings) -> Diagnosis {
     let is_local = settings.listen.ip().is_loopback();
     match &settings.token {
         Some(token) if token.len() < TOKEN_CHARS_MIN => {

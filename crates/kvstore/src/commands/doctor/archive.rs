@@ -7,14 +7,14 @@ use kvstore_objects::{StorageErrorKind, error_kind, message};
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 
 use super::diagnosis::Diagnosis;
-use crate::settings::{Settings, aws_settings};
+use crate::settings::{ServerSettings, aws_settings};
 
 const CHECK: &str = "archive";
 /// The size of the parts in which the server uploads large files.
 const PART_BYTES: usize = 8 << 20;
 const CONTENT: &[u8] = b"Written by `kvstore doctor`. It may be deleted.\n";
 
-pub(super) async fn diagnose(settings: &Settings) -> Option<Diagnosis> {
+pub(super) async fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
     let (location, started) = (settings.archive_location().ok()??, Instant::now());
     if let Err(error) = crate::serve::archive::check_location(settings) {
         return Some(problem(&error.to_string(), StorageErrorKind::Misconfigured));
@@ -46,10 +46,10 @@ pub(super) async fn diagnose(settings: &Settings) -> Option<Diagnosis> {
 
 /// Returns the error that the first startup with this location would report. Clusters are not
 /// checked, because the cluster ID is not in the identity file.
-async fn store_conflict(settings: &Settings) -> Option<String> {
+async fn store_conflict(settings: &ServerSettings) -> Option<String> {
     let archive = crate::serve::archive::from_settings(settings)
         .ok()?
-        .filter(|_| matches!(settings.cluster(), Ok(None)))?;
+        .filter(|_| matches!(settings.cluster_node_urls(), Ok(None)))?;
     let names = kvstore_embedded::archive_names(&settings.data_dir);
     kvstore_archive::validate_location(&archive, &names).await.err().map(|error| error.to_string())
 }

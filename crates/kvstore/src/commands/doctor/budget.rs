@@ -17,13 +17,15 @@ pub(super) fn diagnose(budget_mb: u64) -> Vec<Diagnosis> {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let cgroup_max = cgroup_limit(Path::new("/sys/fs/cgroup"), &groups);
     let mut diagnoses =
-        vec![budget(budget_mb << 20, meminfo_bytes(&machine, "MemTotal:"), cgroup_max)];
-    diagnoses
-        .extend(swap(meminfo_bytes(&machine, "SwapTotal:"), meminfo_bytes(&machine, "SwapFree:")));
+        vec![evaluate_budget(budget_mb << 20, meminfo_bytes(&machine, "MemTotal:"), cgroup_max)];
+    diagnoses.extend(evaluate_swap(
+        meminfo_bytes(&machine, "SwapTotal:"),
+        meminfo_bytes(&machine, "SwapFree:"),
+    ));
     diagnoses
 }
 
-fn budget(budget: u64, machine: Option<u64>, group: Option<u64>) -> Diagnosis {
+fn evaluate_budget(budget: u64, machine: Option<u64>, group: Option<u64>) -> Diagnosis {
     let (limit, source) = match (machine, group) {
         (Some(machine), Some(group)) if group < machine => {
             (group, "this process may take (cgroup)")
@@ -54,7 +56,7 @@ fn budget(budget: u64, machine: Option<u64>, group: Option<u64>) -> Diagnosis {
     }
 }
 
-fn swap(total: Option<u64>, free: Option<u64>) -> Option<Diagnosis> {
+fn evaluate_swap(total: Option<u64>, free: Option<u64>) -> Option<Diagnosis> {
     let used = total?.saturating_sub(free?);
     Some(if used > SWAPPED_MAX {
         let detail = format!(
@@ -113,17 +115,17 @@ fn limit(path: &Path) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::doctor::Level;
+    use crate::commands::doctor::DiagnosisLevel;
 
     #[test]
     fn lower_of_machine_memory_and_cgroup_limit_applies() {
         let level = |mib: u64, machine: u64, group: Option<u64>| {
-            budget(mib << 20, Some(machine << 20), group.map(|mib| mib << 20)).level
+            evaluate_budget(mib << 20, Some(machine << 20), group.map(|mib| mib << 20)).level
         };
-        assert_eq!(level(512, 4_096, None), Level::Ok);
-        assert_eq!(level(512, 4_096, Some(600)), Level::Warning);
-        assert_eq!(level(512, 4_096, Some(500)), Level::Problem);
-        assert_eq!(level(5_000, 4_096, Some(9_000)), Level::Problem);
+        assert_eq!(level(512, 4_096, None), DiagnosisLevel::Ok);
+        assert_eq!(level(512, 4_096, Some(600)), DiagnosisLevel::Warning);
+        assert_eq!(level(512, 4_096, Some(500)), DiagnosisLevel::Problem);
+        assert_eq!(level(5_000, 4_096, Some(9_000)), DiagnosisLevel::Problem);
     }
 
     #[test]
@@ -152,7 +154,11 @@ mod tests {
             meminfo_bytes("MemTotal:  10 kB\nSwapTotal: 3 kB\n", "SwapTotal:"),
             Some(3 << 10)
         );
-        let level = |used: u64| swap(Some(1 << 30), Some((1 << 30) - used)).expect("known").level;
-        assert_eq!((level(0), level(SWAPPED_MAX + 1)), (Level::Ok, Level::Warning));
+        let level =
+            |used: u64| evaluate_swap(Some(1 << 30), Some((1 << 30) - used)).expect("known").level;
+        assert_eq!(
+            (level(0), level(SWAPPED_MAX + 1)),
+            (DiagnosisLevel::Ok, DiagnosisLevel::Warning)
+        );
     }
 }

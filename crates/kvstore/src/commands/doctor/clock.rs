@@ -75,24 +75,27 @@ fn synchronized() -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::doctor::Level;
+    use crate::commands::doctor::DiagnosisLevel;
 
     #[test]
     fn implausible_clock_is_a_problem() {
-        assert_eq!(evaluate(0, Some(true), None).level, Level::Problem);
-        assert_eq!(evaluate(EARLIEST_MICROS - 1, None, None).level, Level::Problem);
-        assert_eq!(evaluate(LATEST_MICROS, None, None).level, Level::Problem);
-        assert_eq!(evaluate(EARLIEST_MICROS, None, Some(EARLIEST_MICROS + 1)).level, Level::Ok);
-        assert_eq!(evaluate(EARLIEST_MICROS, Some(false), None).level, Level::Warning);
+        assert_eq!(evaluate(0, Some(true), None).level, DiagnosisLevel::Problem);
+        assert_eq!(evaluate(EARLIEST_MICROS - 1, None, None).level, DiagnosisLevel::Problem);
+        assert_eq!(evaluate(LATEST_MICROS, None, None).level, DiagnosisLevel::Problem);
+        assert_eq!(
+            evaluate(EARLIEST_MICROS, None, Some(EARLIEST_MICROS + 1)).level,
+            DiagnosisLevel::Ok
+        );
+        assert_eq!(evaluate(EARLIEST_MICROS, Some(false), None).level, DiagnosisLevel::Warning);
         let ahead = EARLIEST_MICROS + 2 * CLOCK_DOUBT_SECONDS.cast_signed() * 1_000_000;
         assert_eq!(
             evaluate(EARLIEST_MICROS, Some(true), Some(ahead)).level,
-            Level::Warning,
+            DiagnosisLevel::Warning,
             "behind the last write"
         );
         assert_ne!(
             diagnose(None).level,
-            Level::Problem,
+            DiagnosisLevel::Problem,
             "this machine's clock should be plausible"
         );
     }

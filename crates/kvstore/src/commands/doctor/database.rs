@@ -9,7 +9,7 @@ use kvstore_storage::{Clock, SystemClock};
 use super::diagnosis::Diagnosis;
 use crate::{
     serve::database,
-    settings::{Migrate, Settings},
+    settings::{MigrateSetting, ServerSettings},
 };
 
 const DATABASE: &str = "database";
@@ -25,7 +25,7 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(10);
 /// A larger clock skew makes it hard to correlate timestamps with logs.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 
-pub(super) async fn diagnose(settings: &Settings) -> Vec<Diagnosis> {
+pub(super) async fn diagnose(settings: &ServerSettings) -> Vec<Diagnosis> {
     match database::examine(settings).await {
         Ok((address, facts)) => evaluate(&address, &facts, settings),
         Err(error) => {
@@ -37,7 +37,7 @@ pub(super) async fn diagnose(settings: &Settings) -> Vec<Diagnosis> {
     }
 }
 
-fn evaluate(address: &str, facts: &DatabaseFacts, settings: &Settings) -> Vec<Diagnosis> {
+fn evaluate(address: &str, facts: &DatabaseFacts, settings: &ServerSettings) -> Vec<Diagnosis> {
     let skew = (SystemClock::default().now().as_micros() - facts.now_micros).unsigned_abs();
     // Allow for the time that has passed since the database clock was read.
     let skew = Duration::from_micros(skew).saturating_sub(facts.age);
@@ -83,7 +83,7 @@ fn server(address: &str, facts: &DatabaseFacts) -> Diagnosis {
     }
 }
 
-fn tables(facts: &DatabaseFacts, migrate: Migrate) -> Diagnosis {
+fn tables(facts: &DatabaseFacts, migrate: MigrateSetting) -> Diagnosis {
     let supported = facts.schema_supported;
     match &facts.schema {
         Err(error) => Diagnosis::problem(
@@ -114,12 +114,12 @@ fn tables(facts: &DatabaseFacts, migrate: Migrate) -> Diagnosis {
                 found => format!("they have schema {found}, and this version needs {supported}"),
             };
             match (migrate, facts.may_create) {
-                (Migrate::Check, _) => Diagnosis::problem(
+                (MigrateSetting::Check, _) => Diagnosis::problem(
                     TABLES,
                     detail,
                     "run `kvstore migrate`: with --migrate check a start does not",
                 ),
-                (Migrate::Run, false) => {
+                (MigrateSetting::Run, false) => {
                     let advice = "let a role that may create tables run `kvstore migrate`, or \
                         grant CREATE on the schema";
                     Diagnosis::problem(
@@ -128,7 +128,7 @@ fn tables(facts: &DatabaseFacts, migrate: Migrate) -> Diagnosis {
                         advice,
                     )
                 }
-                (Migrate::Run, true) => {
+                (MigrateSetting::Run, true) => {
                     Diagnosis::ok(TABLES, format!("{detail}; the next start makes them"))
                 }
             }
@@ -239,11 +239,11 @@ fn clock(skew: Duration) -> Diagnosis {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::doctor::Level;
+    use crate::commands::doctor::DiagnosisLevel;
 
     /// A function that introduces a problem, the index of the check that should report it, and the
     /// expected level.
-    type Case = (fn(&mut DatabaseFacts), usize, Level);
+    type Case = (fn(&mut DatabaseFacts), usize, DiagnosisLevel);
 
     fn healthy_facts() -> DatabaseFacts {
         DatabaseFacts {
@@ -271,8 +271,8 @@ mod tests {
         }
     }
 
-    fn levels(facts: &DatabaseFacts) -> Vec<Level> {
-        evaluate("h:5432/d", facts, &Settings::default())
+    fn levels(facts: &DatabaseFacts) -> Vec<DiagnosisLevel> {
+        evaluate("h:5432/d", facts, &ServerSettings::default())
             .iter()
             .map(|diagnosis| diagnosis.level)
             .collect()
@@ -281,33 +281,37 @@ mod tests {
     #[test]
     fn each_problem_is_reported_by_the_matching_check() {
         let cases: [Case; 17] = [
-            (|_| {}, 0, Level::Ok),
-            (|facts| facts.server_version_number = 130_010, 0, Level::Warning),
-            (|facts| facts.round_trip = Duration::from_millis(50), 0, Level::Warning),
-            (|facts| facts.schema = Ok(3), 1, Level::Problem),
-            (|facts| facts.schema = Ok(0), 1, Level::Problem),
-            (|facts| facts.schema = Err("no right".into()), 1, Level::Problem),
-            (|facts| facts.missing_privileges = vec!["INSERT on kv".into()], 2, Level::Problem),
-            (|facts| facts.fsync = "off".into(), 3, Level::Warning),
-            (|facts| facts.synchronous_commit = "off".into(), 3, Level::Warning),
-            (|facts| facts.connections_used = 90, 4, Level::Warning),
-            (|facts| facts.connections_max = 15, 4, Level::Problem),
-            (|facts| facts.role_connections_max = Some(15), 4, Level::Problem),
-            (|facts| facts.role_connections_max = Some(20), 4, Level::Warning),
-            (|facts| facts.revisions_behind = 1, 1, Level::Warning),
-            (|facts| facts.server_encoding = "LATIN1".into(), 0, Level::Problem),
-            (|facts| facts.is_read_only = true, 0, Level::Warning),
-            (|facts| facts.now_micros -= 5_000_000, 5, Level::Warning),
+            (|_| {}, 0, DiagnosisLevel::Ok),
+            (|facts| facts.server_version_number = 130_010, 0, DiagnosisLevel::Warning),
+            (|facts| facts.round_trip = Duration::from_millis(50), 0, DiagnosisLevel::Warning),
+            (|facts| facts.schema = Ok(3), 1, DiagnosisLevel::Problem),
+            (|facts| facts.schema = Ok(0), 1, DiagnosisLevel::Problem),
+            (|facts| facts.schema = Err("no right".into()), 1, DiagnosisLevel::Problem),
+            (
+                |facts| facts.missing_privileges = vec!["INSERT on kv".into()],
+                2,
+                DiagnosisLevel::Problem,
+            ),
+            (|facts| facts.fsync = "off".into(), 3, DiagnosisLevel::Warning),
+            (|facts| facts.synchronous_commit = "off".into(), 3, DiagnosisLevel::Warning),
+            (|facts| facts.connections_used = 90, 4, DiagnosisLevel::Warning),
+            (|facts| facts.connections_max = 15, 4, DiagnosisLevel::Problem),
+            (|facts| facts.role_connections_max = Some(15), 4, DiagnosisLevel::Problem),
+            (|facts| facts.role_connections_max = Some(20), 4, DiagnosisLevel::Warning),
+            (|facts| facts.revisions_behind = 1, 1, DiagnosisLevel::Warning),
+            (|facts| facts.server_encoding = "LATIN1".into(), 0, DiagnosisLevel::Problem),
+            (|facts| facts.is_read_only = true, 0, DiagnosisLevel::Warning),
+            (|facts| facts.now_micros -= 5_000_000, 5, DiagnosisLevel::Warning),
         ];
         for (number, (introduce_problem, check, level)) in cases.into_iter().enumerate() {
             let mut facts = healthy_facts();
             introduce_problem(&mut facts);
             let expected: Vec<_> =
-                (0..6).map(|at| if at == check { level } else { Level::Ok }).collect();
+                (0..6).map(|at| if at == check { level } else { DiagnosisLevel::Ok }).collect();
             assert_eq!(levels(&facts), expected, "case {number}");
         }
         let empty = DatabaseFacts { schema: Ok(0), may_create: true, ..healthy_facts() };
-        assert_eq!(tables(&empty, Migrate::Run).level, Level::Ok);
-        assert_eq!(tables(&empty, Migrate::Check).level, Level::Problem);
+        assert_eq!(tables(&empty, MigrateSetting::Run).level, DiagnosisLevel::Ok);
+        assert_eq!(tables(&empty, MigrateSetting::Check).level, DiagnosisLevel::Problem);
     }
 }

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Level {
+pub(super) enum DiagnosisLevel {
     Ok,
     Warning,
     Problem,
@@ -13,7 +13,7 @@ pub(super) enum Level {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Diagnosis {
     pub(super) check: &'static str,
-    pub(super) level: Level,
+    pub(super) level: DiagnosisLevel,
     pub(super) detail: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) advice: Option<String>,
@@ -21,7 +21,7 @@ pub(super) struct Diagnosis {
 
 impl Diagnosis {
     pub(super) fn ok(check: &'static str, detail: impl Into<String>) -> Self {
-        Self { check, level: Level::Ok, detail: detail.into(), advice: None }
+        Self { check, level: DiagnosisLevel::Ok, detail: detail.into(), advice: None }
     }
 
     pub(super) fn warning(
@@ -29,7 +29,12 @@ impl Diagnosis {
         detail: impl Into<String>,
         advice: impl Into<String>,
     ) -> Self {
-        Self { check, level: Level::Warning, detail: detail.into(), advice: Some(advice.into()) }
+        Self {
+            check,
+            level: DiagnosisLevel::Warning,
+            detail: detail.into(),
+            advice: Some(advice.into()),
+        }
     }
 
     pub(super) fn problem(
@@ -37,6 +42,11 @@ impl Diagnosis {
         detail: impl Into<String>,
         advice: impl Into<String>,
     ) -> Self {
-        Self { check, level: Level::Problem, detail: detail.into(), advice: Some(advice.into()) }
+        Self {
+            check,
+            level: DiagnosisLevel::Problem,
+            detail: detail.into(),
+            advice: Some(advice.into()),
+        }
     }
 }

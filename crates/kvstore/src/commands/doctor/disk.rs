@@ -17,7 +17,7 @@ use rustix::{
 };
 
 use super::{data_dir::nearest_existing, diagnosis::Diagnosis};
-use crate::settings::Settings;
+use crate::settings::ServerSettings;
 
 const SPACE: &str = "space";
 const FILE_SYSTEM: &str = "filesystem";
@@ -28,13 +28,17 @@ const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(20);
 /// No disk syncs this fast, so a lower latency means that some layer acknowledges syncs early.
 const IMPLAUSIBLY_FAST_SYNC: Duration = Duration::from_micros(15);
 
-pub(super) fn diagnose(settings: &Settings) -> Vec<Diagnosis> {
+pub(super) fn diagnose(settings: &ServerSettings) -> Vec<Diagnosis> {
     let dir = std::path::absolute(&settings.data_dir).unwrap_or_else(|_| settings.data_dir.clone());
     let dir = nearest_existing(&dir);
-    vec![space(dir, settings.free_space_floor_mb << 20), file_system(dir), sync(dir)]
+    vec![
+        diagnose_space(dir, settings.free_space_floor_mb << 20),
+        diagnose_file_system(dir),
+        diagnose_sync(dir),
+    ]
 }
 
-fn space(dir: &Path, threshold: u64) -> Diagnosis {
+fn diagnose_space(dir: &Path, threshold: u64) -> Diagnosis {
     let disk = match statvfs(dir) {
         Ok(disk) => disk,
         Err(error) => {
@@ -78,7 +82,7 @@ enum FileSystemClass {
     NoHardLinks,
 }
 
-fn file_system(dir: &Path) -> Diagnosis {
+fn diagnose_file_system(dir: &Path) -> Diagnosis {
     let kind = match statfs(dir) {
         Ok(found) => found.f_type as u64 & 0xffff_ffff,
         Err(error) => {
@@ -156,7 +160,7 @@ fn classify_file_system(kind: u64) -> (String, FileSystemClass) {
     (name.to_owned(), class)
 }
 
-fn sync(dir: &Path) -> Diagnosis {
+fn diagnose_sync(dir: &Path) -> Diagnosis {
     match measure(dir) {
         Ok((median, slowest)) => evaluate_sync(median, slowest),
         Err(error) if error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error()) => {
@@ -220,7 +224,7 @@ fn measure(dir: &Path) -> io::Result<(Duration, Duration)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::doctor::Level;
+    use crate::commands::doctor::DiagnosisLevel;
 
     #[test]
     fn slow_or_implausibly_fast_sync_is_a_warning() {
@@ -228,7 +232,7 @@ mod tests {
             |micros| evaluate_sync(Duration::from_micros(micros), Duration::from_secs(1)).level;
         assert_eq!(
             (level(1), level(200), level(50_000)),
-            (Level::Warning, Level::Ok, Level::Warning)
+            (DiagnosisLevel::Warning, DiagnosisLevel::Ok, DiagnosisLevel::Warning)
         );
     }
 

@@ -37,12 +37,12 @@ fn evaluate(limit: Option<u64>, connections: u64) -> Diagnosis {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::doctor::Level;
+    use crate::commands::doctor::DiagnosisLevel;
 
     #[test]
     fn connections_and_sst_files_must_fit_the_limit() {
-        assert_eq!(evaluate(Some(1_024), 10_000).level, Level::Warning);
-        assert_eq!(evaluate(Some(14_096), 10_000).level, Level::Ok);
-        assert_eq!(evaluate(None, 10_000).level, Level::Ok);
+        assert_eq!(evaluate(Some(1_024), 10_000).level, DiagnosisLevel::Warning);
+        assert_eq!(evaluate(Some(14_096), 10_000).level, DiagnosisLevel::Ok);
+        assert_eq!(evaluate(None, 10_000).level, DiagnosisLevel::Ok);
     }
 }

@@ -6,8 +6,8 @@ use kvstore_client::{Client, ClientError, ClientOptions, Health};
 
 use super::{diagnosis::Diagnosis, proc};
 use crate::{
-    serve::{banner::reachable, tls},
-    settings::Settings,
+    serve::{banner::local_client_address, tls},
+    settings::ServerSettings,
 };
 
 const CHECK: &str = "port";
@@ -15,7 +15,7 @@ const CHECK: &str = "port";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the diagnosis and whether a kvstore server is running at the address.
-pub(super) async fn diagnose(settings: &Settings) -> (Diagnosis, bool) {
+pub(super) async fn diagnose(settings: &ServerSettings) -> (Diagnosis, bool) {
     let listen = settings.listen;
     // `bind` sets `SO_REUSEADDR`, as the server does, so lingering connections of a stopped server
     // do not cause an error.
@@ -43,7 +43,7 @@ pub(super) async fn diagnose(settings: &Settings) -> (Diagnosis, bool) {
     (diagnosis, false)
 }
 
-async fn diagnose_in_use(settings: &Settings) -> (Diagnosis, bool) {
+async fn diagnose_in_use(settings: &ServerSettings) -> (Diagnosis, bool) {
     let listen = settings.listen;
     let holder =
         proc::holder_of_port(listen.port()).map_or(String::new(), |process| format!(", {process}"));
@@ -80,12 +80,12 @@ async fn diagnose_in_use(settings: &Settings) -> (Diagnosis, bool) {
 }
 
 /// Requests the health of the server at the configured address.
-async fn health(settings: &Settings) -> Result<Health, ClientError> {
+async fn health(settings: &ServerSettings) -> Result<Health, ClientError> {
     let certificate = tls::certificate_file(settings);
     let options =
         ClientOptions { token: settings.token.clone(), certificate, ..ClientOptions::default() };
     Client::with_options(
-        &format!("{}://{}", settings.scheme(), reachable(settings.listen)),
+        &format!("{}://{}", settings.scheme(), local_client_address(settings.listen)),
         &options,
     )?
     .health()

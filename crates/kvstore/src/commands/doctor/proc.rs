@@ -6,29 +6,29 @@ use std::{fmt, fs, os::unix::fs::MetadataExt, path::Path};
 use kvstore_transfer::escape;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Process {
+pub(super) struct ProcessInfo {
     id: u32,
     /// The command name, or an empty string if it cannot be read.
     name: String,
 }
 
-impl fmt::Display for Process {
+impl fmt::Display for ProcessInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "process {}", self.id)?;
         if self.name.is_empty() { Ok(()) } else { write!(f, " ({})", self.name) }
     }
 }
 
-impl Process {
+impl ProcessInfo {
     fn from_pid(id: u32) -> Self {
         let name = fs::read_to_string(format!("/proc/{id}/comm")).unwrap_or_default();
         Self { id, name: escape(name.trim().as_bytes()) }
     }
 }
 
-pub(super) fn holder_of_lock(path: &Path) -> Option<Process> {
+pub(super) fn holder_of_lock(path: &Path) -> Option<ProcessInfo> {
     let inode = fs::metadata(path).ok()?.ino();
-    lock_holder(&fs::read_to_string("/proc/locks").ok()?, inode).map(Process::from_pid)
+    lock_holder(&fs::read_to_string("/proc/locks").ok()?, inode).map(ProcessInfo::from_pid)
 }
 
 /// Parses `/proc/locks`. In a line such as `1: FLOCK  ADVISORY  WRITE 1234 fe:00:5678 0 EOF`, 1234
@@ -42,13 +42,13 @@ fn lock_holder(locks: &str, inode: u64) -> Option<u32> {
     })
 }
 
-pub(super) fn holder_of_port(port: u16) -> Option<Process> {
+pub(super) fn holder_of_port(port: u16) -> Option<ProcessInfo> {
     let tables =
         ["/proc/net/tcp", "/proc/net/tcp6"].iter().filter_map(|path| fs::read_to_string(path).ok());
     let sockets: Vec<String> = tables.flat_map(|table| listening(&table, port)).collect();
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let mut ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    ids.find(|id| owns_any_socket(*id, &sockets)).map(Process::from_pid)
+    ids.find(|id| owns_any_socket(*id, &sockets)).map(ProcessInfo::from_pid)
 }
 
 /// Returns the sockets that listen on a port, in the format of the link targets in

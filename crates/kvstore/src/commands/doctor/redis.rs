@@ -5,13 +5,13 @@ use indicatif::BinaryBytes;
 use kvstore_postgres::RedisFacts;
 
 use super::diagnosis::Diagnosis;
-use crate::settings::Settings;
+use crate::settings::ServerSettings;
 
 const CHECK: &str = "redis";
 /// The oldest major version of Redis that is still maintained upstream.
 const MAJOR_MIN: u32 = 6;
 
-pub(super) async fn diagnose(settings: &Settings) -> Option<Diagnosis> {
+pub(super) async fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
     let cache = settings.cache()?;
     Some(match kvstore_postgres::examine_redis(&cache).await {
         Ok(facts) => evaluate(&facts),
@@ -68,7 +68,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::commands::doctor::Level;
+    use crate::commands::doctor::DiagnosisLevel;
 
     #[test]
     fn eviction_policy_with_a_memory_limit_is_a_warning() {
@@ -84,9 +84,13 @@ mod tests {
             };
             evaluate(&facts).level
         };
-        assert_eq!(level(0, "noeviction"), Level::Ok);
-        assert_eq!(level(0, "allkeys-lru"), Level::Ok, "without a limit nothing is evicted");
-        assert_eq!(level(9, "noeviction"), Level::Ok);
-        assert_eq!(level(9, "allkeys-lru"), Level::Warning);
+        assert_eq!(level(0, "noeviction"), DiagnosisLevel::Ok);
+        assert_eq!(
+            level(0, "allkeys-lru"),
+            DiagnosisLevel::Ok,
+            "without a limit nothing is evicted"
+        );
+        assert_eq!(level(9, "noeviction"), DiagnosisLevel::Ok);
+        assert_eq!(level(9, "allkeys-lru"), DiagnosisLevel::Warning);
     }
 }

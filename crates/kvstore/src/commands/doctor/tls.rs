@@ -3,13 +3,13 @@
 use super::diagnosis::Diagnosis;
 use crate::{
     serve::tls::{CertificateValidity, TlsIdentity},
-    settings::Settings,
+    settings::ServerSettings,
 };
 
 const CHECK: &str = "tls";
 
 /// Returns `None` if no certificate is configured.
-pub(super) fn diagnose(settings: &Settings) -> Option<Diagnosis> {
+pub(super) fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
     let (certificate, key) = settings.certificate()?;
     let path = certificate.display();
     Some(match TlsIdentity::read(certificate, key).map(|identity| identity.remaining()) {

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::support::{
     chromium::Browser,
-    running::{Server, eventually, expect_exit, kvstore, run, text},
+    running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
 /// The magic number at the end of a RocksDB SST file.
@@ -33,7 +33,7 @@ fn startup_error(fixture: &ArchiveFixture, data: &str, arguments: &[&str]) -> St
 fn invalid_archive_settings_are_rejected() {
     let fixture = ArchiveFixture::new();
     let location = fixture.location();
-    Server::start(Path::new(&fixture.path("data")), &[]).stop();
+    ServerProcess::start(Path::new(&fixture.path("data")), &[]).stop();
     fs::create_dir_all(fixture.path("data/inside")).expect("a directory");
     for (arguments, message) in [
         (
@@ -128,7 +128,7 @@ fn empty_server_does_not_start_on_another_stores_archive() {
 fn restore_rejects_existing_data_and_unavailable_points_in_time() {
     let fixture = ArchiveFixture::new();
     assert_contains_all(&fixture.restore_error(&["--at", "1"], 3), &["contains no archive"]);
-    let before = Server::start(Path::new(&fixture.path("data")), &[]);
+    let before = ServerProcess::start(Path::new(&fixture.path("data")), &[]);
     let (early_revision, early_time) = put(&before, "k", "1");
     put(&before, "k", "2");
     before.stop();
@@ -140,7 +140,7 @@ fn restore_rejects_existing_data_and_unavailable_points_in_time() {
     let output = fixture.restore("data", &[]);
     expect_exit(&output, 3);
     assert_contains_all(&text(&output.stderr), &["already contains data"]);
-    assert_eq!(export_entries(&Server::start(Path::new(&fixture.path("data")), &[])), last);
+    assert_eq!(export_entries(&ServerProcess::start(Path::new(&fixture.path("data")), &[])), last);
     for (arguments, message) in [
         (["--at", &early_time], "before the first snapshot"),
         (["--at", &early_revision], "before the first snapshot"),
@@ -246,7 +246,8 @@ fn data_browser_shows_archive_problems() {
     browser.open(&format!("{}/kv-store/admin/", server.url));
     browser.wait(
         "the problem",
-        "document.querySelector('#health.bad')?.title.includes('there is no directory') === true",
+        "document.querySelector('#health.bad')?.title.includes('does not exist; create or mount \
+         it') === true",
     );
     assert_contains_all(
         &browser.run("return document.getElementById('health').innerText").to_string(),
@@ -353,7 +354,7 @@ fn rebooted_lost_machine_does_not_hide_the_restored_store() {
 }
 
 /// If the volume is not mounted, the server must not start a new archive on the local disk and then
-/// release the retained log.
+/// delete the log records that it was keeping for the real archive.
 #[test]
 fn empty_mount_point_is_not_mistaken_for_the_archive() {
     let fixture = ArchiveFixture::new();
@@ -361,7 +362,7 @@ fn empty_mount_point_is_not_mistaken_for_the_archive() {
     fs::rename(fixture.location(), fixture.path("share"))
         .and_then(|()| fs::create_dir(fixture.location()))
         .expect("an empty directory");
-    let server = Server::start(
+    let server = ServerProcess::start(
         Path::new(&fixture.path("data")),
         &["--archive", &fixture.location(), "--archive-every", "1"],
     );
@@ -390,7 +391,7 @@ fn empty_mount_point_is_not_mistaken_for_the_archive() {
 #[test]
 fn bit_flip_in_sst_file_log_or_manifest_is_detected() {
     let fixture = ArchiveFixture::new();
-    let before = Server::start(Path::new(&fixture.path("data")), &[]);
+    let before = ServerProcess::start(Path::new(&fixture.path("data")), &[]);
     put(&before, "k", "in a table");
     before.stop();
     let server = fixture.serve("data");

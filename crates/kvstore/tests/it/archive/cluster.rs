@@ -5,20 +5,20 @@ use std::{fs, path::Path};
 
 use super::{ArchiveFixture, archive_health, assert_contains_all, export_entries, histories};
 use crate::support::{
-    cluster_nodes::Nodes,
-    running::{Server, eventually, expect_exit, kvstore, run},
+    cluster_nodes::ClusterLayout,
+    running::{ServerProcess, eventually, expect_exit, kvstore, run},
 };
 
 const ALL: [usize; 3] = [0, 1, 2];
 
 /// Stores a value, retrying if a leader change makes the write fail.
-fn put(server: &Server, key: &str) {
+fn put(server: &ServerProcess, key: &str) {
     eventually("the write succeeds", || server.client(&["put", key, "v"], b"").status.success());
 }
 
 /// Waits until a node has archived all writes. Returns the exported entries and the index of that
 /// node.
-fn wait_for_leader_to_archive(running: &[Server]) -> (String, usize) {
+fn wait_for_leader_to_archive(running: &[ServerProcess]) -> (String, usize) {
     let mut found = None;
     eventually("a leader has archived all writes", || {
         found = running
@@ -40,7 +40,7 @@ fn wait_for_leader_to_archive(running: &[Server]) -> (String, usize) {
 
 #[test]
 fn archive_continues_after_failover_and_after_cluster_restore() {
-    let (fixture, nodes) = (ArchiveFixture::new(), Nodes::new(4));
+    let (fixture, nodes) = (ArchiveFixture::new(), ClusterLayout::new(4));
     let location = fixture.location();
     let start = |node, all: &[usize]| {
         nodes.start_with(node, all, &["--archive", &location, "--archive-every", "1"])
@@ -75,15 +75,19 @@ fn archive_continues_after_failover_and_after_cluster_restore() {
     drop(sole_node);
     fixture.check(0);
     expect_exit(&fixture.restore("again", &[]), 0);
-    assert_eq!(export_entries(&Server::start(Path::new(&fixture.path("again")), &[])), newest);
+    assert_eq!(
+        export_entries(&ServerProcess::start(Path::new(&fixture.path("again")), &[])),
+        newest
+    );
 }
 
-/// A new cluster writes more records at startup than the point-in-time restore abandoned. Even so,
-/// the cluster's history must not be treated as a continuation of the abandoned records. Otherwise
-/// `--at` would return the cluster's older state instead of the abandoned one.
+/// A point-in-time restore abandons the records after that point. A cluster that is created from
+/// the restored store writes more records at startup than were abandoned. Even so, the cluster's
+/// history must not be treated as a continuation of the abandoned records. Otherwise `--at` would
+/// return the state that the cluster started from instead of the abandoned state.
 #[test]
 fn cluster_from_rolled_back_store_keeps_abandoned_branch_restorable() {
-    let (fixture, nodes) = (ArchiveFixture::new(), Nodes::new(3));
+    let (fixture, nodes) = (ArchiveFixture::new(), ClusterLayout::new(3));
     let (location, data) = (fixture.location(), nodes.data(0));
     let server = fixture.serve("data");
     let (kept, _) = super::put(&server, "kept", "v");
@@ -122,7 +126,7 @@ fn cluster_from_rolled_back_store_keeps_abandoned_branch_restorable() {
 /// Three nodes that have lost their disks must not serve an empty store.
 #[test]
 fn empty_nodes_wait_for_restore_instead_of_bootstrapping_over_archive() {
-    let (fixture, nodes) = (ArchiveFixture::new(), Nodes::new(3));
+    let (fixture, nodes) = (ArchiveFixture::new(), ClusterLayout::new(3));
     let (location, data) = (fixture.location(), nodes.data(0));
     let start =
         |node| nodes.start_with(node, &ALL, &["--archive", &location, "--archive-every", "1"]);

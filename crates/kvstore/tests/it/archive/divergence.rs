@@ -8,8 +8,8 @@ use super::{
     run_suggested, wait_for_problem, wait_until_archived,
 };
 use crate::support::{
-    cluster_nodes::Nodes,
-    running::{Server, eventually, expect_exit, kvstore, run, text},
+    cluster_nodes::ClusterLayout,
+    running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
 #[test]
@@ -20,7 +20,7 @@ fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
     // original in the middle of that object.
     let arguments =
         ["--archive", &fixture.location(), "--archive-every", "1h", "--drain-ms", DRAIN_MS];
-    let server = Server::start(Path::new(&fixture.path("data")), &arguments);
+    let server = ServerProcess::start(Path::new(&fixture.path("data")), &arguments);
     put(&server, "k", "1");
     wait_until_archived(&server);
     put(&server, "k", "2");
@@ -46,7 +46,10 @@ fn a_stale_volume_is_reported_until_its_missing_writes_are_discarded() {
     let server = fixture.serve("stale");
     let problem = wait_for_problem(&server, "revisions 3 to 4 of history");
     expect_exit(&run_suggested(&problem, "restore", &fixture.path("recovered"), &[]), 0);
-    assert_eq!(export_entries(&Server::start(Path::new(&fixture.path("recovered")), &[])), newer);
+    assert_eq!(
+        export_entries(&ServerProcess::start(Path::new(&fixture.path("recovered")), &[])),
+        newer
+    );
     assert_contains_all(
         &text(&fixture.restore("default", &[]).stderr),
         &["warning: the restored store does not contain revisions 3 to 4"],
@@ -121,12 +124,15 @@ fn both_servers_of_an_overlapping_deployment_report_the_writes_that_they_lack() 
     old.stop();
     let problem = wait_for_problem(&new, "revisions 2 to 3 of history");
     expect_exit(&run_suggested(&problem, "restore", &fixture.path("recovered"), &[]), 0);
-    assert_eq!(export_entries(&Server::start(Path::new(&fixture.path("recovered")), &[])), last);
+    assert_eq!(
+        export_entries(&ServerProcess::start(Path::new(&fixture.path("recovered")), &[])),
+        last
+    );
 }
 
 #[test]
 fn a_cluster_that_starts_from_stale_data_reports_the_writes_that_it_lacks() {
-    let (fixture, nodes) = (ArchiveFixture::new(), Nodes::new(3));
+    let (fixture, nodes) = (ArchiveFixture::new(), ClusterLayout::new(3));
     let server = fixture.serve("data");
     put(&server, "k", "1");
     server.stop();

@@ -9,12 +9,12 @@ use super::{
     ArchiveFixture, DRAIN_MS, archive_health, assert_contains_all, export_entries, put,
     wait_until_archived,
 };
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 #[test]
 fn lost_store_is_restorable_to_latest_state_or_point_in_time() {
     let fixture = ArchiveFixture::new();
-    let before = Server::start(Path::new(&fixture.path("data")), &[]);
+    let before = ServerProcess::start(Path::new(&fixture.path("data")), &[]);
     put(&before, "orders/0", "in the snapshot");
     assert_eq!(archive_health(&before), Value::Null, "without an archive");
     before.stop();
@@ -63,7 +63,7 @@ fn shutdown_archives_the_final_writes() {
     let fixture = ArchiveFixture::new();
     // With this interval, only the shutdown uploads the second write. The test deliberately does
     // not wait for any upload, not even the first snapshot.
-    let server = Server::start(
+    let server = ServerProcess::start(
         Path::new(&fixture.path("data")),
         &["--archive", &fixture.location(), "--archive-every", "1h", "--drain-ms", DRAIN_MS],
     );

@@ -17,7 +17,7 @@ use std::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 /// A drain timeout that is long enough for the final upload on a busy machine.
 const DRAIN_MS: &str = "50000";
@@ -41,8 +41,8 @@ impl ArchiveFixture {
     }
 
     /// Starts a server that writes to the archive, and waits until the archive has caught up.
-    pub(crate) fn serve(&self, data: &str) -> Server {
-        let server = Server::start(
+    pub(crate) fn serve(&self, data: &str) -> ServerProcess {
+        let server = ServerProcess::start(
             Path::new(&self.path(data)),
             &["--archive", &self.location(), "--archive-every", "1", "--drain-ms", DRAIN_MS],
         );
@@ -68,7 +68,8 @@ impl ArchiveFixture {
     fn restore_and_export(&self, arguments: &[&str]) -> String {
         expect_exit(&self.restore("restored", arguments), 0);
         expect_exit(&run(kvstore(&["check", &self.path("restored")]), b""), 0);
-        let exported = export_entries(&Server::start(Path::new(&self.path("restored")), &[]));
+        let exported =
+            export_entries(&ServerProcess::start(Path::new(&self.path("restored")), &[]));
         fs::remove_dir_all(self.path("restored")).expect("removable");
         exported
     }
@@ -108,7 +109,7 @@ impl ArchiveFixture {
 }
 
 /// Returns the `archive` field of the health response.
-fn archive_health(server: &Server) -> Value {
+fn archive_health(server: &ServerProcess) -> Value {
     let response = server.http_get("/kv-store/v1/health/");
     let archive_health: Value =
         serde_json::from_str(response.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
@@ -116,7 +117,7 @@ fn archive_health(server: &Server) -> Value {
 }
 
 #[track_caller]
-pub(crate) fn wait_until_archived(server: &Server) {
+pub(crate) fn wait_until_archived(server: &ServerProcess) {
     eventually("the archive has caught up", || {
         archive_health(server).get("behind_seconds").is_some_and(|behind| behind == 0)
     });
@@ -125,7 +126,7 @@ pub(crate) fn wait_until_archived(server: &Server) {
 /// Waits until the archive problem in the health response contains `part`, and returns the full
 /// text of the problem.
 #[track_caller]
-fn wait_for_problem(server: &Server, part: &str) -> String {
+fn wait_for_problem(server: &ServerProcess, part: &str) -> String {
     let mut problem = String::new();
     eventually(part, || {
         problem = archive_health(server)
@@ -149,12 +150,12 @@ fn run_suggested(message: &str, start: &str, new_dir: &str, extra_arguments: &[&
     run(kvstore(&[&command.split(' ').collect::<Vec<_>>(), extra_arguments].concat()), b"")
 }
 
-fn export_entries(server: &Server) -> String {
+fn export_entries(server: &ServerProcess) -> String {
     expect_exit(&server.client(&["export", "-", "--with-metadata"], b""), 0)
 }
 
 /// Stores a value and returns the revision and timestamp of the write.
-fn put(server: &Server, key: &str, value: &str) -> (String, String) {
+fn put(server: &ServerProcess, key: &str, value: &str) -> (String, String) {
     let entry: Value = serde_json::from_str(&expect_exit(
         &server.client(&["put", key, value, "-o", "json"], b""),
         0,

@@ -9,7 +9,7 @@ use super::{
     ArchiveFixture, DRAIN_MS, assert_contains_all, export_entries, put, wait_for_problem,
     wait_until_archived,
 };
-use crate::support::running::{Server, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
 fn status(fixture: &ArchiveFixture, arguments: &[&str]) -> Output {
     run(kvstore(&[&["archive", "status", &fixture.location()], arguments].concat()), b"")
@@ -53,8 +53,8 @@ fn a_requested_snapshot_repairs_an_archive_with_a_corrupt_log_object() {
 #[test]
 fn a_snapshot_request_fails_without_an_archive_and_while_uploads_fail() {
     let fixture = ArchiveFixture::new();
-    let output =
-        Server::start(Path::new(&fixture.path("plain")), &[]).client(&["archive", "snapshot"], b"");
+    let output = ServerProcess::start(Path::new(&fixture.path("plain")), &[])
+        .client(&["archive", "snapshot"], b"");
     expect_exit(&output, 2);
     assert_contains_all(&text(&output.stderr), &["does not write an archive"]);
 
@@ -127,8 +127,9 @@ fn deleted_files_or_log_objects_are_noticed_and_replaced_under_writes() {
 #[test]
 fn a_shutdown_replaces_objects_that_were_deleted_since_the_last_verification() {
     let fixture = ArchiveFixture::new();
-    // With this interval, no periodic verification runs during the first 40 seconds.
-    let server = Server::start(
+    // With an upload interval this long, the archive is verified only every 40 seconds
+    // (`VERIFY_INTERVAL`), so the test ends before the first periodic verification.
+    let server = ServerProcess::start(
         Path::new(&fixture.path("data")),
         &["--archive", &fixture.location(), "--archive-every", "1h", "--drain-ms", DRAIN_MS],
     );

@@ -5,11 +5,12 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path, process::Stdio};
 use serde_json::Value;
 
 use super::{ArchiveFixture, DRAIN_MS, assert_contains_all, export_entries, put};
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 const ROOT_TOKEN: &str = "the-root-token-of-this-test";
 
-/// Returns the disk space in bytes that a database directory uses. This excludes the reserve file.
+/// Returns the disk space in bytes that a database directory uses. This excludes the file that
+/// reserves disk space, which is outside that directory.
 fn database_bytes(path: &Path) -> u64 {
     let children = fs::read_dir(path).into_iter().flatten().flatten();
     children
@@ -43,14 +44,16 @@ fn a_restore_does_not_need_disk_space_for_the_log_that_it_replays() {
     });
     assert!(child.wait().expect("a status").success());
     assert!(peak < 100 << 20, "the restore of 1 MiB of data used {peak} bytes");
-    assert!(export_entries(&Server::start(Path::new(&fixture.path("restored")), &[])) == last);
+    assert!(
+        export_entries(&ServerProcess::start(Path::new(&fixture.path("restored")), &[])) == last
+    );
 }
 
 #[test]
 fn restore_keeps_tokens_on_request_or_reports_how_many_it_dropped() {
     let fixture = ArchiveFixture::new();
     let serve = |data: &str, arguments: &[&str]| {
-        Server::start_with(
+        ServerProcess::start_with(
             Path::new(&fixture.path(data)),
             arguments,
             &[("KVSTORE_TOKEN", ROOT_TOKEN)],
@@ -80,7 +83,7 @@ fn restore_keeps_tokens_on_request_or_reports_how_many_it_dropped() {
                 b"",
             )
         };
-        let may_write = |server: &Server, token: &str| {
+        let may_write = |server: &ServerProcess, token: &str| {
             server.client(&["put", "k", "v", "--token", token.trim()], b"").status.success()
         };
         let (dropped, kept) = (format!("{source}-dropped"), format!("{source}-kept"));
@@ -110,7 +113,7 @@ fn two_restores_of_the_same_point_issue_different_revisions() {
         let server = if is_archived {
             fixture.serve(name)
         } else {
-            Server::start(Path::new(&fixture.path(name)), &[])
+            ServerProcess::start(Path::new(&fixture.path(name)), &[])
         };
         let (revision, _) = put(&server, "k", name);
         server.stop();

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use crate::{
     backup::create::start_filled_server,
-    support::running::{Server, expect_exit, kvstore, run, text},
+    support::running::{ServerProcess, expect_exit, kvstore, run, text},
 };
 
 fn check(dir: &Path) -> std::process::Output {
@@ -97,7 +97,7 @@ fn corruption_is_reported_counted_and_sets_the_exit_code() {
 fn torn_log_tail_is_reported_but_not_truncated() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let mut server = Server::start(&data, &[]);
+    let mut server = ServerProcess::start(&data, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     server.signal(rustix::process::Signal::KILL);
     server.wait();
@@ -116,12 +116,12 @@ fn torn_log_tail_is_reported_but_not_truncated() {
     assert!(
         report.contains("note: ")
             && report.contains("was cut off")
-            && report.contains(&format!("from offset {end} on"))
+            && report.contains(&format!("from offset {end}: "))
             && report.contains("sound: "),
         "{report}"
     );
     assert_eq!(fs::read(&log).expect("readable"), bytes, "the log was modified");
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
     server.stop();
 }
@@ -154,14 +154,14 @@ fn every_corrupt_file_in_a_small_backup_is_reported() {
     server.stop();
     flip_bit_in_largest_file(&backup_dir.join("db"));
     let identity = backup_dir.join("db/IDENTITY");
-    let options = fs::read_dir(backup_dir.join("db"))
+    let paths = fs::read_dir(backup_dir.join("db"))
         .expect("a directory")
         .map(|entry| entry.expect("an entry").path());
     let other = if identity.exists() {
         identity
     } else {
         let is_options = |path: &std::path::PathBuf| path.to_string_lossy().contains("/OPTIONS-");
-        options.into_iter().find(is_options).expect("another file")
+        paths.into_iter().find(is_options).expect("another file")
     };
     let mut bytes = fs::read(&other).expect("readable");
     *bytes.first_mut().expect("a byte") ^= 1;

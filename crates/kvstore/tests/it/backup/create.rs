@@ -18,11 +18,13 @@ use kvstore_types::{Key, limits::BACKUPS_MAX};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::support::running::{DEADLINE, Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{
+    DEADLINE, ServerProcess, eventually, expect_exit, kvstore, run, text,
+};
 
 /// Starts a server and fills it with 12 MiB of incompressible data.
-pub(crate) fn start_filled_server(data: &Path, arguments: &[&str]) -> Server {
-    let server = Server::start(data, arguments);
+pub(crate) fn start_filled_server(data: &Path, arguments: &[&str]) -> ServerProcess {
+    let server = ServerProcess::start(data, arguments);
     for number in 0..12_u8 {
         let mut noise = vec![0; 1 << 20];
         getrandom::fill(&mut noise).expect("random bytes");
@@ -137,7 +139,7 @@ fn backup_is_a_consistent_prefix_with_all_acknowledged_writes() {
         "backed up revision {revision}, but the restore printed: {restored}"
     );
 
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     let small: u64 =
         expect_exit(&server.client(&["get", "small"], b""), 0).parse().expect("a number");
     assert!(
@@ -175,7 +177,7 @@ pub(crate) fn restore(backup: &Path, data: &Path) -> std::process::Command {
 #[test]
 fn backup_requires_new_or_empty_directory_and_leaves_no_temp_files() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     let path = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_owned();
     std::fs::create_dir(path("empty")).expect("a directory");
@@ -222,7 +224,7 @@ fn invalid_destination_is_rejected_before_contacting_the_server() {
 #[test]
 fn backup_does_not_replace_a_symlink() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     std::fs::create_dir(dir.path().join("elsewhere")).expect("a directory");
     let link = dir.path().join("link");
     std::os::unix::fs::symlink(dir.path().join("elsewhere"), &link).expect("a link");
@@ -242,8 +244,11 @@ fn backup_does_not_replace_a_symlink() {
 #[test]
 fn backup_requires_a_token() {
     let dir = TempDir::new().expect("a directory");
-    let server =
-        Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "secret-token")]);
+    let server = ServerProcess::start_with(
+        &dir.path().join("data"),
+        &[],
+        &[("KVSTORE_TOKEN", "secret-token")],
+    );
     let target = dir.path().join("copy");
     let target = target.to_str().expect("UTF-8");
     let rejected = server.client(&["backup", target], b"");
@@ -256,7 +261,8 @@ fn backup_requires_a_token() {
 #[test]
 fn server_low_on_disk_space_rejects_backups() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--free-space-floor-mb", "1000000000"]);
+    let server =
+        ServerProcess::start(&dir.path().join("data"), &["--free-space-floor-mb", "1000000000"]);
     let rejected =
         server.client(&["backup", dir.path().join("copy").to_str().expect("UTF-8")], b"");
     expect_exit(&rejected, 2);
@@ -270,11 +276,11 @@ fn server_low_on_disk_space_rejects_backups() {
 }
 
 /// Starts a backup that would take about 15 seconds, and waits for the response headers.
-fn slow_backup(server: &Server) -> TcpStream {
+fn slow_backup(server: &ServerProcess) -> TcpStream {
     begin_backup(server, 1)
 }
 
-fn begin_backup(server: &Server, rate_mb: u32) -> TcpStream {
+fn begin_backup(server: &ServerProcess, rate_mb: u32) -> TcpStream {
     let mut stream = server.connect();
     write!(
         stream,
@@ -361,7 +367,7 @@ fn checkpoint_left_by_killed_server_is_removed_at_startup() {
     server.signal(Signal::KILL);
     server.wait();
     assert_eq!(checkpoint_count(&data), 1);
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     assert_eq!(checkpoint_count(&data), 0);
     server.stop();
 }
@@ -391,7 +397,7 @@ fn sigint_stops_the_client_and_removes_the_partial_backup() {
 fn backup_downloaded_with_curl_can_be_restored() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     let backup_dir: PathBuf = dir.path().join("copy");
     std::fs::create_dir(&backup_dir).expect("a directory");
@@ -405,7 +411,7 @@ fn backup_downloaded_with_curl_can_be_restored() {
     expect_exit(&run(shell, b""), 0);
     server.stop();
     expect_exit(&run(restore(&backup_dir, &dir.path().join("restored")), b""), 0);
-    let server = Server::start(&dir.path().join("restored"), &[]);
+    let server = ServerProcess::start(&dir.path().join("restored"), &[]);
     assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
     server.stop();
 }

@@ -10,12 +10,12 @@ use tempfile::TempDir;
 
 use crate::{
     backup::create::{file_names, restore, start_filled_server, with_small_disk},
-    support::running::{Server, expect_exit, run, text},
+    support::running::{ServerProcess, expect_exit, run, text},
 };
 
 /// Starts a server with data and backs it up. Returns the temporary directory, the running server
 /// and the backup's path.
-fn server_with_backup() -> (TempDir, Server, PathBuf) {
+fn server_with_backup() -> (TempDir, ServerProcess, PathBuf) {
     let dir = TempDir::new().expect("a directory");
     let server = start_filled_server(&dir.path().join("data"), &[]);
     let backup_dir = dir.path().join("copy");
@@ -51,12 +51,12 @@ fn restored_store_has_a_new_identity_and_records_its_origin() {
     assert!(new.contains(&format!("restored from {} at revision 12\n", id(&old))), "{new}");
     assert_eq!(file_names(&data), ["CURRENT", "IDENTITY", "LOCK", "MARK", "db-000001"]);
     // Both stores can run at the same time and change independently.
-    let other = Server::start(&data, &[]);
+    let other = ServerProcess::start(&data, &[]);
     expect_exit(&other.client(&["put", "k", "of the other"], b""), 0);
     expect_exit(&server.client(&["get", "k"], b""), 1);
     // The restored store skips ahead, so it never reuses a revision that the original issues after
     // the backup.
-    let revision = |server: &Server, key: &str| {
+    let revision = |server: &ServerProcess, key: &str| {
         let entry = expect_exit(&server.client(&["get", key, "-o", "json"], b""), 0);
         serde_json::from_str::<serde_json::Value>(&entry).expect("JSON")["revision"]
             .as_u64()
@@ -65,7 +65,7 @@ fn restored_store_has_a_new_identity_and_records_its_origin() {
     assert_eq!(revision(&other, "k"), 12 + 1_000_000_000_000 + 1);
     other.stop();
     // The revisions are skipped only once, not at every startup.
-    let other = Server::start(&data, &[]);
+    let other = ServerProcess::start(&data, &[]);
     expect_exit(&other.client(&["put", "k", "again"], b""), 0);
     assert_eq!(revision(&other, "k"), 12 + 1_000_000_000_000 + 2);
     other.stop();
@@ -88,7 +88,7 @@ fn restore_does_not_modify_a_non_empty_or_locked_directory() {
     assert!(restore_error(&backup_dir, &foreign, 3).contains("already contains data"));
     assert_eq!(file_names(&foreign), ["thesis.tex"]);
     assert!(restore_error(&backup_dir, Path::new("/proc/kvstore-data"), 3).contains("--data-dir"));
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     assert_eq!(server.client(&["get", "noise/3"], b"").stdout.len(), 1 << 20);
     server.stop();
 }
@@ -100,7 +100,7 @@ fn restore_replaces_only_a_store_that_was_never_written() {
     let (dir, server, backup_dir) = server_with_backup();
     server.stop();
     let data = dir.path().join("new");
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     assert!(
         restore_error(&backup_dir, &data, 3).contains("in use"),
         "the running server holds the lock"
@@ -119,7 +119,7 @@ fn restore_replaces_only_a_store_that_was_never_written() {
     flip_bit(&largest_file(&corrupt), 500_000);
     restore_error(&corrupt, &data, 4);
     assert_eq!(file_names(&data), [""; 0]);
-    Server::start(&data, &[]).stop();
+    ServerProcess::start(&data, &[]).stop();
 
     let notes = data.join("notes.txt");
     fs::write(&notes, "mine").expect("a file");
@@ -129,7 +129,7 @@ fn restore_replaces_only_a_store_that_was_never_written() {
     );
     fs::remove_file(notes).expect("removable");
     expect_exit(&run(restore(&backup_dir, &data), b""), 0);
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     assert_eq!(server.client(&["get", "noise/3"], b"").stdout.len(), 1 << 20);
     server.stop();
     assert!(restore_error(&backup_dir, &data, 3).contains("already contains data"));
@@ -139,8 +139,8 @@ fn restore_replaces_only_a_store_that_was_never_written() {
 fn restore_does_not_replace_a_store_that_only_appears_unused() {
     let (dir, server, backup_dir) = server_with_backup();
     server.stop();
-    let (emptied, torn) = (dir.path().join("emptied"), dir.path().join("torn"));
-    let server = Server::start(&emptied, &[]);
+    let (emptied, killed) = (dir.path().join("emptied"), dir.path().join("torn"));
+    let server = ServerProcess::start(&emptied, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     expect_exit(&server.client(&["delete", "k"], b""), 0);
     server.stop();
@@ -149,19 +149,19 @@ fn restore_does_not_replace_a_store_that_only_appears_unused() {
         "a store whose change feed has entries must not be replaced"
     );
 
-    let mut server = Server::start(&torn, &[]);
+    let mut server = ServerProcess::start(&killed, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     server.signal(Signal::KILL);
     server.wait();
-    let (log, aside) = (torn.join("db-000001/wal"), dir.path().join("aside"));
+    let (log, aside) = (killed.join("db-000001/wal"), dir.path().join("aside"));
     fs::rename(&log, &aside).expect("the log is moved away");
     assert!(
-        restore_error(&backup_dir, &torn, 3).contains("already contains data"),
+        restore_error(&backup_dir, &killed, 3).contains("already contains data"),
         "the high-water mark must reveal the write, even without the log"
     );
     let _ = fs::remove_dir_all(&log);
     fs::rename(&aside, &log).expect("the log is moved back");
-    let server = Server::start(&torn, &[]);
+    let server = ServerProcess::start(&killed, &[]);
     assert_eq!(text(&server.client(&["get", "k"], b"").stdout), "v");
     server.stop();
 }
@@ -234,7 +234,7 @@ fn corrupt_backup_is_rejected_and_the_file_is_named() {
 fn files_from_another_store_are_identified_in_the_error() {
     let (dir, server, backup_dir) = server_with_backup();
     server.stop();
-    let other = Server::start(&dir.path().join("other"), &[]);
+    let other = ServerProcess::start(&dir.path().join("other"), &[]);
     let other_backup_dir = dir.path().join("other-copy");
     expect_exit(&other.client(&["put", "of the other", "v"], b""), 0);
     expect_exit(&other.client(&["backup", other_backup_dir.to_str().expect("UTF-8")], b""), 0);
@@ -367,7 +367,7 @@ fn interrupted_restore_is_not_served_and_can_be_run_again() {
     assert!(text(&output.stderr).contains("run the restore again"), "{}", text(&output.stderr));
     expect_exit(&run(restore(&backup_dir, &data), b""), 0);
     assert!(!data.join("db-000001/000099.sst").exists());
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     assert_eq!(server.client(&["get", "noise/3"], b"").stdout.len(), 1 << 20);
     server.stop();
 }

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::{
     backup::create::{file_names, restore, start_filled_server, with_small_disk},
-    support::running::{Server, eventually, expect_exit, kvstore, run},
+    support::running::{ServerProcess, eventually, expect_exit, kvstore, run},
 };
 
 /// Returns a temporary directory and the paths of a data directory and a backup directory inside
@@ -28,7 +28,7 @@ fn arguments<'a>(backups: &'a Path, extra_arguments: &[&'a str]) -> Vec<&'a str>
     [&["--backup-dir", backups.to_str().expect("UTF-8")], extra_arguments].concat()
 }
 
-fn backup_health(server: &Server) -> Value {
+fn backup_health(server: &ServerProcess) -> Value {
     let backup_health: Value =
         serde_json::from_str(&expect_exit(&server.client(&["health"], b""), 0)).expect("JSON");
     backup_health.get("backup").cloned().unwrap_or_default()
@@ -39,7 +39,7 @@ const BACKUP_CREATED: &str = "scheduled backup completed";
 #[test]
 fn first_backup_is_immediate_restorable_and_not_repeated_at_restart() {
     let (dir, data, backups) = create_dirs();
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     assert!(
         backup_health(&server).is_null()
@@ -48,7 +48,7 @@ fn first_backup_is_immediate_restorable_and_not_repeated_at_restart() {
     );
     server.stop();
 
-    let server = Server::start(&data, &arguments(&backups, &["--backup-every", "6h"]));
+    let server = ServerProcess::start(&data, &arguments(&backups, &["--backup-every", "6h"]));
     server.wait_for(BACKUP_CREATED);
     let created = file_names(&backups);
     assert_eq!(created.len(), 1, "{created:?}");
@@ -61,7 +61,7 @@ fn first_backup_is_immediate_restorable_and_not_repeated_at_restart() {
     assert!(!metrics.contains("kvstore_backup_last_success_timestamp_seconds 0"), "{metrics}");
     server.stop();
 
-    let server = Server::start(&data, &arguments(&backups, &["--backup-every", "6h"]));
+    let server = ServerProcess::start(&data, &arguments(&backups, &["--backup-every", "6h"]));
     server.wait_for("scheduled backups enabled");
     assert!(
         backup_health(&server)["last"].is_string(),
@@ -73,7 +73,7 @@ fn first_backup_is_immediate_restorable_and_not_repeated_at_restart() {
     let (backup_dir, restored) = (backups.join(&created[0]), dir.path().join("restored"));
     expect_exit(&run(kvstore(&["check", backup_dir.to_str().expect("UTF-8")]), b""), 0);
     expect_exit(&run(restore(&backup_dir, &restored), b""), 0);
-    let server = Server::start(&restored, &[]);
+    let server = ServerProcess::start(&restored, &[]);
     assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
     server.stop();
 }
@@ -81,8 +81,10 @@ fn first_backup_is_immediate_restorable_and_not_repeated_at_restart() {
 #[test]
 fn retention_deletes_only_old_scheduled_backups() {
     let (_dir, data, backups) = create_dirs();
-    let server =
-        Server::start(&data, &arguments(&backups, &["--backup-every", "1s", "--backup-keep", "2"]));
+    let server = ServerProcess::start(
+        &data,
+        &arguments(&backups, &["--backup-every", "1s", "--backup-keep", "2"]),
+    );
     server.wait_for(BACKUP_CREATED);
     // Retention must ignore renamed backups, manual backups and backups of other stores.
     let first = file_names(&backups).remove(0);
@@ -119,12 +121,12 @@ fn retention_deletes_only_old_scheduled_backups() {
 fn partial_backup_of_a_killed_server_is_replaced_after_restart() {
     let (_dir, data, backups) = create_dirs();
     start_filled_server(&data, &[]).stop();
-    let mut server = Server::start(&data, &arguments(&backups, &[]));
+    let mut server = ServerProcess::start(&data, &arguments(&backups, &[]));
     eventually("a backup is in progress", || !file_names(&backups).is_empty());
     server.signal(Signal::KILL);
     server.wait();
     let remaining = file_names(&backups);
-    let server = Server::start(&data, &arguments(&backups, &[]));
+    let server = ServerProcess::start(&data, &arguments(&backups, &[]));
     if remaining.iter().all(|name| name.ends_with(".partial")) {
         server.wait_for(BACKUP_CREATED);
     }
@@ -137,7 +139,7 @@ fn partial_backup_of_a_killed_server_is_replaced_after_restart() {
 fn shutdown_does_not_wait_for_a_scheduled_backup() {
     let (_dir, data, backups) = create_dirs();
     start_filled_server(&data, &[]).stop();
-    let server = Server::start(&data, &arguments(&backups, &[]));
+    let server = ServerProcess::start(&data, &arguments(&backups, &[]));
     eventually("a backup is in progress", || !file_names(&backups).is_empty());
     let log = server.stop();
     assert!(!log.contains("scheduled backup failed"), "{log}");
@@ -151,7 +153,7 @@ fn shutdown_does_not_wait_for_a_scheduled_backup() {
 #[test]
 fn failed_backup_is_reported_and_retried_while_the_server_runs() {
     let (dir, data, backups) = create_dirs();
-    let assert_backup_fails = |server: &Server, reason: &str| {
+    let assert_backup_fails = |server: &ServerProcess, reason: &str| {
         let log = server.wait_for("scheduled backup failed");
         assert!(log.contains(reason), "{reason:?} is not in {log}");
         eventually("the health response reports the failure", || {
@@ -160,7 +162,7 @@ fn failed_backup_is_reported_and_retried_while_the_server_runs() {
         expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     };
     let missing = dir.path().join("not/mounted");
-    let server = Server::start(&data, &arguments(&missing, &["--backup-every", "1s"]));
+    let server = ServerProcess::start(&data, &arguments(&missing, &["--backup-every", "1s"]));
     assert_backup_fails(&server, "it does not exist");
     assert!(
         !missing.exists(),
@@ -181,12 +183,12 @@ fn failed_backup_is_reported_and_retried_while_the_server_runs() {
         (&data, "is inside the data directory"),
         (&data.join("IDENTITY"), "not a directory"),
     ] {
-        let server = Server::start(&data, &arguments(backup_dir, &[]));
+        let server = ServerProcess::start(&data, &arguments(backup_dir, &[]));
         assert_backup_fails(&server, reason);
         server.stop();
     }
     fs::remove_dir(&inside).expect("the directory is empty");
-    let server = Server::start(&data, &arguments(Path::new("/proc"), &[]));
+    let server = ServerProcess::start(&data, &arguments(Path::new("/proc"), &[]));
     assert_backup_fails(&server, "is not writable");
     server.stop();
     assert_eq!(file_names(&backups), Vec::<String>::new());
@@ -197,8 +199,10 @@ fn failed_backup_is_reported_and_retried_while_the_server_runs() {
 fn corrupt_backup_does_not_replace_the_previous_one() {
     let (_dir, data, backups) = create_dirs();
     start_filled_server(&data, &[]).stop();
-    let server =
-        Server::start(&data, &arguments(&backups, &["--backup-every", "1s", "--backup-keep", "1"]));
+    let server = ServerProcess::start(
+        &data,
+        &arguments(&backups, &["--backup-every", "1s", "--backup-keep", "1"]),
+    );
     server.wait_for(BACKUP_CREATED);
     eventually("the corruption is detected", || {
         for name in file_names(&backups).iter().filter(|name| name.ends_with(".partial")) {
@@ -226,7 +230,7 @@ fn full_disk_does_not_delete_existing_backups() {
         "mkdir '{disk}/older' && exec '{binary}' serve --listen 127.0.0.1:0 --data-dir '{data}' \
          --backup-dir '{disk}' --free-space-floor-mb 1"
     );
-    let mut server = Server::start_command(with_small_disk(&backups, &line, ""));
+    let mut server = ServerProcess::start_command(with_small_disk(&backups, &line, ""));
     let log = server.wait_for("scheduled backup failed");
     assert!(log.contains("MiB free, but the backup needs"), "{log}");
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);

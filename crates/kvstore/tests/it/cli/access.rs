@@ -7,10 +7,10 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 /// Runs a client command that authenticates with `token`.
-fn client(server: &Server, token: &str, arguments: &[&str]) -> Output {
+fn client(server: &ServerProcess, token: &str, arguments: &[&str]) -> Output {
     let mut command = kvstore(arguments);
     command.env("KVSTORE_URL", &server.url).env("KVSTORE_TOKEN", token);
     run(command, b"")
@@ -20,8 +20,11 @@ fn client(server: &Server, token: &str, arguments: &[&str]) -> Output {
 fn tokens_can_be_created_used_and_revoked() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server =
-        Server::start_with(&data, &["--log", "info,requests=debug"], &[("KVSTORE_TOKEN", "first")]);
+    let server = ServerProcess::start_with(
+        &data,
+        &["--log", "info,requests=debug"],
+        &[("KVSTORE_TOKEN", "first")],
+    );
 
     let created = client(
         &server,
@@ -71,7 +74,8 @@ fn tokens_can_be_created_used_and_revoked() {
 #[test]
 fn token_can_have_different_permissions_per_prefix() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "first")]);
+    let server =
+        ServerProcess::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "first")]);
     let create = |arguments: &str| {
         client(
             &server,
@@ -106,7 +110,7 @@ fn root_token_file_is_reloaded_on_sighup() {
     let (data, file) = (dir.path().join("data"), dir.path().join("token"));
     std::fs::write(&file, "old\n").expect("a file");
     let path = file.to_str().expect("UTF-8");
-    let server = Server::start_with(&data, &[], &[("KVSTORE_TOKEN_FILE", path)]);
+    let server = ServerProcess::start_with(&data, &[], &[("KVSTORE_TOKEN_FILE", path)]);
     expect_exit(&client(&server, "old", &["put", "a", "1"]), 0);
 
     std::fs::write(&file, "new\n").expect("a file");
@@ -125,7 +129,7 @@ fn root_token_file_is_reloaded_on_sighup() {
 fn store_with_tokens_requires_a_root_token_at_startup() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server = Server::start_with(&data, &[], &[("KVSTORE_TOKEN", "first")]);
+    let server = ServerProcess::start_with(&data, &[], &[("KVSTORE_TOKEN", "first")]);
     expect_exit(&client(&server, "first", &["token", "create", "web", "--rights", "read"]), 0);
     server.stop();
 

@@ -6,22 +6,22 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 const SHORT_RUN: &[&str] = &["bench", "--operations", "2000", "--records", "500", "-o", "json"];
 
-fn server() -> (Server, TempDir) {
+fn server() -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
-    (Server::start(&dir.path().join("data"), &[]), dir)
+    (ServerProcess::start(&dir.path().join("data"), &[]), dir)
 }
 
-fn bench(server: &Server, arguments: &[&str]) -> Value {
+fn bench(server: &ServerProcess, arguments: &[&str]) -> Value {
     let output = expect_exit(&server.client(&[SHORT_RUN, arguments].concat(), b""), 0);
     serde_json::from_str(&output).map_err(|error| format!("{output}: {error}")).expect("JSON")
 }
 
 /// Returns all keys in the store, one per line.
-fn keys(server: &Server) -> String {
+fn keys(server: &ServerProcess) -> String {
     expect_exit(&server.client(&["list", "--keys-only", "-o", "plain"], b""), 0)
 }
 

@@ -124,7 +124,8 @@ fn settings_that_serve_rejects_or_ignores_are_reported() {
     }
 }
 
-/// The help for the output formats must describe settings, not the entries of `list` and `import`.
+/// The help for `--output` must describe how `config` prints settings. It must not reuse the text
+/// of `list` and `import`, which is about entries.
 #[test]
 fn help_describes_the_output_formats_for_settings() {
     let help = expect_exit(&run(kvstore(&["config", "--help"]), b""), 0);

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 use crate::{
     backup::create::{file_names, with_small_disk},
-    support::running::{Server, expect_exit, kvstore, run, text},
+    support::running::{ServerProcess, expect_exit, kvstore, run, text},
 };
 
 fn doctor(data: &Path, arguments: &[&str]) -> Output {
@@ -67,7 +67,7 @@ fn running_server_is_detected_and_is_not_a_problem() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     let server =
-        Server::start_with(&data, &[], &[("KVSTORE_TOKEN", "a-token-that-is-long-enough")]);
+        ServerProcess::start_with(&data, &[], &[("KVSTORE_TOKEN", "a-token-that-is-long-enough")]);
     let address = server.url.trim_start_matches("http://");
     let output = doctor(&data, &["--listen", address, "-o", "json"]);
     let pid = server.pid().as_raw_nonzero().to_string();

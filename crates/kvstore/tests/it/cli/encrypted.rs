@@ -10,10 +10,10 @@ use std::{
     thread,
 };
 
-use kvstore_testkit::{Nginx, Redis, ServerCertificate, TestCa, free_port};
+use kvstore_testkit::{Nginx, RedisServer, ServerCertificate, TestCa, free_port};
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
 /// Creates a certificate for `name` with `openssl req -x509`. Such a certificate is self-signed, is
 /// marked as a CA, and has no subject alternative names.
@@ -34,7 +34,7 @@ fn self_signed(dir: &Path, name: &str) -> ServerCertificate {
 #[test]
 fn self_signed_certificate_is_trusted_through_ca_file() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let proxy = Nginx::start(&server.url, &self_signed(dir.path(), "localhost")).expect("nginx");
     let (file, url) = (dir.path().join("cert.pem").display().to_string(), proxy.url());
     let client = |url: &str, arguments: &[&str]| {
@@ -58,7 +58,7 @@ fn self_signed_certificate_is_trusted_through_ca_file() {
 #[test]
 fn ca_file_applies_to_redis_connections() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let (authority, port) = (TestCa::new().expect("a CA"), free_port().expect("a port"));
     let issued = dir.path().join("issued");
     std::fs::create_dir(&issued).expect("a directory");
@@ -83,8 +83,9 @@ fn ca_file_applies_to_redis_connections() {
             "--tls-auth-clients",
             "no",
         ];
-        let _redis = Redis::start(&[&tls[..], &["--tls-ca-cert-file", &certificate]].concat())
-            .expect("Redis starts");
+        let _redis =
+            RedisServer::start(&[&tls[..], &["--tls-ca-cert-file", &certificate]].concat())
+                .expect("Redis starts");
         let url = format!("rediss://127.0.0.1:{port}");
         let rejected = server.client(&["import", "--from-redis", &url], b"");
         expect_exit(&rejected, 2);
@@ -132,7 +133,7 @@ fn tunnel(mut client: TcpStream, request_sender: &mpsc::Sender<String>) -> io::R
 #[test]
 fn proxy_environment_variables_work_as_in_curl() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(
+    let server = ServerProcess::start(
         &dir.path().join("data"),
         &["--allowed-hosts", "kv.test,localhost,127.0.0.1"],
     );
@@ -194,7 +195,7 @@ fn proxy_environment_variables_work_as_in_curl() {
 #[test]
 fn client_connects_over_https_only_to_trusted_servers() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let authority = TestCa::new().expect("a CA");
     let proxy = Nginx::start(&server.url, &authority.issue(&["localhost"]).expect("a certificate"))
         .expect("nginx");

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::{
     backup::create::start_filled_server,
-    support::running::{Server, expect_exit, kvstore, run, text},
+    support::running::{ServerProcess, expect_exit, kvstore, run, text},
 };
 
 /// Parses each line of stdout as JSON.
@@ -114,7 +114,7 @@ fn long_commands_report_progress_and_results_as_json() {
 #[test]
 fn errors_are_json_if_the_output_format_is_json() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--max-value-bytes", "10"]);
+    let server = ServerProcess::start(&dir.path().join("data"), &["--max-value-bytes", "10"]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     let json = |arguments: &[&str], code| {
         last_stderr_event(

@@ -3,11 +3,11 @@
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
-fn server() -> (Server, TempDir) {
+fn server() -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
-    (Server::start(&dir.path().join("data"), &[]), dir)
+    (ServerProcess::start(&dir.path().join("data"), &[]), dir)
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn usage_error_exits_with_2_and_a_hint() {
 #[test]
 fn server_and_file_errors_include_a_hint() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--max-value-bytes", "10"]);
+    let server = ServerProcess::start(&dir.path().join("data"), &["--max-value-bytes", "10"]);
     let wrong_path_url = format!("{}/foo", server.url);
     let cases: [(&[&str], &str); 5] = [
         (&["put", "k", "eleven bytes"], "--max-value-bytes"),
@@ -272,7 +272,8 @@ fn empty_url_variable_is_treated_as_unset() {
         command.env("KVSTORE_LISTEN", server.url.trim_start_matches("http://"));
         run(command, b"")
     };
-    // The command falls back to the default URL, which `KVSTORE_LISTEN` points at the test server.
+    // The command falls back to the default URL. That URL is derived from `KVSTORE_LISTEN`, which
+    // is set to the test server's address.
     assert_eq!(expect_exit(&run_with_empty_variable(&["get", "k"]), 0), "v");
     // Unlike an empty variable, an empty `--url` is an error.
     let output = run_with_empty_variable(&["get", "k", "--url", ""]);

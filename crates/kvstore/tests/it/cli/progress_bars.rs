@@ -4,11 +4,11 @@ use tempfile::TempDir;
 
 use crate::{
     backup::create::start_filled_server,
-    support::running::{Server, expect_exit, run},
+    support::running::{ServerProcess, expect_exit, run},
 };
 
 /// Runs a client command in a terminal of the given width and returns the terminal output.
-fn run_in_terminal(columns: usize, server: &Server, arguments: &str) -> String {
+fn run_in_terminal(columns: usize, server: &ServerProcess, arguments: &str) -> String {
     let line =
         format!("stty rows 24 cols {columns}; {} {arguments}", env!("CARGO_BIN_EXE_kvstore"));
     let mut script = std::process::Command::new("script");
@@ -76,7 +76,7 @@ fn no_frame_is_wider_than_the_terminal() {
 #[test]
 fn export_to_a_terminal_shows_no_progress_bar() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let lines: String =
         (0..20_000).map(|n| format!("{{\"key\":\"k{n:05}\",\"value\":\"v\"}}\n")).collect();
     expect_exit(&server.client(&["import", "-"], lines.as_bytes()), 0);

@@ -12,13 +12,13 @@ use kvstore_client::{Client, PutOptions};
 use kvstore_types::Key;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
 /// A 429 response must delay a command instead of making it fail.
 #[test]
 fn rate_limit_slows_commands_down_without_failing_them() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--token", "first"]);
+    let server = ServerProcess::start(&dir.path().join("data"), &["--token", "first"]);
     let created = server.client(
         &["token", "create", "slow", "--rights", "read,write", "--rate", "2", "--token", "first"],
         b"",
@@ -58,7 +58,7 @@ fn rate_limit_slows_commands_down_without_failing_them() {
 fn rust_client_survives_a_restart_without_duplicate_watch_events() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     let (client, listen) =
         (Client::new(&server.url, None).expect("a client"), server.url.replace("http://", ""));
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
@@ -87,7 +87,7 @@ fn rust_client_survives_a_restart_without_duplicate_watch_events() {
         .expect_err("the watch waits");
     let mut command = kvstore(&["serve", "--listen", &listen, "--data-dir"]);
     command.arg(&data);
-    let server = Server::start_command(command);
+    let server = ServerProcess::start_command(command);
     assert_eq!(runtime.block_on(writing).expect("the write task finishes").entry.version, 1);
     let mut seen = runtime.block_on(next).expect("the watch continues");
     while seen.is_empty() {

@@ -4,11 +4,11 @@
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
-fn server() -> (Server, TempDir) {
+fn server() -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
-    (Server::start(&dir.path().join("data"), &[]), dir)
+    (ServerProcess::start(&dir.path().join("data"), &[]), dir)
 }
 
 fn json(text: &str) -> Value {
@@ -226,7 +226,7 @@ fn manual_page_lists_variables_exit_codes_and_examples() {
 #[test]
 fn batch_error_lists_the_failed_preconditions() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     expect_exit(&server.client(&["put", "there", "1"], b""), 0);
     let items = br#"[{"key": "there", "value": "2", "if_none_match": "*"}, {"key": "new", "value": "2"}, {"key": "absent", "value": "2", "if_match": "*"}]"#;
     let output = server.client(&["batch"], items);
@@ -258,7 +258,7 @@ fn batch_error_lists_the_failed_preconditions() {
 #[test]
 fn batch_accepts_windows_text_encodings() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let text = "\u{feff}{\"key\": \"é\", \"value\": \"1\"}\r\n{\"key\": \"b\", \"value\": \
         \"2\"}\r\n";
     let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();

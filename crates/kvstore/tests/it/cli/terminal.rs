@@ -2,15 +2,15 @@
 
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit, run};
+use crate::support::running::{ServerProcess, expect_exit, run};
 
 /// Runs a client command on a pseudo-terminal and returns all of its output.
-fn on_a_terminal(server: &Server, arguments: &str) -> String {
+fn on_a_terminal(server: &ServerProcess, arguments: &str) -> String {
     on_a_terminal_with_exit_code(server, arguments, 0)
 }
 
 /// Like `on_a_terminal`, but expects the given exit code.
-fn on_a_terminal_with_exit_code(server: &Server, arguments: &str, code: i32) -> String {
+fn on_a_terminal_with_exit_code(server: &ServerProcess, arguments: &str, code: i32) -> String {
     let line = format!("{} {arguments}", env!("CARGO_BIN_EXE_kvstore"));
     let mut script = std::process::Command::new("script");
     script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
@@ -24,7 +24,7 @@ fn on_a_terminal_with_exit_code(server: &Server, arguments: &str, code: i32) -> 
 #[test]
 fn import_shows_progress() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let file = dir.path().join("lines.ndjson");
     let lines: String = (0..20_000)
         .map(|n| format!("{{\"key\":\"k{n}\",\"value\":\"{}\"}}\n", "v".repeat(500)))
@@ -42,7 +42,7 @@ fn import_shows_progress() {
 #[test]
 fn redis_import_estimates_remaining_time_from_the_key_count() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let (_redis, port) = crate::transfer::import_foreign::redis(dir.path());
     let sets: String = (0..20_000).map(|n| format!("SET k{n} {n}\n")).collect();
     crate::transfer::import_foreign::redis_cli(port, &[], sets.as_bytes());
@@ -79,7 +79,7 @@ fn backup_and_check_show_progress() {
 #[test]
 fn stored_control_sequences_are_escaped() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     expect_exit(&server.client(&["put", "evil\u{1b}]0;key\u{7}", "a\u{1b}[2Jb\nc"], b""), 0);
     for command in ["list", "get $'evil\\x1b]0;key\\x07'"] {
         let screen = on_a_terminal(&server, command);
@@ -111,7 +111,7 @@ fn assert_escaped(command: &str, screen: &str) {
 #[test]
 fn json_on_a_terminal_is_escaped_and_equivalent() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let evil = "\u{9b}31m\u{202e}abc\u{7f}";
     expect_exit(&server.client(&["put", &format!("k{evil}"), &format!("v{evil}")], b""), 0);
     for command in ["list -o json", &format!("get $'k{EVIL}' -o json"), "export --progress none"] {
@@ -142,7 +142,7 @@ fn json_on_a_terminal_is_escaped_and_equivalent() {
 #[test]
 fn control_characters_in_errors_are_escaped() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let file = dir.path().join("lines");
     std::fs::write(
         &file,
@@ -167,7 +167,7 @@ fn control_characters_in_errors_are_escaped() {
 #[test]
 fn truncated_table_reports_that_more_entries_exist() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let lines: String =
         (0..150).map(|n| format!("{{\"key\":\"k{n:03}\",\"value\":\"v\"}}\n")).collect();
     expect_exit(&server.client(&["import", "-"], lines.as_bytes()), 0);
@@ -186,7 +186,7 @@ fn truncated_table_reports_that_more_entries_exist() {
 #[test]
 fn table_shows_one_line_per_entry_with_the_full_key() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let (long, words) = ("k".repeat(200), "some words ".repeat(20));
     expect_exit(&server.client(&["put", "a", &words], b""), 0);
     assert!(
@@ -225,7 +225,7 @@ fn table_shows_one_line_per_entry_with_the_full_key() {
 #[test]
 fn benchmark_shows_progress_and_a_latency_histogram() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let screen = on_a_terminal(&server, "bench --seconds 1 --records 1000");
     assert!(screen.contains("operations/s now, p99 ") && screen.contains("loading"), "{screen:?}");
     assert!(screen.contains('█') && screen.contains(" µs to "), "{screen:?}");

@@ -4,12 +4,12 @@ use std::{path::Path, process::Command};
 
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit, run};
+use crate::support::running::{ServerProcess, expect_exit, run};
 
 #[test]
 fn clients_generated_from_openapi_type_check_and_work() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/generated-clients");
     let mut command = Command::new(example.join("run.sh"));
     // Use a persistent directory so that the generators are installed only once.

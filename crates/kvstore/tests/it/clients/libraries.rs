@@ -26,7 +26,7 @@ use tempfile::TempDir;
 
 use crate::support::{
     chromium::Browser,
-    running::{Server, eventually, expect_exit, run},
+    running::{ServerProcess, eventually, expect_exit, run},
 };
 
 /// Returns the absolute path of a file or directory under `clients/`.
@@ -109,13 +109,13 @@ fn cross_origin_page_uses_the_client_without_a_build_step() {
     let dir = TempDir::new().expect("a directory");
     let port = free_port().expect("a port");
     let origin = format!("http://127.0.0.1:{port}");
-    let server = Server::start(&dir.path().join("data"), &["--cors-origins", &origin]);
-    let mut files = Command::new("python3");
-    files
+    let server = ServerProcess::start(&dir.path().join("data"), &["--cors-origins", &origin]);
+    let mut file_server = Command::new("python3");
+    file_server
         .args(["-m", "http.server", "--bind", "127.0.0.1", &port.to_string()])
         .current_dir(client_path("js"))
         .stderr(Stdio::null());
-    let _files = BackgroundProcess::start(files);
+    let _file_server = BackgroundProcess::start(file_server);
     eventually("the files are served", || TcpStream::connect(("127.0.0.1", port)).is_ok());
 
     let browser = Browser::start();
@@ -152,7 +152,7 @@ fn is_supported(step: &Value) -> bool {
 #[tokio::test]
 async fn rust_client_passes_the_shared_client_cases() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let client = Client::new(&server.url, None).expect("a client");
     let document = std::fs::read(client_path("cases.json")).expect("the cases");
     let cases: Vec<Value> = serde_json::from_slice(&document).expect("JSON");

@@ -10,7 +10,7 @@ use crate::{
     clients::libraries::{BackgroundProcess, client_path, python_environment},
     support::{
         chromium::Browser,
-        running::{Server, eventually, expect_exit, run},
+        running::{ServerProcess, eventually, expect_exit, run},
     },
 };
 
@@ -20,7 +20,7 @@ const TOKEN: &str = "a-token-of-20-letters";
 
 /// Returns a command that runs a script in `dir`, with `dir/bin` first on the `PATH` and the
 /// server's URL and token in the environment.
-fn shell(dir: &Path, server: &Server, script: &str) -> Command {
+fn shell(dir: &Path, server: &ServerProcess, script: &str) -> Command {
     let mut command = Command::new("bash");
     command
         .args(["-eo", "pipefail", "-c", &format!("PATH=$PWD/bin:$PATH\n{script}")])
@@ -33,8 +33,8 @@ fn shell(dir: &Path, server: &Server, script: &str) -> Command {
     command
 }
 
-fn server_with_token(dir: &TempDir) -> Server {
-    Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", TOKEN)])
+fn server_with_token(dir: &TempDir) -> ServerProcess {
+    ServerProcess::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", TOKEN)])
 }
 
 #[test]

@@ -6,19 +6,19 @@ use std::collections::HashMap;
 use serde_json::Value;
 
 use crate::support::{
-    cluster_nodes::Nodes,
-    running::{Server, eventually, text},
+    cluster_nodes::ClusterLayout,
+    running::{ServerProcess, eventually, text},
 };
 
 const KEYS: usize = 90;
 const NODES: [usize; 3] = [0, 1, 2];
 
-fn is_leader(server: &Server) -> bool {
+fn is_leader(server: &ServerProcess) -> bool {
     server.http_get("/kv-store/v1/health/leader/").starts_with("HTTP/1.1 200 ")
 }
 
 /// Reads a page of changes from a node. Returns `None` if the node responds with 503.
-fn page(server: &Server, query: &str) -> Option<Value> {
+fn page(server: &ServerProcess, query: &str) -> Option<Value> {
     let response = server.http_get(&format!("/kv-store/v1/changes/?{query}"));
     let (headers, body) = response.split_once("\r\n\r\n").expect("headers and a body");
     assert!(
@@ -28,7 +28,7 @@ fn page(server: &Server, query: &str) -> Option<Value> {
     headers.starts_with("HTTP/1.1 200 ").then(|| serde_json::from_str(body).expect("JSON"))
 }
 
-fn read_next_page(server: &Server, cursor: &mut String, seen: &mut HashMap<String, u32>) {
+fn read_next_page(server: &ServerProcess, cursor: &mut String, seen: &mut HashMap<String, u32>) {
     let Some(page) = page(server, &format!("cursor={cursor}")) else { return };
     page.get("next_cursor")
         .and_then(Value::as_str)
@@ -43,7 +43,7 @@ fn read_next_page(server: &Server, cursor: &mut String, seen: &mut HashMap<Strin
 
 #[test]
 fn watcher_that_switches_nodes_misses_no_changes_during_failovers() {
-    let nodes = Nodes::new(3);
+    let nodes = ClusterLayout::new(3);
     let mut running: Vec<_> = NODES.iter().map(|node| nodes.start(*node, &NODES)).collect();
     eventually("the cluster has a leader", || running.iter().any(is_leader));
     let mut cursor = String::new();

@@ -15,8 +15,8 @@ use std::{
 use crate::{
     cluster::stalls::{log_mib, put},
     support::{
-        cluster_nodes::Nodes,
-        running::{Server, eventually, text},
+        cluster_nodes::ClusterLayout,
+        running::{ServerProcess, eventually, text},
     },
 };
 
@@ -25,7 +25,7 @@ const LINK_BYTES_PER_SECOND: u32 = 20_000_000;
 const WRITES_PER_SECOND: u32 = 10;
 const WRITE_BYTES: usize = 500_000;
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-const GROWTH_MAX: Duration = Duration::from_secs(20 * 60);
+const GROWTH_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 #[expect(clippy::disallowed_methods, reason = "sleeping is how the rate is limited")]
 fn sleep_until(deadline: Instant) {
@@ -36,7 +36,7 @@ fn sleep_until(deadline: Instant) {
 /// limit toward the node.
 fn slow_link_to(node: String) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let (address, free_at) = (
+    let (address, link_idle_at) = (
         listener.local_addr().expect("an address").to_string(),
         Arc::new(Mutex::new(Instant::now())),
     );
@@ -48,8 +48,8 @@ fn slow_link_to(node: String) -> String {
         {
             let (back_from, back_to) =
                 (outbound.try_clone().expect("a handle"), inbound.try_clone().expect("a handle"));
-            let free_at = Arc::clone(&free_at);
-            std::thread::spawn(move || forward(inbound, outbound, Some(&free_at)));
+            let link_idle_at = Arc::clone(&link_idle_at);
+            std::thread::spawn(move || forward(inbound, outbound, Some(&link_idle_at)));
             std::thread::spawn(move || forward(back_from, back_to, None));
         }
     });
@@ -59,17 +59,17 @@ fn slow_link_to(node: String) -> String {
 fn forward(
     mut from: TcpStream,
     mut to: TcpStream,
-    free_at: Option<&Mutex<Instant>>,
+    link_idle_at: Option<&Mutex<Instant>>,
 ) -> io::Result<()> {
     to.set_nodelay(true)?;
     let mut buffer = vec![0; 256 << 10];
     while let Ok(read @ 1..) = from.read(&mut buffer) {
-        if let Some(free_at) = free_at {
-            let mut free_at = free_at.lock().expect("no panic");
-            *free_at = Instant::now().max(*free_at)
+        if let Some(link_idle_at) = link_idle_at {
+            let mut link_idle_at = link_idle_at.lock().expect("no panic");
+            *link_idle_at = Instant::now().max(*link_idle_at)
                 + Duration::from_secs(read as u64) / LINK_BYTES_PER_SECOND;
-            let arrival = *free_at;
-            drop(free_at);
+            let arrival = *link_idle_at;
+            drop(link_idle_at);
             sleep_until(arrival);
         }
         to.write_all(buffer.split_at(read).0)?;
@@ -80,18 +80,18 @@ fn forward(
 #[test]
 #[ignore = "it takes minutes"]
 fn single_node_with_2_gb_grows_to_three_under_write_load() {
-    let (nodes, mut noise) = (Nodes::new(3), vec![0; 1_000_000]);
+    let (nodes, mut noise) = (ClusterLayout::new(3), vec![0; 1_000_000]);
     std::fs::File::open("/dev/urandom")
         .and_then(|mut random| random.read_exact(&mut noise))
         .expect("random bytes");
-    let single = Server::start(&nodes.data(0), &[]);
+    let single = ServerProcess::start(&nodes.data(0), &[]);
     for number in 0..DATA_MB {
         eventually("a value is stored", || {
             put(
                 single.url.trim_start_matches("http://"),
                 &format!("cold-{number}"),
                 &noise,
-                GROWTH_MAX,
+                GROWTH_TIMEOUT,
             )
         });
     }
@@ -102,7 +102,7 @@ fn single_node_with_2_gb_grows_to_three_under_write_load() {
     let start = |node| {
         let mut command = nodes.command(node, &[]);
         command.env("REPLICA_NODES", &all);
-        Server::start_command(command)
+        ServerProcess::start_command(command)
     };
     let first = start(0);
     eventually("the first node serves", || put(&nodes.address(0), "first", b"1", PAUSE_MAX));
@@ -110,7 +110,7 @@ fn single_node_with_2_gb_grows_to_three_under_write_load() {
     let (mut grown_after, mut last_write, mut longest_pause, mut log_peak, mut written) =
         (None, started, Duration::ZERO, 0, 0);
     // The writes continue for a while after the new nodes have become voters.
-    for iteration in (0..).take_while(|_| started.elapsed() < GROWTH_MAX) {
+    for iteration in (0..).take_while(|_| started.elapsed() < GROWTH_TIMEOUT) {
         sleep_until(started + Duration::from_secs(iteration) / WRITES_PER_SECOND);
         if put(
             &nodes.address(0),

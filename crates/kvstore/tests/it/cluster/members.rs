@@ -2,12 +2,12 @@
 //! replacing a lost node, and recovering from a single survivor.
 
 use crate::support::{
-    cluster_nodes::Nodes,
-    running::{Server, eventually, expect_exit, kvstore, run, text},
+    cluster_nodes::ClusterLayout,
+    running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
 /// Returns the ID, URL and role of each node, as reported by `server`.
-fn members(server: &Server) -> Vec<[String; 3]> {
+fn members(server: &ServerProcess) -> Vec<[String; 3]> {
     let listed = server.client(&["cluster", "status"], b"");
     let lines = text(&listed.stdout);
     let fields = |line: &str| line.split('\t').map(str::to_owned).collect::<Vec<_>>();
@@ -17,7 +17,7 @@ fn members(server: &Server) -> Vec<[String; 3]> {
     members
 }
 
-fn id_of(server: &Server, address: &str) -> String {
+fn id_of(server: &ServerProcess, address: &str) -> String {
     let [id, ..] = members(server)
         .into_iter()
         .find(|[_, url, _]| url.ends_with(address))
@@ -25,21 +25,21 @@ fn id_of(server: &Server, address: &str) -> String {
     id
 }
 
-fn export(server: &Server) -> String {
+fn export(server: &ServerProcess) -> String {
     let exported = server.client(&["export"], b"");
     assert!(exported.status.success(), "{}; server log: {}", text(&exported.stderr), server.log());
     text(&exported.stdout)
 }
 
-fn has_voters(server: &Server, count: usize) -> bool {
+fn has_voters(server: &ServerProcess, count: usize) -> bool {
     let members = members(server);
     members.len() == count && members.iter().all(|[_, _, role]| role != "learner")
 }
 
 #[test]
 fn single_node_becomes_a_cluster_that_survives_its_first_node() {
-    let nodes = Nodes::new(4);
-    let standalone = Server::start(&nodes.data(0), &[]);
+    let nodes = ClusterLayout::new(4);
+    let standalone = ServerProcess::start(&nodes.data(0), &[]);
     expect_exit(
         &standalone.client(
             &["import", "-"],
@@ -113,7 +113,7 @@ fn single_node_becomes_a_cluster_that_survives_its_first_node() {
 
 #[test]
 fn one_node_of_three_is_recovered_as_a_new_cluster() {
-    let nodes = Nodes::new(3);
+    let nodes = ClusterLayout::new(3);
     let running: Vec<_> = (0..3).map(|node| nodes.start(node, &[0, 1, 2])).collect();
     eventually("the cluster accepts writes", || {
         running[0].client(&["put", "a", "1"], b"").status.success()
@@ -145,8 +145,8 @@ fn one_node_of_three_is_recovered_as_a_new_cluster() {
 /// scheduled backups.
 #[test]
 fn cluster_node_creates_scheduled_backups() {
-    let (nodes, backups) = (Nodes::new(3), tempfile::TempDir::new().expect("a directory"));
-    Server::start(&nodes.data(0), &[]).stop();
+    let (nodes, backups) = (ClusterLayout::new(3), tempfile::TempDir::new().expect("a directory"));
+    ServerProcess::start(&nodes.data(0), &[]).stop();
     nodes.run_offline("init", 0, 0);
     let node =
         nodes.start_with(0, &[0, 1, 2], &["--backup-dir", backups.path().to_str().expect("UTF-8")]);
@@ -163,8 +163,8 @@ fn cluster_node_creates_scheduled_backups() {
 
 #[test]
 fn check_verifies_the_raft_log_of_a_cluster_node() {
-    let nodes = Nodes::new(3);
-    Server::start(&nodes.data(0), &[]).stop();
+    let nodes = ClusterLayout::new(3);
+    ServerProcess::start(&nodes.data(0), &[]).stop();
     nodes.run_offline("init", 0, 0);
     let node = nodes.start(0, &[0, 1, 2]);
     expect_exit(&node.client(&["put", "a", "1"], b""), 0);
@@ -181,8 +181,8 @@ fn check_verifies_the_raft_log_of_a_cluster_node() {
 /// requests.
 #[test]
 fn node_with_little_memory_keeps_accepting_writes() {
-    let nodes = Nodes::new(3);
-    Server::start(&nodes.data(0), &[]).stop();
+    let nodes = ClusterLayout::new(3);
+    ServerProcess::start(&nodes.data(0), &[]).stop();
     nodes.run_offline("init", 0, 0);
     let node = nodes.start_with(0, &[0, 1, 2], &["--memory-mb", "64"]);
     let large = "v".repeat(1 << 20);

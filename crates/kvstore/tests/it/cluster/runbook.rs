@@ -13,8 +13,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::{
-    cluster_nodes::Nodes,
-    running::{Server, eventually, expect_exit, kvstore, run, text},
+    cluster_nodes::ClusterLayout,
+    running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
 const MANUAL_PAGE: &str = include_str!("../../../../../docs/operations/cluster.md");
@@ -29,9 +29,9 @@ fn procedures(part: &'static str) -> impl Iterator<Item = (&'static str, &'stati
 
 /// The commands of a documented procedure that have not been run yet. A test fails if any remain
 /// when it ends.
-struct Procedure(VecDeque<&'static str>);
+struct RunbookProcedure(VecDeque<&'static str>);
 
-impl Procedure {
+impl RunbookProcedure {
     fn of(title: &str) -> Self {
         let (_, steps) = procedures(MANUAL_PAGE)
             .find(|(first, _)| *first == title)
@@ -66,7 +66,7 @@ impl Procedure {
 
     /// Runs the next command against a server and returns its stdout. The command is retried until
     /// it succeeds, because an election may be in progress.
-    fn run_until_success(&mut self, server: &Server, values: &[(&str, &str)]) -> String {
+    fn run_until_success(&mut self, server: &ServerProcess, values: &[(&str, &str)]) -> String {
         let (arguments, mut output) = (self.next(values), None);
         eventually(&arguments.join(" "), || {
             let attempt: &Output = output.insert(run_against(server, &arguments));
@@ -85,7 +85,7 @@ impl Procedure {
 
     /// Wipes a node and runs the last two commands of the procedure, which replace it with an
     /// empty node.
-    fn replace(&mut self, cluster: &mut Cluster, node: usize) {
+    fn replace(&mut self, cluster: &mut RunbookCluster, node: usize) {
         cluster.servers[node] = None;
         fs::remove_dir_all(cluster.nodes.data(node)).expect("removable");
         cluster.start(node);
@@ -96,7 +96,7 @@ impl Procedure {
     }
 }
 
-impl Drop for Procedure {
+impl Drop for RunbookProcedure {
     fn drop(&mut self) {
         assert!(
             self.0.is_empty() || std::thread::panicking(),
@@ -106,7 +106,7 @@ impl Drop for Procedure {
     }
 }
 
-fn run_against(server: &Server, arguments: &[String]) -> Output {
+fn run_against(server: &ServerProcess, arguments: &[String]) -> Output {
     server.client(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), b"")
 }
 
@@ -121,14 +121,14 @@ fn utf8(path: &Path) -> &str {
 }
 
 /// A three-node cluster that contains the key `k`.
-struct Cluster {
-    servers: [Option<Server>; 3],
-    nodes: Nodes,
+struct RunbookCluster {
+    servers: [Option<ServerProcess>; 3],
+    nodes: ClusterLayout,
 }
 
-impl Cluster {
+impl RunbookCluster {
     fn new(arguments: &[&str]) -> Self {
-        let nodes = Nodes::new(4);
+        let nodes = ClusterLayout::new(4);
         let cluster =
             Self { servers: ALL.map(|node| Some(nodes.start_with(node, &ALL, arguments))), nodes };
         cluster.put(0, "k");
@@ -136,7 +136,7 @@ impl Cluster {
         cluster
     }
 
-    fn server(&self, node: usize) -> &Server {
+    fn server(&self, node: usize) -> &ServerProcess {
         self.servers[node].as_ref().expect("a running node")
     }
 
@@ -154,7 +154,7 @@ impl Cluster {
     }
 
     fn stop(&mut self, node: usize) {
-        self.servers[node].take().map(Server::stop);
+        self.servers[node].take().map(ServerProcess::stop);
     }
 
     fn put(&self, node: usize, key: &str) {
@@ -198,27 +198,30 @@ fn each_procedure_has_a_test() {
     let failures = rest.split("\n## ").next().unwrap_or_default();
     assert_eq!(procedures(failures).count(), 6);
     for (title, _) in procedures(failures) {
-        assert!(tests.contains(&format!("Procedure::of({title:?})")), "no test for {title:?}");
+        assert!(
+            tests.contains(&format!("RunbookProcedure::of({title:?})")),
+            "no test for {title:?}"
+        );
     }
 }
 
 #[test]
 fn a_lost_machine_is_replaced() {
-    Procedure::of("Replace a failed node").replace(&mut Cluster::new(&[]), 1);
+    RunbookProcedure::of("Replace a failed node").replace(&mut RunbookCluster::new(&[]), 1);
 }
 
 #[test]
 fn node_without_its_log_fails_to_start_and_is_replaced() {
-    let mut cluster = Cluster::new(&[]);
+    let mut cluster = RunbookCluster::new(&[]);
     cluster.stop(1);
     fs::remove_dir_all(cluster.nodes.data(1).join("raft")).expect("removable");
     expect_exit(&run(cluster.nodes.command(1, &ALL), b""), 4);
-    Procedure::of("Replace a failed node").replace(&mut cluster, 1);
+    RunbookProcedure::of("Replace a failed node").replace(&mut cluster, 1);
 }
 
 #[test]
 fn rolled_back_node_is_rejected_and_replaced() {
-    let (mut cluster, images) = (Cluster::new(&[]), TempDir::new().expect("a directory"));
+    let (mut cluster, images) = (RunbookCluster::new(&[]), TempDir::new().expect("a directory"));
     let copy = |from: &Path, to: &Path| {
         assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success())
     };
@@ -243,13 +246,13 @@ fn rolled_back_node_is_rejected_and_replaced() {
         is_rejected()
     });
     assert!(cluster.server(node).http_get("/readyz").starts_with("HTTP/1.1 503"));
-    Procedure::of("Replace a failed node").replace(&mut cluster, node);
+    RunbookProcedure::of("Replace a failed node").replace(&mut cluster, node);
 }
 
 #[test]
 fn stale_reads_continue_during_temporary_quorum_loss() {
     let (mut cluster, mut procedure) =
-        (Cluster::new(&[]), Procedure::of("Recover from a temporary loss of quorum"));
+        (RunbookCluster::new(&[]), RunbookProcedure::of("Recover from a temporary loss of quorum"));
     cluster.servers[1..].fill_with(|| None);
     eventually("the node is not ready", || {
         cluster.server(0).http_get("/readyz").starts_with("HTTP/1.1 503")
@@ -270,7 +273,7 @@ fn stale_reads_continue_during_temporary_quorum_loss() {
 #[test]
 fn permanent_quorum_loss_is_recovered_from_one_node() {
     let (mut cluster, mut procedure) =
-        (Cluster::new(&[]), Procedure::of("Recover from a permanent loss of quorum"));
+        (RunbookCluster::new(&[]), RunbookProcedure::of("Recover from a permanent loss of quorum"));
     cluster.servers[1..].fill_with(|| None);
     let health: Value =
         serde_json::from_slice(&run_against(cluster.server(0), &procedure.next(&[])).stdout)
@@ -290,13 +293,13 @@ fn permanent_quorum_loss_is_recovered_from_one_node() {
 #[test]
 fn cluster_is_bootstrapped_from_a_backup() {
     let (mut cluster, mut procedure) =
-        (Cluster::new(&[]), Procedure::of("Recover from the loss of all nodes"));
+        (RunbookCluster::new(&[]), RunbookProcedure::of("Recover from the loss of all nodes"));
     let backups = TempDir::new().expect("a directory");
     let backup = backups.path().join("backup");
     eventually("a backup", || {
         cluster.server(1).client(&["backup", utf8(&backup)], b"").status.success()
     });
-    cluster = Cluster { servers: Default::default(), nodes: Nodes::new(3) };
+    cluster = RunbookCluster { servers: Default::default(), nodes: ClusterLayout::new(3) };
     let (data, url) = (cluster.nodes.data(0), cluster.url(0));
     let values = [("SOURCE", utf8(&backup)), ("DIR", utf8(&data)), ("URL", &url)];
     procedure.run_offline(&values);
@@ -308,7 +311,7 @@ fn cluster_is_bootstrapped_from_a_backup() {
 #[test]
 fn a_node_moves_to_a_new_address_with_its_data() {
     let (mut cluster, mut procedure) =
-        (Cluster::new(&[]), Procedure::of("Change the address of a node"));
+        (RunbookCluster::new(&[]), RunbookProcedure::of("Change the address of a node"));
     let id = find_node_id(
         &text(&cluster.server(0).client(&["cluster", "status"], b"").stdout),
         &cluster.url(2),
@@ -331,8 +334,10 @@ fn a_node_moves_to_a_new_address_with_its_data() {
 #[test]
 fn cluster_secret_is_rotated_without_losing_members() {
     let [old, new] = ["the-old-secret-0123456789", "the-new-secret-0123456789"];
-    let (mut cluster, mut procedure) =
-        (Cluster::new(&["--cluster-secret", old]), Procedure::of("Rotate the shared secret"));
+    let (mut cluster, mut procedure) = (
+        RunbookCluster::new(&["--cluster-secret", old]),
+        RunbookProcedure::of("Rotate the shared secret"),
+    );
     let (check, (_, steps)) = (
         procedure.next(&[]),
         procedures(MANUAL_PAGE).find(|(title, _)| title.contains("secret")).expect("the procedure"),
@@ -355,7 +360,7 @@ fn cluster_secret_is_rotated_without_losing_members() {
 #[test]
 fn leadership_is_transferred_away_from_an_unhealthy_leader() {
     let (cluster, mut procedure) =
-        (Cluster::new(&[]), Procedure::of("Move leadership from an unhealthy node"));
+        (RunbookCluster::new(&[]), RunbookProcedure::of("Move leadership from an unhealthy node"));
     let healthy = (cluster.leader() + 1) % 3;
     let id = find_node_id(
         &procedure.run_until_success(cluster.server(healthy), &[]),
@@ -372,7 +377,8 @@ fn leadership_is_transferred_away_from_an_unhealthy_leader() {
 /// real disks.
 #[test]
 fn writes_continue_when_one_node_has_a_full_disk() {
-    let (mut cluster, mut procedure) = (Cluster::new(&[]), Procedure::of("Free a full disk"));
+    let (mut cluster, mut procedure) =
+        (RunbookCluster::new(&[]), RunbookProcedure::of("Free a full disk"));
     let full = cluster.leader();
     cluster.restart(full, &["--free-space-floor-mb", "1000000000"]);
     ALL.into_iter().for_each(|node| cluster.put(node, "beside"));
@@ -388,10 +394,10 @@ fn writes_continue_when_one_node_has_a_full_disk() {
 #[test]
 fn scheduled_backups_on_all_nodes_survive_the_loss_of_one() {
     let (backups, mut procedure) =
-        (TempDir::new().expect("a directory"), Procedure::of("Schedule backups"));
+        (TempDir::new().expect("a directory"), RunbookProcedure::of("Schedule backups"));
     let serve = procedure.next(&[("DIR", utf8(backups.path()))]);
     let flags = serve.iter().skip(1).map(String::as_str).chain(["--backup-every", "1"]);
-    let mut cluster = Cluster::new(&flags.collect::<Vec<_>>());
+    let mut cluster = RunbookCluster::new(&flags.collect::<Vec<_>>());
     cluster.servers[0] = None;
     let backup_count = |node| {
         cluster.server(node).log().matches("scheduled backup completed and verified").count()

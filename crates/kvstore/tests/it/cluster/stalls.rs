@@ -11,8 +11,8 @@ use std::{
 };
 
 use crate::support::{
-    cluster_nodes::Nodes,
-    running::{Server, eventually, expect_exit, run},
+    cluster_nodes::ClusterLayout,
+    running::{ServerProcess, eventually, expect_exit, run},
 };
 
 const NODES: [usize; 3] = [0, 1, 2];
@@ -43,7 +43,7 @@ pub(crate) fn log_mib(data: &Path) -> u64 {
 }
 
 /// Compiles the torture tool's preload library and returns its path.
-pub(crate) fn compile_shim(nodes: &Nodes) -> PathBuf {
+pub(crate) fn compile_preload_library(nodes: &ClusterLayout) -> PathBuf {
     let (source, library) = (
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/torture/shim/fail.c"),
         nodes.data(0).with_extension("so"),
@@ -54,20 +54,20 @@ pub(crate) fn compile_shim(nodes: &Nodes) -> PathBuf {
     library
 }
 
-struct Cluster {
-    running: Vec<Server>,
-    nodes: Nodes,
+struct StallTestCluster {
+    running: Vec<ServerProcess>,
+    nodes: ClusterLayout,
 }
 
-impl Cluster {
+impl StallTestCluster {
     fn start() -> Self {
-        let nodes = Nodes::new(3);
-        let library = compile_shim(&nodes);
+        let nodes = ClusterLayout::new(3);
+        let library = compile_preload_library(&nodes);
         let start = |node: usize| {
             let mut command = nodes.command(node, &NODES);
             command.args(["--memory-mb", &MEMORY_MIB.to_string(), "--changes-kept-mb", "0"]);
             command.env("LD_PRELOAD", &library).env("TORTURE_TRIGGER", trigger_file(&nodes, node));
-            Server::start_command(command)
+            ServerProcess::start_command(command)
         };
         let cluster = Self { running: NODES.map(start).into(), nodes };
         NODES.into_iter().for_each(|node| cluster.write(node, "first", b"1"));
@@ -92,7 +92,7 @@ impl Cluster {
     }
 }
 
-fn trigger_file(nodes: &Nodes, node: usize) -> PathBuf {
+fn trigger_file(nodes: &ClusterLayout, node: usize) -> PathBuf {
     nodes.data(node).with_extension("trigger")
 }
 
@@ -100,7 +100,7 @@ fn trigger_file(nodes: &Nodes, node: usize) -> PathBuf {
 /// stop the leader from deleting old log files, or the leader's disk would fill up.
 #[test]
 fn stalled_follower_does_not_make_the_leader_retain_its_log() {
-    let cluster = Cluster::start();
+    let cluster = StallTestCluster::start();
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     fs::write(trigger_file(&cluster.nodes, follower), "stall").expect("writable");
@@ -119,7 +119,7 @@ fn stalled_follower_does_not_make_the_leader_retain_its_log() {
 /// writes in memory.
 #[test]
 fn leader_with_stalled_sync_stays_within_its_memory_budget() {
-    let cluster = Cluster::start();
+    let cluster = StallTestCluster::start();
     let leader = cluster.leader();
     fs::write(trigger_file(&cluster.nodes, leader), "stall").expect("writable");
     // Writes either stop at the memory limit or continue on a new leader.

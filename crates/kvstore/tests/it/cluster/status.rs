@@ -2,13 +2,13 @@
 //! readiness and metrics.
 
 use crate::support::{
-    cluster_nodes::Nodes,
-    running::{Server, eventually, expect_exit, kvstore, run, text},
+    cluster_nodes::ClusterLayout,
+    running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
 const ALL: [usize; 3] = [0, 1, 2];
 
-pub(crate) fn wait_until_healthy(server: &Server) {
+pub(crate) fn wait_until_healthy(server: &ServerProcess) {
     let mut listed = String::new();
     let waited = kvstore_testkit::wait_until(
         "all nodes are healthy",
@@ -22,7 +22,7 @@ pub(crate) fn wait_until_healthy(server: &Server) {
     assert!(waited.is_ok(), "not all nodes are healthy:\n{listed}");
 }
 
-fn transfer_leadership(server: &Server, address: &str) {
+fn transfer_leadership(server: &ServerProcess, address: &str) {
     eventually("leadership is transferred", || {
         server.client(&["cluster", "lead", address], b"").status.success()
     });
@@ -30,7 +30,7 @@ fn transfer_leadership(server: &Server, address: &str) {
 
 #[test]
 fn status_health_and_metrics_report_node_failures() {
-    let nodes = Nodes::new(3);
+    let nodes = ClusterLayout::new(3);
     let [first, second, third] = ALL.map(|node| nodes.start(node, &ALL));
     wait_until_healthy(&first);
     transfer_leadership(&second, &nodes.address(0));
@@ -95,8 +95,8 @@ fn status_health_and_metrics_report_node_failures() {
 
 #[test]
 fn cluster_init_rejects_a_short_secret_on_a_non_loopback_address() {
-    let nodes = Nodes::new(1);
-    Server::start(&nodes.data(0), &[]).stop();
+    let nodes = ClusterLayout::new(1);
+    ServerProcess::start(&nodes.data(0), &[]).stop();
     let init = |secret: &str| {
         let mut command = kvstore(&[
             "cluster",

@@ -13,16 +13,16 @@ use tempfile::TempDir;
 use crate::{
     docs::prometheus::{examples, is_cluster_or_tls_series, json, series},
     support::{
-        cluster_nodes::Nodes,
-        running::{Server, eventually, kvstore, run, text},
+        cluster_nodes::ClusterLayout,
+        running::{ServerProcess, eventually, kvstore, run, text},
     },
 };
 
 const TOKEN: &str = "the-first-token";
 
 struct TlsCluster {
-    servers: Vec<Server>,
-    nodes: Nodes,
+    servers: Vec<ServerProcess>,
+    nodes: ClusterLayout,
     authority: TestCa,
     dir: TempDir,
 }
@@ -30,8 +30,11 @@ struct TlsCluster {
 impl TlsCluster {
     /// Starts three nodes with certificates for the given names.
     fn start(names: [&str; 3]) -> Self {
-        let (nodes, authority, dir) =
-            (Nodes::new(3), TestCa::new().expect("a CA"), TempDir::new().expect("a directory"));
+        let (nodes, authority, dir) = (
+            ClusterLayout::new(3),
+            TestCa::new().expect("a CA"),
+            TempDir::new().expect("a directory"),
+        );
         fs::copy(authority.file(), dir.path().join("ca.pem")).expect("a copy");
         let urls = [0, 1, 2].map(|node| format!("https://{}", nodes.address(node))).join(",");
         let start = |(node, name): (usize, &str)| {
@@ -47,7 +50,7 @@ impl TlsCluster {
                 .env("KVSTORE_TOKEN", TOKEN)
                 .env("KVSTORE_CA_FILE", authority.file());
             command.env("KVSTORE_TLS_CERT", certificate).env("KVSTORE_TLS_KEY", key);
-            Server::start_command(command)
+            ServerProcess::start_command(command)
         };
         Self { servers: names.into_iter().enumerate().map(start).collect(), nodes, authority, dir }
     }
@@ -56,8 +59,8 @@ impl TlsCluster {
         self.dir.path().join(name)
     }
 
-    /// Returns an example file, adapted to use this cluster's addresses, and its temporary
-    /// directory instead of `config_dir`.
+    /// Returns an example file in which the node addresses are replaced with this cluster's
+    /// addresses, and `config_dir` is replaced with this cluster's temporary directory.
     fn example(&self, name: &str, config_dir: &str) -> String {
         let example =
             fs::read_to_string(examples().join("cluster").join(name)).expect("the example");

@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, process::Command};
 use crate::{
     cluster::status::wait_until_healthy,
     support::{
-        cluster_nodes::Nodes,
-        running::{Server, eventually, expect_exit},
+        cluster_nodes::ClusterLayout,
+        running::{ServerProcess, eventually, expect_exit},
     },
 };
 
@@ -18,15 +18,15 @@ const ALL: [usize; 3] = [0, 1, 2];
 fn rolling_upgrade_works_with_either_version_as_leader() {
     let earlier = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY")
         .expect("KVSTORE_TEST_EARLIER_BINARY is set to the path of the earlier binary");
-    let nodes = Nodes::new(3);
+    let nodes = ClusterLayout::new(3);
     let start_earlier = |node| {
         let mut command = Command::new(&earlier);
         command.env_clear();
-        Server::start_command(nodes.command_with_binary(command, node, &ALL))
+        ServerProcess::start_command(nodes.command_with_binary(command, node, &ALL))
     };
     let mut written = BTreeSet::new();
     // Write through each node, and then check that each node has all acknowledged writes.
-    let mut exercise = |running: &[Server]| {
+    let mut exercise = |running: &[ServerProcess]| {
         for server in running {
             let key = format!("k{:03}", written.len());
             eventually("a write", || server.client(&["put", &key, "v"], b"").status.success());

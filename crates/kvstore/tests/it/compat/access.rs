@@ -7,10 +7,11 @@ use kvstore_types::Timestamp;
 use tempfile::TempDir;
 
 use super::{
-    ROOT_TOKEN, archive, fixture_path,
+    ROOT_TOKEN, fixture_path,
     frozen_clock_server::FrozenClockServer,
     requests::assert_responses_match,
     stored::{data_sets, open_embedded_store},
+    tarball,
 };
 
 #[test]
@@ -18,7 +19,7 @@ fn old_tokens_and_signed_urls_keep_their_permissions() {
     for set in data_sets("access-") {
         let (set_dir, dir) =
             (fixture_path("stored").join(&set), TempDir::new().expect("a directory"));
-        archive::unpack(&set_dir.join("stopped.tar.zst"), dir.path());
+        tarball::unpack(&set_dir.join("stopped.tar.zst"), dir.path());
         let time: jiff::Timestamp = fs::read_to_string(set_dir.join("time.txt"))
             .expect("a file")
             .trim()

@@ -15,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use kvstore_cluster::{Accept, BoxStream, Connect, MembershipSettings, open_cluster};
+use kvstore_cluster::{BoxStream, MembershipSettings, PeerAcceptor, PeerConnector, open_cluster};
 use kvstore_embedded::EmbeddedConfig;
 use kvstore_storage::{Clock, Store};
 use kvstore_testkit::pause;
@@ -24,9 +24,10 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::{
-    archive, fixture_path,
+    fixture_path,
     requests::assert_responses_match,
     stored::{data_sets, open_embedded_store, serve_and_assert_intact},
+    tarball,
 };
 use crate::support::running::{DEADLINE, expect_exit, kvstore, run};
 
@@ -34,7 +35,7 @@ const PIPE_BYTES: usize = 1 << 16;
 
 /// Unpacks one directory of a data set and asserts that it passes `kvstore check`.
 fn unpack(set: &Path, name: &str, parent: &TempDir) -> PathBuf {
-    archive::unpack(&set.join(format!("{name}.tar.zst")), parent.path());
+    tarball::unpack(&set.join(format!("{name}.tar.zst")), parent.path());
     let data = parent.path().join(name);
     assert_succeeds(&["check"], &data);
     data
@@ -55,8 +56,8 @@ async fn open(set: &Path, directories: &[PathBuf], clock: Arc<dyn Clock>) -> Vec
         .lines()
         .map(str::to_owned)
         .collect();
-    let listeners = Arc::new(Mutex::new(HashMap::<String, Accept>::new()));
-    let connect: Connect = Arc::new({
+    let listeners = Arc::new(Mutex::new(HashMap::<String, PeerAcceptor>::new()));
+    let connect: PeerConnector = Arc::new({
         let listeners = Arc::clone(&listeners);
         move |url| {
             let accept = listeners.lock().get(&url).cloned();

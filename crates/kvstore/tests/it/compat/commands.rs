@@ -14,17 +14,18 @@ use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
 use super::{
-    ROOT_TOKEN, archive,
+    ROOT_TOKEN,
     difference::{abbreviate, diff_json},
     fixture_path,
     recording::{RecordedLine, replay_and_compare},
+    tarball,
 };
 use crate::{
     docs::readme::normalized,
     redis_protocol,
     support::{
-        cluster_nodes::Nodes,
-        running::{Server, eventually, run, text},
+        cluster_nodes::ClusterLayout,
+        running::{ServerProcess, eventually, run, text},
     },
 };
 
@@ -116,7 +117,7 @@ impl RecordedLine for RecordedCommand {
 struct ScriptEnvironment {
     work_dir: PathBuf,
     path: String,
-    server: Server,
+    server: ServerProcess,
     data: PathBuf,
     unreachable: String,
     /// Additional environment variables for this recording.
@@ -130,7 +131,7 @@ impl ScriptEnvironment {
         fs::create_dir(&work_dir).and(fs::create_dir(&commands)).expect("folders");
         symlink(env!("CARGO_BIN_EXE_kvstore"), commands.join("kvstore")).expect("a link");
         let path = format!("{}:{}", commands.display(), std::env::var("PATH").expect("a PATH"));
-        let server = Server::start(&data, &["--free-space-floor-mb", "1"]);
+        let server = ServerProcess::start(&data, &["--free-space-floor-mb", "1"]);
         let unreachable = format!("http://{}", unreachable.local_addr().expect("an address"));
         Self { work_dir, path, server, data, unreachable, variables }
     }
@@ -186,7 +187,7 @@ fn commands_match_the_december_recording() {
 #[test]
 fn archive_commands_match_their_recording() {
     let dir = TempDir::new().expect("a directory");
-    archive::unpack(&fixture_path("stored/archive-0.1.0/place.tar.zst"), dir.path());
+    tarball::unpack(&fixture_path("stored/archive-0.1.0/place.tar.zst"), dir.path());
     assert_commands_match(
         "commands/2026-12-25-archive.ndjson",
         vec![("PLACE", dir.path().join("place").display().to_string())],
@@ -208,17 +209,17 @@ fn redis_cli_commands_match_their_recording() {
 /// `$FIFTH` are empty nodes, and `$STOPPED` is the data directory of a stopped single node.
 #[test]
 fn cluster_and_token_commands_match_their_recording() {
-    let nodes = Nodes::new(6);
+    let nodes = ClusterLayout::new(6);
     let start = |node: usize| {
         let mut command = nodes.command(node, &[0, 1, node.max(2)]);
         command.env("KVSTORE_TOKEN", ROOT_TOKEN);
-        Server::start_command(command)
+        ServerProcess::start_command(command)
     };
     let running = [0, 1, 2, 3, 4].map(start);
     eventually("the cluster is ready", || {
         running[..3].iter().all(|node| node.http_get("/readyz").contains(" 200 "))
     });
-    Server::start(&nodes.data(5), &[]).stop();
+    ServerProcess::start(&nodes.data(5), &[]).stop();
     let urls = ["KVSTORE_URL", "SECOND", "THIRD", "FOURTH", "FIFTH"]
         .into_iter()
         .zip(running.iter().map(|node| node.url.clone()));

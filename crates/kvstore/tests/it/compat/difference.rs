@@ -30,8 +30,8 @@ pub(super) fn diff_json(path: &str, recorded: &Value, current: &Value, found: &m
             for (name, recorded) in recorded {
                 let path = format!("{path}/{name}");
                 match current.get(name) {
-                    // `detail` is meant for people. Programs use `type`, `status` and the pointers
-                    // (RFC 9457).
+                    // `detail` is meant for people. Programs use `type`, `status` and the JSON
+                    // pointers in `errors` (RFC 9457).
                     Some(Value::String(_)) if name == "detail" => {}
                     Some(Value::Number(_))
                         if recorded.is_number() && VARYING_FIELDS.contains(&&**name) => {}

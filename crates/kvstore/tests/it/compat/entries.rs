@@ -10,10 +10,10 @@ use crate::support::running::{expect_exit, kvstore, run};
 /// Values longer than this are replaced by their checksum.
 const VALUE_BYTES_MAX: usize = 300;
 
-type Entry = BTreeMap<String, Box<RawValue>>;
+type RawExportedEntry = BTreeMap<String, Box<RawValue>>;
 
 /// Exports all entries from a server.
-pub(super) fn exported(url: &str) -> Vec<Entry> {
+pub(super) fn exported(url: &str) -> Vec<RawExportedEntry> {
     let mut entries = parse_entries(&expect_exit(
         &run(kvstore(&["export", "-", "--with-metadata", "--url", url]), b""),
         0,
@@ -29,16 +29,16 @@ pub(super) fn exported(url: &str) -> Vec<Entry> {
     entries
 }
 
-pub(super) fn parse_entries(lines: &str) -> Vec<Entry> {
+pub(super) fn parse_entries(lines: &str) -> Vec<RawExportedEntry> {
     lines.lines().map(|line| serde_json::from_str(line).expect("an entry")).collect()
 }
 
-pub(super) fn to_lines(entries: &[Entry]) -> String {
+pub(super) fn to_lines(entries: &[RawExportedEntry]) -> String {
     entries.iter().map(|entry| serde_json::to_string(entry).expect("JSON") + "\n").collect()
 }
 
 /// Returns the time of the most recent write.
-pub(super) fn last_write(entries: &[Entry]) -> jiff::Timestamp {
+pub(super) fn last_write(entries: &[RawExportedEntry]) -> jiff::Timestamp {
     let times = entries.iter().filter_map(|entry| entry.get("updated_at"));
     times.map(|time| time.get().trim_matches('"').parse().expect("a time")).max().expect("an entry")
 }
@@ -48,10 +48,10 @@ pub(super) fn last_write(entries: &[Entry]) -> jiff::Timestamp {
 #[track_caller]
 pub(super) fn assert_entries_unchanged(
     set: &str,
-    expected_entries: &[Entry],
-    actual_entries: &[Entry],
+    expected_entries: &[RawExportedEntry],
+    actual_entries: &[RawExportedEntry],
 ) {
-    let key = |entry: &Entry| entry.get("key").expect("a key").get().to_owned();
+    let key = |entry: &RawExportedEntry| entry.get("key").expect("a key").get().to_owned();
     assert_eq!(
         actual_entries.iter().map(key).collect::<Vec<_>>(),
         expected_entries.iter().map(key).collect::<Vec<_>>(),

@@ -3,8 +3,8 @@
 
 use std::{future::Future, sync::Arc};
 
-use kvstore_api::{ApiOptions, App, ServeOptions};
-use kvstore_service::{Limits, Service};
+use kvstore_api::{ApiOptions, HttpApp, ServeOptions};
+use kvstore_service::{Service, ServiceLimits};
 use kvstore_storage::{Budget, Clock, ManualClock, Store};
 use kvstore_types::{Consistency, Timestamp};
 use tokio::{net::TcpListener, runtime::Runtime, task::JoinHandle};
@@ -43,8 +43,11 @@ impl FrozenClockServer {
         let url = format!("http://{}", listener.local_addr().expect("an address"));
         let shutdown = CancellationToken::new();
         let server_task = runtime.spawn({
-            let service =
-                Service::new(Arc::clone(&store), Budget::new(BUDGET_BYTES), Limits::default());
+            let service = Service::new(
+                Arc::clone(&store),
+                Budget::new(BUDGET_BYTES),
+                ServiceLimits::default(),
+            );
             if let Some(token) = token {
                 service.token_cache().set_root(token);
             }
@@ -55,7 +58,7 @@ impl FrozenClockServer {
                 tokio::spawn(service.clone().run_token_reloader(shutdown.clone()));
                 kvstore_api::serve(
                     listener,
-                    App::new(service, ApiOptions::default()),
+                    HttpApp::new(service, ApiOptions::default()),
                     ServeOptions::default(),
                     shutdown,
                 )

@@ -11,17 +11,17 @@
 
 mod accepted;
 mod access;
-mod archive;
 mod cluster;
 mod commands;
 mod difference;
 mod entries;
 mod exchange;
 mod frozen_clock_server;
-mod keep;
+mod generate;
 mod recording;
 mod requests;
 mod stored;
+mod tarball;
 
 use std::path::PathBuf;
 

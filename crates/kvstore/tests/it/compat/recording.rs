@@ -1,5 +1,6 @@
 //! Replays recordings. A recording is an NDJSON file in which each line contains a request and its
-//! response. A new line has no response until one is recorded, and it must never change after that.
+//! response. A newly added request has no response until one is recorded. After that, its line must
+//! never change.
 
 use serde::{Serialize, de::DeserializeOwned};
 

@@ -14,7 +14,7 @@ use super::{
     exchange::{RawResponse, send},
     recording::{RecordedLine, replay_and_compare},
 };
-use crate::support::running::{Server, eventually, text};
+use crate::support::running::{ServerProcess, eventually, text};
 
 /// Headers that are not recorded, because they describe the connection or differ between runs.
 const IGNORED_HEADERS: &[&str] = &["connection", "content-length", "date", "transfer-encoding"];
@@ -22,7 +22,7 @@ const VARYING_HEADERS: &[&str] = &["last-modified", "x-request-id"];
 /// Statuses of malformed or unsupported requests, which a later version may accept. A failed
 /// precondition, a missing key or a missing token must keep its status.
 const UNSUPPORTED_STATUSES: &[u16] = &[400, 405, 413, 415, 431, 501];
-const UNKNOWN_PATH: &str = "urn:kvstore:problem:unknown-path";
+const UNKNOWN_PATH_PROBLEM_TYPE: &str = "urn:kvstore:problem:unknown-path";
 /// The placeholder for a header value that varies between runs.
 const ANY: &str = "…";
 /// Paths whose responses are parsed by programs. Other paths serve pages and documents for people,
@@ -38,7 +38,7 @@ const CARRIED_FIELDS: [&str; 3] = ["next_cursor", "token", "url"];
 /// A request and its response.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Exchange {
+struct RecordedExchange {
     /// The method and the path.
     request: String,
     /// The request headers.
@@ -80,9 +80,9 @@ impl RecordedBody {
         let Ok(text) = std::str::from_utf8(body) else {
             return Some(Self::Base64(BASE64_STANDARD.encode(body)));
         };
-        let is_line = text.starts_with(['{', '[']) && !text.contains(['\n', '\r']);
+        let is_single_line_document = text.starts_with(['{', '[']) && !text.contains(['\n', '\r']);
         match serde_json::from_str(text) {
-            Ok(json) if is_line => Some(Self::Json(json)),
+            Ok(json) if is_single_line_document => Some(Self::Json(json)),
             _ if text.is_empty() => None,
             _ => Some(Self::Text(text.to_owned())),
         }
@@ -134,7 +134,7 @@ fn comparable(name: &str, value: &str) -> String {
     }
 }
 
-impl Exchange {
+impl RecordedExchange {
     fn with_response(&self, response: RawResponse) -> Self {
         let path = self.request.split_once(' ').expect("a method and a path").1;
         let is_machine_readable =
@@ -166,7 +166,7 @@ impl Exchange {
     }
 }
 
-impl RecordedLine for Exchange {
+impl RecordedLine for RecordedExchange {
     fn has_response(&self) -> bool {
         self.status.is_some()
     }
@@ -177,14 +177,13 @@ impl RecordedLine for Exchange {
         if recorded_status != current_status {
             // A route or method that did not exist before may now reject the request for another
             // reason.
-            let is_new =
-                recorded_status == 405
-                    || self.answer.as_ref().and_then(RecordedBody::json).is_some_and(|json| {
-                        json.get("type").is_some_and(|kind| kind == UNKNOWN_PATH)
-                    });
+            let was_unknown_route_or_method = recorded_status == 405
+                || self.answer.as_ref().and_then(RecordedBody::json).is_some_and(|json| {
+                    json.get("type").is_some_and(|kind| kind == UNKNOWN_PATH_PROBLEM_TYPE)
+                });
             let is_compatible = UNSUPPORTED_STATUSES.contains(&recorded_status)
                 && current_status < 300
-                || is_new && current_status < 500;
+                || was_unknown_route_or_method && current_status < 500;
             return if is_compatible {
                 Vec::new()
             } else {
@@ -247,7 +246,11 @@ impl RecordedLine for Exchange {
 
 /// Sends a recorded request. `carried` contains the latest values of the fields in
 /// [`CARRIED_FIELDS`].
-fn replay(url: &str, recorded: &Exchange, carried: &mut BTreeMap<&str, String>) -> Exchange {
+fn replay(
+    url: &str,
+    recorded: &RecordedExchange,
+    carried: &mut BTreeMap<&str, String>,
+) -> RecordedExchange {
     let substitute = |text: &str| {
         let text = carried
             .iter()
@@ -275,10 +278,12 @@ fn replay(url: &str, recorded: &Exchange, carried: &mut BTreeMap<&str, String>) 
 #[track_caller]
 pub(super) fn assert_responses_match(recording: &str, url: &str) {
     let mut carried = BTreeMap::new();
-    replay_and_compare(recording, |recorded: &Exchange| replay(url, recorded, &mut carried));
+    replay_and_compare(recording, |recorded: &RecordedExchange| {
+        replay(url, recorded, &mut carried)
+    });
 }
 
-fn exchanges(recording: &str) -> Vec<Exchange> {
+fn exchanges(recording: &str) -> Vec<RecordedExchange> {
     let text = std::fs::read_to_string(super::fixture_path(recording)).expect("a recording");
     text.lines().map(|line| serde_json::from_str(line).expect("a request")).collect()
 }
@@ -303,7 +308,7 @@ pub(super) fn idempotent_requests(recording: &str) -> String {
 #[track_caller]
 fn assert_responses_match_on_new_server(recording: &str) {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     eventually("the engine's gauges are set", || {
         server.http_get("/metrics").contains("kvstore_applied_revision")
     });
@@ -325,7 +330,7 @@ fn responses_match_the_december_recording() {
 fn token_and_signed_url_responses_match_their_recording() {
     let dir = TempDir::new().expect("a directory");
     let server =
-        Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
+        ServerProcess::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
     assert_responses_match("requests/2026-12-22-access.ndjson", &server.url);
     server.stop();
 }

@@ -17,25 +17,25 @@ use std::{
 };
 
 use kvstore_embedded::{DATA_FORMAT, EmbeddedConfig, open_embedded};
-use kvstore_postgres::{PostgresConfig, open_postgres_at};
+use kvstore_postgres::{PostgresConfig, open_postgres_with_clock};
 use kvstore_storage::{Clock, Store};
-use kvstore_testkit::Postgres;
+use kvstore_testkit::PostgresServer;
 use kvstore_types::{Timestamp, backup};
 use tempfile::TempDir;
 
 use super::{
-    archive,
     entries::{assert_entries_unchanged, exported, last_write, parse_entries},
     fixture_path,
     frozen_clock_server::FrozenClockServer,
     requests::assert_responses_match,
+    tarball,
 };
 use crate::support::running::{expect_exit, kvstore, run};
 
 /// The oldest PostgreSQL schema version that has a data set.
 const FIRST_SCHEMA: u32 = 2;
-/// How long after the last write the clock is frozen. Entries with a short TTL have expired by
-/// then.
+/// The clock is frozen at the time of the last write plus this many seconds. Entries with a short
+/// TTL have expired by then.
 const SECONDS_AFTER_LAST_WRITE: u64 = 3;
 
 /// Returns the names of the data sets that start with `kind`.
@@ -107,7 +107,7 @@ fn data_directories_and_backups_of_all_formats_open_intact() {
                 .expect("a name")
                 .to_owned();
             let dir = TempDir::new().expect("a directory");
-            archive::unpack(&archive, dir.path());
+            tarball::unpack(&archive, dir.path());
             let mut data = dir.path().join(&name);
             let path = |path: &Path| path.to_str().expect("UTF-8").to_owned();
             expect_exit(&run(kvstore(&["check", &path(&data)]), b""), 0);
@@ -136,7 +136,7 @@ fn archives_of_all_versions_restore_intact() {
     for set in data_sets("archive-") {
         let (set_dir, dir) =
             (fixture_path("stored").join(&set), TempDir::new().expect("a directory"));
-        archive::unpack(&set_dir.join("place.tar.zst"), dir.path());
+        tarball::unpack(&set_dir.join("place.tar.zst"), dir.path());
         let path = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_owned();
         expect_exit(&run(kvstore(&["check", &path("place")]), b""), 0);
         let earlier = fs::read_to_string(set_dir.join("single.txt")).expect("a time");
@@ -161,13 +161,13 @@ fn archives_of_all_versions_restore_intact() {
 
 #[test]
 fn databases_of_all_schemas_open_intact() {
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     for set in data_sets("postgres-") {
         let set_dir = fixture_path("stored").join(&set);
         let url = postgres.create_database().expect("a database");
-        let dump = String::from_utf8(archive::read(&set_dir.join("dump.sql.zst"))).expect("SQL");
-        let file = TempDir::new().expect("a directory");
-        let path = file.path().join("dump.sql");
+        let dump = String::from_utf8(tarball::read(&set_dir.join("dump.sql.zst"))).expect("SQL");
+        let dump_dir = TempDir::new().expect("a directory");
+        let path = dump_dir.path().join("dump.sql");
         // Older versions of psql do not support these commands.
         let lines = dump
             .lines()
@@ -180,9 +180,10 @@ fn databases_of_all_schemas_open_intact() {
             .arg(&path);
         expect_exit(&run(psql, b""), 0);
         assert_intact(&set, &set_dir.join("entries.ndjson"), |clock| async move {
-            let store = open_postgres_at(PostgresConfig::from_url(&url).expect("a URL"), clock)
-                .await
-                .expect("a store");
+            let store =
+                open_postgres_with_clock(PostgresConfig::from_url(&url).expect("a URL"), clock)
+                    .await
+                    .expect("a store");
             store as Arc<dyn Store>
         });
     }
@@ -205,8 +206,8 @@ fn every_format_has_a_data_set() {
         required.filter(|set| !fixture_path("stored").join(set).is_dir()).collect();
     assert!(
         missing.is_empty(),
-        "run `cargo test -p kvstore --test it compat::keep -- --ignored` to generate the missing \
-         data sets: {missing:?}"
+        "run `cargo test -p kvstore --test it compat::generate -- --ignored` to generate the \
+         missing data sets: {missing:?}"
     );
     // The backup format version must increase with the data format version. An older
     // `kvstore backup` then reports that it needs a newer version instead of reporting corruption.

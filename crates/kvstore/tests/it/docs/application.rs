@@ -9,14 +9,14 @@ use crate::{
     clients::libraries::BackgroundProcess,
     support::{
         chromium::Browser,
-        running::{Server, eventually, expect_exit, text},
+        running::{ServerProcess, eventually, expect_exit, text},
     },
 };
 
 #[test]
 fn example_app_supports_login_live_updates_and_picture_jobs() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let port = free_port().expect("a port");
     let example_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/application");
     let _programs = ["server.js", "worker.js"].map(|name| {

@@ -4,7 +4,7 @@ use std::{path::Path, process::Command};
 
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit, run};
+use crate::support::running::{ServerProcess, expect_exit, run};
 
 #[test]
 fn the_package_index_is_loaded_paged_and_read() {
@@ -19,7 +19,7 @@ fn the_package_index_is_loaded_paged_and_read() {
     );
 
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let script =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/debian-packages/run.sh");
     let mut command = Command::new(script);

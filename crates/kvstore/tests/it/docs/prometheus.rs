@@ -6,11 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kvstore_testkit::{Postgres, PostgresOptions, Prometheus, Redis};
+use kvstore_testkit::{PostgresOptions, PostgresServer, Prometheus, RedisServer};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, expect_exit, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, run, text};
 
 /// Metric names that violate Prometheus naming conventions but are kept for compatibility. Each has
 /// a correctly named equivalent.
@@ -21,7 +21,7 @@ pub(crate) fn examples() -> PathBuf {
 }
 
 /// Starts Prometheus with the example configuration, changed to scrape these servers every second.
-fn start_prometheus(servers: &[&Server]) -> Prometheus {
+fn start_prometheus(servers: &[&ServerProcess]) -> Prometheus {
     let example =
         std::fs::read_to_string(examples().join("prometheus/prometheus.yml")).expect("the example");
     let addresses: Vec<_> = servers
@@ -77,19 +77,26 @@ fn alert_rules_pass_their_promtool_tests() {
 
 #[test]
 fn alerts_and_dashboard_use_only_exported_series() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
-    let (database, redis) =
-        (postgres.create_database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
+    let postgres = PostgresServer::start(PostgresOptions::default()).expect("PostgreSQL starts");
+    let (database, redis) = (
+        postgres.create_database().expect("a database"),
+        RedisServer::start(&[]).expect("Redis starts"),
+    );
     let dir = TempDir::new().expect("a directory");
     let [backups, archive] = ["backups", "archive"].map(|name| {
         std::fs::create_dir(dir.path().join(name)).expect("a directory");
         dir.path().join(name).display().to_string()
     });
-    let embedded =
-        Server::start(&dir.path().join("data"), &["--backup-dir", &backups, "--archive", &archive]);
+    let embedded = ServerProcess::start(
+        &dir.path().join("data"),
+        &["--backup-dir", &backups, "--archive", &archive],
+    );
     let environment = [("KVSTORE_DATABASE_URL", database.as_str()), ("REDIS_URL", &redis.url())];
-    let cached =
-        Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], &environment);
+    let cached = ServerProcess::start_with(
+        &dir.path().join("unused"),
+        &["--storage", "postgres"],
+        &environment,
+    );
     let prometheus = start_prometheus(&[&embedded, &cached]);
 
     let rules = || json(&prometheus.get("/api/v1/rules").expect("a response"));
@@ -154,7 +161,8 @@ fn lint(response: &str) {
 #[test]
 fn first_write_rejected_for_disk_space_fires_an_alert() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--free-space-floor-mb", "1000000000"]);
+    let server =
+        ServerProcess::start(&dir.path().join("data"), &["--free-space-floor-mb", "1000000000"]);
     let prometheus = start_prometheus(&[&server]);
     let rejected_series = "kvstore_requests_total{operation=\"put_value\",status=\"507\"}";
     eventually("the series was seen at 0", || {

@@ -32,13 +32,13 @@ const RESTARTS: usize = 1;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running example deployment, which is shut down when this value is dropped.
-pub(crate) struct Example {
+pub(crate) struct ExampleDeployment {
     script: PathBuf,
     dir: PathBuf,
     port: u16,
 }
 
-impl Example {
+impl ExampleDeployment {
     pub(crate) fn up(name: &str) -> Self {
         Self::up_with(name, &["up"])
     }
@@ -90,7 +90,7 @@ impl Example {
         }
     }
 
-    /// Returns the example's name for the cluster's current leader.
+    /// Returns the name that the example script uses for the current leader, such as `node-1`.
     pub(crate) fn leader(&self) -> String {
         let is_leader = |node: &u16| {
             let url = format!("{}/kv-store/v1/health/leader/", self.url(*node));
@@ -122,7 +122,7 @@ fn is_stopped(pid: Pid) -> bool {
         .all(|stat| stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('T')))
 }
 
-impl Drop for Example {
+impl Drop for ExampleDeployment {
     fn drop(&mut self) {
         self.run(&["clean"]);
     }
@@ -138,7 +138,7 @@ fn value(text: &str) -> Bytes {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn haproxy_is_transparent_and_never_retries_a_write() {
-    let example = Example::up("haproxy");
+    let example = ExampleDeployment::up("haproxy");
     assert_keys_are_not_rewritten(&example).await;
     assert_responses_are_not_compressed(&example);
     assert_planned_restarts_lose_no_request(&example, false).await;
@@ -147,7 +147,7 @@ async fn haproxy_is_transparent_and_never_retries_a_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nginx_is_transparent_and_never_retries_a_write() {
-    let example = Example::up("nginx");
+    let example = ExampleDeployment::up("nginx");
     assert_keys_are_not_rewritten(&example).await;
     assert_responses_are_not_compressed(&example);
     assert_planned_restarts_lose_no_request(&example, true).await;
@@ -156,7 +156,7 @@ async fn nginx_is_transparent_and_never_retries_a_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_behind_haproxy_survives_restarts_and_leader_loss() {
-    let example = Example::up("cluster");
+    let example = ExampleDeployment::up("cluster");
     assert_keys_are_not_rewritten(&example).await;
     assert_planned_restarts_lose_no_request(&example, false).await;
     example.signal(&example.leader(), Signal::KILL);
@@ -167,7 +167,7 @@ async fn cluster_behind_haproxy_survives_restarts_and_leader_loss() {
 /// connect to a node.
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_behind_nginx_survives_restarts_and_skips_a_dead_node() {
-    let example = Example::up_with("cluster", &["up", "nginx"]);
+    let example = ExampleDeployment::up_with("cluster", &["up", "nginx"]);
     assert_keys_are_not_rewritten(&example).await;
     assert_planned_restarts_lose_no_request(&example, true).await;
     example.signal(&example.leader(), Signal::KILL);
@@ -180,7 +180,7 @@ async fn cluster_behind_nginx_survives_restarts_and_skips_a_dead_node() {
     }
 }
 
-async fn assert_keys_are_not_rewritten(example: &Example) {
+async fn assert_keys_are_not_rewritten(example: &ExampleDeployment) {
     let (proxy, node) = (example.client(0), example.client(2));
     for name in KEYS {
         // The client rejects a response for a different key, so this put fails if the proxy
@@ -220,7 +220,7 @@ async fn assert_keys_are_not_rewritten(example: &Example) {
     }
 }
 
-fn assert_responses_are_not_compressed(example: &Example) {
+fn assert_responses_are_not_compressed(example: &ExampleDeployment) {
     let url = format!("{}/kv-store/v1/kv/?limit=1000", example.url(0));
     let output = Command::new("curl")
         .args(["-s", "-i", "-H", "Accept-Encoding: gzip", &url])
@@ -237,7 +237,7 @@ fn assert_responses_are_not_compressed(example: &Example) {
 /// Restarts two nodes in turn while clients write and read through the proxy over keep-alive
 /// connections. Set `with_retries` for nginx, because a reload closes its keep-alive connections
 /// even if a request is just arriving.
-async fn assert_planned_restarts_lose_no_request(example: &Example, with_retries: bool) {
+async fn assert_planned_restarts_lose_no_request(example: &ExampleDeployment, with_retries: bool) {
     let stop = CancellationToken::new();
     let mut load = JoinSet::new();
     for n in 0..LOAD_CLIENTS {
@@ -272,7 +272,7 @@ async fn assert_planned_restarts_lose_no_request(example: &Example, with_retries
 
 /// Freezes a node that has writes in flight and then kills it. Those writes must fail, and the
 /// proxy must not retry them on another node.
-async fn assert_writes_are_not_retried(example: &Example) {
+async fn assert_writes_are_not_retried(example: &ExampleDeployment) {
     eventually("the proxy sends requests to both nodes", || {
         let url = format!("{}/kv-store/v1/nothing/", example.url(0));
         let node = || {
@@ -331,7 +331,7 @@ async fn assert_writes_are_not_retried(example: &Example) {
 }
 
 /// Waits until the proxy routes writes to the remaining nodes.
-async fn wait_until_writes_succeed(example: &Example) {
+async fn wait_until_writes_succeed(example: &ExampleDeployment) {
     let proxy = example.client(0);
     let deadline = Instant::now() + DEADLINE;
     let mut in_a_row = 0;

@@ -21,7 +21,7 @@ use tempfile::TempDir;
 
 use crate::{
     clients::libraries,
-    support::running::{Server, run, text},
+    support::running::{ServerProcess, run, text},
 };
 
 /// The allowed languages of code blocks. A block with any other language fails the test, because it
@@ -44,7 +44,7 @@ const BLOCK_TIMEOUT_SECONDS: &str = "180";
 
 /// A fenced code block.
 #[derive(Debug)]
-struct Block {
+struct FencedCodeBlock {
     kind: String,
     /// The 1-based line number of the opening fence.
     line: usize,
@@ -55,8 +55,8 @@ struct Block {
     follows_previous: bool,
 }
 
-fn blocks(document: &str) -> Vec<Block> {
-    let mut blocks: Vec<Block> = Vec::new();
+fn blocks(document: &str) -> Vec<FencedCodeBlock> {
+    let mut blocks: Vec<FencedCodeBlock> = Vec::new();
     let (mut open, mut skip_reason, mut follows_previous) = (false, None, false);
     for (index, line) in document.lines().enumerate() {
         let fence = line.trim_start().strip_prefix("```");
@@ -69,7 +69,7 @@ fn blocks(document: &str) -> Vec<Block> {
             }
             (false, Some(kind)) => {
                 open = true;
-                blocks.push(Block {
+                blocks.push(FencedCodeBlock {
                     kind: kind.trim().to_owned(),
                     line: index + 1,
                     body: String::new(),
@@ -102,7 +102,7 @@ struct DocumentedCommand {
     includes_stderr: bool,
 }
 
-fn documented_commands(blocks: &[Block]) -> Vec<DocumentedCommand> {
+fn documented_commands(blocks: &[FencedCodeBlock]) -> Vec<DocumentedCommand> {
     let mut all = Vec::new();
     for (index, block) in blocks.iter().enumerate().filter(|(_, block)| block.skip_reason.is_none())
     {
@@ -155,7 +155,7 @@ fn documented_commands(blocks: &[Block]) -> Vec<DocumentedCommand> {
 /// settings from this machine except the `PATH`.
 struct DocSandbox {
     dir: TempDir,
-    server: Server,
+    server: ServerProcess,
 }
 
 /// The file that preserves the `PATH` from one command to the next, as a terminal session would.
@@ -176,7 +176,7 @@ impl DocSandbox {
         }
         std::fs::write(dir.path().join(SAVED_PATH_FILE), path.into_encoded_bytes())
             .expect("the PATH is saved");
-        let server = Server::start(&dir.path().join("kvstore-data"), &[]);
+        let server = ServerProcess::start(&dir.path().join("kvstore-data"), &[]);
         Self { dir, server }
     }
 
@@ -313,22 +313,22 @@ fn run_document(name: &str, document: &str, on_path: bool) -> (Vec<String>, usiz
     if document.contains("kvstore_client") || document.contains("@kvstore/client") {
         sandbox.install_clients();
     }
-    let mut shown = documented_commands(&blocks);
+    let mut documented = documented_commands(&blocks);
     let second = document
         .contains(SECOND_SERVER_MARKER)
-        .then(|| Server::start(&sandbox.dir.path().join("second-data"), &[]));
+        .then(|| ServerProcess::start(&sandbox.dir.path().join("second-data"), &[]));
     if let Some(second) = &second {
-        for example in &mut shown {
+        for example in &mut documented {
             example.command = example.command.replace(SECOND_URL, &second.url);
         }
     }
-    failures.extend(shown.iter().filter_map(|shown| {
-        let failure = sandbox.check_command(shown)?;
-        Some(format!("{name}:{}: {}\n{failure}", shown.line, shown.command.trim_end()))
+    failures.extend(documented.iter().filter_map(|documented| {
+        let failure = sandbox.check_command(documented)?;
+        Some(format!("{name}:{}: {}\n{failure}", documented.line, documented.command.trim_end()))
     }));
     let skipped: Vec<_> =
         blocks.iter().filter_map(|block| Some((block.line, block.skip_reason.as_ref()?))).collect();
-    report(name, shown.len(), &skipped);
+    report(name, documented.len(), &skipped);
     if let Some(second) = second {
         second.stop();
     }
@@ -346,8 +346,8 @@ fn assert_examples_work(name: &str, on_path: bool, min_examples: usize, max_skip
         documented_commands(&blocks(&document)).len() >= min_examples,
         "{name} has fewer runnable examples than expected"
     );
-    let (faults, skipped) = run_document(name, &document, on_path);
-    assert!(faults.is_empty(), "{}", faults.join("\n\n"));
+    let (failures, skipped) = run_document(name, &document, on_path);
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     assert!(
         skipped <= max_skipped,
         "{name} has {skipped} skipped blocks, but at most {max_skipped} are allowed"
@@ -441,11 +441,11 @@ false
 true
 ```
 "#;
-    let (faults, skipped) = run_document("wrong.md", document, true);
+    let (failures, skipped) = run_document("wrong.md", document, true);
     let locations: Vec<_> =
-        faults.iter().filter_map(|failure| failure.split(": ").next()).collect();
+        failures.iter().filter_map(|failure| failure.split(": ").next()).collect();
     let lines = ["23", "2", "8", "11", "15", "17"].map(|line| format!("wrong.md:{line}"));
-    assert_eq!(locations, lines, "{}", faults.join("\n\n"));
+    assert_eq!(locations, lines, "{}", failures.join("\n\n"));
     assert_eq!(skipped, 1);
 }
 

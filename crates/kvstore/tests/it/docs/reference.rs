@@ -3,7 +3,7 @@
 
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run};
 
 const SETTINGS_PAGE: &str = include_str!("../../../../../docs/reference/settings.md");
 const METRICS_PAGE: &str = include_str!("../../../../../docs/reference/metrics.md");
@@ -31,7 +31,7 @@ fn reference_lists_every_setting() {
 #[test]
 fn reference_lists_every_exported_metric() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     expect_exit(&server.client(&["get", "k"], b""), 0);
     eventually("the engine's gauges are set", || {

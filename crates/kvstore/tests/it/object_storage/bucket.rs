@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use crate::{
     docs::prometheus::json,
-    support::running::{Server, eventually, expect_exit, kvstore, run, text},
+    support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
 pub(super) struct BucketFixture {
@@ -68,8 +68,8 @@ impl BucketFixture {
     }
 
     /// Starts a server and waits until its first snapshot is complete.
-    pub(super) fn serve(&self, data_dir: &str) -> Server {
-        let server = Server::start_command(self.serve_command(data_dir));
+    pub(super) fn serve(&self, data_dir: &str) -> ServerProcess {
+        let server = ServerProcess::start_command(self.serve_command(data_dir));
         wait_until_archived(&server);
         server
     }
@@ -88,7 +88,7 @@ impl BucketFixture {
     pub(super) fn restored_keys(&self) -> Vec<String> {
         let (output, data_dir) = self.restore();
         expect_exit(&output, 0);
-        keys(&Server::start(&data_dir, &[]))
+        keys(&ServerProcess::start(&data_dir, &[]))
     }
 
     /// Returns the object names that contain `part`.
@@ -107,11 +107,11 @@ impl BucketFixture {
     }
 }
 
-fn health(server: &Server) -> Value {
+fn health(server: &ServerProcess) -> Value {
     json(server.http_get("/kv-store/v1/health/").split_once("\r\n\r\n").expect("a body").1)
 }
 
-pub(super) fn archive_health_field(server: &Server, field: &str) -> Value {
+pub(super) fn archive_health_field(server: &ServerProcess, field: &str) -> Value {
     health(server)
         .pointer(&format!("/archive/{field}"))
         .expect("the field exists in the health response")
@@ -119,7 +119,7 @@ pub(super) fn archive_health_field(server: &Server, field: &str) -> Value {
 }
 
 #[track_caller]
-pub(super) fn wait_until_archived(server: &Server) {
+pub(super) fn wait_until_archived(server: &ServerProcess) {
     eventually("the archive has caught up", || {
         archive_health_field(server, "restorable_since").is_string()
             && archive_health_field(server, "behind_seconds") == 0
@@ -128,7 +128,7 @@ pub(super) fn wait_until_archived(server: &Server) {
 }
 
 #[track_caller]
-pub(super) fn wait_for_problem(server: &Server, part: &str) {
+pub(super) fn wait_for_problem(server: &ServerProcess, part: &str) {
     eventually(part, || {
         archive_health_field(server, "problem")
             .as_str()
@@ -136,11 +136,11 @@ pub(super) fn wait_for_problem(server: &Server, part: &str) {
     });
 }
 
-pub(super) fn put(server: &Server, key: &str) {
+pub(super) fn put(server: &ServerProcess, key: &str) {
     expect_exit(&server.client(&["put", key, "value"], b""), 0);
 }
 
-pub(super) fn keys(server: &Server) -> Vec<String> {
+pub(super) fn keys(server: &ServerProcess) -> Vec<String> {
     let page = json(
         server
             .http_get("/kv-store/v1/kv/?keys_only=true")

@@ -6,7 +6,7 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::bucket::BucketFixture;
-use crate::support::running::{Server, expect_exit, run};
+use crate::support::running::{ServerProcess, expect_exit, run};
 
 const ROOT_TOKEN: &str = "the-root-token-of-this-test";
 
@@ -52,7 +52,7 @@ fn single_node_example_keeps_data_and_tokens_after_volume_loss() {
     let start_pod = || {
         std::fs::create_dir_all(&volume).expect("a volume");
         expect_exit(&run(container("initContainers"), b""), 0);
-        Server::start_command(container("containers"))
+        ServerProcess::start_command(container("containers"))
     };
 
     let pod = start_pod();

@@ -7,7 +7,7 @@ use kvstore_testkit::{MockResponse, ProxyAction};
 use super::bucket::{
     BucketFixture, expect_output, keys, put, wait_for_problem, wait_until_archived,
 };
-use crate::support::running::{Server, expect_exit, run};
+use crate::support::running::{ServerProcess, expect_exit, run};
 
 const PERMISSIONS_HINT: &str =
     "it needs the permissions s3:ListBucket, GetObject, PutObject and DeleteObject";
@@ -132,7 +132,7 @@ fn restart_serves_despite_archive_error_and_reports_it() {
     let bucket = BucketFixture::new();
     bucket.serve("data").stop();
     bucket.proxy.apply_to_all(denied());
-    let server = Server::start_command(bucket.serve_command("data"));
+    let server = ServerProcess::start_command(bucket.serve_command("data"));
     put(&server, "meanwhile");
     wait_for_problem(&server, PERMISSIONS_HINT);
     assert!(!server.wait_for(PERMISSIONS_HINT).contains("test-secret"));

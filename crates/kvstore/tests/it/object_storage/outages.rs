@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use super::bucket::{
     BucketFixture, archive_health_field, expect_output, put, wait_for_problem, wait_until_archived,
 };
-use crate::support::running::{DEADLINE, Server, eventually, expect_exit};
+use crate::support::running::{DEADLINE, ServerProcess, eventually, expect_exit};
 
 /// The upload takes longer than the 30-second idle timeout, but must not time out while it makes
 /// progress.
@@ -66,15 +66,15 @@ fn full_storage_blocks_no_writes_and_archive_catches_up_later() {
 #[test]
 fn snapshot_upload_is_atomic_if_the_server_is_killed() {
     let mut bucket = BucketFixture::new();
-    let server = Server::start(&bucket.path("data"), &[]);
+    let server = ServerProcess::start(&bucket.path("data"), &[]);
     put(&server, "key");
     server.stop();
-    for last in 1.. {
-        bucket.location = format!("s3://{}/killed-after-{last}", bucket.name);
+    for writes_before_kill in 1.. {
+        bucket.location = format!("s3://{}/killed-after-{writes_before_kill}", bucket.name);
         let ((sender, held), mut writes) = (mpsc::channel(), 0);
         bucket.proxy.script(move |request| {
             writes += usize::from(request.method == "PUT");
-            match writes.cmp(&last) {
+            match writes.cmp(&writes_before_kill) {
                 std::cmp::Ordering::Equal
                     if request.method == "PUT" && sender.send(request.target.clone()).is_ok() =>
                 {
@@ -88,15 +88,15 @@ fn snapshot_upload_is_atomic_if_the_server_is_killed() {
             bucket.serve_command("data").stderr(Stdio::null()).spawn().expect("the server starts");
         let target = held.recv_timeout(DEADLINE);
         child.kill().and_then(|()| child.wait()).expect("the server exits");
-        eventually("the request has arrived", || bucket.proxy.is_idle());
+        eventually("the proxy has no request in progress", || bucket.proxy.is_idle());
         bucket.proxy.apply_to_all(ProxyAction::Pass);
         if target.expect("one more write").contains("/snapshots/") {
-            assert!(last > 3, "the snapshot has only {last} objects");
+            assert!(writes_before_kill > 3, "the snapshot has only {writes_before_kill} objects");
             assert_eq!(bucket.restored_keys(), ["key"]);
             return;
         }
         expect_output(&bucket.restore().0, 3, "contains no archive");
-        if last == 3 {
+        if writes_before_kill == 3 {
             bucket.serve("data").stop();
             assert_eq!(bucket.restored_keys(), ["key"], "a restart completes the snapshot");
         }
@@ -116,7 +116,7 @@ fn expired_objects_fail_check_and_restore_until_they_are_replaced() {
     for output in [bucket.run(&["check", &bucket.location]), bucket.restore().0] {
         expect_output(&output, 4, "to restore the newest log from");
     }
-    let server = Server::start_command(bucket.serve_command("data"));
+    let server = ServerProcess::start_command(bucket.serve_command("data"));
     eventually("a new snapshot is complete", || {
         archive_health_field(&server, "restorable_since").is_string()
     });
@@ -132,7 +132,7 @@ fn an_emptied_bucket_is_reported_and_receives_a_new_snapshot() {
             .iter()
             .for_each(|name| bucket.moto.delete(&bucket.name, name).expect("deleted"))
     };
-    let assert_repaired = |server: &Server| {
+    let assert_repaired = |server: &ServerProcess| {
         wait_for_problem(server, "were deleted from the archive");
         eventually("the archive is complete again", || {
             !bucket.object_names("/snapshots/").is_empty()
@@ -153,7 +153,7 @@ fn an_emptied_bucket_is_reported_and_receives_a_new_snapshot() {
 
     server.stop();
     empty();
-    assert_repaired(&Server::start_command(bucket.serve_command("data")));
+    assert_repaired(&ServerProcess::start_command(bucket.serve_command("data")));
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_shutdown_that_leaves_writes_unarchived_exits_with_9() {
     bucket.serve("data").stop();
     let mut command = bucket.serve_command("data");
     command.env("KVSTORE_DRAIN_MS", "200");
-    let mut server = Server::start_command(command);
+    let mut server = ServerProcess::start_command(command);
     bucket.proxy.apply_to_all(ProxyAction::Respond(MockResponse::full()));
     put(&server, "unarchived");
     eventually("the metric is set", || {

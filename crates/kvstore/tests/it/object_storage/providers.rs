@@ -1,10 +1,10 @@
 //! Tests the requirements and quirks of real object stores, which the proxy simulates on top of
 //! moto.
 
-use kvstore_testkit::{MockResponse, ProxyAction, Request};
+use kvstore_testkit::{MockResponse, ProxyAction, StorageRequest};
 
 use super::bucket::{BucketFixture, expect_output, put, wait_until_archived};
-use crate::support::running::{Server, expect_exit, run};
+use crate::support::running::{ServerProcess, expect_exit, run};
 
 fn reject(status: u16, code: &str, message: &str) -> ProxyAction {
     ProxyAction::Respond(MockResponse::error(status, code, message))
@@ -12,8 +12,8 @@ fn reject(status: u16, code: &str, message: &str) -> ProxyAction {
 
 /// Starts a server whose first snapshot needs a multipart upload, and returns the requests that it
 /// sent.
-fn archive_large_store(bucket: &BucketFixture) -> Vec<Request> {
-    let server = Server::start(&bucket.path("data"), &[]);
+fn archive_large_store(bucket: &BucketFixture) -> Vec<StorageRequest> {
+    let server = ServerProcess::start(&bucket.path("data"), &[]);
     expect_exit(
         &server.client(
             &["put", "large", "-"],
@@ -136,8 +136,9 @@ fn doctor_finds_the_request_size_limit_of_a_proxy() {
 #[test]
 fn the_first_start_rejects_credentials_without_read_permission() {
     let bucket = BucketFixture::new();
-    let is_read =
-        |request: &Request| ["GET", "HEAD"].contains(&&*request.method) && !request.is_list();
+    let is_read = |request: &StorageRequest| {
+        ["GET", "HEAD"].contains(&&*request.method) && !request.is_list()
+    };
     bucket.proxy.script(move |request| {
         if is_read(request) { reject(403, "AccessDenied", "") } else { ProxyAction::Pass }
     });

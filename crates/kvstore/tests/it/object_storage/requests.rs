@@ -1,10 +1,10 @@
 //! Tests how many object storage requests a server sends, because they determine the cost. Also
-//! runs the first commands in the manual's archive page.
+//! runs the first three commands in `docs/operations/backup.md`.
 
 use std::path::Path;
 
 use super::bucket::{BucketFixture, keys, put, wait_until_archived};
-use crate::support::running::{Server, eventually, expect_exit, run};
+use crate::support::running::{ServerProcess, eventually, expect_exit, run};
 
 #[test]
 fn archiving_sends_minimal_requests_and_restore_follows_pagination() {
@@ -58,7 +58,7 @@ fn documented_commands_restore_latest_state_and_a_point_in_time() {
         command.env("KVSTORE_LISTEN", "127.0.0.1:0");
         command
     };
-    let server = Server::start_command(command(lines[0], ""));
+    let server = ServerProcess::start_command(command(lines[0], ""));
     wait_until_archived(&server);
     put(&server, "order:17");
     let before = jiff::Timestamp::now().to_string();
@@ -71,6 +71,6 @@ fn documented_commands_restore_latest_state_and_a_point_in_time() {
         [(lines[1], "kvstore-data", "last"), (lines[2], "monday", "order:17")]
     {
         expect_exit(&run(command(line, &before), b""), 0);
-        assert_eq!(keys(&Server::start(&bucket.path(data_dir), &[])), [key]);
+        assert_eq!(keys(&ServerProcess::start(&bucket.path(data_dir), &[])), [key]);
     }
 }

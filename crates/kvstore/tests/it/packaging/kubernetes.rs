@@ -14,7 +14,7 @@ use kvstore_testkit::free_port;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, kvstore, run};
+use crate::support::running::{ServerProcess, eventually, kvstore, run};
 
 const MANIFEST: &str = include_str!("../../../../../examples/kubernetes/kvstore.yaml");
 /// The value of every key in the Secret.
@@ -33,7 +33,7 @@ struct StatefulSet {
 }
 
 struct Pod {
-    server: Server,
+    server: ServerProcess,
     address: String,
 }
 
@@ -130,7 +130,7 @@ impl StatefulSet {
             };
             command.env(variable["name"].as_str().expect("a name"), value);
         }
-        Pod { server: Server::start_command(command), address }
+        Pod { server: ServerProcess::start_command(command), address }
     }
 
     fn probe(&self, pod: &Pod, probe: &str) -> bool {
@@ -148,7 +148,7 @@ impl StatefulSet {
         self.probe(pod, "readinessProbe")
     }
 
-    fn pod(&self, ordinal: usize) -> &Server {
+    fn pod(&self, ordinal: usize) -> &ServerProcess {
         &self.pods[ordinal].as_ref().expect("a running pod").server
     }
 

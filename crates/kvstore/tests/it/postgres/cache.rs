@@ -1,17 +1,17 @@
 //! Tests the Redis cache (`REDIS_URL`) with two real servers that share one database and one Redis
 //! instance, including what the health endpoint and the log report during a Redis outage.
 
-use kvstore_testkit::{Postgres, PostgresOptions, Redis};
+use kvstore_testkit::{PostgresOptions, PostgresServer, RedisServer};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run};
 
-fn health(server: &Server) -> Value {
+fn health(server: &ServerProcess) -> Value {
     serde_json::from_str(&expect_exit(&server.client(&["health"], b""), 0)).expect("JSON")
 }
 
-fn metric(server: &Server, name: &str) -> f64 {
+fn metric(server: &ServerProcess, name: &str) -> f64 {
     let metrics = server.http_get("/metrics");
     let line =
         metrics.lines().find_map(|line| line.strip_prefix(&format!("{name} ")).map(str::to_owned));
@@ -20,14 +20,21 @@ fn metric(server: &Server, name: &str) -> f64 {
 
 #[test]
 fn two_servers_share_a_cache_and_survive_its_outage() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
-    let (database, redis) =
-        (postgres.create_database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
+    let postgres = PostgresServer::start(PostgresOptions::default()).expect("PostgreSQL starts");
+    let (database, redis) = (
+        postgres.create_database().expect("a database"),
+        RedisServer::start(&[]).expect("Redis starts"),
+    );
     let dir = TempDir::new().expect("a directory");
     let url = redis.url();
     let environment = [("KVSTORE_DATABASE_URL", database.as_str()), ("REDIS_URL", url.as_str())];
-    let start =
-        || Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], &environment);
+    let start = || {
+        ServerProcess::start_with(
+            &dir.path().join("unused"),
+            &["--storage", "postgres"],
+            &environment,
+        )
+    };
     let (one, other) = (start(), start());
     for server in [&one, &other] {
         server.wait_for("the cache is on");
@@ -85,12 +92,18 @@ fn two_servers_share_a_cache_and_survive_its_outage() {
 /// minutes.
 #[test]
 fn server_without_redis_disables_the_cache_on_other_servers() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
-    let (database, redis) =
-        (postgres.create_database().expect("a database"), Redis::start(&[]).expect("Redis starts"));
+    let postgres = PostgresServer::start(PostgresOptions::default()).expect("PostgreSQL starts");
+    let (database, redis) = (
+        postgres.create_database().expect("a database"),
+        RedisServer::start(&[]).expect("Redis starts"),
+    );
     let (dir, url) = (TempDir::new().expect("a directory"), redis.url());
     let start = |environment: &[(&str, &str)]| {
-        Server::start_with(&dir.path().join("unused"), &["--storage", "postgres"], environment)
+        ServerProcess::start_with(
+            &dir.path().join("unused"),
+            &["--storage", "postgres"],
+            environment,
+        )
     };
     let with_redis = [("KVSTORE_DATABASE_URL", database.as_str()), ("REDIS_URL", url.as_str())];
     let cached = start(&with_redis);
@@ -109,16 +122,18 @@ fn server_without_redis_disables_the_cache_on_other_servers() {
         "a server without a cache must not report cache health or metrics"
     );
     let later = start(&with_redis);
-    eventually("the cache stays closed", || health(&later)["cache"]["state"] == "closed");
+    eventually("a server that starts later does not use the cache either", || {
+        health(&later)["cache"]["state"] == "closed"
+    });
     uncached.stop();
-    eventually("the cache opens", || {
+    eventually("both servers with Redis use the cache again", || {
         health(&cached)["cache"]["state"] == "on" && health(&later)["cache"]["state"] == "on"
     });
 }
 
 #[test]
 fn invalid_redis_url_fails_startup() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
+    let postgres = PostgresServer::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let database = postgres.create_database().expect("a database");
     let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
     command.envs([("KVSTORE_DATABASE_URL", database.as_str()), ("REDIS_URL", "http://127.0.0.1")]);
@@ -130,8 +145,11 @@ fn invalid_redis_url_fails_startup() {
 #[test]
 fn embedded_store_logs_that_redis_url_is_ignored() {
     let dir = TempDir::new().expect("a directory");
-    let server =
-        Server::start_with(&dir.path().join("data"), &[], &[("REDIS_URL", "redis://127.0.0.1:1")]);
+    let server = ServerProcess::start_with(
+        &dir.path().join("data"),
+        &[],
+        &[("REDIS_URL", "redis://127.0.0.1:1")],
+    );
     assert!(health(&server)["cache"].is_null());
     assert!(server.stop().contains("ignoring REDIS_URL"));
 }

@@ -3,7 +3,7 @@
 
 use std::process::Output;
 
-use kvstore_testkit::{Postgres, PostgresOptions, Redis};
+use kvstore_testkit::{PostgresOptions, PostgresServer, RedisServer};
 use serde_json::Value;
 
 use crate::support::running::{expect_exit, kvstore, run};
@@ -48,13 +48,14 @@ fn assert_has_check(check_lines: &str, prefix: &str, part: &str) {
 #[test]
 fn doctor_checks_the_database_and_redis() {
     let settings = vec![("max_connections".into(), "30".into())];
-    let postgres = Postgres::start(PostgresOptions { settings, ..PostgresOptions::default() })
-        .expect("PostgreSQL starts");
+    let postgres =
+        PostgresServer::start(PostgresOptions { settings, ..PostgresOptions::default() })
+            .expect("PostgreSQL starts");
     let url = postgres.create_database().expect("a database");
     let name = url.rsplit('/').next().expect("a name");
     let (evicting, unlimited) = (
-        Redis::start(&["--maxmemory", "20mb", "--maxmemory-policy", "allkeys-lru"]),
-        Redis::start(&[]),
+        RedisServer::start(&["--maxmemory", "20mb", "--maxmemory-policy", "allkeys-lru"]),
+        RedisServer::start(&[]),
     );
     let (evicting, unlimited) = (evicting.expect("Redis starts"), unlimited.expect("Redis starts"));
 
@@ -123,7 +124,7 @@ fn unreachable_database_is_reported_with_advice() {
     assert_has_check(&report, "database|problem|", "KVSTORE_DATABASE_URL");
     assert_has_check(&report, "database|problem|", "`psql` with the same URL tells more");
     assert!(!report.contains("secret-word"), "{report}");
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let report = check_lines(&doctor(&postgres.url("missing"), &["--postgres-db", "d"]), 1);
     assert_has_check(
         &report,

@@ -3,27 +3,27 @@
 
 use std::net::TcpListener;
 
-use kvstore_testkit::{Postgres, free_port};
+use kvstore_testkit::{PostgresServer, free_port};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
-fn serve(database: &str, port: u16, others: &str) -> Server {
+fn serve(database: &str, port: u16, others: &str) -> ServerProcess {
     let mut command =
         kvstore(&["serve", "--storage", "postgres", "--database-url", database, "--listen"]);
     command.arg(format!("127.0.0.1:{port}")).env("REPLICA_NODES", others);
-    Server::start_command(command)
+    ServerProcess::start_command(command)
 }
 
-fn cluster(server: &Server) -> Value {
+fn cluster(server: &ServerProcess) -> Value {
     let health: Value =
         serde_json::from_str(&expect_exit(&server.client(&["health"], b""), 0)).expect("JSON");
     health.get("cluster").expect("the cluster field").clone()
 }
 
 /// Returns the state of each node, starting with this one.
-fn states(server: &Server) -> Vec<String> {
+fn states(server: &ServerProcess) -> Vec<String> {
     let cluster = cluster(server);
     let nodes = cluster.get("nodes").and_then(Value::as_array).expect("a list").iter();
     nodes
@@ -33,7 +33,7 @@ fn states(server: &Server) -> Vec<String> {
 
 #[test]
 fn health_reports_the_state_of_other_nodes() {
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let database = postgres.create_database().expect("a database");
     let (first, second) = (free_port().expect("a port"), free_port().expect("a port"));
     // Simulate an unrelated web server that accepts connections but is not kvstore.
@@ -113,9 +113,9 @@ fn health_reports_the_state_of_other_nodes() {
 
 #[test]
 fn node_reports_to_its_peers_that_its_database_is_unreachable() {
-    let postgres =
-        Postgres::start(kvstore_testkit::PostgresOptions::default()).expect("PostgreSQL starts");
-    let healthy_postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::start(kvstore_testkit::PostgresOptions::default())
+        .expect("PostgreSQL starts");
+    let healthy_postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let (first, second) = (free_port().expect("a port"), free_port().expect("a port"));
     let one = serve(
         &healthy_postgres.create_database().expect("a database"),

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore_client::{Client, ClientError, Entry, PutOptions, WriteOutcome};
-use kvstore_testkit::{PgBouncer, PoolMode, Postgres, PostgresOptions};
+use kvstore_testkit::{PgBouncer, PoolMode, PostgresOptions, PostgresServer};
 use kvstore_types::{Condition, Key};
 use serde_json::Value;
 
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 /// The size of the pooler's connection pool, which is smaller than the number of connections that
 /// the nodes open.
@@ -21,7 +21,7 @@ const ROUNDS: usize = 40;
 /// The time limit for the writer tasks.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-fn serve(url: &str, extra_arguments: &[&str]) -> Server {
+fn serve(url: &str, extra_arguments: &[&str]) -> ServerProcess {
     let mut command = kvstore(&[
         "serve",
         "--storage",
@@ -32,11 +32,11 @@ fn serve(url: &str, extra_arguments: &[&str]) -> Server {
         url,
     ]);
     command.args(extra_arguments);
-    Server::start_command(command)
+    ServerProcess::start_command(command)
 }
 
 /// Runs SQL with `psql` through the pooler and returns the output.
-fn query_through_pooler(postgres: &Postgres, url: &str, sql: &str) -> String {
+fn query_through_pooler(postgres: &PostgresServer, url: &str, sql: &str) -> String {
     let output = postgres
         .tool("psql")
         .expect("psql")
@@ -121,10 +121,11 @@ async fn write_and_count(task: usize, urls: Vec<String>) -> AcknowledgedWrites {
 /// Runs the writer tasks and asserts that every response is valid and that no acknowledged write is
 /// lost.
 async fn run_writers_and_verify(urls: Vec<String>) {
-    let last = Client::new(urls.last().expect("a node"), None)
+    let last_node_client = Client::new(urls.last().expect("a node"), None)
         .expect("a client")
         .with_retries(kvstore_client::Retries::KeyedWrites);
-    last.put(&key("count"), Bytes::from_static(b"0"), &PutOptions::default())
+    last_node_client
+        .put(&key("count"), Bytes::from_static(b"0"), &PutOptions::default())
         .await
         .expect("a response");
     let tasks: Vec<_> =
@@ -136,13 +137,13 @@ async fn run_writers_and_verify(urls: Vec<String>) {
         increments += acknowledged.increments;
         for (name, value) in acknowledged.entries {
             assert_eq!(
-                read(&last, &name).await.and_then(|entry| entry.value),
+                read(&last_node_client, &name).await.and_then(|entry| entry.value),
                 Some(value),
                 "the final value of {name}"
             );
         }
     }
-    let count = read(&last, &key("count")).await.expect("the counter exists");
+    let count = read(&last_node_client, &key("count")).await.expect("the counter exists");
     assert_eq!(
         text(&count.value.unwrap_or_default()),
         increments.to_string(),
@@ -153,7 +154,7 @@ async fn run_writers_and_verify(urls: Vec<String>) {
 
 #[test]
 fn nodes_share_pooled_connections_and_leave_no_session_state() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
+    let postgres = PostgresServer::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let pooler =
         PgBouncer::start(postgres.port(), PoolMode::Transaction, CONNECTIONS).expect("a pooler");
     let database = postgres.create_database().expect("a database");
@@ -238,7 +239,7 @@ fn nodes_share_pooled_connections_and_leave_no_session_state() {
 
 #[test]
 fn commits_are_synchronous_even_if_the_role_disables_it() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
+    let postgres = PostgresServer::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let pooler =
         PgBouncer::start(postgres.port(), PoolMode::Transaction, CONNECTIONS).expect("a pooler");
     let database = postgres.create_database().expect("a database");
@@ -264,7 +265,7 @@ fn commits_are_synchronous_even_if_the_role_disables_it() {
 
 #[test]
 fn session_pooling_needs_no_setting_and_unknown_modes_are_rejected() {
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let pooler = PgBouncer::start(postgres.port(), PoolMode::Session, 20).expect("a pooler");
     let database = postgres.create_database().expect("a database");
     let node = serve(&pooler.url(database.rsplit('/').next().expect("a name")), &[]);
@@ -293,7 +294,7 @@ fn session_pooling_needs_no_setting_and_unknown_modes_are_rejected() {
 
 #[test]
 fn log_suggests_the_setting_if_transaction_pooling_is_detected() {
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let pooler =
         PgBouncer::start(postgres.port(), PoolMode::Transaction, CONNECTIONS).expect("a pooler");
     let database = postgres.create_database().expect("a database");

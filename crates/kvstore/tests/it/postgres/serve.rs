@@ -6,23 +6,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_testkit::{Direction, Flow, Postgres, PostgresOptions, Proxy};
+use kvstore_testkit::{PostgresOptions, PostgresServer, Proxy, TrafficDirection, TrafficFlow};
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 const SERVE: [&str; 6] =
     ["serve", "--storage", "postgres", "--listen", "127.0.0.1:0", "--database-url"];
 
-fn serve(url: &str) -> Server {
+fn serve(url: &str) -> ServerProcess {
     let mut command = kvstore(&SERVE);
     command.arg(url);
-    Server::start_command(command)
+    ServerProcess::start_command(command)
 }
 
 #[test]
 fn writes_are_visible_on_other_nodes_and_survive_a_restart() {
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let url = postgres.create_database().expect("a database");
     let (first, second) = (serve(&url), serve(&url));
     expect_exit(&first.client(&["put", "k", "v"], b""), 0);
@@ -47,7 +47,7 @@ fn writes_are_visible_on_other_nodes_and_survive_a_restart() {
 
 #[test]
 fn permanent_database_errors_fail_startup_and_name_the_setting() {
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let (newer, empty_database, url) = (
         create_named_database(&postgres),
         create_named_database(&postgres),
@@ -58,9 +58,9 @@ fn permanent_database_errors_fail_startup_and_name_the_setting() {
         .sql("postgres", "CREATE ROLE guarded LOGIN PASSWORD 'right-password'")
         .expect("a role");
     serve(&postgres.url(&newer)).stop();
-    let later = "INSERT INTO refinery_schema_history SELECT 999, name, applied_on, checksum FROM \
-        refinery_schema_history LIMIT 1";
-    postgres.sql(&newer, later).expect("a later version");
+    let insert_newer_version = "INSERT INTO refinery_schema_history SELECT 999, name, applied_on, \
+        checksum FROM refinery_schema_history LIMIT 1";
+    postgres.sql(&newer, insert_newer_version).expect("a later version");
     let other = TcpListener::bind("127.0.0.1:0").expect("a port");
     let other_port = other.local_addr().expect("an address").port();
     // Simulate a web server that responds and then closes the connection. It drains its input
@@ -115,12 +115,12 @@ fn permanent_database_errors_fail_startup_and_name_the_setting() {
     assert_eq!(expect_exit(&run(command, b""), 0), "3 migrations ran\n");
     let mut command = kvstore(&SERVE);
     command.args([&url, "--migrate", "check"]);
-    Server::start_command(command).stop();
+    ServerProcess::start_command(command).stop();
 }
 
 #[test]
 fn a_table_is_not_distributed_without_citus() {
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let name = create_named_database(&postgres);
     let mut command =
         kvstore(&["migrate", "--storage", "postgres", "--distribute", "--database-url"]);
@@ -138,14 +138,14 @@ fn a_table_is_not_distributed_without_citus() {
     assert_eq!(table_count, "0", "a rejected migration must not create tables");
 }
 
-fn create_named_database(postgres: &Postgres) -> String {
+fn create_named_database(postgres: &PostgresServer) -> String {
     let url = postgres.create_database().expect("a database");
     url.rsplit('/').next().expect("a name").to_owned()
 }
 
 #[test]
 fn server_waits_for_an_unavailable_database() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
+    let postgres = PostgresServer::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let url = postgres.create_database().expect("a database");
     postgres.stop().expect("PostgreSQL stops");
     let server = serve(&url);
@@ -180,7 +180,7 @@ fn database_can_be_set_by_separate_variables_and_password_is_hidden() {
         let output = show_config(environment);
         assert!(output.contains("(hidden)") && !output.contains("secret-word"), "{output}");
     }
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let (name, port) = (create_named_database(&postgres), postgres.port().to_string());
     let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
     command.envs([
@@ -189,22 +189,22 @@ fn database_can_be_set_by_separate_variables_and_password_is_hidden() {
         ("POSTGRES_USER", "postgres"),
         ("POSTGRES_HOST", "127.0.0.1"),
     ]);
-    let server = Server::start_command(command);
+    let server = ServerProcess::start_command(command);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     server.stop();
 }
 
 #[test]
 fn exhausted_pool_returns_503_and_recovers_without_a_restart() {
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let database = postgres.create_database().expect("a database");
     let proxy = Proxy::start(postgres.port()).expect("a proxy");
     let url = database.replace(&format!(":{}/", postgres.port()), &format!(":{}/", proxy.port()));
     let mut command = kvstore(&SERVE);
     command.args([&url, "--database-connections", "2"]);
-    let server = Server::start_command(command);
+    let server = ServerProcess::start_command(command);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
-    proxy.set(Direction::ToClient, Flow::Hold);
+    proxy.set(TrafficDirection::ToClient, TrafficFlow::Hold);
     let responses: Vec<_> = std::thread::scope(|scope| {
         let requests: Vec<_> = (0..12)
             .map(|number| {
@@ -238,7 +238,7 @@ fn exhausted_pool_returns_503_and_recovers_without_a_restart() {
 /// minutes.
 #[test]
 fn nodes_are_ready_again_soon_after_the_database_refused_connections() {
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let name = create_named_database(&postgres);
     serve(&postgres.url(&name)).stop();
     let grants = "CREATE ROLE crowded LOGIN CONNECTION LIMIT 6; GRANT ALL ON ALL TABLES IN SCHEMA \
@@ -273,7 +273,7 @@ fn nodes_are_ready_again_soon_after_the_database_refused_connections() {
 
 #[test]
 fn read_only_database_serves_reads_and_is_reported_in_health() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
+    let postgres = PostgresServer::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let server = serve(&postgres.url("postgres"));
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     postgres

@@ -2,15 +2,15 @@
 
 use std::fs;
 
-use kvstore_testkit::{Postgres, PostgresOptions, Redis, TestCa, free_port};
+use kvstore_testkit::{PostgresOptions, PostgresServer, RedisServer, TestCa, free_port};
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 /// Starts a PostgreSQL server whose certificate is only valid for `localhost`.
-fn start_postgres_with_tls(ca: &TestCa) -> Postgres {
+fn start_postgres_with_tls(ca: &TestCa) -> PostgresServer {
     let certificate = Some(ca.issue(&["localhost"]).expect("a certificate"));
-    Postgres::start(PostgresOptions { certificate, ..PostgresOptions::default() })
+    PostgresServer::start(PostgresOptions { certificate, ..PostgresOptions::default() })
         .expect("PostgreSQL starts")
 }
 
@@ -23,7 +23,7 @@ fn migrate(environment: &[(&str, &str)]) -> Result<(), String> {
 }
 
 /// Returns whether all kvstore connections are encrypted, or `None` if there are no connections.
-fn is_encrypted(postgres: &Postgres) -> Option<bool> {
+fn is_encrypted(postgres: &PostgresServer) -> Option<bool> {
     let sql = "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE \
         application_name = 'kvstore'";
     match postgres.sql("postgres", sql).expect("a result").as_str() {
@@ -37,18 +37,18 @@ fn is_encrypted(postgres: &Postgres) -> Option<bool> {
 fn each_sslmode_behaves_as_in_libpq() {
     let (trusted, other) = (TestCa::new().expect("a CA"), TestCa::new().expect("a CA"));
     let postgres = start_postgres_with_tls(&trusted);
-    let plain = Postgres::shared().expect("PostgreSQL starts");
+    let plain = PostgresServer::shared().expect("PostgreSQL starts");
     let (port, plain_port) = (postgres.port(), plain.port());
     let (trusted, other) =
         (trusted.file().display().to_string(), other.file().display().to_string());
-    let at =
+    let url_for =
         |host: &str, query: &str| format!("postgres://postgres@{host}:{port}/postgres?{query}");
     for url in [
-        at("127.0.0.1", "sslmode=require"),
-        at("127.0.0.1", "sslmode=prefer"),
-        at("127.0.0.1", "sslmode=disable"),
-        at("127.0.0.1", &format!("sslmode=verify-ca&sslrootcert={trusted}")),
-        at("localhost", &format!("sslmode=verify-full&sslrootcert={trusted}")),
+        url_for("127.0.0.1", "sslmode=require"),
+        url_for("127.0.0.1", "sslmode=prefer"),
+        url_for("127.0.0.1", "sslmode=disable"),
+        url_for("127.0.0.1", &format!("sslmode=verify-ca&sslrootcert={trusted}")),
+        url_for("localhost", &format!("sslmode=verify-full&sslrootcert={trusted}")),
         format!(
             "host=localhost port={port} user=postgres sslmode=verify-full sslrootcert='{trusted}'"
         ),
@@ -63,26 +63,38 @@ fn each_sslmode_behaves_as_in_libpq() {
     let untrusted_ca_message = "is not signed by a trusted CA";
     for (url, reason) in [
         (
-            at("127.0.0.1", &format!("sslmode=verify-full&sslrootcert={trusted}")),
+            url_for("127.0.0.1", &format!("sslmode=verify-full&sslrootcert={trusted}")),
             "does not match the host name",
         ),
         (
-            at("localhost", &format!("sslmode=verify-full&sslrootcert={other}")),
+            url_for("localhost", &format!("sslmode=verify-full&sslrootcert={other}")),
             untrusted_ca_message,
         ),
-        (at("127.0.0.1", &format!("sslmode=verify-ca&sslrootcert={other}")), untrusted_ca_message),
-        (at("127.0.0.1", &format!("sslmode=require&sslrootcert={other}")), untrusted_ca_message),
-        (at("localhost", "sslmode=verify-full"), untrusted_ca_message),
-        (at("localhost", "sslmode=verify-ca&sslrootcert=system"), "requires sslmode=verify-full"),
-        (at("localhost", "sslmode=verify-full&sslrootcert=system"), untrusted_ca_message),
-        (at("127.0.0.1", &format!("sslrootcert={trusted}")), "does not match the host name"),
         (
-            at("localhost", "sslmode=verify-full&sslrootcert=/nowhere.pem"),
+            url_for("127.0.0.1", &format!("sslmode=verify-ca&sslrootcert={other}")),
+            untrusted_ca_message,
+        ),
+        (
+            url_for("127.0.0.1", &format!("sslmode=require&sslrootcert={other}")),
+            untrusted_ca_message,
+        ),
+        (url_for("localhost", "sslmode=verify-full"), untrusted_ca_message),
+        (
+            url_for("localhost", "sslmode=verify-ca&sslrootcert=system"),
+            "requires sslmode=verify-full",
+        ),
+        (url_for("localhost", "sslmode=verify-full&sslrootcert=system"), untrusted_ca_message),
+        (url_for("127.0.0.1", &format!("sslrootcert={trusted}")), "does not match the host name"),
+        (
+            url_for("localhost", "sslmode=verify-full&sslrootcert=/nowhere.pem"),
             "cannot load the certificates in /nowhere.pem",
         ),
-        (at("localhost", "sslmode=verify-full&sslrootcert=/dev/null"), "contains no certificates"),
         (
-            at("localhost", "sslmode=sometimes"),
+            url_for("localhost", "sslmode=verify-full&sslrootcert=/dev/null"),
+            "contains no certificates",
+        ),
+        (
+            url_for("localhost", "sslmode=sometimes"),
             "use disable, allow, prefer, require, verify-ca or verify-full",
         ),
         (
@@ -99,7 +111,7 @@ fn each_sslmode_behaves_as_in_libpq() {
         );
     }
     let port = port.to_string();
-    let parts = |roots| {
+    let variables_with_ca = |roots| {
         [
             ("POSTGRES_HOST", "localhost"),
             ("POSTGRES_PORT", &*port),
@@ -107,8 +119,9 @@ fn each_sslmode_behaves_as_in_libpq() {
             ("POSTGRES_SSLROOTCERT", roots),
         ]
     };
-    migrate(&parts(&trusted)).expect("the certificate is signed by the trusted CA");
-    let message = migrate(&parts(&other)).expect_err("the certificate is signed by a different CA");
+    migrate(&variables_with_ca(&trusted)).expect("the certificate is signed by the trusted CA");
+    let message = migrate(&variables_with_ca(&other))
+        .expect_err("the certificate is signed by a different CA");
     assert!(
         message.contains(untrusted_ca_message) && message.contains("POSTGRES_SSLROOTCERT"),
         "{message}"
@@ -133,7 +146,7 @@ fn server_uses_tls_to_postgres_and_rejects_an_untrusted_certificate() {
     };
     let verified = format!("sslmode=verify-full&sslrootcert={}", trusted.file().display());
     for (query, encrypted) in [(verified.as_str(), true), ("", true), ("sslmode=disable", false)] {
-        let server = Server::start_command(serve(query));
+        let server = ServerProcess::start_command(serve(query));
         expect_exit(&server.client(&["put", "k", "v"], b""), 0);
         assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
         assert_eq!(is_encrypted(&postgres), Some(encrypted), "query: {query:?}");
@@ -184,19 +197,19 @@ fn rediss_uses_tls_or_disables_the_cache() {
         "--tls-auth-clients",
         "no",
     ];
-    let _redis = Redis::start(&[&tls[..], &["--tls-ca-cert-file", &certificate]].concat())
+    let _redis = RedisServer::start(&[&tls[..], &["--tls-ca-cert-file", &certificate]].concat())
         .expect("Redis starts");
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let database = postgres.create_database().expect("a database");
-    let command = |url: &str, file: &TestCa| {
+    let command = |url: &str, ca: &TestCa| {
         let mut command = kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
         command
             .envs([("KVSTORE_DATABASE_URL", &*database), ("REDIS_URL", url)])
-            .env("KVSTORE_REDIS_CA_FILE", file.file());
+            .env("KVSTORE_REDIS_CA_FILE", ca.file());
         command
     };
     let url = format!("rediss://127.0.0.1:{port}");
-    let server = Server::start_command(command(&url, &trusted));
+    let server = ServerProcess::start_command(command(&url, &trusted));
     server.wait_for("the cache is on");
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     eventually("reads are served from the cache", || {
@@ -208,7 +221,7 @@ fn rediss_uses_tls_or_disables_the_cache() {
     });
     server.stop();
 
-    let server = Server::start_command(command(&url, &other));
+    let server = ServerProcess::start_command(command(&url, &other));
     let message = server.wait_for("the cache is off");
     assert!(
         message.contains("is not signed by a trusted CA")

@@ -7,17 +7,17 @@ use kvstore_testkit::TestCa;
 use tempfile::TempDir;
 
 use super::wire::{LISTEN, RespClient, assert_starts_with, port, split_command};
-use crate::support::running::{Server, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
-fn start_with_root_token(dir: &TempDir) -> Server {
-    Server::start_with(
+fn start_with_root_token(dir: &TempDir) -> ServerProcess {
+    ServerProcess::start_with(
         &dir.path().join("data"),
         &[&LISTEN[..], &["--log", "info,requests=debug"]].concat(),
         &[("KVSTORE_TOKEN", "first-secret")],
     )
 }
 
-fn token(server: &Server, arguments: &str) -> String {
+fn run_token_command(server: &ServerProcess, arguments: &str) -> String {
     let mut command = kvstore(&["token"]);
     command
         .args(arguments.split(' '))
@@ -26,7 +26,7 @@ fn token(server: &Server, arguments: &str) -> String {
     expect_exit(&run(command, b""), 0).trim().to_owned()
 }
 
-fn authenticate(server: &Server, token: &str) -> RespClient {
+fn authenticate(server: &ServerProcess, token: &str) -> RespClient {
     let mut wire = RespClient::connect(server);
     assert_eq!(wire.query(&format!("AUTH {token}")), "+OK");
     wire
@@ -74,7 +74,7 @@ fn nothing_is_served_without_a_token_and_none_is_logged() {
 fn token_can_access_only_its_prefixes_until_it_is_revoked() {
     let dir = TempDir::new().expect("a directory");
     let server = start_with_root_token(&dir);
-    let secret = token(
+    let secret = run_token_command(
         &server,
         "create web --rights read,write --prefix web: --prefix db1:w --prefix pubsub:web.",
     );
@@ -142,7 +142,7 @@ fn token_can_access_only_its_prefixes_until_it_is_revoked() {
     assert_eq!(admin.query("PUBLISH news hidden; PUBLISH web.news seen"), ":0; :1");
     assert_eq!(subscriber.next(), "[pmessage * web.news seen]");
     assert_eq!(web.query("MULTI; SET web:late 1"), "+OK; +QUEUED");
-    token(&server, "revoke web");
+    run_token_command(&server, "revoke web");
     assert_eq!(subscriber.read_to_end(), "");
     assert_starts_with(&web.query("EXEC"), "-EXECABORT Transaction discarded because of: NOAUTH");
     assert_starts_with(&web.query("GET web:a"), "-NOAUTH");
@@ -153,8 +153,10 @@ fn token_can_access_only_its_prefixes_until_it_is_revoked() {
 fn read_and_write_permissions_are_independent() {
     let dir = TempDir::new().expect("a directory");
     let server = start_with_root_token(&dir);
-    let mut writer = authenticate(&server, &token(&server, "create writer --rights write"));
-    let mut reader = authenticate(&server, &token(&server, "create reader --rights read"));
+    let mut writer =
+        authenticate(&server, &run_token_command(&server, "create writer --rights write"));
+    let mut reader =
+        authenticate(&server, &run_token_command(&server, "create reader --rights read"));
     assert_eq!(writer.query("SET k secret NX; EXPIRE k 100; SET j 1; DEL j"), "+OK; :1; +OK; :1");
     for command in [
         "GET k",
@@ -180,8 +182,10 @@ fn read_and_write_permissions_are_independent() {
 fn rate_limit_applies_to_all_commands_except_multi_and_select() {
     let dir = TempDir::new().expect("a directory");
     let server = start_with_root_token(&dir);
-    let mut slow =
-        authenticate(&server, &token(&server, "create slow --rights read,write --rate 5"));
+    let mut slow = authenticate(
+        &server,
+        &run_token_command(&server, "create slow --rights read,write --rate 5"),
+    );
     let replies = slow
         .pipeline(
             &[
@@ -209,7 +213,7 @@ fn redis_cli_connects_over_tls() {
         ("KVSTORE_TLS_CERT", certificate.to_str().expect("UTF-8")),
         ("KVSTORE_TLS_KEY", key.to_str().expect("UTF-8")),
     ];
-    let server = Server::start_with(&dir.path().join("data"), &LISTEN, &environment);
+    let server = ServerProcess::start_with(&dir.path().join("data"), &LISTEN, &environment);
     let mut cli = Command::new("redis-cli");
     cli.args(["-h", "127.0.0.1", "-p", &port(&server).to_string(), "--tls", "--cacert"])
         .arg(authority.file());
@@ -224,8 +228,10 @@ fn redis_cli_connects_over_tls() {
 fn listings_terminate_for_a_prefix_inside_another_database() {
     let dir = TempDir::new().expect("a directory");
     let server = start_with_root_token(&dir);
-    let mut app =
-        authenticate(&server, &token(&server, "create app --rights read,write --prefix db1:app:"));
+    let mut app = authenticate(
+        &server,
+        &run_token_command(&server, "create app --rights read,write --prefix db1:app:"),
+    );
     app.query("SELECT 1");
     app.fill((0..10_002).map(|number| format!("app:{number}")));
     assert_eq!(
@@ -240,7 +246,8 @@ fn listings_terminate_for_a_prefix_inside_another_database() {
 fn message_sequence_number_does_not_grant_channel_access() {
     let dir = TempDir::new().expect("a directory");
     let server = start_with_root_token(&dir);
-    let secret = token(&server, "create one --rights read,write --prefix pubsub:user:1");
+    let secret =
+        run_token_command(&server, "create one --rights read,write --prefix pubsub:user:1");
     let (mut admin, mut publisher, mut subscriber) = (
         authenticate(&server, "first-secret"),
         authenticate(&server, &secret),
@@ -276,7 +283,7 @@ fn only_a_token_for_all_keys_flushes_the_scripts() {
         assert_starts_with(
             &authenticate(
                 &server,
-                &token(&server, &format!("create t{number} --rights {permissions}")),
+                &run_token_command(&server, &format!("create t{number} --rights {permissions}")),
             )
             .query("SCRIPT FLUSH"),
             reply,

@@ -6,21 +6,21 @@ use std::{
     thread,
 };
 
-use kvstore_testkit::{Postgres, PostgresOptions};
+use kvstore_testkit::{PostgresOptions, PostgresServer};
 
 use super::{
     differential::compare,
     durability::transfer,
-    wire::{LISTEN, Reply, RespClient, assert_starts_with, port, split_command},
+    wire::{LISTEN, RespClient, WireReply, assert_starts_with, port, split_command},
 };
 use crate::support::{
-    cluster_nodes::Nodes,
-    running::{Server, eventually, kvstore},
+    cluster_nodes::ClusterLayout,
+    running::{ServerProcess, eventually, kvstore},
 };
 
 /// Every node increments a shared counter and transfers amounts between two other keys. An
 /// increment must never fail, and a transaction that fails must apply nothing.
-fn nodes_share_keys(servers: &[Server]) {
+fn nodes_share_keys(servers: &[ServerProcess]) {
     let transfers: usize = thread::scope(|scope| {
         let clients = servers.iter().map(RespClient::connect).map(|mut wire| {
             scope.spawn(move || {
@@ -32,10 +32,10 @@ fn nodes_share_keys(servers: &[Server]) {
                         .pop()
                         .expect("one");
                     assert!(
-                        !matches!(&reply, Reply::Line('-', text) if !text.starts_with("TRYAGAIN")),
+                        !matches!(&reply, WireReply::Line('-', text) if !text.starts_with("TRYAGAIN")),
                         "{reply}"
                     );
-                    !matches!(reply, Reply::Line('-', _))
+                    !matches!(reply, WireReply::Line('-', _))
                 };
                 (0..30).filter(step).count()
             })
@@ -56,9 +56,9 @@ fn nodes_share_keys(servers: &[Server]) {
     }
 }
 
-/// Runs `part`, and retries it if it fails while a leader election takes place. A busy machine can
-/// cause an election, during which commands are rejected or have an unknown outcome.
-fn retry_on_election(servers: &[Server], part: impl Fn()) {
+/// Runs `scenario`, and retries it if it fails while a leader election takes place. A busy machine
+/// can cause an election, during which commands are rejected or have an unknown outcome.
+fn retry_on_election(servers: &[ServerProcess], scenario: impl Fn()) {
     let terms = || -> Vec<String> {
         let term = |metrics: String| {
             metrics
@@ -77,7 +77,7 @@ fn retry_on_election(servers: &[Server], part: impl Fn()) {
             });
         }
         let before = terms();
-        match catch_unwind(AssertUnwindSafe(&part)) {
+        match catch_unwind(AssertUnwindSafe(&scenario)) {
             Ok(()) => return,
             Err(failure) if attempt == 5 || terms() == before => resume_unwind(failure),
             Err(_) => {}
@@ -87,7 +87,7 @@ fn retry_on_election(servers: &[Server], part: impl Fn()) {
 
 /// Each node runs a typical rate limiter, pipelined with a write to a key that no other client
 /// uses. Other clients keep incrementing the same counter until all limiters have finished.
-fn pipelined_commands_do_not_conflict(servers: &[Server]) {
+fn pipelined_commands_do_not_conflict(servers: &[ServerProcess]) {
     const ROUNDS: usize = 10;
     let limiter = |(number, mut wire): (usize, RespClient)| {
         for _ in 0..ROUNDS {
@@ -131,7 +131,7 @@ fn pipelined_commands_do_not_conflict(servers: &[Server]) {
 
 /// Two keys always add up to 0. One node updates both keys while the other nodes read them in
 /// transactions.
-fn read_only_transactions_see_one_snapshot(servers: &[Server]) {
+fn read_only_transactions_see_one_snapshot(servers: &[ServerProcess]) {
     let (mut writer, readers) =
         (RespClient::connect(servers.first().expect("a node")), servers.iter().skip(1));
     assert_eq!(writer.query("MSET plus 0 minus 0"), "+OK");
@@ -151,7 +151,7 @@ fn read_only_transactions_see_one_snapshot(servers: &[Server]) {
     });
 }
 
-fn messages_reach_all_nodes(servers: &[Server]) {
+fn messages_reach_all_nodes(servers: &[ServerProcess]) {
     eventually("no subscriber is left", || {
         servers
             .iter()
@@ -171,8 +171,8 @@ fn messages_reach_all_nodes(servers: &[Server]) {
 
 #[test]
 fn every_cluster_node_serves_commands_and_reports_leader_loss() {
-    let nodes = Nodes::new(3);
-    let mut servers: Vec<Server> =
+    let nodes = ClusterLayout::new(3);
+    let mut servers: Vec<ServerProcess> =
         (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
     retry_on_election(&servers, || nodes_share_keys(&servers));
     retry_on_election(&servers, || messages_reach_all_nodes(&servers));
@@ -188,15 +188,15 @@ fn every_cluster_node_serves_commands_and_reports_leader_loss() {
 
 #[test]
 fn cluster_pipelines_and_read_only_transactions_survive_contention() {
-    let nodes = Nodes::new(3);
-    let servers: Vec<Server> =
+    let nodes = ClusterLayout::new(3);
+    let servers: Vec<ServerProcess> =
         (0..3).map(|node| nodes.start_with(node, &[0, 1, 2], &LISTEN)).collect();
     retry_on_election(&servers, || pipelined_commands_do_not_conflict(&servers));
     retry_on_election(&servers, || read_only_transactions_see_one_snapshot(&servers));
 }
 
-fn serve_postgres(url: &str) -> Server {
-    Server::start_command(kvstore(
+fn serve_postgres(url: &str) -> ServerProcess {
+    ServerProcess::start_command(kvstore(
         &[
             &["serve", "--storage", "postgres", "--listen", ":0", "--database-url", url],
             &LISTEN[..],
@@ -207,7 +207,7 @@ fn serve_postgres(url: &str) -> Server {
 
 #[test]
 fn a_read_only_database_serves_transactions_that_only_read() {
-    let postgres = Postgres::start(PostgresOptions::default()).expect("PostgreSQL starts");
+    let postgres = PostgresServer::start(PostgresOptions::default()).expect("PostgreSQL starts");
     let server = serve_postgres(&postgres.url("postgres"));
     let mut wire = RespClient::connect(&server);
     assert_eq!(wire.query("MSET a 1 b 2"), "+OK");
@@ -223,7 +223,7 @@ fn a_read_only_database_serves_transactions_that_only_read() {
 
 #[test]
 fn postgres_nodes_support_everything_except_publish() {
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let url = postgres.create_database().expect("a database");
     let servers = [serve_postgres(&url), serve_postgres(&url)];
     nodes_share_keys(&servers);

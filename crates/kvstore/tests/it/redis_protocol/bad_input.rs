@@ -1,8 +1,8 @@
 //! Tests invalid input. Each case must return the same error as Redis if Redis has one, lose no
 //! data, and not block other clients.
 
-use super::wire::{Reply, RespClient, assert_starts_with, encode, port, split_command, start};
-use crate::support::running::{Server, expect_exit, kvstore, run, text};
+use super::wire::{RespClient, WireReply, assert_starts_with, encode, port, split_command, start};
+use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
 #[test]
 fn protocol_error_closes_the_connection_after_earlier_replies() {
@@ -80,7 +80,10 @@ fn non_utf8_keys_round_trip_byte_for_byte() {
     let (server, _dir) = start(&[]);
     let (mut wire, name) = (RespClient::connect(&server), b"\xac\xed\0\x05t\xff");
     assert_eq!(wire.call(&[b"SET", name, b"1"]).to_string(), "+OK");
-    assert_eq!(wire.call(&[b"KEYS", b"\xac*"]), Reply::List('*', vec![Reply::Bulk(name.into())]));
+    assert_eq!(
+        wire.call(&[b"KEYS", b"\xac*"]),
+        WireReply::List('*', vec![WireReply::Bulk(name.into())])
+    );
     assert_eq!(wire.call(&[b"GET", &name.map(|byte| byte & 0xFE)]).to_string(), "nil");
 }
 
@@ -138,7 +141,7 @@ fn oversized_keys_and_values_are_rejected_per_command() {
         "-ERR the command has too many arguments; split it into smaller commands",
         "-ERR a transaction can use at most 10000 keys",
     ];
-    let ones = Reply::List('*', vec![Reply::Bulk(b"1".into()); 2_500]).to_string();
+    let ones = WireReply::List('*', vec![WireReply::Bulk(b"1".into()); 2_500]).to_string();
     assert_eq!(
         replies.iter().map(ToString::to_string).collect::<Vec<_>>(),
         ["+OK", &ones, too_many[0], "+OK", "+QUEUED", too_many[1], ":1"]
@@ -150,7 +153,7 @@ fn full_disk_rejects_writes_with_oom_but_accepts_deletes() {
     let (server, dir) = start(&[]);
     assert_eq!(RespClient::connect(&server).query("MSET a 1 b 2"), "+OK");
     server.stop();
-    let server = Server::start(
+    let server = ServerProcess::start(
         &dir.path().join("data"),
         &["--redis-listen", ":0", "--free-space-floor-mb", "1000000000"],
     );
@@ -214,7 +217,7 @@ fn connection_limit_evicts_idle_connections_but_not_subscribers() {
         newcomer
             .insert(RespClient::connect(&server))
             .pipeline(&[split_command("PING")])
-            .is_ok_and(|replies| replies == [Reply::Line('+', "PONG".into())])
+            .is_ok_and(|replies| replies == [WireReply::Line('+', "PONG".into())])
     });
     assert_eq!(idle.read_to_end(), "");
     assert_eq!(newcomer.expect("one").query("PUBLISH news hi"), ":1");

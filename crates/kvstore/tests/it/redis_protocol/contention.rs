@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::wire::{CommandArgs, RespClient, TIMEOUT_ERROR, encode, script, split_command, start};
-use crate::support::running::{Server, eventually};
+use crate::support::running::{ServerProcess, eventually};
 
 #[test]
 fn scripts_with_undeclared_keys_do_not_starve() {
@@ -57,7 +57,10 @@ fn a_conflict_on_one_key_fails_no_command_of_a_pipeline() {
 }
 
 /// Sends each command on a new connection, after the server has received the previous one.
-fn send_in_order<const N: usize>(server: &Server, commands: [CommandArgs; N]) -> [RespClient; N] {
+fn send_in_order<const N: usize>(
+    server: &ServerProcess,
+    commands: [CommandArgs; N],
+) -> [RespClient; N] {
     let in_flight = || {
         let metrics = server.http_get("/metrics");
         metrics
@@ -88,10 +91,10 @@ fn a_slow_script_delays_only_its_own_keys() {
         split_command("SET b 1"),
         split_command("INCR c"),
     ];
-    let [mut holder, mut before, mut slow, mut unrelated, mut related] =
+    let [mut holder, mut queued_mset, mut slow, mut unrelated, mut related] =
         send_in_order(&server, commands);
     assert_eq!(
-        [holder.next(), before.next(), unrelated.next(), related.next()],
+        [holder.next(), queued_mset.next(), unrelated.next(), related.next()],
         [TIMEOUT_ERROR, "+OK", "+OK", ":2"]
     );
     assert_eq!(holder.query("MGET b c"), "[1 2]");

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use kvstore_testkit::Redis;
+use kvstore_testkit::RedisServer;
 
 use super::{
-    generator::Generator,
-    wire::{CommandArgs, Reply, RespClient, port, split_command, start},
+    generator::CommandGenerator,
+    wire::{CommandArgs, RespClient, WireReply, port, split_command, start},
 };
 
 /// The maximum allowed difference between the TTLs that the two servers report.
@@ -15,19 +15,19 @@ const SKEW_SECONDS_MAX: i64 = 400;
 /// Generated times at or above this value are absolute timestamps, so they must match exactly.
 const ABSOLUTE_SECONDS_MIN: i64 = 4_000_000_000;
 
-fn name(command: &CommandArgs) -> String {
+fn command_name(command: &CommandArgs) -> String {
     let argument = |index: usize| {
         String::from_utf8_lossy(command.get(index).map_or(&[], Vec::as_slice)).into_owned()
     };
     if argument(0).starts_with("EVAL") { argument(3) } else { argument(0) }
 }
 
-fn is_same(name: &str, ours: &Reply, theirs: &Reply) -> bool {
+fn is_same(name: &str, ours: &WireReply, theirs: &WireReply) -> bool {
     match (name, ours, theirs) {
         (
             "TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME",
-            Reply::Line(':', ours),
-            Reply::Line(':', theirs),
+            WireReply::Line(':', ours),
+            WireReply::Line(':', theirs),
         ) if !theirs.starts_with('-') => {
             let (ours, theirs): (i64, i64) =
                 (ours.parse().expect("a number"), theirs.parse().expect("a number"));
@@ -40,13 +40,13 @@ fn is_same(name: &str, ours: &Reply, theirs: &Reply) -> bool {
         // architecture.
         (
             "INCR" | "DECR" | "INCRBY" | "DECRBY" | "HINCRBY",
-            Reply::Line(':', ours),
-            Reply::Line(':', theirs),
+            WireReply::Line(':', ours),
+            WireReply::Line(':', theirs),
         ) => ours == theirs || (ours.parse(), theirs.parse()) == (Ok(i64::MAX), Ok(i64::MIN)),
-        (_, Reply::List(our_kind, ours), Reply::List(their_kind, theirs)) => {
+        (_, WireReply::List(our_kind, ours), WireReply::List(their_kind, theirs)) => {
             let (mut ours, mut theirs) = (ours.clone(), theirs.clone());
             if matches!(name, "KEYS" | "SCAN")
-                && ours.iter().all(|name| matches!(name, Reply::Bulk(_)))
+                && ours.iter().all(|name| matches!(name, WireReply::Bulk(_)))
             {
                 ours.sort();
                 theirs.sort();
@@ -75,11 +75,11 @@ pub(super) fn compare_without(
 ) {
     // Redis keeps the fields of a hash in insertion order only in its compact (listpack) encoding,
     // so raise the value size limit of that encoding.
-    let redis = Redis::start(&["--hash-max-listpack-value", "1024"]).expect("Redis");
+    let redis = RedisServer::start(&["--hash-max-listpack-value", "1024"]).expect("Redis");
     let (mut ours, mut theirs, mut generator) = (
         RespClient::connect_to_port(our_port),
         RespClient::connect_to_port(redis.port()),
-        Generator::new(seed),
+        CommandGenerator::new(seed),
     );
     let reset = format!("HELLO {version}; DISCARD; SELECT 0; FLUSHALL");
     let (mut sent, mut queued, mut differences) = (0, Vec::new(), BTreeMap::new());
@@ -93,7 +93,7 @@ pub(super) fn compare_without(
         }
         let pipeline: Vec<CommandArgs> = (0..=round % 60)
             .flat_map(|_| generator.step())
-            .filter(|command| Some(&*name(command)) != unsupported)
+            .filter(|command| Some(&*command_name(command)) != unsupported)
             .collect();
         let replies = ours
             .pipeline(&pipeline)
@@ -103,7 +103,7 @@ pub(super) fn compare_without(
         sent += pipeline.len();
         for (command, (ours, theirs)) in pipeline.iter().zip(replies) {
             let pairs = match (command.first().map(Vec::as_slice), ours, theirs) {
-                (Some(b"EXEC"), Reply::List(_, ours), Reply::List(_, theirs))
+                (Some(b"EXEC"), WireReply::List(_, ours), WireReply::List(_, theirs))
                     if ours.len() == theirs.len() =>
                 {
                     queued.drain(..).zip(ours.into_iter().zip(theirs)).collect()
@@ -118,12 +118,12 @@ pub(super) fn compare_without(
             };
             if let Some((command, (ours, theirs))) = pairs
                 .iter()
-                .find(|(command, (ours, theirs))| !is_same(&name(command), ours, theirs))
+                .find(|(command, (ours, theirs))| !is_same(&command_name(command), ours, theirs))
             {
                 let escaped: Vec<_> =
                     command.iter().map(|argument| argument.escape_ascii().to_string()).collect();
                 differences
-                    .entry(name(command))
+                    .entry(command_name(command))
                     .or_insert_with(|| format!("{escaped:?}: {ours:?}, Redis {theirs:?}"));
                 is_diverged = true;
                 break;
@@ -150,7 +150,7 @@ fn random_commands_match_redis_in_resp3() {
 }
 
 /// Each string is a pipeline. A `+` marks a command that produces one additional reply.
-const CONVERSATIONS: &[&str] = &[
+const FIXED_PIPELINES: &[&str] = &[
     "SUBSCRIBE+ a b; PSUBSCRIBE a*; PING; PING x; GET k; SUBSCRIBE a; UNSUBSCRIBE a; UNSUBSCRIBE; \
      PUNSUBSCRIBE x; PUNSUBSCRIBE; UNSUBSCRIBE; PING",
     "MULTI; MULTI; WATCH a; SET a 1; EXEC; MULTI; EXEC x; EXEC; MULTI; RESET; EXEC",
@@ -227,13 +227,13 @@ const SCRIPTS: &[&str] = &[
 
 #[test]
 fn fixed_pipelines_and_scripts_match_redis() {
-    let ((server, _dir), redis) = (start(&[]), Redis::start(&[]).expect("Redis"));
+    let ((server, _dir), redis) = (start(&[]), RedisServer::start(&[]).expect("Redis"));
     let mut differences = Vec::new();
     for version in ["HELLO 2", "HELLO 3"] {
         let scripts = SCRIPTS
             .iter()
             .map(|script| (vec![vec![b"EVAL".to_vec(), script.as_bytes().into(), b"0".into()]], 0));
-        let lines = CONVERSATIONS.iter().map(|line| {
+        let lines = FIXED_PIPELINES.iter().map(|line| {
             (
                 line.replace('+', "").split("; ").map(split_command).collect(),
                 line.matches('+').count(),

@@ -7,8 +7,8 @@ use std::{
 
 use rustix::process::Signal;
 
-use super::wire::{CommandArgs, LISTEN, Reply, RespClient, port, split_command, start};
-use crate::support::running::{Server, eventually};
+use super::wire::{CommandArgs, LISTEN, RespClient, WireReply, port, split_command, start};
+use crate::support::running::{ServerProcess, eventually};
 
 #[test]
 fn pipelined_writes_share_one_commit() {
@@ -47,9 +47,9 @@ pub(super) fn transfer(variant: usize, from: &str, to: &str) -> Vec<CommandArgs>
     }
 }
 
-fn numbers(reply: &Reply) -> Vec<i64> {
+fn numbers(reply: &WireReply) -> Vec<i64> {
     let values =
-        if let Reply::List(_, values) = reply { Some(values) } else { None }.expect("a list");
+        if let WireReply::List(_, values) = reply { Some(values) } else { None }.expect("a list");
     values.iter().map(|value| value.to_string().parse().unwrap_or(0)).collect()
 }
 
@@ -73,7 +73,7 @@ fn transactions_on_hot_keys_are_atomic_and_never_fail() {
                         )
                         .expect("replies");
                     assert!(
-                        !replies.iter().any(|reply| matches!(reply, Reply::Line('-', _))),
+                        !replies.iter().any(|reply| matches!(reply, WireReply::Line('-', _))),
                         "{replies:?}"
                     );
                     assert_eq!(numbers(replies.last().expect("one")).iter().sum::<i64>(), 0);
@@ -112,7 +112,7 @@ fn kill_9_loses_no_acknowledged_write_and_leaves_no_partial_write() {
                             break;
                         };
                         assert!(
-                            !replies.iter().any(|reply| matches!(reply, Reply::Line('-', _))),
+                            !replies.iter().any(|reply| matches!(reply, WireReply::Line('-', _))),
                             "{replies:?}"
                         );
                         acknowledged.store(step, Ordering::SeqCst);
@@ -125,7 +125,7 @@ fn kill_9_loses_no_acknowledged_write_and_leaves_no_partial_write() {
             server.signal(Signal::KILL);
         });
         server.wait();
-        server = Server::start(&dir.path().join("data"), &LISTEN);
+        server = ServerProcess::start(&dir.path().join("data"), &LISTEN);
         for (client, acknowledged) in acknowledged.into_iter().enumerate() {
             let found = numbers(
                 &RespClient::connect(&server)

@@ -10,7 +10,7 @@ use std::{
 
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-use super::wire::{CommandArgs, Reply, RespClient, script, split_command, start};
+use super::wire::{CommandArgs, RespClient, WireReply, script, split_command, start};
 
 const CLIENTS: u64 = 4;
 
@@ -43,8 +43,8 @@ const PRELUDE: &str = "local x, y local function list(n) local t = {} for i = 1,
     ('%060d'):format(i) end return t end local function nest(n, v) for i = 1, n do v = {v} end \
     return v end";
 
-/// In these templates, `$v` is a value, `$i` an integer, and a word that ends with `*` is repeated
-/// a random number of times.
+/// In these templates, `$k` is a key, `$v` a value, `$i` an integer and `$u` a name that differs in
+/// each repetition. A word that ends with `*` is repeated a random number of times.
 const COMMANDS: &str = "SET $k $v|APPEND $k $v|SETRANGE $k $i $v|GETRANGE $k $i $i|GET $k|MGET \
     $k*|MSET $k $v $k*|DEL $k*|EXISTS $k*|HSET $k $v $v|HSET $k $u*|HMGET $k $u*|HMGET $k \
     $k*|HDEL $k $u*|HGETALL $k|HSCAN $k 0 MATCH $v|HINCRBY $k a $i|HINCRBYFLOAT $k a $i|INCRBY $k \
@@ -159,7 +159,7 @@ fn send_until(mut wire: RespClient, seed: u64, end: Instant) -> [usize; 2] {
             .expect("replies")
             .pop()
         {
-            Some(Reply::Line('-', error)) => {
+            Some(WireReply::Line('-', error)) => {
                 let is_bad_program = error.contains("Error compiling")
                     && pipeline.iter().flatten().all(|word| word != b"SCRIPT");
                 assert!(

@@ -1,13 +1,14 @@
-//! Generates random valid and invalid commands. It avoids only the differences from Redis that
-//! docs/guides/redis.md lists: it never reads a hash as a string, fails a script after a write,
-//! watches a missing key, or uses a fraction without an exact binary representation.
+//! Generates random valid and invalid commands. It avoids only the cases in which
+//! docs/guides/redis.md says that kvstore differs from Redis: reading a hash as a string, a script
+//! that fails after a write, watching a missing key, and fractions without an exact binary
+//! representation.
 
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use super::wire::{CommandArgs, split_command};
 
-/// In these templates, `Generator::expand` replaces a word that starts with `%`. A word that starts
-/// with `?` is omitted half of the time.
+/// In these templates, `CommandGenerator::expand` replaces a word that starts with `%`. A word that
+/// starts with `?` is omitted half of the time.
 const TEMPLATES: &str = "GET %s|GET %s|SET %k %v|SET %s %v ?%set ?%set ?%set|SET %s %n|SETEX %k \
     %ex %v|PSETEX %k %px %v|SETNX %k %v|GETSET %s %v|GETDEL %s|GETEX %s ?%getex ?%getex|MGET %s \
     ?%s ?%s|MSET %s %v %s ?%v|MSETNX %s %v %s ?%v|APPEND %k %v|STRLEN %s|GETRANGE %s %i %i|SUBSTR \
@@ -32,14 +33,14 @@ const SCRIPTS: [&str; 3] = [
     "local ok, reply = pcall(redis.call, unpack(ARGV)) return {ok and 1 or 0, reply, type(reply)}",
 ];
 
-pub(super) struct Generator {
+pub(super) struct CommandGenerator {
     random: StdRng,
-    durations: u64,
+    times_generated: u64,
 }
 
-impl Generator {
+impl CommandGenerator {
     pub(super) fn new(seed: u64) -> Self {
-        Self { random: StdRng::seed_from_u64(seed), durations: 0 }
+        Self { random: StdRng::seed_from_u64(seed), times_generated: 0 }
     }
 
     /// Returns a random command, script or transaction.
@@ -102,8 +103,8 @@ impl Generator {
         *choices.choose(&mut self.random).expect("choices")
     }
 
-    fn expand(&mut self, expand: &str) -> CommandArgs {
-        let choices: &[&[u8]] = match expand {
+    fn expand(&mut self, word: &str) -> CommandArgs {
+        let choices: &[&[u8]] = match word {
             "%s" => &[b"a", b"b", b"ab", b"user:1", b"\xff\0\r\n", "é\u{10fe80}".as_bytes()],
             "%h" => &[b"h", b"h*", b"h\xc3"],
             "%f" => &[b"f1", b"f2"],
@@ -125,10 +126,10 @@ impl Generator {
                 };
             }
             "%ex" | "%px" | "%exat" | "%pxat" if self.random.random_ratio(3, 4) => {
-                return vec![self.time(expand).to_string().into()];
+                return vec![self.time(word).to_string().into()];
             }
             _ => {
-                let Some(choices) = placeholder_choices(expand) else { return vec![expand.into()] };
+                let Some(choices) = placeholder_choices(word) else { return vec![word.into()] };
                 let template = self.pick(&choices.split('|').collect::<Vec<_>>());
                 return self.fill(template);
             }
@@ -139,9 +140,9 @@ impl Generator {
     /// Returns an expiry argument. Durations differ by at least 1,000 seconds, so that the results
     /// of GT and LT do not depend on timing.
     fn time(&mut self, unit: &str) -> u64 {
-        self.durations += 1;
+        self.times_generated += 1;
         let (seconds, at) = (
-            (self.durations * 7_919 % 300_000 + 1) * 1_000,
+            (self.times_generated * 7_919 % 300_000 + 1) * 1_000,
             4_102_444_800 + self.random.random_range(0..3),
         );
         match unit {

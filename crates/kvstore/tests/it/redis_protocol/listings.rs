@@ -1,6 +1,6 @@
 //! Tests listings of very many keys, and listings whose client disconnects.
 
-use super::wire::{Reply, RespClient, encode, split_command, start};
+use super::wire::{RespClient, WireReply, encode, split_command, start};
 
 #[test]
 fn keys_command_is_limited_by_total_name_size_not_key_count() {
@@ -8,7 +8,7 @@ fn keys_command_is_limited_by_total_name_size_not_key_count() {
     let mut wire = RespClient::connect(&server);
     wire.fill((0..340_000).map(|number| format!("key:{number:08}")));
     assert!(
-        matches!(wire.call(&[b"KEYS", b"*"]), Reply::List(_, names) if names.len() == 340_000),
+        matches!(wire.call(&[b"KEYS", b"*"]), WireReply::List(_, names) if names.len() == 340_000),
         "4 MB of names are below the limit"
     );
 }

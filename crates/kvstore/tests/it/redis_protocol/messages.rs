@@ -6,12 +6,12 @@ use super::wire::{RespClient, assert_starts_with, start};
 use crate::{
     support::{
         chromium::Browser,
-        running::{Server, expect_exit, text},
+        running::{ServerProcess, expect_exit, text},
     },
     web::data_browser::wait_for,
 };
 
-fn get(server: &Server, path: &str) -> Value {
+fn get(server: &ServerProcess, path: &str) -> Value {
     let response = server.http_get(&format!("/kv-store/v1/{path}"));
     let body = response
         .get(response.find('{').expect("a body")..=response.rfind('}').expect("a body"))
@@ -30,7 +30,7 @@ fn column(response: &Value, list: &str, field: &str) -> Value {
         .collect()
 }
 
-fn cursor(server: &Server) -> String {
+fn cursor(server: &ServerProcess) -> String {
     get(server, "changes/").get("next_cursor").and_then(Value::as_str).expect("a cursor").to_owned()
 }
 

@@ -4,11 +4,11 @@
 use std::{path::Path, process::Command};
 
 use super::wire::{RespClient, port, start};
-use crate::support::running::{Server, expect_exit, run};
+use crate::support::running::{ServerProcess, expect_exit, run};
 
 /// Runs a shell script in a persistent directory, so that installed packages are reused. `$0` is
 /// the directory that contains the programs' tests.
-fn run_script(name: &str, server: &Server, script: &str) {
+fn run_script(name: &str, server: &ServerProcess, script: &str) {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     std::fs::create_dir_all(&dir).expect("a directory");
     let mut command = Command::new("bash");

@@ -31,7 +31,8 @@ fn numbers_keep_all_their_digits() {
 fn settings_and_errors_do_not_outlive_a_script() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
-    // Each thread has an interpreter, so a later script may run on any of them.
+    // Each thread has its own interpreter, and a script may run on any thread. Repeat the script,
+    // so that it reuses an interpreter that it has run on before.
     for _ in 0..20 {
         assert_eq!(
             wire.eval(

@@ -1,7 +1,7 @@
 //! Tests scripts that loop forever, exhaust memory, fail, or try to escape the sandbox.
 
 use super::wire::{
-    Reply, RespClient, TIMEOUT_ERROR, assert_starts_with, encode, script, split_command, start,
+    RespClient, TIMEOUT_ERROR, WireReply, assert_starts_with, encode, script, split_command, start,
 };
 
 #[test]
@@ -153,7 +153,7 @@ fn script_errors_count_toward_the_reply_size_limit() {
     );
 }
 
-/// At some count in this range, the arguments fill the script's initial heap.
+/// At some count between 3,000 and 10,000, the arguments fill the script's initial heap.
 #[test]
 fn script_with_thousands_of_arguments_works_at_every_heap_size() {
     let (server, _dir) = start(&[]);
@@ -166,7 +166,7 @@ fn script_with_thousands_of_arguments_works_at_every_heap_size() {
             .collect();
         assert_eq!(
             wire.pipeline(&[command]).expect("a reply"),
-            [Reply::Line(':', (2 * count).to_string())]
+            [WireReply::Line(':', (2 * count).to_string())]
         );
     }
     wire.fill((0..6_500).map(|number| format!("cache:{number:054}")));

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::wire::{Reply, RespClient, assert_starts_with, split_command, start};
+use super::wire::{RespClient, WireReply, assert_starts_with, split_command, start};
 use crate::support::running::{eventually, expect_exit};
 
 #[test]
@@ -75,10 +75,10 @@ fn listings_skip_other_databases_and_continue_across_pages() {
     }
     let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
     loop {
-        let Reply::List(_, page) = wire.call(&[b"SCAN", cursor.as_bytes()]) else {
+        let WireReply::List(_, page) = wire.call(&[b"SCAN", cursor.as_bytes()]) else {
             panic!("SCAN {cursor} did not return a page")
         };
-        let [next, Reply::List(_, keys)] = &*page else { panic!("{page:?} is not a page") };
+        let [next, WireReply::List(_, keys)] = &*page else { panic!("{page:?} is not a page") };
         found.extend(keys.iter().map(ToString::to_string));
         cursor = next.to_string();
         if cursor == "0" {

@@ -1,10 +1,10 @@
 //! Tests commands and pipelines that exceed the size of a batch, a snapshot read or the socket
 //! buffers.
 
-use super::wire::{Reply, RespClient, assert_starts_with, encode, split_command, start};
+use super::wire::{RespClient, WireReply, assert_starts_with, encode, split_command, start};
 use crate::support::running::eventually;
 
-/// Spring, Nextcloud and cachelib clear their caches this way.
+/// Spring, Nextcloud and cachelib clear their caches by passing the result of KEYS to a single DEL.
 #[test]
 fn del_accepts_every_key_that_keys_returns() {
     let (server, _dir) = start(&[]);
@@ -34,11 +34,11 @@ fn exists_and_mget_handle_values_beyond_the_snapshot_size_limit() {
         wire.query("SETRANGE a 8999999 a; SETRANGE b 8999999 b; EXISTS a b c; TTL a"),
         ":9000000; :9000000; :2; :-1"
     );
-    let Reply::List(_, values) = wire.call(&[b"MGET", b"a", b"c", b"b"]) else {
+    let WireReply::List(_, values) = wire.call(&[b"MGET", b"a", b"c", b"b"]) else {
         panic!("MGET did not return a list")
     };
-    let last = |value: &Reply| {
-        if let Reply::Bulk(bytes) = value { bytes.get(8_999_999).copied() } else { None }
+    let last = |value: &WireReply| {
+        if let WireReply::Bulk(bytes) = value { bytes.get(8_999_999).copied() } else { None }
     };
     assert_eq!(values.iter().map(last).collect::<Vec<_>>(), [Some(b'a'), None, Some(b'b')]);
 }
@@ -82,7 +82,9 @@ fn pipelined_writes_that_exceed_memory_are_run_individually() {
             .collect();
         let replies = wire.pipeline(&commands).expect("replies");
         assert!(
-            replies.iter().all(|reply| matches!(reply, Reply::Line(':', number) if number != "0")),
+            replies
+                .iter()
+                .all(|reply| matches!(reply, WireReply::Line(':', number) if number != "0")),
             "{command}: {replies:?}"
         );
     }

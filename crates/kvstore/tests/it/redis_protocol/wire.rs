@@ -9,7 +9,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::support::running::{DEADLINE, Server};
+use crate::support::running::{DEADLINE, ServerProcess};
 
 pub(super) const LISTEN: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
 
@@ -19,13 +19,13 @@ pub(super) type CommandArgs = Vec<Vec<u8>>;
 
 /// A reply with its RESP type byte.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Reply {
+pub(super) enum WireReply {
     Line(char, String),
     Bulk(Vec<u8>),
-    List(char, Vec<Reply>),
+    List(char, Vec<WireReply>),
 }
 
-impl fmt::Display for Reply {
+impl fmt::Display for WireReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Line('$' | '*' | '_', _) => f.write_str("nil"),
@@ -54,12 +54,12 @@ pub(super) fn encode(commands: &[CommandArgs]) -> Vec<u8> {
 }
 
 /// Starts a server and returns it with the guard of its temporary data directory.
-pub(crate) fn start(arguments: &[&str]) -> (Server, TempDir) {
+pub(crate) fn start(arguments: &[&str]) -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
-    (Server::start(&dir.path().join("data"), &[&LISTEN, arguments].concat()), dir)
+    (ServerProcess::start(&dir.path().join("data"), &[&LISTEN, arguments].concat()), dir)
 }
 
-pub(crate) fn port(server: &Server) -> u16 {
+pub(crate) fn port(server: &ServerProcess) -> u16 {
     let output = server.log();
     let line = output
         .lines()
@@ -71,7 +71,7 @@ pub(crate) fn port(server: &Server) -> u16 {
 pub(super) struct RespClient(BufReader<TcpStream>);
 
 impl RespClient {
-    pub(super) fn connect(server: &Server) -> Self {
+    pub(super) fn connect(server: &ServerProcess) -> Self {
         Self::connect_to_port(port(server))
     }
 
@@ -115,7 +115,7 @@ impl RespClient {
         }
     }
 
-    pub(super) fn read(&mut self) -> io::Result<Reply> {
+    pub(super) fn read(&mut self) -> io::Result<WireReply> {
         let mut line = Vec::new();
         self.0.read_until(b'\n', &mut line)?;
         let (kind, text) = line
@@ -128,15 +128,15 @@ impl RespClient {
                 let mut bytes = vec![0; length + 2];
                 self.0.read_exact(&mut bytes)?;
                 assert_eq!(bytes.split_off(length), b"\r\n", "a bulk string should end with CRLF");
-                Reply::Bulk(bytes)
+                WireReply::Bulk(bytes)
             }
-            ('*' | '~' | '>' | '%', Ok(count)) => Reply::List(
+            ('*' | '~' | '>' | '%', Ok(count)) => WireReply::List(
                 kind,
                 (0..if kind == '%' { count * 2 } else { count })
                     .map(|_| self.read())
                     .collect::<Result<_, _>>()?,
             ),
-            _ => Reply::Line(kind, text),
+            _ => WireReply::Line(kind, text),
         })
     }
 
@@ -158,12 +158,12 @@ impl RespClient {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    pub(super) fn pipeline(&mut self, commands: &[CommandArgs]) -> io::Result<Vec<Reply>> {
+    pub(super) fn pipeline(&mut self, commands: &[CommandArgs]) -> io::Result<Vec<WireReply>> {
         self.send(&encode(commands))?;
         commands.iter().map(|_| self.read()).collect()
     }
 
-    pub(super) fn call(&mut self, command: &[&[u8]]) -> Reply {
+    pub(super) fn call(&mut self, command: &[&[u8]]) -> WireReply {
         self.pipeline(&[command.iter().map(|word| word.to_vec()).collect()])
             .expect("a reply")
             .remove(0)

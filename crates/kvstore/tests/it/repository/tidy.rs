@@ -122,9 +122,9 @@ fn only_backends_create_values_without_validation() {
 }
 
 #[test]
-fn only_open_modules_refer_to_concrete_backends() {
+fn only_open_rs_files_refer_to_concrete_backends() {
     let mut violations = Vec::new();
-    let mut opened = 0;
+    let mut references_in_open_rs = 0;
     for (path, source) in sources("src") {
         let backend = [
             "crates/embedded/src/rocksdb",
@@ -158,13 +158,16 @@ fn only_open_modules_refer_to_concrete_backends() {
                 .filter(|(_, line)| contains_at_name_start(line, part))
                 .map(|(at, line)| format!("{path}:{at}: {line}"));
             if BACKEND_CRATES.iter().any(|dir| path == format!("{dir}/src/open.rs")) {
-                opened += found.count();
+                references_in_open_rs += found.count();
             } else {
                 violations.extend(found);
             }
         }
     }
-    assert!(opened > 0, "the search is broken, because open.rs does refer to the backends");
+    assert!(
+        references_in_open_rs > 0,
+        "the search is broken, because open.rs does refer to the backends"
+    );
     assert_no_violations(violations, "only open.rs may refer to a concrete backend");
 }
 

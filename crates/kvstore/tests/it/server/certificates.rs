@@ -14,7 +14,7 @@ use kvstore_testkit::TestCa;
 use rcgen::{CertificateParams, KeyPair};
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 fn path_string(path: &Path) -> String {
     path.display().to_string()
@@ -63,7 +63,7 @@ fn replaced_certificate_and_token_are_reloaded_without_a_signal() {
     symlink("old", &secret).expect("a link");
     let [certificate, key] = old.map(|file| file.replace("/old/", "/secret/"));
     let token = path_string(&secret.join("token"));
-    let server = Server::start(
+    let server = ServerProcess::start(
         &dir.path().join("data"),
         &["--tls-cert", &certificate, "--tls-key", &key, "--token-file", &token],
     );
@@ -93,7 +93,7 @@ fn container_health_check_passes_with_any_tls_setup() {
     let (dir, authority) = (TempDir::new().expect("a directory"), TestCa::new().expect("a CA"));
     let ([certificate, key], [renewed, _]) =
         (issue(&authority, &dir.path().join("a")), issue(&authority, &dir.path().join("b")));
-    let server = Server::start(
+    let server = ServerProcess::start(
         &dir.path().join("data"),
         &["--tls-cert", &certificate, "--tls-key", &key, "--token", "secret"],
     );

@@ -12,7 +12,7 @@ use std::{
 use kvstore_testkit::wait_until;
 use tempfile::TempDir;
 
-use crate::support::running::{DEADLINE, Server, expect_exit, kvstore};
+use crate::support::running::{DEADLINE, ServerProcess, expect_exit, kvstore};
 
 /// Parses the body of a raw HTTP response as JSON.
 fn json_body(text: &str) -> serde_json::Value {
@@ -20,7 +20,7 @@ fn json_body(text: &str) -> serde_json::Value {
     serde_json::from_str(body).expect("JSON")
 }
 
-pub(crate) fn changes(server: &Server, query: &str) -> serde_json::Value {
+pub(crate) fn changes(server: &ServerProcess, query: &str) -> serde_json::Value {
     json_body(&server.http_get(&format!("/kv-store/v1/changes/?{query}")))
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn cursor(page: &serde_json::Value) -> String {
 #[test]
 fn change_feed_supports_pagination_and_long_polling() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let start_cursor = cursor(&changes(&server, ""));
     expect_exit(&server.client(&["put", "user:1", "Ada"], b""), 0);
     expect_exit(&server.client(&["put", "other", "x"], b""), 0);
@@ -75,7 +75,7 @@ fn change_feed_supports_pagination_and_long_polling() {
 #[test]
 fn head_does_not_wait_for_changes() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let position = cursor(&changes(&server, ""));
     let started = Instant::now();
     let mut stream = server.connect();
@@ -108,12 +108,12 @@ pub(crate) fn next_event(stream: &mut impl BufRead) -> (String, serde_json::Valu
 }
 
 /// Opens an event stream and consumes the response headers.
-fn open_event_stream(server: &Server, extra_headers: &str) -> BufReader<TcpStream> {
+fn open_event_stream(server: &ServerProcess, extra_headers: &str) -> BufReader<TcpStream> {
     open_event_stream_with_query(server, "", extra_headers)
 }
 
 pub(crate) fn open_event_stream_with_query(
-    server: &Server,
+    server: &ServerProcess,
     query: &str,
     extra_headers: &str,
 ) -> BufReader<TcpStream> {
@@ -139,7 +139,7 @@ pub(crate) fn open_event_stream_with_query(
 #[test]
 fn event_stream_sets_no_transform_for_compressing_proxies() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let mut stream = server.connect();
     write!(
         stream,
@@ -162,7 +162,7 @@ fn event_stream_sets_no_transform_for_compressing_proxies() {
 #[test]
 fn events_stream_live_resume_by_id_and_end_at_shutdown() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--drain-ms", "600000"]);
+    let server = ServerProcess::start(&dir.path().join("data"), &["--drain-ms", "600000"]);
     let mut stream = open_event_stream(&server, "");
     // A JSON document can contain line breaks, but an event's `data` line cannot.
     let document = "{\"name\":\n\r\n  \"Ada\\n\"}";
@@ -190,8 +190,10 @@ fn events_stream_live_resume_by_id_and_end_at_shutdown() {
 #[test]
 fn stalled_watchers_block_neither_writes_nor_shutdown() {
     let dir = TempDir::new().expect("a directory");
-    let server =
-        Server::start(&dir.path().join("data"), &["--memory-mb", "64", "--drain-ms", "600000"]);
+    let server = ServerProcess::start(
+        &dir.path().join("data"),
+        &["--memory-mb", "64", "--drain-ms", "600000"],
+    );
     let stalled: Vec<_> = (0..100).map(|_| open_event_stream(&server, "")).collect();
     // Write more data than the kernel's socket buffers can hold for these watchers.
     let value = vec![b'x'; 1 << 20];
@@ -219,7 +221,7 @@ fn stalled_watchers_block_neither_writes_nor_shutdown() {
 fn memory_for_large_changes_is_released_after_sending() {
     const VALUE_BYTES: u64 = 5_000_000;
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--memory-mb", "64"]);
+    let server = ServerProcess::start(&dir.path().join("data"), &["--memory-mb", "64"]);
     let start_cursor = cursor(&changes(&server, ""));
     for number in 0..4 {
         expect_exit(
@@ -249,7 +251,7 @@ fn memory_for_large_changes_is_released_after_sending() {
 fn non_blocking_reads_succeed_at_the_watcher_limit() {
     let dir = TempDir::new().expect("a directory");
     // Watchers can use half of the connections.
-    let server = Server::start(&dir.path().join("data"), &["--max-connections", "4"]);
+    let server = ServerProcess::start(&dir.path().join("data"), &["--max-connections", "4"]);
     let _waiting = [open_event_stream(&server, ""), open_event_stream(&server, "")];
     let position = cursor(&changes(&server, ""));
     expect_exit(&server.client(&["put", "a", "x"], b""), 0);
@@ -267,7 +269,7 @@ fn non_blocking_reads_succeed_at_the_watcher_limit() {
 fn watch_misses_no_changes_across_a_server_restart() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let mut server = Server::start(&data, &[]);
+    let mut server = ServerProcess::start(&data, &[]);
     let address = server.url.trim_start_matches("http://").to_owned();
     let mut watch = kvstore(&["watch", "k", "--url", &server.url]);
     let mut watch = watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
@@ -284,7 +286,7 @@ fn watch_misses_no_changes_across_a_server_restart() {
     wait_until("the watch starts", DEADLINE, has_started).expect("the watch starts in time");
     server.signal(rustix::process::Signal::KILL);
     server.wait();
-    let server = Server::start_command({
+    let server = ServerProcess::start_command({
         let mut command = kvstore(&["serve", "--listen", &address, "--data-dir"]);
         command.arg(&data);
         command
@@ -305,7 +307,7 @@ fn watch_misses_no_changes_across_a_server_restart() {
 #[test]
 fn watch_exits_when_its_stdout_is_closed() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let mut watch = kvstore(&["watch", "--url", &server.url])
         .stdout(Stdio::piped())
         .stderr(Stdio::null())

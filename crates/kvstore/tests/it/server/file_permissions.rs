@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::{
     backup::create::restore,
-    support::running::{Server, expect_exit, run, text},
+    support::running::{ServerProcess, expect_exit, run, text},
 };
 
 fn mode(path: &Path) -> u32 {
@@ -35,7 +35,7 @@ fn data_backups_and_restored_stores_are_private_to_their_owner() {
     let dir = TempDir::new().expect("a directory");
     let (data, backup_dir, restored) =
         (dir.path().join("new/data"), dir.path().join("copy"), dir.path().join("restored"));
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     expect_exit(&server.client(&["backup", backup_dir.to_str().expect("UTF-8")], b""), 0);
     assert_private(&data);
@@ -63,7 +63,7 @@ fn without_privileges(arguments: &[&str], directory: &Path) -> Command {
 fn files_of_another_user_are_not_reported_as_corrupt() {
     let dir = TempDir::new().expect("a directory");
     let (data, backup_dir) = (dir.path().join("data"), dir.path().join("copy"));
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     expect_exit(&server.client(&["backup", backup_dir.to_str().expect("UTF-8")], b""), 0);
     server.stop();
@@ -109,7 +109,7 @@ fn files_of_another_user_are_not_reported_as_corrupt() {
         1,
     );
     assert_permission_error(&backup_dir, "db/CURRENT", &["check"], 3);
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
     server.stop();
 }
@@ -121,7 +121,7 @@ fn world_access_is_removed_from_the_data_directory() {
     fs::create_dir(&data).expect("a directory");
     for (original, expected) in [(0o755, 0o750), (0o777, 0o770), (0o700, 0o700)] {
         fs::set_permissions(&data, Permissions::from_mode(original)).expect("ours");
-        let server = Server::start(&data, &[]);
+        let server = ServerProcess::start(&data, &[]);
         assert_eq!(
             server.log().contains("was accessible to all users of this machine"),
             original != expected,

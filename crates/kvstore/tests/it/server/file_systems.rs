@@ -6,7 +6,7 @@ use std::process::Command;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit, run, text};
+use crate::support::running::{ServerProcess, expect_exit, run, text};
 
 /// Returns a kvstore command in which the system calls `calls` fail with `error`.
 fn with_failing_syscalls(calls: &str, error: &str, arguments: &[&str]) -> Command {
@@ -48,7 +48,7 @@ fn backup_without_hard_links_suggests_export() {
         &path("backups"),
     ];
     let mut server =
-        Server::start_command(with_failing_syscalls("link,linkat", "EPERM", &arguments));
+        ServerProcess::start_command(with_failing_syscalls("link,linkat", "EPERM", &arguments));
     let message = server.wait_for("scheduled backup failed");
     assert!(
         message.contains("backups require hard links") && message.contains("kvstore export"),

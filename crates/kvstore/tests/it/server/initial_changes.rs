@@ -13,16 +13,16 @@ use tempfile::TempDir;
 
 use crate::{
     server::changes::{changes, cursor, next_event, open_event_stream_with_query},
-    support::running::{Server, expect_exit, kvstore},
+    support::running::{ServerProcess, expect_exit, kvstore},
 };
 
-fn server() -> (Server, TempDir) {
+fn server() -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
-    (Server::start(&dir.path().join("data"), &[]), dir)
+    (ServerProcess::start(&dir.path().join("data"), &[]), dir)
 }
 
 /// Stores one key for each number in the range, in a single batch.
-fn fill(server: &Server, prefix: &str, numbers: std::ops::Range<usize>) {
+fn fill(server: &ServerProcess, prefix: &str, numbers: std::ops::Range<usize>) {
     let lines: String = numbers
         .map(|number| format!("{{\"key\": \"{prefix}{number:04}\", \"value\": \"{number}\"}}\n"))
         .collect();
@@ -45,7 +45,7 @@ fn apply_page(replica: &mut BTreeMap<String, Value>, page: &Value) {
     }
 }
 
-fn stored_entries(server: &Server, prefix: &str) -> BTreeMap<String, Value> {
+fn stored_entries(server: &ServerProcess, prefix: &str) -> BTreeMap<String, Value> {
     let lines = expect_exit(&server.client(&["list", prefix, "-o", "json"], b""), 0);
     let mut entries = BTreeMap::new();
     for line in lines.lines() {

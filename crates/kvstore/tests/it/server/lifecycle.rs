@@ -8,7 +8,7 @@ use std::{
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 fn serve_fails(data_dir: &Path, code: i32) -> String {
     let mut command = kvstore(&["serve", "--listen", "127.0.0.1:0", "--data-dir"]);
@@ -22,10 +22,10 @@ fn serve_fails(data_dir: &Path, code: i32) -> String {
 fn data_survives_a_graceful_shutdown() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     server.stop();
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
     server.stop();
 }
@@ -35,7 +35,7 @@ fn acknowledged_writes_survive_kill_9() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
     for round in 0..3 {
-        let mut server = Server::start(&data, &[]);
+        let mut server = ServerProcess::start(&data, &[]);
         for earlier in 0..round {
             assert_eq!(
                 expect_exit(&server.client(&["get", &format!("k{earlier}")], b""), 0),
@@ -52,7 +52,7 @@ fn acknowledged_writes_survive_kill_9() {
 fn directory_in_use_is_rejected_and_its_owner_keeps_running() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     assert!(serve_fails(&data, 3).contains("in use"));
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     server.stop();
@@ -82,7 +82,7 @@ fn unusable_data_directory_is_rejected() {
 fn read_only_directory_is_rejected_and_not_modified() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     server.stop();
 
@@ -116,7 +116,7 @@ fn read_only_directory_is_rejected_and_not_modified() {
         message.contains("belongs to") && message.contains(" -R ") && !message.contains("aside"),
         "{message}"
     );
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     assert_eq!(expect_exit(&server.client(&["get", "k"], b""), 0), "v");
     server.stop();
 }
@@ -147,7 +147,7 @@ fn port_in_use_has_a_dedicated_exit_code() {
 fn corrupt_data_has_a_dedicated_exit_code() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     server.stop();
     let manifests: Vec<_> =
@@ -172,14 +172,14 @@ fn name_of(path: &Path) -> String {
 
 /// Sends the headers of a PUT and half of its body, and waits until the server counts the request
 /// as in flight.
-fn start_partial_put(server: &Server) -> std::net::TcpStream {
+fn start_partial_put(server: &ServerProcess) -> std::net::TcpStream {
     let mut stream = server.connect();
     stream
         .write_all(b"PUT /kv-store/v1/kv/slow/ HTTP/1.1\r\nHost: localhost\r\nContent-Type: text/plain\r\nContent-Length: 10\r\n\r\nfirst")
         .expect("half a request is sent");
     eventually("the request is in flight", || {
         let metrics = server.http_get("/metrics");
-        // The request for the metrics is itself one of the two.
+        // Wait for two requests in flight, because the request for the metrics is counted too.
         metrics.lines().any(|line| {
             line.strip_prefix("kvstore_requests_in_flight ")
                 .is_some_and(|n| n.trim().parse::<f64>().is_ok_and(|n| n >= 2.0))
@@ -192,7 +192,7 @@ fn start_partial_put(server: &Server) -> std::net::TcpStream {
 fn shutdown_completes_in_flight_requests() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let mut server = Server::start(&data, &[]);
+    let mut server = ServerProcess::start(&data, &[]);
     let mut stream = start_partial_put(&server);
     server.signal(Signal::TERM);
     server.wait_for("shutting down");
@@ -201,7 +201,7 @@ fn shutdown_completes_in_flight_requests() {
     stream.read_to_string(&mut response).expect("a response");
     assert!(response.starts_with("HTTP/1.1 201 "), "{response}");
     assert_eq!(server.wait().code(), Some(0), "{}", server.log());
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     assert_eq!(expect_exit(&server.client(&["get", "slow"], b""), 0), "firstagain");
     server.stop();
 }
@@ -209,7 +209,7 @@ fn shutdown_completes_in_flight_requests() {
 #[test]
 fn stalled_request_does_not_block_shutdown_indefinitely() {
     let dir = TempDir::new().expect("a directory");
-    let mut server = Server::start(&dir.path().join("data"), &["--drain-ms", "200"]);
+    let mut server = ServerProcess::start(&dir.path().join("data"), &["--drain-ms", "200"]);
     let _stream = start_partial_put(&server);
     server.signal(Signal::TERM);
     assert_eq!(server.wait().code(), Some(0), "{}", server.log());
@@ -218,7 +218,7 @@ fn stalled_request_does_not_block_shutdown_indefinitely() {
 #[test]
 fn second_signal_exits_immediately() {
     let dir = TempDir::new().expect("a directory");
-    let mut server = Server::start(&dir.path().join("data"), &["--drain-ms", "600000"]);
+    let mut server = ServerProcess::start(&dir.path().join("data"), &["--drain-ms", "600000"]);
     let _stream = start_partial_put(&server);
     server.signal(Signal::INT);
     server.wait_for("shutting down");
@@ -227,19 +227,19 @@ fn second_signal_exits_immediately() {
 }
 
 /// Sends `signal` repeatedly until the server treats it as a second signal.
-fn signal_again(server: &Server, signal: Signal) {
+fn signal_again(server: &ServerProcess, signal: Signal) {
     eventually("the server recognizes a second signal", || {
         server.signal(signal);
         server.log().contains("second signal (")
     });
 }
 
-/// `timeout` signals the server and then its process group. The duplicate signal must not abort
-/// uploads that are in flight.
+/// The `timeout` command signals the server and then its process group, so the server receives the
+/// signal twice. The duplicate must not abort requests that are in flight.
 #[test]
 fn two_simultaneous_signals_count_as_one() {
     let dir = TempDir::new().expect("a directory");
-    let mut server = Server::start(&dir.path().join("data"), &[]);
+    let mut server = ServerProcess::start(&dir.path().join("data"), &[]);
     let mut stream = start_partial_put(&server);
     server.signal(Signal::TERM);
     server.signal(Signal::INT);
@@ -269,9 +269,9 @@ fn two_signals_in_quick_succession_do_not_abort() {
     );
     let environment = [("LD_PRELOAD", library.to_str().expect("UTF-8"))];
     let data = dir.path().join("data");
-    Server::start_with(&data, &[], &environment).stop();
+    ServerProcess::start_with(&data, &[], &environment).stop();
 
-    let mut server = Server::start_with(&data, &["--drain-ms", "600000"], &environment);
+    let mut server = ServerProcess::start_with(&data, &["--drain-ms", "600000"], &environment);
     let _stream = start_partial_put(&server);
     server.signal(Signal::TERM);
     server.wait_for("shutting down");
@@ -290,7 +290,7 @@ fn failed_log_write_exits_and_keeps_acknowledged_writes() {
         "trap '' XFSZ; ulimit -f 2048; exec '{binary}' serve --listen 127.0.0.1:0 --data-dir '{}'",
         data.display()
     );
-    let mut server = Server::start_command(shell(&line));
+    let mut server = ServerProcess::start_command(shell(&line));
     let value = vec![b'x'; 100_000];
     let mut acknowledged = 0;
     let failed = loop {
@@ -305,7 +305,7 @@ fn failed_log_write_exits_and_keeps_acknowledged_writes() {
     assert_eq!(server.wait().code(), Some(5), "{}", server.log());
     assert!(server.log().contains("the store failed"), "{}", server.log());
 
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     let listed = expect_exit(&server.client(&["list", "--keys-only"], b""), 0);
     let present = listed.lines().count();
     assert!(
@@ -320,7 +320,8 @@ fn failed_log_write_exits_and_keeps_acknowledged_writes() {
 fn full_disk_is_logged() {
     let dir = TempDir::new().expect("a directory");
     // The threshold is larger than any disk.
-    let server = Server::start(&dir.path().join("data"), &["--free-space-floor-mb", "1000000000"]);
+    let server =
+        ServerProcess::start(&dir.path().join("data"), &["--free-space-floor-mb", "1000000000"]);
     let message = server.wait_for("the store is rejecting writes");
     assert!(message.contains("disk_full") && message.contains("free up disk space"), "{message}");
     server.stop();

@@ -13,7 +13,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit};
+use crate::support::running::{ServerProcess, expect_exit};
 
 const CONNECTIONS: usize = 256;
 const BODY_BYTES: usize = 64 << 20;
@@ -44,7 +44,7 @@ fn body() -> Vec<u8> {
 
 /// Sends a batch and returns the response status, or `None` if the connection was closed without a
 /// response.
-fn send(server: &Server, body: &[u8]) -> Option<u16> {
+fn send(server: &ServerProcess, body: &[u8]) -> Option<u16> {
     let mut stream = server.connect();
     let headers = format!(
         "POST /kv-store/v1/kv/batch/ HTTP/1.1\r\nHost: localhost\r\nContent-Type: \
@@ -69,7 +69,8 @@ fn send(server: &Server, body: &[u8]) -> Option<u16> {
 #[test]
 fn excess_large_bodies_are_rejected_within_the_memory_budget() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--memory-mb", &MEMORY_MB.to_string()]);
+    let server =
+        ServerProcess::start(&dir.path().join("data"), &["--memory-mb", &MEMORY_MB.to_string()]);
     let body = Arc::new(body());
     let done = AtomicBool::new(false);
     let mut statuses: BTreeMap<Option<u16>, usize> = BTreeMap::new();
@@ -121,13 +122,14 @@ fn excess_large_bodies_are_rejected_within_the_memory_budget() {
     server.stop();
 }
 
-/// Large blocks that one thread frees must not stay cached for the thread that allocated them,
-/// which would double the memory use.
+/// When one thread frees a large allocation that another thread made, the allocator must not keep
+/// that memory cached for the allocating thread. That would double the memory use.
 #[test]
 fn sequential_large_batches_stay_within_the_memory_budget() {
     const BATCHES: usize = 12;
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--memory-mb", &MEMORY_MB.to_string()]);
+    let server =
+        ServerProcess::start(&dir.path().join("data"), &["--memory-mb", &MEMORY_MB.to_string()]);
     let body = body();
     for batch in 0..BATCHES {
         assert_eq!(send(&server, &body), Some(200), "batch {batch}");
@@ -146,7 +148,8 @@ fn sequential_large_batches_stay_within_the_memory_budget() {
 fn bulk_load_stays_within_a_small_memory_budget() {
     const MEMORY_MB: u64 = 256;
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--memory-mb", &MEMORY_MB.to_string()]);
+    let server =
+        ServerProcess::start(&dir.path().join("data"), &["--memory-mb", &MEMORY_MB.to_string()]);
     thread::scope(|scope| {
         for loader in 0..LOADERS {
             let server = &server;
@@ -177,7 +180,8 @@ fn unread_large_responses_stay_within_a_small_memory_budget() {
     const LARGE_BYTES: usize = 8 << 20;
     const UNREAD: usize = 200;
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--memory-mb", &MEMORY_MB.to_string()]);
+    let server =
+        ServerProcess::start(&dir.path().join("data"), &["--memory-mb", &MEMORY_MB.to_string()]);
     for key in ["large:1", "large:2", "large:3"] {
         expect_exit(&server.client(&["put", key, "-"], &vec![b'x'; LARGE_BYTES]), 0);
     }
@@ -228,7 +232,7 @@ fn unread_large_responses_stay_within_a_small_memory_budget() {
 #[test]
 fn memory_for_large_values_is_released_after_sending() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--memory-mb", "64"]);
+    let server = ServerProcess::start(&dir.path().join("data"), &["--memory-mb", "64"]);
     // Use incompressible data, because compressible data would take less memory.
     let mut state = 1_u32;
     let noise = std::iter::repeat_with(|| {

@@ -2,10 +2,11 @@
 
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
 /// The flags, the environment variables, and the text that the error must contain.
-type Case = (&'static [&'static str], &'static [(&'static str, &'static str)], &'static str);
+type InvalidSettingCase =
+    (&'static [&'static str], &'static [(&'static str, &'static str)], &'static str);
 
 fn startup_error(arguments: &[&str], environment: &[(&str, &str)]) -> String {
     let dir = TempDir::new().expect("a directory");
@@ -26,10 +27,10 @@ fn startup_error(arguments: &[&str], environment: &[(&str, &str)]) -> String {
 
 #[test]
 fn invalid_settings_are_rejected_with_a_hint() {
-    let cases: [Case; 18] = [
+    let cases: [InvalidSettingCase; 18] = [
         (&["--storage", "oracle"], &[], "embedded"),
         (&[], &[("KVSTORE_STORAGE", "postgres")], "KVSTORE_DATABASE_URL"),
-        (&[], &[("REPLICA_NODES", "[{\"url\":\"http://n2:8000\"}]")], "names one node"),
+        (&[], &[("REPLICA_NODES", "[{\"url\":\"http://n2:8000\"}]")], "lists one node"),
         (&[], &[("POSTGRES_HOST", "db")], "POSTGRES_HOST is set"),
         (&[], &[("KVSTORE_DATABASE_URL", "postgres://")], "KVSTORE_DATABASE_URL is set"),
         (
@@ -66,7 +67,7 @@ fn invalid_settings_are_rejected_with_a_hint() {
 fn unknown_log_level_does_not_disable_logging() {
     let dir = TempDir::new().expect("a directory");
     let assert_logs_warning = |name: &str, arguments: &[&str], environment: &[(&str, &str)]| {
-        let server = Server::start_with(
+        let server = ServerProcess::start_with(
             &dir.path().join(name),
             arguments,
             &[environment, &[("KVSTORE_NO_SETTING", "1")]].concat(),
@@ -108,7 +109,7 @@ fn empty_and_kubernetes_service_variables_are_ignored() {
         ("KVSTORE_LOG", ""),
         ("KVSTORE_CORS_ORIGINS", ""),
     ];
-    let stderr = Server::start_with(&dir.path().join("data"), &[], &environment).stop();
+    let stderr = ServerProcess::start_with(&dir.path().join("data"), &[], &environment).stop();
     assert!(
         stderr.contains("budget 512 MiB")
             && stderr.contains("\"stopped\"")
@@ -125,7 +126,7 @@ fn empty_and_kubernetes_service_variables_are_ignored() {
 #[test]
 fn commands_use_the_server_address_from_the_environment() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let port = server.url.rsplit(':').next().expect("a port").to_owned();
     let file = dir.path().join("kvstore.toml");
     std::fs::write(&file, format!("port = {port}\n")).expect("a file");
@@ -169,7 +170,7 @@ fn obsolete_cache_mode_is_ignored_with_a_warning() {
     let file = file.to_str().expect("UTF-8");
     let assert_starts_with_warning =
         |name: &str, arguments: &[&str], environment: &[(&str, &str)]| {
-            let server = Server::start_with(&dir.path().join(name), arguments, environment);
+            let server = ServerProcess::start_with(&dir.path().join(name), arguments, environment);
             assert!(server.stop().contains("ignoring the cache mode setting"), "{name}");
         };
     assert_starts_with_warning("flag", &["--cache", "fenced"], &[]);
@@ -206,16 +207,16 @@ fn flags_override_the_environment_which_overrides_the_file() {
     .expect("a file");
     let file = file.to_str().expect("UTF-8");
 
-    let put = |server: &Server, length: usize| {
+    let put = |server: &ServerProcess, length: usize| {
         server.client(&["put", "k", &"x".repeat(length)], b"").status.code()
     };
-    let server = Server::start(&dir.path().join("a"), &["--config", file]);
+    let server = ServerProcess::start(&dir.path().join("a"), &["--config", file]);
     assert!(server.log().contains("100 MiB"), "{}", server.log());
     assert_eq!((put(&server, 5), put(&server, 6)), (Some(0), Some(2)), "the file's limit is 5");
     server.stop();
 
     let environment = [("KVSTORE_MAX_VALUE_BYTES", "7"), ("KVSTORE_CONFIG", file)];
-    let server = Server::start_with(&dir.path().join("b"), &[], &environment);
+    let server = ServerProcess::start_with(&dir.path().join("b"), &[], &environment);
     assert_eq!(
         (put(&server, 7), put(&server, 8)),
         (Some(0), Some(2)),
@@ -224,7 +225,7 @@ fn flags_override_the_environment_which_overrides_the_file() {
     server.stop();
 
     let server =
-        Server::start_with(&dir.path().join("c"), &["--max-value-bytes", "9"], &environment);
+        ServerProcess::start_with(&dir.path().join("c"), &["--max-value-bytes", "9"], &environment);
     assert_eq!((put(&server, 9), put(&server, 10)), (Some(0), Some(2)), "the flag's limit is 9");
     server.stop();
 }
@@ -247,7 +248,8 @@ fn unknown_or_invalid_setting_in_the_file_is_an_error() {
 #[test]
 fn unknown_variable_is_reported() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_MEMRY_MB", "100")]);
+    let server =
+        ServerProcess::start_with(&dir.path().join("data"), &[], &[("KVSTORE_MEMRY_MB", "100")]);
     assert!(server.log().contains("KVSTORE_MEMRY_MB"), "{}", server.log());
     server.stop();
 }
@@ -255,8 +257,11 @@ fn unknown_variable_is_reported() {
 #[test]
 fn requests_without_the_correct_token_are_rejected() {
     let dir = TempDir::new().expect("a directory");
-    let server =
-        Server::start_with(&dir.path().join("data"), &[], &[("KVSTORE_TOKEN", "secret-token")]);
+    let server = ServerProcess::start_with(
+        &dir.path().join("data"),
+        &[],
+        &[("KVSTORE_TOKEN", "secret-token")],
+    );
     for arguments in [&["put", "k", "v"][..], &["put", "k", "v", "--token", "secret-tokem"]] {
         let output = server.client(arguments, b"");
         expect_exit(&output, 2);

@@ -9,13 +9,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
 
 #[test]
 fn curl_command_in_the_banner_works_unchanged() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let server = Server::start(&data, &[]);
+    let server = ServerProcess::start(&data, &[]);
     let banner = server.log();
     assert!(
         banner.contains(data.to_str().expect("UTF-8")),
@@ -36,7 +36,7 @@ fn curl_command_in_the_banner_works_unchanged() {
 #[test]
 fn logs_are_json_if_stderr_is_not_a_terminal() {
     let dir = TempDir::new().expect("a directory");
-    let log = Server::start(&dir.path().join("data"), &[]).stop();
+    let log = ServerProcess::start(&dir.path().join("data"), &[]).stop();
     let events: Vec<Value> = log
         .lines()
         .filter(|line| line.starts_with('{'))
@@ -112,7 +112,7 @@ fn requests_are_served_while_the_log_is_not_being_read() {
 #[test]
 fn metrics_of_every_layer_are_exported() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     expect_exit(&server.client(&["put", "k", "v"], b""), 0);
     expect_exit(&server.client(&["get", "k"], b""), 0);
     let metrics = server.http_get("/metrics");
@@ -148,7 +148,7 @@ fn metrics_of_every_layer_are_exported() {
 #[test]
 fn idle_server_uses_little_memory() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     expect_exit(&server.client(&["health"], b""), 0);
     let resident = server.memory_kib("VmRSS:");
     assert!(resident < 60 << 10, "an idle server uses {resident} KiB");
@@ -158,7 +158,7 @@ fn idle_server_uses_little_memory() {
 #[test]
 fn health_probes_respond() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     for path in ["/livez", "/readyz", "/kv-store/v1/health/"] {
         let response = server.http_get(path);
         assert!(response.starts_with("HTTP/1.1 200 "), "{path}: {response}");

@@ -18,7 +18,9 @@ use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::support::running::{DEADLINE, Server, eventually, expect_exit, kvstore, run, text};
+use crate::support::running::{
+    DEADLINE, ServerProcess, eventually, expect_exit, kvstore, run, text,
+};
 
 /// A test CA and a server certificate that it has issued.
 struct TlsFixture {
@@ -39,11 +41,11 @@ impl TlsFixture {
         self.dir.path().join(name)
     }
 
-    fn serve(&self, arguments: &[&str]) -> Server {
+    fn serve(&self, arguments: &[&str]) -> ServerProcess {
         let (certificate, key) =
             (self.certificate.display().to_string(), self.key.display().to_string());
         let environment = [("KVSTORE_TLS_CERT", &*certificate), ("KVSTORE_TLS_KEY", &*key)];
-        Server::start_with(&self.path("data"), arguments, &environment)
+        ServerProcess::start_with(&self.path("data"), arguments, &environment)
     }
 
     /// Runs curl with the test CA as its trusted certificate.
@@ -65,7 +67,7 @@ fn issue(authority: &TestCa, dir: &Path) -> (PathBuf, PathBuf) {
 }
 
 /// Connects to the server with `openssl s_client` and returns its output.
-fn s_client(server: &Server, arguments: &[&str]) -> String {
+fn s_client(server: &ServerProcess, arguments: &[&str]) -> String {
     let mut command = Command::new("openssl");
     command
         .args(["s_client", "-ign_eof", "-connect", server.url.trim_start_matches("https://")])
@@ -339,7 +341,7 @@ fn self_signed_certificate_is_generated_once_and_works_as_ca_file() {
     let data = dir.path().join("data");
     let mut first_certificate = None;
     for _ in 0..2 {
-        let server = Server::start(&data, &["--tls-self-signed"]);
+        let server = ServerProcess::start(&data, &["--tls-self-signed"]);
         let file = data.join("tls/cert.pem");
         let output = server.log();
         assert!(output.contains(&format!("--ca-file '{}'", file.display())), "{output}");
@@ -374,7 +376,7 @@ fn start_node(
     nodes: &[String],
     own_url: &str,
     has_certificate: bool,
-) -> Server {
+) -> ServerProcess {
     let (_, address) = own_url.split_once("://").expect("a URL");
     let mut command = kvstore(&["serve", "--listen", address, "--data-dir"]);
     command
@@ -384,7 +386,7 @@ fn start_node(
     if has_certificate {
         command.env("KVSTORE_TLS_CERT", &fixture.certificate).env("KVSTORE_TLS_KEY", &fixture.key);
     }
-    Server::start_command(command)
+    ServerProcess::start_command(command)
 }
 
 fn three_node_urls(scheme: &str) -> Vec<String> {
@@ -392,7 +394,7 @@ fn three_node_urls(scheme: &str) -> Vec<String> {
 }
 
 /// Runs a client command against a node.
-fn run_client(fixture: &TlsFixture, server: &Server, arguments: &[&str]) -> Output {
+fn run_client(fixture: &TlsFixture, server: &ServerProcess, arguments: &[&str]) -> Output {
     let mut command = kvstore(arguments);
     command.env("KVSTORE_URL", &server.url).env("KVSTORE_CA_FILE", fixture.authority.file());
     run(command, b"")
@@ -404,7 +406,7 @@ fn tls_cluster_elects_a_leader_and_accepts_writes_at_a_follower() {
     let nodes = three_node_urls("https");
     let servers: Vec<_> =
         nodes.iter().map(|own_url| start_node(&fixture, &nodes, own_url, true)).collect();
-    let is_leader = |server: &Server| {
+    let is_leader = |server: &ServerProcess| {
         let url = format!("{}/kv-store/v1/health/leader/", server.url);
         fixture.curl(&["-f", "-o", "/dev/null", &url]).status.success()
     };
@@ -432,8 +434,9 @@ fn cluster_can_enable_tls_one_node_at_a_time() {
     let mut servers: Vec<_> =
         nodes.iter().map(|own_url| start_node(&fixture, &nodes, own_url, false)).collect();
     for (index, own_url) in nodes.iter().enumerate() {
-        let accepts_writes =
-            |server: &Server| run_client(&fixture, server, &["put", "k", own_url]).status.success();
+        let accepts_writes = |server: &ServerProcess| {
+            run_client(&fixture, server, &["put", "k", own_url]).status.success()
+        };
         eventually("every node accepts writes", || servers.iter().all(accepts_writes));
         servers.remove(index).stop();
         servers.insert(index, start_node(&fixture, &nodes, own_url, true));

@@ -5,15 +5,15 @@ use std::{path::PathBuf, process::Command};
 use kvstore_testkit::free_port;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
 /// The data directories and ports of a test's cluster nodes.
-pub(crate) struct Nodes {
+pub(crate) struct ClusterLayout {
     dir: TempDir,
     ports: Vec<u16>,
 }
 
-impl Nodes {
+impl ClusterLayout {
     pub(crate) fn new(count: usize) -> Self {
         Self {
             dir: TempDir::new().expect("a directory"),
@@ -29,18 +29,24 @@ impl Nodes {
         format!("127.0.0.1:{}", self.ports.get(node).expect("a valid node index"))
     }
 
-    /// Starts a node with the nodes `all` in its `REPLICA_NODES`.
-    pub(crate) fn start(&self, node: usize, all: &[usize]) -> Server {
+    /// Starts a node. `all` contains the indexes of the nodes that its `REPLICA_NODES` lists.
+    pub(crate) fn start(&self, node: usize, all: &[usize]) -> ServerProcess {
         self.start_with(node, all, &[])
     }
 
-    pub(crate) fn start_with(&self, node: usize, all: &[usize], arguments: &[&str]) -> Server {
+    pub(crate) fn start_with(
+        &self,
+        node: usize,
+        all: &[usize],
+        arguments: &[&str],
+    ) -> ServerProcess {
         let mut command = self.command(node, all);
         command.args(arguments);
-        Server::start_command(command)
+        ServerProcess::start_command(command)
     }
 
-    /// Returns the `kvstore serve` command for a node, with the nodes `all` in its `REPLICA_NODES`.
+    /// Returns the `kvstore serve` command for a node. `all` contains the indexes of the nodes that
+    /// its `REPLICA_NODES` lists.
     pub(crate) fn command(&self, node: usize, all: &[usize]) -> Command {
         self.command_with_binary(kvstore(&[]), node, all)
     }

@@ -87,13 +87,13 @@ struct CapturedLog {
 }
 
 /// A server that runs in a child process.
-pub(crate) struct Server {
+pub(crate) struct ServerProcess {
     child: Child,
     log: Arc<(Mutex<CapturedLog>, Condvar)>,
     pub(crate) url: String,
 }
 
-impl Server {
+impl ServerProcess {
     /// Starts `serve` on a free port and waits for its banner.
     pub(crate) fn start(data_dir: &Path, arguments: &[&str]) -> Self {
         Self::start_with(data_dir, arguments, &[])
@@ -223,7 +223,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
         // The process may already have exited.
         let _ = self.child.kill();

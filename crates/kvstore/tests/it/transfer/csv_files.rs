@@ -7,11 +7,11 @@ use kvstore_types::Key;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
-fn server() -> (Server, TempDir) {
+fn server() -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
-    (Server::start(&dir.path().join("data"), &[]), dir)
+    (ServerProcess::start(&dir.path().join("data"), &[]), dir)
 }
 
 fn cases(direction: &str) -> Vec<Value> {
@@ -37,7 +37,7 @@ fn concat_args<'a>(first: &[&'a str], flags: &'a [String]) -> Vec<&'a str> {
 }
 
 /// Returns all entries in the format of the test cases, and deletes them from the server.
-pub(crate) fn take_entries(server: &Server) -> Vec<Value> {
+pub(crate) fn take_entries(server: &ServerProcess) -> Vec<Value> {
     let client = Client::new(&server.url, None).expect("a client");
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -157,7 +157,7 @@ fn fields_first_seen_in_late_rows_get_a_column_and_non_tabular_values_use_one_ce
         "{}",
         &csv_text[..200]
     );
-    let other = Server::start(&dir.path().join("other"), &[]);
+    let other = ServerProcess::start(&dir.path().join("other"), &[]);
     expect_exit(&other.client(&["import", "-"], csv_text.as_bytes()), 0);
     assert!(
         other.client(&["export"], b"").stdout == server.client(&["export"], b"").stdout,
@@ -174,8 +174,9 @@ fn fields_first_seen_in_late_rows_get_a_column_and_non_tabular_values_use_one_ce
     );
 }
 
-/// `--compact` exports a pretty-printed document on one line instead of as base64, which neither jq
-/// nor a person can read. Older CSV exports have extra quotes around the base64.
+/// By default, a pretty-printed document is exported as base64, which neither jq nor a person can
+/// read. `--compact` exports it as JSON on one line instead. The test also imports an older CSV
+/// export, which has extra quotes around the base64.
 #[test]
 fn compact_export_uses_one_line_and_old_quoted_base64_is_imported() {
     let (server, _dir) = server();

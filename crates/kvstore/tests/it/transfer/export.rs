@@ -6,13 +6,13 @@ use tempfile::TempDir;
 
 use crate::{
     backup::create::with_small_disk,
-    support::running::{Server, expect_exit, kvstore, run, text},
+    support::running::{ServerProcess, expect_exit, kvstore, run, text},
 };
 
 /// Starts a server with the given number of entries, which contain both text and binary values.
-fn server(entries: usize) -> (Server, TempDir) {
+fn server(entries: usize) -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let lines: String = (0..entries)
         .map(|n| match n % 3 {
             0 => format!("{{\"key\":\"k{n:05}\",\"value\":\"/w==\",\"encoding\":\"base64\"}}\n"),
@@ -36,7 +36,7 @@ fn export_contains_the_imported_entries_in_key_order() {
         lines.lines().next(),
         Some("{\"key\":\"k00000\",\"value\":\"/w==\",\"encoding\":\"base64\"}")
     );
-    let other = Server::start(&dir.path().join("other"), &[]);
+    let other = ServerProcess::start(&dir.path().join("other"), &[]);
     expect_exit(&other.client(&["import", "-"], lines.as_bytes()), 0);
     assert!(
         expect_exit(&other.client(&["export"], b""), 0) == lines,
@@ -75,7 +75,7 @@ fn import_ignores_unknown_fields_from_a_later_version() {
     let current_export = expect_exit(&server.client(&["export", "--with-metadata"], b""), 0);
     let future_export = current_export.replace("\"version\":", "\"owner\":\"ada\",\"version\":");
     for (name, options) in [("values", &[][..]), ("entries", &["--with-metadata"])] {
-        let other = Server::start(&dir.path().join(name), &[]);
+        let other = ServerProcess::start(&dir.path().join(name), &[]);
         let imported =
             other.client(&[&["import", "-"], options].concat(), future_export.as_bytes());
         assert_eq!(expect_exit(&imported, 0), "3 entries stored\n");
@@ -113,7 +113,7 @@ fn document_with_trailing_newline_round_trips_on_one_line() {
     for (name, options) in [("values", &[][..]), ("entries", &["--with-metadata"])] {
         let lines = expect_exit(&server.client(&[&["export"], options].concat(), b""), 0);
         assert_eq!(lines.lines().count(), documents.len(), "{lines}");
-        let other = Server::start(&dir.path().join(name), &[]);
+        let other = ServerProcess::start(&dir.path().join(name), &[]);
         expect_exit(&other.client(&[&["import", "-"], options].concat(), lines.as_bytes()), 0);
         for (index, document) in documents.iter().enumerate() {
             assert_eq!(
@@ -141,7 +141,7 @@ fn import_with_metadata_is_exact_and_requires_an_empty_store() {
     expect_exit(&server.client(&["export", "--with-metadata", path], b""), 0);
     let lines = expect_exit(&server.client(&["export", "--with-metadata"], b""), 0);
 
-    let other = Server::start(&dir.path().join("other"), &[]);
+    let other = ServerProcess::start(&dir.path().join("other"), &[]);
     expect_exit(&other.client(&["import", "--dry-run", "--with-metadata", path], b""), 0);
     assert_eq!(
         expect_exit(&other.client(&["import", "--with-metadata", path], b""), 0),
@@ -163,7 +163,7 @@ fn import_with_metadata_is_exact_and_requires_an_empty_store() {
         text(&rejected.stderr)
     );
     // Lines without metadata are rejected.
-    let third = Server::start(&dir.path().join("third"), &[]);
+    let third = ServerProcess::start(&dir.path().join("third"), &[]);
     let rejected =
         third.client(&["import", "--with-metadata", "-"], b"{\"key\":\"a\",\"value\":\"1\"}\n");
     expect_exit(&rejected, 2);
@@ -180,7 +180,7 @@ fn import_with_metadata_is_exact_and_requires_an_empty_store() {
 #[test]
 fn large_values_are_exported_across_multiple_pages() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let value = "v".repeat(3 << 20);
     for key in ["a", "b", "c", "d", "e", "f", "g"] {
         expect_exit(&server.client(&["put", key, "-"], value.as_bytes()), 0);
@@ -192,8 +192,8 @@ fn large_values_are_exported_across_multiple_pages() {
 }
 
 /// Starts a server whose entries do not fit on the small disk, even when they are compressed.
-fn large_server(dir: &TempDir) -> Server {
-    let server = Server::start(&dir.path().join("data"), &[]);
+fn large_server(dir: &TempDir) -> ServerProcess {
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let mut noise = vec![0; 600];
     let mut lines = String::new();
     for n in 0..12_000 {
@@ -207,7 +207,7 @@ fn large_server(dir: &TempDir) -> Server {
 
 /// Runs a shell script in the directory `disk`, which is a 4 MiB file system. `$K` is the path of
 /// the kvstore binary.
-fn run_on_small_disk(dir: &TempDir, server: &Server, script: &str) -> std::process::Output {
+fn run_on_small_disk(dir: &TempDir, server: &ServerProcess, script: &str) -> std::process::Output {
     let disk = dir.path().join("disk");
     std::fs::create_dir_all(&disk).expect("a directory");
     let line = format!(
@@ -236,7 +236,7 @@ fn export_to_a_full_disk_reports_an_exact_count_and_can_resume() {
         let output = run_on_small_disk(&dir, &server, &script);
         let (stdout, stderr) = (expect_exit(&output, 0), text(&output.stderr));
         let counted = stderr
-            .split_once("the export stopped after ")
+            .split_once("the export stopped after writing ")
             .and_then(|(_, rest)| rest.split(' ').next())
             .expect("a count");
         assert!((1_000..12_000).contains(&counted.parse::<usize>().expect("a number")), "{stderr}");
@@ -256,7 +256,7 @@ fn export_to_a_full_disk_reports_an_exact_count_and_can_resume() {
                 && stderr.contains("resuming after the key \"k"),
             "{stderr}"
         );
-        let other = Server::start(&dir.path().join(format!("other-{name}")), &[]);
+        let other = ServerProcess::start(&dir.path().join(format!("other-{name}")), &[]);
         expect_exit(&other.client(&["import", outside.to_str().expect("UTF-8")], b""), 0);
         assert!(
             expect_exit(&other.client(&["export"], b""), 0) == lines,

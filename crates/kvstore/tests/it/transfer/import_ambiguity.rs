@@ -4,20 +4,20 @@
 use tempfile::TempDir;
 
 use crate::{
-    support::running::{Server, expect_exit, text},
+    support::running::{ServerProcess, expect_exit, text},
     transfer::csv_files::take_entries,
 };
 
 const ROWS: &str = "{\"id\":\"1\",\"name\":\"Ann\",\"total\":1.10}\n{\"id\":2,\"name\":\"Bob\"}\n";
 const PAGE: &str = r#"{"page":1,"perPage":30,"items":[{"id":"1","name":"Ann","total":1.10},{"id":2,"name":"Bob"}]}"#;
 
-fn server() -> (Server, TempDir) {
+fn server() -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
-    (Server::start(&dir.path().join("data"), &[]), dir)
+    (ServerProcess::start(&dir.path().join("data"), &[]), dir)
 }
 
 /// Removes all entries from the server and returns each one as `key=value`.
-fn take_pairs(server: &Server) -> Vec<String> {
+fn take_pairs(server: &ServerProcess) -> Vec<String> {
     let entries = take_entries(server);
     let pair = |entry: &serde_json::Value| {
         Some(format!(

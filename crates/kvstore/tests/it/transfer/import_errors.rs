@@ -8,16 +8,16 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit, kvstore, run, text};
+use crate::support::running::{ServerProcess, expect_exit, kvstore, run, text};
 
 const VALID_LINES: &str = "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"2\"}\n";
 
-fn server() -> (Server, TempDir) {
+fn server() -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
-    (Server::start(&dir.path().join("data"), &[]), dir)
+    (ServerProcess::start(&dir.path().join("data"), &[]), dir)
 }
 
-fn keys(server: &Server) -> String {
+fn keys(server: &ServerProcess) -> String {
     expect_exit(&server.client(&["list", "--keys-only"], b""), 0)
 }
 
@@ -62,7 +62,7 @@ fn invalid_line_is_reported_and_earlier_lines_are_stored() {
 #[test]
 fn invalid_lines_can_be_skipped() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--max-value-bytes", "10"]);
+    let server = ServerProcess::start(&dir.path().join("data"), &["--max-value-bytes", "10"]);
     // The client rejects one line, and the server rejects two.
     let long = "v".repeat(11);
     let lines = format!(
@@ -85,7 +85,7 @@ fn invalid_lines_can_be_skipped() {
 #[test]
 fn oversized_value_is_rejected_with_its_line_number() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--max-value-bytes", "10"]);
+    let server = ServerProcess::start(&dir.path().join("data"), &["--max-value-bytes", "10"]);
     let output = server.client(&["import", "-"], b"\n{\"key\":\"a\",\"value\":\"12345678901\"}\n");
     expect_exit(&output, 2);
     let stderr = text(&output.stderr);
@@ -316,7 +316,7 @@ fn truncated_or_corrupt_compressed_input_is_reported() {
 #[test]
 fn unusable_server_is_reported_before_any_file_is_created() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &["--token", "right"]);
+    let server = ServerProcess::start(&dir.path().join("data"), &["--token", "right"]);
     let file = dir.path().join("lines");
     std::fs::write(&file, VALID_LINES).expect("a file");
     let (input, export_path) = (file.to_str().expect("UTF-8"), dir.path().join("made"));

@@ -9,11 +9,11 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, expect_exit, run, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, run, text};
 
-fn server() -> (Server, TempDir) {
+fn server() -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
-    (Server::start(&dir.path().join("data"), &[]), dir)
+    (ServerProcess::start(&dir.path().join("data"), &[]), dir)
 }
 
 fn free_port() -> u16 {

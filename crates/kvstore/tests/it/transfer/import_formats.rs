@@ -3,15 +3,15 @@
 
 use tempfile::TempDir;
 
-use crate::support::running::{Server, expect_exit, text};
+use crate::support::running::{ServerProcess, expect_exit, text};
 
-fn server() -> (Server, TempDir) {
+fn server() -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
-    (Server::start(&dir.path().join("data"), &[]), dir)
+    (ServerProcess::start(&dir.path().join("data"), &[]), dir)
 }
 
 /// Returns all stored entries as NDJSON.
-fn export_all(server: &Server) -> String {
+fn export_all(server: &ServerProcess) -> String {
     expect_exit(&server.client(&["export", "-"], b""), 0)
 }
 

@@ -6,13 +6,13 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
-    support::running::{Server, expect_exit, text},
+    support::running::{ServerProcess, expect_exit, text},
     transfer::import_foreign::{redis, redis_cli},
 };
 
-fn server() -> (Server, TempDir) {
+fn server() -> (ServerProcess, TempDir) {
     let dir = TempDir::new().expect("a directory");
-    (Server::start(&dir.path().join("data"), &[]), dir)
+    (ServerProcess::start(&dir.path().join("data"), &[]), dir)
 }
 
 /// A Redis hash cannot be imported, so it must be counted as skipped.

@@ -7,8 +7,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    support::running::{Server, eventually, expect_exit, text},
-    transfer::interrupted::start,
+    support::running::{ServerProcess, eventually, expect_exit, text},
+    transfer::interrupted::start_import,
 };
 
 fn kill(mut child: Child) {
@@ -16,12 +16,12 @@ fn kill(mut child: Child) {
     child.wait().expect("the import has exited");
 }
 
-fn has_key(server: &Server, key: &str) -> bool {
+fn has_key(server: &ServerProcess, key: &str) -> bool {
     server.client(&["get", key], b"").status.success()
 }
 
 /// Stores a key with a TTL of `seconds` and returns its expiry time.
-fn put_with_ttl(server: &Server, key: &str, seconds: &str) -> String {
+fn put_with_ttl(server: &ServerProcess, key: &str, seconds: &str) -> String {
     expect_exit(&server.client(&["put", key, "v", "--ttl", seconds], b""), 0);
     let entry: Value =
         serde_json::from_str(&expect_exit(&server.client(&["get", key, "-o", "json"], b""), 0))
@@ -29,13 +29,13 @@ fn put_with_ttl(server: &Server, key: &str, seconds: &str) -> String {
     entry.get("expires_at").and_then(Value::as_str).expect("an expiry").to_owned()
 }
 
-/// An entry that expires before the import is resumed must not be revived. A batch that was already
-/// stored must also not be stored again just because its remaining TTLs have changed, since other
-/// clients may have written to its keys.
+/// An entry that expires before the import is resumed must not be revived. The remaining TTLs in an
+/// already stored batch have also changed by then, but that batch must not be stored again, because
+/// other clients may have written to its keys.
 #[test]
 fn entries_that_expire_before_resuming_are_not_revived() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let state_file = dir.path().join("state");
     let state_file = state_file.to_str().expect("UTF-8");
     let later = put_with_ttl(&server, "later", "3600");
@@ -50,7 +50,7 @@ fn entries_that_expire_before_resuming_are_not_revived() {
         _ => format!("{{\"key\":\"k{n:05}\",\"value\":\"{n}\"}}\n"),
     };
     let lines: String = (0..1_500).map(line).collect();
-    let (child, mut pipe) = start(&server, &["--state", state_file]);
+    let (child, mut pipe) = start_import(&server, &["--state", state_file]);
     pipe.write_all(lines.as_bytes()).expect("the import reads the input");
     eventually("the first batch is stored", || has_key(&server, "k00999"));
     kill(child);
@@ -97,11 +97,11 @@ fn metadata_import_that_skipped_an_entry_resumes_after_a_kill() {
     // The kill must happen after the rest of the batch is stored but before the state file records
     // that. The window is short, so try several times.
     let hit_window = (0..20).any(|attempt| {
-        let server = Server::start(&dir.path().join(format!("data-{attempt}")), &[]);
+        let server = ServerProcess::start(&dir.path().join(format!("data-{attempt}")), &[]);
         let state_file = dir.path().join(format!("state-{attempt}"));
         let options =
             ["--with-metadata", "--skip-invalid", "--state", state_file.to_str().expect("UTF-8")];
-        let (child, mut pipe) = start(&server, &options);
+        let (child, mut pipe) = start_import(&server, &options);
         pipe.write_all(lines.as_bytes()).expect("the import reads the input");
         eventually("the rest of the batch is stored", || has_key(&server, "k00999"));
         kill(child);

@@ -11,14 +11,14 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::running::{Server, eventually, expect_exit, kvstore, text};
+use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, text};
 
 fn lines(range: std::ops::Range<usize>) -> String {
     range.map(|n| format!("{{\"key\":\"k{n:05}\",\"value\":\"{n}\"}}\n")).collect()
 }
 
 /// Starts an import that reads from a pipe that the test writes to.
-pub(crate) fn start(server: &Server, arguments: &[&str]) -> (Child, ChildStdin) {
+pub(crate) fn start_import(server: &ServerProcess, arguments: &[&str]) -> (Child, ChildStdin) {
     let mut command = kvstore(&[&["import", "-"], arguments].concat());
     command
         .env("KVSTORE_URL", &server.url)
@@ -36,7 +36,7 @@ fn finish(child: Child, pipe: ChildStdin) -> Output {
 }
 
 /// Asserts that every key exists with its value and was written exactly once.
-fn assert_each_once(server: &Server, entries: usize) {
+fn assert_each_once(server: &ServerProcess, entries: usize) {
     let listed = expect_exit(&server.client(&["list", "-o", "json"], b""), 0);
     assert_eq!(listed.lines().count(), entries);
     for (n, line) in listed.lines().enumerate() {
@@ -45,7 +45,7 @@ fn assert_each_once(server: &Server, entries: usize) {
     }
 }
 
-fn has_key(server: &Server, n: usize) -> bool {
+fn has_key(server: &ServerProcess, n: usize) -> bool {
     server.client(&["get", &format!("k{n:05}")], b"").status.success()
 }
 
@@ -57,9 +57,9 @@ fn state(file: &Path) -> Option<Value> {
 fn import_continues_after_a_server_restart() {
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("data");
-    let mut server = Server::start(&data, &[]);
+    let mut server = ServerProcess::start(&data, &[]);
     let listen = server.url.trim_start_matches("http://").to_owned();
-    let (mut child, mut pipe) = start(&server, &[]);
+    let (mut child, mut pipe) = start_import(&server, &[]);
     let mut stderr = BufReader::new(child.stderr.take().expect("a pipe"));
     pipe.write_all(lines(0..10_000).as_bytes()).expect("the import reads the input");
     eventually("the first part is stored", || has_key(&server, 4_000));
@@ -73,7 +73,7 @@ fn import_continues_after_a_server_restart() {
     assert!(line.contains("retrying for up to 120 s"), "{line}");
     let mut command = kvstore(&["serve", "--listen", &listen, "--data-dir"]);
     command.arg(&data);
-    let server = Server::start_command(command);
+    let server = ServerProcess::start_command(command);
     pipe.write_all(lines(13_000..30_000).as_bytes()).expect("the import reads the remaining input");
     let output = finish(child, pipe);
     assert_eq!(expect_exit(&output, 0), "30000 entries stored\n");
@@ -87,8 +87,8 @@ fn import_continues_after_a_server_restart() {
 #[test]
 fn import_fails_with_a_hint_if_the_server_stays_unavailable() {
     let dir = TempDir::new().expect("a directory");
-    let mut server = Server::start(&dir.path().join("data"), &[]);
-    let (child, mut pipe) = start(
+    let mut server = ServerProcess::start(&dir.path().join("data"), &[]);
+    let (child, mut pipe) = start_import(
         &server,
         &["--retry-for", "1", "--state", dir.path().join("state").to_str().expect("UTF-8")],
     );
@@ -112,13 +112,13 @@ fn import_fails_with_a_hint_if_the_server_stays_unavailable() {
 #[test]
 fn killed_import_resumes_without_loss_or_duplicates() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let (saved, full_input) = (dir.path().join("state"), dir.path().join("whole"));
     let (saved_path, full_input_path) =
         (saved.to_str().expect("UTF-8"), full_input.to_str().expect("UTF-8"));
     std::fs::write(&full_input, lines(0..20_000)).expect("a file");
 
-    let (mut child, mut pipe) = start(&server, &["--state", saved_path]);
+    let (mut child, mut pipe) = start_import(&server, &["--state", saved_path]);
     pipe.write_all(lines(0..10_000).as_bytes()).expect("the import reads the input");
     eventually("the state file records some progress", || {
         state(&saved).is_some_and(|state| state["totals"]["lines"].as_u64() > Some(0))
@@ -147,7 +147,7 @@ fn killed_import_resumes_without_loss_or_duplicates() {
 #[test]
 fn resume_requires_the_same_input_and_server() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let (saved, input) = (dir.path().join("state"), dir.path().join("input"));
     let (saved_path, path) = (saved.to_str().expect("UTF-8"), input.to_str().expect("UTF-8"));
     // An invalid line stops the import and leaves the state file in place.
@@ -157,8 +157,9 @@ fn resume_requires_the_same_input_and_server() {
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains("line 3001: "), "{}", text(&output.stderr));
 
-    let resume =
-        |server: &Server| server.client(&["import", path, "--resume", "--state", saved_path], b"");
+    let resume = |server: &ServerProcess| {
+        server.client(&["import", path, "--resume", "--state", saved_path], b"")
+    };
     std::fs::write(&input, lines(1..4_000)).expect("a file");
     let output = resume(&server);
     expect_exit(&output, 2);
@@ -167,7 +168,7 @@ fn resume_requires_the_same_input_and_server() {
         "{}",
         text(&output.stderr)
     );
-    let other = Server::start(&dir.path().join("other"), &[]);
+    let other = ServerProcess::start(&dir.path().join("other"), &[]);
     let output = resume(&other);
     expect_exit(&output, 2);
     assert!(text(&output.stderr).contains(&server.url), "{}", text(&output.stderr));
@@ -188,10 +189,10 @@ fn resume_requires_the_same_input_and_server() {
 #[test]
 fn interrupted_import_explains_how_to_resume() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     let saved = dir.path().join("state");
     let saved_path = saved.to_str().expect("UTF-8");
-    let (child, mut pipe) = start(&server, &["--state", saved_path]);
+    let (child, mut pipe) = start_import(&server, &["--state", saved_path]);
     pipe.write_all(lines(0..5_000).as_bytes()).expect("the import reads the input");
     eventually("the first part is stored", || has_key(&server, 3_000));
     let pid =

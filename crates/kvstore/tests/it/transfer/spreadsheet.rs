@@ -10,7 +10,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    support::running::{Server, expect_exit, run, text},
+    support::running::{ServerProcess, expect_exit, run, text},
     transfer::csv_files::take_entries,
 };
 
@@ -26,18 +26,18 @@ fn fixture(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/spreadsheet").join(name)
 }
 
-fn import(server: &Server, name: &str) {
+fn import(server: &ServerProcess, name: &str) {
     expect_exit(&server.client(&["import", "-"], &fs::read(fixture(name)).expect("a fixture")), 0);
 }
 
-fn export(server: &Server, options: &[&str]) -> String {
+fn export(server: &ServerProcess, options: &[&str]) -> String {
     expect_exit(&server.client(&[&["export", "--format", "csv"], options].concat(), b""), 0)
 }
 
 #[test]
 fn csv_saved_by_libreoffice_imports_as_the_same_entries() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     for (name, options, ..) in VARIANTS {
         import(&server, "entries.ndjson");
         let recorded =
@@ -66,7 +66,7 @@ fn csv_saved_by_libreoffice_imports_as_the_same_entries() {
 #[ignore = "needs LibreOffice and rewrites the fixtures; run `make test-spreadsheet`"]
 fn libreoffice_opens_sums_and_saves_each_variant() {
     let dir = TempDir::new().expect("a directory");
-    let server = Server::start(&dir.path().join("data"), &[]);
+    let server = ServerProcess::start(&dir.path().join("data"), &[]);
     import(&server, "entries.ndjson");
     for (name, options, delimiter, language) in VARIANTS {
         let resaved = |csv: &str| {

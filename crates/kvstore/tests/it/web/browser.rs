@@ -13,14 +13,14 @@ use crate::{
     clients::libraries,
     support::{
         chromium::Browser,
-        running::{Server, expect_exit, kvstore, run},
+        running::{ServerProcess, expect_exit, kvstore, run},
     },
 };
 
 /// Asserts that the pages opened so far logged no console errors or warnings and sent requests only
 /// to this server.
 #[track_caller]
-fn assert_no_errors_or_external_requests(browser: &Browser, server: &Server, page: &str) {
+fn assert_no_errors_or_external_requests(browser: &Browser, server: &ServerProcess, page: &str) {
     let console_errors = browser.console_errors();
     assert!(console_errors.is_empty(), "{page} logged console errors: {console_errors:#?}");
     let requests = browser.requests();
@@ -103,7 +103,7 @@ fn response_body(browser: &Browser, operation: &str) -> String {
 #[test]
 fn swagger_ui_lists_all_operations_and_runs_them_with_a_token() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
+    let server = ServerProcess::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/docs/", server.url));
     browser.wait("Swagger UI", "document.querySelectorAll('.opblock').length > 0");
@@ -173,7 +173,7 @@ fn swagger_ui_lists_all_operations_and_runs_them_with_a_token() {
 #[test]
 fn redoc_and_the_landing_page_render() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/redoc/", server.url));
     browser.wait(
@@ -251,7 +251,7 @@ fn redoc_and_the_landing_page_render() {
 #[test]
 fn landing_page_examples_and_recipes_run() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
+    let server = ServerProcess::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
     let browser = Browser::start();
     browser.open(&server.url);
     for (button, language, printed) in
@@ -299,7 +299,7 @@ fn serve_other_origin() -> String {
 #[test]
 fn cross_origin_page_cannot_write() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let browser = Browser::start();
     let batch = |key| {
         let body = format!("{{\"items\":[{{\"key\":\"{key}\",\"value\":\"x\"}}]}}");

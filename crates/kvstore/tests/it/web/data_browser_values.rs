@@ -1,13 +1,13 @@
 //! Tests creating, editing, renaming, importing and deleting values through the data browser's user
 //! interface.
 
-use kvstore_testkit::Postgres;
+use kvstore_testkit::PostgresServer;
 use serde_json::json;
 
 use crate::{
     support::{
         chromium::Browser,
-        running::{Server, expect_exit, kvstore},
+        running::{ServerProcess, expect_exit, kvstore},
     },
     web::data_browser::{
         assert_no_errors_or_external_requests, click_row, drop_file, open, row_link, transfer,
@@ -22,12 +22,12 @@ fn wait_for_value(browser: &Browser, value: &str) {
 #[test]
 fn values_are_created_viewed_edited_and_deleted() {
     let dir = tempfile::tempdir().expect("a directory");
-    exercise_value_editor(Server::start(dir.path(), &[]), true);
+    exercise_value_editor(ServerProcess::start(dir.path(), &[]), true);
 }
 
 #[test]
 fn values_are_created_viewed_edited_and_deleted_on_postgres() {
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let database = postgres.create_database().expect("a database");
     let command = kvstore(&[
         "serve",
@@ -38,10 +38,10 @@ fn values_are_created_viewed_edited_and_deleted_on_postgres() {
         "--listen",
         "127.0.0.1:0",
     ]);
-    exercise_value_editor(Server::start_command(command), false);
+    exercise_value_editor(ServerProcess::start_command(command), false);
 }
 
-fn exercise_value_editor(server: Server, has_feed: bool) {
+fn exercise_value_editor(server: ServerProcess, has_feed: bool) {
     let get = |key: &str| expect_exit(&server.client(&["get", key], b""), 0);
     let browser = Browser::start();
     open(&browser, &server);
@@ -122,7 +122,7 @@ fn exercise_value_editor(server: Server, has_feed: bool) {
 #[test]
 fn changes_by_other_clients_are_shown_live() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let put = |key: &str, value: &str| expect_exit(&server.client(&["put", key, value], b""), 0);
     put("orders/1", "first");
     let browser = Browser::start();
@@ -161,7 +161,7 @@ fn import(browser: &Browser, name: &str, text: &str) {
 #[test]
 fn import_and_edit_preserve_digits_line_endings_and_unsaved_text() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let get = |key: &str| expect_exit(&server.client(&["get", key], b""), 0);
     expect_exit(&server.client(&["put", "lines", "a\r\nb"], b""), 0);
     let browser = Browser::start();
@@ -220,7 +220,7 @@ fn import_and_edit_preserve_digits_line_endings_and_unsaved_text() {
 #[test]
 fn stored_markup_is_not_executed_and_images_are_shown() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let script = "<img src=x onerror='window.ran = true'><script>window.ran = true</script>";
     expect_exit(&server.client(&["put", script, script], b""), 0);
     // A one-pixel GIF.

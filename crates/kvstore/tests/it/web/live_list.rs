@@ -10,7 +10,7 @@ use tokio::{sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    docs::proxied::Example,
+    docs::proxied::ExampleDeployment,
     support::{
         chromium::Browser,
         running::{eventually, text},
@@ -47,7 +47,7 @@ const WATCH_SCRIPT: &str = "
 /// write.
 async fn write(
     writer: usize,
-    example: &Example,
+    example: &ExampleDeployment,
     stop: CancellationToken,
     completed: watch::Sender<u64>,
 ) -> Vec<(u64, String)> {
@@ -74,7 +74,7 @@ async fn write(
     acknowledged
 }
 
-fn kill_leaders(example: &Example, completed: &watch::Receiver<u64>) {
+fn kill_leaders(example: &ExampleDeployment, completed: &watch::Receiver<u64>) {
     for _ in 0..KILLS {
         let leader = example.leader();
         example.signal(&leader, Signal::KILL);
@@ -89,7 +89,7 @@ fn kill_leaders(example: &Example, completed: &watch::Receiver<u64>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tab_sees_every_write_in_order_while_leaders_are_killed() {
-    let example = std::sync::Arc::new(Example::up("cluster"));
+    let example = std::sync::Arc::new(ExampleDeployment::up("cluster"));
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/", example.url(0)));
     browser.run(WATCH_SCRIPT);

@@ -2,8 +2,8 @@
 
 use crate::support::{
     chromium::Browser,
-    cluster_nodes::Nodes,
-    running::{Server, eventually, expect_exit},
+    cluster_nodes::ClusterLayout,
+    running::{ServerProcess, eventually, expect_exit},
 };
 
 const ROWS: &str = "[...document.querySelectorAll('#nodes-list tr')]";
@@ -14,7 +14,7 @@ fn fits_viewport(browser: &Browser) -> bool {
 
 #[test]
 fn lost_node_is_highlighted_with_a_working_replace_command() {
-    let nodes = Nodes::new(4);
+    let nodes = ClusterLayout::new(4);
     let mut running: Vec<_> = (0..3).map(|node| nodes.start(node, &[0, 1, 2])).collect();
     eventually("the cluster accepts writes", || {
         running[0].client(&["put", "a", "1"], b"").status.success()
@@ -90,7 +90,7 @@ fn lost_node_is_highlighted_with_a_working_replace_command() {
 #[test]
 fn single_node_has_no_nodes_page() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/", server.url));
     browser.wait(

@@ -3,7 +3,7 @@
 use crate::{
     support::{
         chromium::Browser,
-        running::{Server, expect_exit, kvstore, run},
+        running::{ServerProcess, expect_exit, kvstore, run},
     },
     web::data_browser::wait_for,
 };
@@ -11,7 +11,7 @@ use crate::{
 #[test]
 fn token_is_created_shown_once_and_revoked() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
+    let server = ServerProcess::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/#tokens", server.url));
     browser.wait("the login prompt", "document.querySelector('#token') !== null");

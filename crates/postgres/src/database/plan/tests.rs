@@ -39,10 +39,10 @@ fn stored(revision: u64, expires_at: Option<Timestamp>) -> StoredRow {
     StoredRow { header, is_tombstone: false }
 }
 
-fn snapshot(rows: &[(&str, StoredRow)], batch_count: u64) -> Snapshot {
+fn snapshot(rows: &[(&str, StoredRow)], batch_count: u64) -> DatabaseSnapshot {
     let rows = rows.iter().map(|(name, stored)| (key(name), *stored)).collect();
     let revisions = (101..=100 + batch_count).map(Revision).collect();
-    Snapshot {
+    DatabaseSnapshot {
         now: ClockReading { at: NOW, saved: NOW },
         rows,
         values: HashMap::new(),

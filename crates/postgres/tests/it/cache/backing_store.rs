@@ -14,9 +14,9 @@ use async_trait::async_trait;
 use kvstore_conformance::START;
 use kvstore_embedded::open_memory;
 use kvstore_storage::{
-    BackingStore, CacheWriteGuard, Capabilities, Checkpoint, Clock, FIRST_EPOCH, Fence,
-    FenceAgreement, FenceNode, FenceOperation, ManualClock, NodeId, Reserved, Status, Store,
-    StoreError,
+    BackingStore, CacheWriteGuard, Checkpoint, Clock, FIRST_EPOCH, Fence, FenceAgreement,
+    FenceNode, FenceOperation, ManualClock, NodeId, ReservedRead, Store, StoreCapabilities,
+    StoreError, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -68,7 +68,7 @@ impl MemoryBackingStore {
         self.reads.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn epoch(&self) -> (u64, bool) {
+    pub(crate) fn epoch_and_is_open(&self) -> (u64, bool) {
         let fence = self.fence.lock();
         (fence.epoch, fence.open)
     }
@@ -178,7 +178,7 @@ impl Store for MemoryBackingStore {
         &self,
         keys: &[Key],
         consistency: Consistency,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         self.store.read_many(keys, consistency).await
     }
 
@@ -186,7 +186,7 @@ impl Store for MemoryBackingStore {
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<Reserved<Page>, StoreError> {
+    ) -> Result<ReservedRead<Page>, StoreError> {
         self.store.read_range(scan, consistency).await
     }
 
@@ -207,11 +207,11 @@ impl Store for MemoryBackingStore {
         self.store.applied_revision()
     }
 
-    fn capabilities(&self) -> Capabilities {
+    fn capabilities(&self) -> StoreCapabilities {
         self.store.capabilities()
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> StoreStatus {
         self.store.status()
     }
 

@@ -8,14 +8,14 @@ use kvstore_storage::{ManualClock, Store};
 
 use super::{
     backing_store::MemoryBackingStore,
-    node::{CacheNode, conformance_times},
+    node::{CachedTestNode, conformance_times},
     redis::PooledRedis,
 };
 
 /// A store with a dedicated cache, so that each case starts with an empty cache.
 pub(crate) struct CachedMemory {
     backing_store: Arc<MemoryBackingStore>,
-    node: tokio::sync::Mutex<Option<CacheNode>>,
+    node: tokio::sync::Mutex<Option<CachedTestNode>>,
     /// Dropped last, so that the next case gets the server only after this case's node has stopped.
     redis: PooledRedis,
 }
@@ -45,7 +45,11 @@ impl Fixture for CachedMemory {
         if let Some(node) = &*slot {
             return Ok(Arc::clone(&node.store));
         }
-        let node = CacheNode::with(&self.backing_store, &self.redis.url(), conformance_times());
+        let node = CachedTestNode::start_with_times(
+            &self.backing_store,
+            &self.redis.url(),
+            conformance_times(),
+        );
         node.wait_for_state("on").await;
         Ok(Arc::clone(&slot.insert(node).store))
     }

@@ -5,20 +5,24 @@ use std::{sync::Arc, time::Duration};
 
 use kvstore_postgres::CacheTimes;
 use kvstore_storage::Clock;
-use kvstore_testkit::{Redis, Signal};
+use kvstore_testkit::{RedisServer, Signal};
 use kvstore_types::{Consistency, Projection};
 
 use super::{
     backing_store::MemoryBackingStore,
-    node::{CacheNode, eventually, item, item_with_ttl, key, only_if_absent, times},
+    node::{
+        CachedTestNode, eventually, item, item_with_ttl, key, only_if_absent, times_without_audit,
+    },
     redis::{redis_command, start},
 };
 
-async fn two_nodes(redis: &Redis) -> (Arc<MemoryBackingStore>, CacheNode, CacheNode) {
+async fn two_nodes(
+    redis: &RedisServer,
+) -> (Arc<MemoryBackingStore>, CachedTestNode, CachedTestNode) {
     let backing_store = MemoryBackingStore::new();
     let (one, other) = (
-        CacheNode::start(&backing_store, &redis.url()),
-        CacheNode::start(&backing_store, &redis.url()),
+        CachedTestNode::start(&backing_store, &redis.url()),
+        CachedTestNode::start(&backing_store, &redis.url()),
     );
     one.wait_for_state("on").await;
     other.wait_for_state("on").await;
@@ -28,7 +32,7 @@ async fn two_nodes(redis: &Redis) -> (Arc<MemoryBackingStore>, CacheNode, CacheN
 #[tokio::test(flavor = "multi_thread")]
 async fn cache_hit_does_not_query_backing_store() {
     let (backing_store, redis) = (MemoryBackingStore::new(), start(&[]));
-    let node = CacheNode::ready(&backing_store, &redis.url()).await;
+    let node = CachedTestNode::start_and_wait(&backing_store, &redis.url()).await;
     node.put("k", "v").await;
     assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
     let reads = backing_store.reads();
@@ -54,7 +58,7 @@ async fn write_on_one_node_is_visible_on_the_other() {
         assert_eq!(other.warm(&backing_store, "k").await, Some(value), "from the cache");
     }
     assert_eq!(
-        backing_store.epoch(),
+        backing_store.epoch_and_is_open(),
         (2, true),
         "markers should have been enough, without closing the fence"
     );
@@ -173,10 +177,10 @@ async fn entry_near_expiry_is_read_from_backing_store() {
     let backing_store = MemoryBackingStore::new();
     let redis = start(&[]);
     let margin = Duration::from_secs(30);
-    let node = CacheNode::with(
+    let node = CachedTestNode::start_with_times(
         &backing_store,
         &redis.url(),
-        CacheTimes { clock_margin: margin, ..times() },
+        CacheTimes { clock_margin: margin, ..times_without_audit() },
     );
     node.wait_for_state("on").await;
     node.write(item_with_ttl("k", "v", 3_600)).await.expect("a put");
@@ -206,7 +210,7 @@ async fn entry_near_expiry_is_read_from_backing_store() {
 #[tokio::test(flavor = "multi_thread")]
 async fn entry_leaves_the_cache_when_it_expires() {
     let (backing_store, redis) = (MemoryBackingStore::new(), start(&[]));
-    let node = CacheNode::ready(&backing_store, &redis.url()).await;
+    let node = CachedTestNode::start_and_wait(&backing_store, &redis.url()).await;
     node.write(item_with_ttl("k", "v", 3)).await.expect("a put");
     assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
     // The test clock does not move, so only the TTL in Redis can remove the entry.
@@ -219,8 +223,8 @@ async fn entry_leaves_the_cache_when_it_expires() {
 /// Writes through each node and checks that the other node sees the write. Returns the longest time
 /// that a write and its read took.
 async fn write_and_verify(
-    one: &CacheNode,
-    other: &CacheNode,
+    one: &CachedTestNode,
+    other: &CachedTestNode,
     rounds: usize,
     phase: &str,
 ) -> Duration {
@@ -303,7 +307,7 @@ async fn flush_is_detected_without_further_writes() {
     one.put("k", "v").await;
     one.warm(&backing_store, "k").await;
     redis_command::<()>(&redis, &["FLUSHALL"]).await;
-    eventually("the flush is detected", async || backing_store.epoch().0 > 2).await;
+    eventually("the flush is detected", async || backing_store.epoch_and_is_open().0 > 2).await;
     for node in [&one, &other] {
         node.wait_for_state("on").await;
         assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
@@ -351,14 +355,14 @@ async fn stays_consistent_when_redis_is_out_of_memory() {
     redis_command::<()>(&redis, &["CONFIG", "SET", "maxmemory", "100mb"]).await;
     let value = one.value("k").await;
     assert_eq!(one.warm(&backing_store, "k").await, value);
-    assert_eq!(backing_store.epoch(), (2, true), "the fence was never closed");
+    assert_eq!(backing_store.epoch_and_is_open(), (2, true), "the fence was never closed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_with_eviction_policy_is_not_used() {
     let backing_store = MemoryBackingStore::new();
     let redis = start(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]);
-    let node = CacheNode::start(&backing_store, &redis.url());
+    let node = CachedTestNode::start(&backing_store, &redis.url());
     node.put("k", "v").await;
     assert_eq!(node.value("k").await.as_deref(), Some("v"));
     assert_eq!(node.state(), "off");
@@ -385,11 +389,11 @@ async fn crashed_node_is_removed_from_the_fence() {
     let short_times = CacheTimes {
         heartbeat_age_max: Duration::from_secs(1),
         node_removal: Duration::from_secs(2),
-        ..times()
+        ..times_without_audit()
     };
-    let one = CacheNode::with(&backing_store, &redis.url(), short_times);
+    let one = CachedTestNode::start_with_times(&backing_store, &redis.url(), short_times);
     one.wait_for_state("on").await;
-    let other = CacheNode::with(&backing_store, &redis.url(), short_times);
+    let other = CachedTestNode::start_with_times(&backing_store, &redis.url(), short_times);
     other.wait_for_state("on").await;
     drop(other);
     redis_command::<()>(&redis, &["FLUSHALL"]).await;

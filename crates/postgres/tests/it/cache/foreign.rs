@@ -2,14 +2,14 @@
 
 use super::{
     backing_store::MemoryBackingStore,
-    node::{CacheNode, item_with_ttl},
+    node::{CachedTestNode, item_with_ttl},
     redis::{redis_command, start},
 };
 
 #[tokio::test(flavor = "multi_thread")]
 async fn foreign_data_in_redis_is_ignored() {
     let (backing_store, redis) = (MemoryBackingStore::new(), start(&[]));
-    let node = CacheNode::ready(&backing_store, &redis.url()).await;
+    let node = CachedTestNode::start_and_wait(&backing_store, &redis.url()).await;
     node.put("k", "v").await;
     node.warm(&backing_store, "k").await;
     for foreign in
@@ -36,7 +36,7 @@ async fn foreign_data_in_redis_is_ignored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn payload_of_another_key_is_ignored() {
     let (backing_store, redis) = (MemoryBackingStore::new(), start(&[]));
-    let node = CacheNode::ready(&backing_store, &redis.url()).await;
+    let node = CachedTestNode::start_and_wait(&backing_store, &redis.url()).await;
     node.put("a", "1").await;
     node.put("b", "2").await;
     node.warm(&backing_store, "a").await;
@@ -49,8 +49,8 @@ async fn payload_of_another_key_is_ignored() {
 async fn cached_miss_is_invalidated_by_write_on_another_node() {
     let (backing_store, redis) = (MemoryBackingStore::new(), start(&[]));
     let (one, other) = (
-        CacheNode::ready(&backing_store, &redis.url()).await,
-        CacheNode::ready(&backing_store, &redis.url()).await,
+        CachedTestNode::start_and_wait(&backing_store, &redis.url()).await,
+        CachedTestNode::start_and_wait(&backing_store, &redis.url()).await,
     );
     assert_eq!(one.warm(&backing_store, "k").await, None);
     other.put("k", "new").await;
@@ -60,7 +60,7 @@ async fn cached_miss_is_invalidated_by_write_on_another_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_entry_is_not_served_from_cache() {
     let (backing_store, redis) = (MemoryBackingStore::new(), start(&[]));
-    let node = CacheNode::ready(&backing_store, &redis.url()).await;
+    let node = CachedTestNode::start_and_wait(&backing_store, &redis.url()).await;
     node.write(item_with_ttl("k", "v", 60)).await.expect("a put");
     node.warm(&backing_store, "k").await;
     backing_store.clock.advance(std::time::Duration::from_secs(60));

@@ -1,5 +1,5 @@
-//! Defines `CacheNode`, a cache on a shared backing store and a shared Redis server, with helper
-//! methods for tests.
+//! Defines `CachedTestNode`, a cache on a shared backing store and a shared Redis server, with
+//! helper methods for tests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,12 +17,12 @@ const DEADLINE: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone)]
-pub(crate) struct CacheNode {
+pub(crate) struct CachedTestNode {
     pub(crate) store: Arc<dyn Store>,
 }
 
 /// Disables the sampled audit, because tests count the reads of the backing store.
-pub(crate) fn times() -> CacheTimes {
+pub(crate) fn times_without_audit() -> CacheTimes {
     CacheTimes { audit_one_in: 0, ..CacheTimes::default() }
 }
 
@@ -30,15 +30,15 @@ pub(crate) fn times() -> CacheTimes {
 /// infer such jumps from elapsed time, so entries with a TTL are always read from the backing
 /// store.
 pub(crate) fn conformance_times() -> CacheTimes {
-    CacheTimes { clock_margin: Duration::from_secs(1 << 33), ..times() }
+    CacheTimes { clock_margin: Duration::from_secs(1 << 33), ..times_without_audit() }
 }
 
-impl CacheNode {
+impl CachedTestNode {
     pub(crate) fn start(backing_store: &Arc<MemoryBackingStore>, url: &str) -> Self {
-        Self::with(backing_store, url, times())
+        Self::start_with_times(backing_store, url, times_without_audit())
     }
 
-    pub(crate) fn with(
+    pub(crate) fn start_with_times(
         backing_store: &Arc<MemoryBackingStore>,
         url: &str,
         times: CacheTimes,
@@ -48,7 +48,7 @@ impl CacheNode {
     }
 
     /// Starts a node and waits until its cache is on.
-    pub(crate) async fn ready(backing_store: &Arc<MemoryBackingStore>, url: &str) -> Self {
+    pub(crate) async fn start_and_wait(backing_store: &Arc<MemoryBackingStore>, url: &str) -> Self {
         let node = Self::start(backing_store, url);
         node.wait_for_state("on").await;
         node

@@ -3,20 +3,20 @@
 use std::{process::Command, sync::Arc};
 
 use kvstore_postgres::{CacheConfig, PostgresConfig, open_cached, open_postgres};
-use kvstore_testkit::{Postgres, PostgresOptions, Proxy, Redis};
+use kvstore_testkit::{PostgresOptions, PostgresServer, Proxy, RedisServer};
 use kvstore_types::Outcome;
 use tokio_postgres::{Client, NoTls};
 
 use super::{
-    node::{CacheNode, eventually, item, times},
+    node::{CachedTestNode, eventually, item, times_without_audit},
     redis::{redis_command, start},
 };
 use crate::postgres_failures::{cluster, run};
 
 struct CacheDeployment {
-    _postgres: Arc<Postgres>,
+    _postgres: Arc<PostgresServer>,
     url: String,
-    redis: Redis,
+    redis: RedisServer,
 }
 
 async fn deploy() -> CacheDeployment {
@@ -25,36 +25,39 @@ async fn deploy() -> CacheDeployment {
     CacheDeployment { _postgres: postgres, url, redis: start(&[]) }
 }
 
-async fn node(url: &str, redis: &Redis) -> CacheNode {
+async fn node(url: &str, redis: &RedisServer) -> CachedTestNode {
     node_with_redis_port(url, redis.port()).await
 }
 
 /// Starts a node that uses the Redis server on the given port.
-async fn node_with_redis_port(url: &str, redis: u16) -> CacheNode {
+async fn node_with_redis_port(url: &str, redis: u16) -> CachedTestNode {
     let backing_store =
         open_postgres(PostgresConfig::from_url(url).expect("a URL")).await.expect("a store");
-    let config =
-        CacheConfig { times: times(), ..CacheConfig::new(format!("redis://127.0.0.1:{redis}")) };
-    let node =
-        CacheNode { store: open_cached(backing_store, &config).expect("a URL that can be used") };
+    let config = CacheConfig {
+        times: times_without_audit(),
+        ..CacheConfig::new(format!("redis://127.0.0.1:{redis}"))
+    };
+    let node = CachedTestNode {
+        store: open_cached(backing_store, &config).expect("a URL that can be used"),
+    };
     node.wait_for_state("on").await;
     node
 }
 
 /// Starts a node without Redis.
-async fn plain_node(url: &str) -> CacheNode {
+async fn plain_node(url: &str) -> CachedTestNode {
     let backing_store =
         open_postgres(PostgresConfig::from_url(url).expect("a URL")).await.expect("a store");
-    CacheNode {
+    CachedTestNode {
         store: open_cached(backing_store, &CacheConfig::none())
             .expect("a configuration without a URL should be accepted"),
     }
 }
 
 /// Starts a dedicated PostgreSQL server behind a proxy that can be redirected to another server.
-async fn proxied_postgres() -> (Arc<Postgres>, Proxy, String) {
+async fn proxied_postgres() -> (Arc<PostgresServer>, Proxy, String) {
     let postgres = Arc::new(
-        blocking(|| Postgres::start(PostgresOptions::default()).expect("a cluster")).await,
+        blocking(|| PostgresServer::start(PostgresOptions::default()).expect("a cluster")).await,
     );
     let proxy = Proxy::start(postgres.port()).expect("a proxy");
     let url = postgres
@@ -70,13 +73,13 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 
 /// Copies the database files and starts a separate server on them. This restarts the original
 /// server.
-async fn copy(postgres: &Arc<Postgres>) -> Postgres {
+async fn copy_server(postgres: &Arc<PostgresServer>) -> PostgresServer {
     let original = Arc::clone(postgres);
     blocking(move || original.copy().expect("a copy")).await
 }
 
 /// Retries a write until it is applied, because the database may have been restarted.
-async fn put(node: &CacheNode, key: &str, value: &str) {
+async fn put(node: &CachedTestNode, key: &str, value: &str) {
     eventually("a write is applied", async || {
         matches!(node.write(item(key, value)).await, Ok(Outcome::Applied(_)))
     })
@@ -95,7 +98,7 @@ async fn count(session: &Client, sql: &str) -> i64 {
 }
 
 /// Reads a key repeatedly until it is cached in Redis.
-async fn wait_until_cached(node: &CacheNode, redis: &Redis, key: &str) {
+async fn wait_until_cached(node: &CachedTestNode, redis: &RedisServer, key: &str) {
     eventually("the entry is cached", async || {
         node.value(key).await;
         redis_command::<u8>(redis, &["EXISTS", &format!("kv:{key}")]).await == 1
@@ -149,7 +152,7 @@ fn cache_does_not_serve_writes_lost_in_failover() {
         let ((postgres, proxy, url), redis) = (proxied_postgres().await, start(&[]));
         let (one, other) = (node(&url, &redis).await, node(&url, &redis).await);
         one.put("k", "kept").await;
-        let standby = copy(&postgres).await;
+        let standby = copy_server(&postgres).await;
         put(&one, "k", "lost").await;
         wait_until_cached(&other, &redis, "k").await;
         assert_eq!(other.value("k").await.as_deref(), Some("lost"));
@@ -183,7 +186,7 @@ fn fence_is_closed_again_after_failover_reverts_it() {
         let (one, cut_off) =
             (node(&url, &redis).await, node_with_redis_port(&url, to_redis.port()).await);
         one.put("k", "0").await;
-        let standby = copy(&postgres).await;
+        let standby = copy_server(&postgres).await;
         to_redis.refuse();
         // Wait for the cache to be off. Until then, this node's marker could still arrive and
         // prevent the key from being cached.
@@ -251,7 +254,7 @@ fn database_copy_does_not_serve_cached_values_of_original() {
         postgres
             .sql("postgres", &format!("CREATE DATABASE cloned TEMPLATE {original}"))
             .expect("a clone");
-        let files = copy(&postgres).await;
+        let files = copy_server(&postgres).await;
         let production = node(&url, &redis).await;
         production.put("k", "new").await;
         for (method, url) in [
@@ -308,8 +311,8 @@ fn cache_stays_closed_if_node_without_redis_started_first() {
         put(&plain, "k", "old").await;
         let backing_store =
             open_postgres(PostgresConfig::from_url(&url).expect("a URL")).await.expect("a store");
-        let config = CacheConfig { times: times(), ..CacheConfig::new(redis.url()) };
-        let cached = CacheNode {
+        let config = CacheConfig { times: times_without_audit(), ..CacheConfig::new(redis.url()) };
+        let cached = CachedTestNode {
             store: open_cached(backing_store, &config).expect("a URL that can be used"),
         };
         cached.wait_for_state("closed").await;

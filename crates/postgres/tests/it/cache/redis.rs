@@ -2,29 +2,29 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kvstore_testkit::Redis;
+use kvstore_testkit::RedisServer;
 use redis::{FromRedisValue, aio::MultiplexedConnection};
 
-pub(crate) fn start(arguments: &[&str]) -> Redis {
-    Redis::start(arguments).expect("Redis starts")
+pub(crate) fn start(arguments: &[&str]) -> RedisServer {
+    RedisServer::start(arguments).expect("Redis starts")
 }
 
 /// Runs a command on a separate connection.
-pub(crate) async fn redis_command<T: FromRedisValue>(redis: &Redis, arguments: &[&str]) -> T {
+pub(crate) async fn redis_command<T: FromRedisValue>(redis: &RedisServer, arguments: &[&str]) -> T {
     let mut connection = connect(redis).await;
     let mut command = redis::Cmd::new();
     command.arg(arguments);
     command.query_async(&mut connection).await.expect("a reply from Redis")
 }
 
-async fn connect(redis: &Redis) -> MultiplexedConnection {
+async fn connect(redis: &RedisServer) -> MultiplexedConnection {
     let client = redis::Client::open(redis.url()).expect("a URL");
     client.get_multiplexed_async_connection().await.expect("a connection to Redis")
 }
 
 /// An empty Redis server for the exclusive use of one case. It is reused afterwards, because
 /// starting a server takes longer than most cases.
-pub(crate) struct PooledRedis(Arc<Redis>);
+pub(crate) struct PooledRedis(Arc<RedisServer>);
 
 impl PooledRedis {
     pub(crate) fn get() -> Self {
@@ -48,7 +48,7 @@ impl Drop for PooledRedis {
 }
 
 /// Returns the servers that are available for reuse.
-fn idle_servers() -> MutexGuard<'static, Vec<Arc<Redis>>> {
-    static IDLE_SERVERS: Mutex<Vec<Arc<Redis>>> = Mutex::new(Vec::new());
+fn idle_servers() -> MutexGuard<'static, Vec<Arc<RedisServer>>> {
+    static IDLE_SERVERS: Mutex<Vec<Arc<RedisServer>>> = Mutex::new(Vec::new());
     IDLE_SERVERS.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,7 +12,7 @@ use std::{
 
 use kvstore_postgres::CacheTimes;
 
-use super::{backing_store::MemoryBackingStore, node::CacheNode, redis::start};
+use super::{backing_store::MemoryBackingStore, node::CachedTestNode, redis::start};
 
 const READERS: usize = 64;
 const KEYS: usize = 1_000;
@@ -20,7 +20,7 @@ const DURATION: Duration = Duration::from_secs(5);
 
 async fn measure(url: &str) -> f64 {
     let backing_store = MemoryBackingStore::new();
-    let node = CacheNode::with(&backing_store, url, CacheTimes::default());
+    let node = CachedTestNode::start_with_times(&backing_store, url, CacheTimes::default());
     node.wait_for_state("on").await;
     for number in 0..KEYS {
         node.put(&format!("k{number}"), &"v".repeat(200)).await;

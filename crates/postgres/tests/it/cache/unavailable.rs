@@ -8,14 +8,14 @@ use tokio::{io::AsyncReadExt, net::TcpListener};
 
 use super::{
     backing_store::MemoryBackingStore,
-    node::CacheNode,
+    node::CachedTestNode,
     redis::{redis_command, start},
 };
 
 /// Checks that reads and writes succeed quickly while the cache is unavailable.
 async fn assert_serves_without_cache(url: &str) {
     let backing_store = MemoryBackingStore::new();
-    let node = CacheNode::start(&backing_store, url);
+    let node = CachedTestNode::start(&backing_store, url);
     let started = Instant::now();
     for _ in 0..50 {
         node.put("k", "v").await;
@@ -40,7 +40,11 @@ async fn serves_without_cache_if_password_is_wrong() {
     assert_serves_without_cache(&redis.url()).await;
     assert_serves_without_cache(&redis.url().replace("redis://", "redis://:wrong@")).await;
     let backing_store = MemoryBackingStore::new();
-    CacheNode::ready(&backing_store, &redis.url().replace("redis://", "redis://:secret@")).await;
+    CachedTestNode::start_and_wait(
+        &backing_store,
+        &redis.url().replace("redis://", "redis://:secret@"),
+    )
+    .await;
 }
 
 /// If the cache were used, every write would fail to set its marker and wait a second for leases to
@@ -74,7 +78,7 @@ async fn documented_acl_is_sufficient_and_narrower_acl_disables_cache() {
     }
     let url = |name: &str| redis.url().replace("redis://", &format!("redis://{name}:secret@"));
     let backing_store = MemoryBackingStore::new();
-    let node = CacheNode::ready(&backing_store, &url("whole")).await;
+    let node = CachedTestNode::start_and_wait(&backing_store, &url("whole")).await;
     node.put("k", "v").await;
     assert_eq!(node.warm(&backing_store, "k").await.as_deref(), Some("v"));
     assert_serves_without_cache(&url("fewer")).await;

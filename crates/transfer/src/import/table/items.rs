@@ -73,12 +73,12 @@ impl<'a> ColumnLayout<'a> {
             numbers.is_empty() || header.kind == CsvKind::Rows,
             "--numbers is not needed for an export, which already preserves number types; omit it"
         );
-        let number = |name: &String| {
+        let find_number_column = |name: &String| {
             header
                 .position(name.trim())
                 .with_context(|| format!("the column {name:?} in --numbers is not in the header"))
         };
-        let numbers = numbers.iter().map(number).collect::<anyhow::Result<Vec<_>>>()?;
+        let numbers = numbers.iter().map(find_number_column).collect::<anyhow::Result<Vec<_>>>()?;
         let reserved =
             ["value", "encoding", "content_type", "ttl", "expires_at", "guard"].map(|name| {
                 match header.kind {
@@ -207,11 +207,11 @@ impl<'a> ColumnLayout<'a> {
             let cell = row.cell(Some(*at));
             let field = match self.header.kind {
                 CsvKind::Columns => {
-                    field::read(cell, hints.get(name.as_str()).copied(), self.decimal)
+                    field::from_cell(cell, hints.get(name.as_str()).copied(), self.decimal)
                 }
                 _ if !has_numbers => Ok(Some(json::string(cell))),
                 _ if cell.trim().is_empty() => Ok(Some("null".to_owned())),
-                _ => self.decimal.read(cell).and_then(|number| {
+                _ => self.decimal.parse_number(cell).and_then(|number| {
                     number.map(Some).ok_or_else(|| format!("{cell:?} is not a number"))
                 }),
             };
@@ -255,7 +255,7 @@ impl<'a> ColumnLayout<'a> {
             Ok(document) => document.to_owned(),
             Err(error) => {
                 let normalized = parse_boolean(&value).map_or_else(
-                    || self.decimal.read(&value),
+                    || self.decimal.parse_number(&value),
                     |boolean| Ok(Some(boolean.to_owned())),
                 );
                 let normalized = normalized.and_then(|json| {

@@ -86,6 +86,6 @@ pub(super) fn read(
                 (parsed, data_loss)
             }
         };
-        batcher.push(SourceRecord::entry(parsed, data_loss))?;
+        batcher.push(SourceRecord::from_entry(parsed, data_loss))?;
     }
 }

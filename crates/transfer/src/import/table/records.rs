@@ -30,7 +30,7 @@ pub(super) struct CsvReader<'r> {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum ParserState {
+enum CsvParserState {
     #[default]
     BeforeCell,
     InBareCell,
@@ -45,7 +45,7 @@ enum ParserState {
 struct PartialRow {
     cells: Vec<String>,
     cell: Vec<u8>,
-    state: ParserState,
+    state: CsvParserState,
     error: Option<&'static str>,
 }
 
@@ -93,26 +93,26 @@ impl PartialRow {
     fn push_byte(&mut self, byte: u8, delimiter: u8, whitespace: WhitespaceMode) -> bool {
         let is_padding = whitespace == WhitespaceMode::Padding && matches!(byte, b' ' | b'\t');
         match (self.state, byte) {
-            (ParserState::InQuotes, b'"') => self.state = ParserState::AfterQuote,
-            (ParserState::InQuotes, _) | (ParserState::AfterQuote, b'"') => {
+            (CsvParserState::InQuotes, b'"') => self.state = CsvParserState::AfterQuote,
+            (CsvParserState::InQuotes, _) | (CsvParserState::AfterQuote, b'"') => {
                 self.cell.push(byte);
-                self.state = ParserState::InQuotes;
+                self.state = CsvParserState::InQuotes;
             }
             (_, b'\r' | b'\n') => return true,
             _ if byte == delimiter => self.end_cell(whitespace),
-            (ParserState::BeforeCell, b'"') => self.state = ParserState::InQuotes,
-            (ParserState::BeforeCell, _) if is_padding => {}
-            (ParserState::BeforeCell | ParserState::InBareCell, _) => {
+            (CsvParserState::BeforeCell, b'"') => self.state = CsvParserState::InQuotes,
+            (CsvParserState::BeforeCell, _) if is_padding => {}
+            (CsvParserState::BeforeCell | CsvParserState::InBareCell, _) => {
                 self.cell.push(byte);
-                self.state = ParserState::InBareCell;
+                self.state = CsvParserState::InBareCell;
             }
-            _ if is_padding => self.state = ParserState::InPaddingAfterQuote,
+            _ if is_padding => self.state = CsvParserState::InPaddingAfterQuote,
             _ => {
                 self.error = Some(
                     "unexpected text after a closing quote; enclose a cell that contains quotes \
                      in quotes, and double each quote inside it",
                 );
-                self.state = ParserState::InBareCell;
+                self.state = CsvParserState::InBareCell;
             }
         }
         false
@@ -120,7 +120,7 @@ impl PartialRow {
 
     fn end_cell(&mut self, whitespace: WhitespaceMode) {
         let mut cell = std::mem::take(&mut self.cell);
-        if std::mem::take(&mut self.state) == ParserState::InBareCell
+        if std::mem::take(&mut self.state) == CsvParserState::InBareCell
             && whitespace == WhitespaceMode::Padding
         {
             cell.truncate(cell.trim_ascii_end().len());
@@ -133,7 +133,7 @@ impl PartialRow {
     }
 
     fn end(mut self, whitespace: WhitespaceMode) -> CsvRecord {
-        if self.state == ParserState::InQuotes {
+        if self.state == CsvParserState::InQuotes {
             return Err("a quoted cell is not closed before the end of the input");
         }
         self.end_cell(whitespace);

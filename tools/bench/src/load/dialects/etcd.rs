@@ -46,8 +46,8 @@ pub(super) fn batch(keys: &[u64], values: &ValuePool, body: &mut Vec<u8>, out: &
     push_request(b"POST /v3/kv/txn", body, out);
 }
 
-fn push_request(path: &[u8], body: &[u8], out: &mut Vec<u8>) {
-    out.extend_from_slice(path);
+fn push_request(method_and_path: &[u8], body: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(method_and_path);
     out.extend_from_slice(VERSION_AND_HOST);
     push_body(body, out);
 }

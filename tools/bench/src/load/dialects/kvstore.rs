@@ -1,7 +1,7 @@
 //! Encodes requests for kvstore's REST API.
 
 use super::{
-    super::operation::BatchResponse,
+    super::operation::BatchResponseMode,
     parts::{VERSION_AND_HOST, ValuePool, push_body, push_key, push_number},
 };
 
@@ -37,7 +37,7 @@ pub(super) fn page(key: u64, entries: usize, out: &mut Vec<u8>) {
 pub(super) fn batch(
     keys: &[u64],
     values: &ValuePool,
-    response: BatchResponse,
+    response: BatchResponseMode,
     body: &mut Vec<u8>,
     out: &mut Vec<u8>,
 ) {
@@ -52,7 +52,7 @@ pub(super) fn batch(
     body.extend_from_slice(b"]}");
     out.extend_from_slice(b"POST /kv-store/v1/kv/batch/");
     out.extend_from_slice(VERSION_AND_HOST);
-    if response == BatchResponse::Minimal {
+    if response == BatchResponseMode::Minimal {
         out.extend_from_slice(b"Prefer: return=minimal\r\n");
     }
     push_body(body, out);

@@ -8,13 +8,13 @@ mod redis;
 
 pub(super) use self::parts::ValuePool;
 use super::{
-    operation::{BatchResponse, Operation},
-    reader::Protocol,
+    operation::{BatchResponseMode, LoadOperation},
+    reader::WireProtocol,
 };
 
 /// The protocol and API of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Dialect {
+pub(crate) enum ServerDialect {
     /// kvstore's REST API. The HTTP baselines implement only its GET request.
     Kvstore,
     /// The Redis protocol (RESP).
@@ -23,17 +23,17 @@ pub(crate) enum Dialect {
     Etcd,
 }
 
-impl Dialect {
-    pub(super) const fn protocol(self) -> Protocol {
+impl ServerDialect {
+    pub(super) const fn protocol(self) -> WireProtocol {
         match self {
-            Self::Kvstore | Self::Etcd => Protocol::Http,
-            Self::Redis => Protocol::Resp,
+            Self::Kvstore | Self::Etcd => WireProtocol::Http,
+            Self::Redis => WireProtocol::Resp,
         }
     }
 
     /// Returns whether the server supports `operation`.
-    pub(super) const fn supports(self, operation: Operation) -> bool {
-        !matches!((self, operation), (Self::Redis, Operation::Page { .. }))
+    pub(super) const fn supports(self, operation: LoadOperation) -> bool {
+        !matches!((self, operation), (Self::Redis, LoadOperation::Page { .. }))
     }
 
     pub(super) fn get(self, key: u64, body: &mut Vec<u8>, out: &mut Vec<u8>) {
@@ -65,7 +65,7 @@ impl Dialect {
         self,
         keys: &[u64],
         values: &ValuePool,
-        response: BatchResponse,
+        response: BatchResponseMode,
         body: &mut Vec<u8>,
         out: &mut Vec<u8>,
     ) {
@@ -129,20 +129,26 @@ mod tests {
     #[test]
     fn kvstore_requests_use_paths_and_json() {
         assert!(
-            text(|out| Dialect::Kvstore.get(7, &mut Vec::new(), out))
+            text(|out| ServerDialect::Kvstore.get(7, &mut Vec::new(), out))
                 .starts_with("GET /kv-store/v1/kv/key:000000000007/ HTTP/1.1\r\n")
         );
-        let page = text(|out| Dialect::Kvstore.page(7, 100, &mut Vec::new(), out));
+        let page = text(|out| ServerDialect::Kvstore.page(7, 100, &mut Vec::new(), out));
         assert!(
             page.starts_with("GET /kv-store/v1/kv/?start=key:000000000007&limit=100 HTTP/1.1\r\n"),
             "{page}"
         );
         assert_eq!(
-            body(&text(|out| Dialect::Kvstore.put(7, b"abc", &mut Vec::new(), out)))["value"],
+            body(&text(|out| ServerDialect::Kvstore.put(7, b"abc", &mut Vec::new(), out)))["value"],
             "abc"
         );
         let batch = text(|out| {
-            Dialect::Kvstore.batch(&[1, 2], &values(), BatchResponse::Minimal, &mut Vec::new(), out)
+            ServerDialect::Kvstore.batch(
+                &[1, 2],
+                &values(),
+                BatchResponseMode::Minimal,
+                &mut Vec::new(),
+                out,
+            )
         });
         assert!(batch.contains("Prefer: return=minimal\r\n"), "{batch}");
         assert_eq!(body(&batch)["items"][1]["key"], "key:000000000002");
@@ -151,20 +157,26 @@ mod tests {
 
     #[test]
     fn etcd_requests_use_base64() {
-        let get = text(|out| Dialect::Etcd.get(7, &mut Vec::new(), out));
+        let get = text(|out| ServerDialect::Etcd.get(7, &mut Vec::new(), out));
         assert!(get.starts_with("POST /v3/kv/range HTTP/1.1\r\n"), "{get}");
         assert_eq!(body(&get)["key"], "a2V5OjAwMDAwMDAwMDAwNw==");
         assert_eq!(
-            body(&text(|out| Dialect::Etcd.put(7, b"abc", &mut Vec::new(), out)))["value"],
+            body(&text(|out| ServerDialect::Etcd.put(7, b"abc", &mut Vec::new(), out)))["value"],
             "YWJj"
         );
-        let page = text(|out| Dialect::Etcd.page(7, 100, &mut Vec::new(), out));
+        let page = text(|out| ServerDialect::Etcd.page(7, 100, &mut Vec::new(), out));
         assert_eq!(
             (&body(&page)["limit"], &body(&page)["range_end"]),
             (&100.into(), &"AA==".into())
         );
         let batch = text(|out| {
-            Dialect::Etcd.batch(&[1, 7], &values(), BatchResponse::Entries, &mut Vec::new(), out)
+            ServerDialect::Etcd.batch(
+                &[1, 7],
+                &values(),
+                BatchResponseMode::Entries,
+                &mut Vec::new(),
+                out,
+            )
         });
         assert_eq!(body(&batch)["success"][1]["request_put"]["key"], "a2V5OjAwMDAwMDAwMDAwNw==");
     }
@@ -172,13 +184,19 @@ mod tests {
     #[test]
     fn redis_requests_use_resp() {
         assert_eq!(
-            text(|out| Dialect::Redis.get(7, &mut Vec::new(), out)),
+            text(|out| ServerDialect::Redis.get(7, &mut Vec::new(), out)),
             "*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000007\r\n"
         );
-        let put = text(|out| Dialect::Redis.put(7, b"abc", &mut Vec::new(), out));
+        let put = text(|out| ServerDialect::Redis.put(7, b"abc", &mut Vec::new(), out));
         assert_eq!(put, "*3\r\n$3\r\nSET\r\n$16\r\nkey:000000000007\r\n$3\r\nabc\r\n");
         let batch = text(|out| {
-            Dialect::Redis.batch(&[1, 2], &values(), BatchResponse::Entries, &mut Vec::new(), out)
+            ServerDialect::Redis.batch(
+                &[1, 2],
+                &values(),
+                BatchResponseMode::Entries,
+                &mut Vec::new(),
+                out,
+            )
         });
         assert!(
             batch.starts_with("*5\r\n$4\r\nMSET\r\n$16\r\nkey:000000000001\r\n$7\r\n"),

@@ -5,14 +5,14 @@
 use std::{path::PathBuf, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use kvstore_testkit::{Postgres, PostgresOptions, Redis, SyncMode};
+use kvstore_testkit::{PostgresOptions, PostgresServer, RedisServer, SyncMode};
 use tokio::task::block_in_place;
 
 use super::super::{bench::StandardBench, servers};
 use crate::{
-    kvstore::{Kvstore, Setup},
+    baselines,
+    kvstore::{Kvstore, KvstoreConfig},
     load::pgbench::Pgbench,
-    peers,
     settings::is_in_memory,
     workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, VALUE_BYTES, key_count},
 };
@@ -23,29 +23,29 @@ const PLAIN_TABLE: &str = "CREATE TABLE plain (key text COLLATE \"C\" PRIMARY KE
     NOT NULL, version bigint NOT NULL, updated_at timestamptz NOT NULL)";
 
 /// The measured servers and their databases. They are stopped on drop.
-pub(super) struct Deployment {
+pub(super) struct BenchDeployment {
     /// The node without a cache.
-    pub(super) plain: Kvstore,
+    pub(super) uncached: Kvstore,
     pub(super) cached: Kvstore,
     /// The server for redis-benchmark, with all keys loaded.
-    pub(super) redis: peers::redis::Redis,
-    cache: Redis,
-    postgres: Postgres,
+    pub(super) redis: baselines::redis::RedisPeer,
+    cache: RedisServer,
+    postgres: PostgresServer,
     /// The name of pgbench's database.
     database: String,
     work_dir: PathBuf,
 }
 
-impl Deployment {
+impl BenchDeployment {
     pub(super) async fn start(bench: &StandardBench<'_>) -> Result<Self> {
         let postgres = block_in_place(start_postgres)?;
-        let cache = block_in_place(|| Redis::start(&[]))?;
+        let cache = block_in_place(|| RedisServer::start(&[]))?;
         let database = block_in_place(|| create_pgbench_database(&postgres))?;
-        let plain = node(bench, &postgres, None).await?;
+        let uncached = node(bench, &postgres, None).await?;
         let cached = node(bench, &postgres, Some(&cache)).await?;
-        let redis = peers::redis::Redis::start(bench.work_dir).await?;
+        let redis = baselines::redis::RedisPeer::start(bench.work_dir).await?;
         Ok(Self {
-            plain,
+            uncached,
             cached,
             redis,
             cache,
@@ -73,7 +73,7 @@ impl Deployment {
 
     /// Checks that the measured data is intact, and that the cache never returned a wrong entry.
     pub(super) async fn check(&self) -> Result<()> {
-        for server in [&self.plain, &self.cached] {
+        for server in [&self.uncached, &self.cached] {
             for number in [0, HOT_KEY, key_count() - 1] {
                 server.check_entry(number, VALUE_BYTES).await?;
             }
@@ -84,7 +84,7 @@ impl Deployment {
     }
 
     pub(super) async fn stop(self) -> Result<()> {
-        for server in [self.plain, self.cached] {
+        for server in [self.uncached, self.cached] {
             server.stop().await?;
         }
         self.redis.stop().await?;
@@ -92,7 +92,7 @@ impl Deployment {
     }
 }
 
-fn start_postgres() -> Result<Postgres> {
+fn start_postgres() -> Result<PostgresServer> {
     let directory = std::env::temp_dir();
     ensure!(
         !is_in_memory(&directory)?,
@@ -100,8 +100,11 @@ fn start_postgres() -> Result<Postgres> {
         directory.display()
     );
     let settings = vec![("max_connections".into(), CONNECTIONS_MAX.into())];
-    let postgres =
-        Postgres::start(PostgresOptions { sync_mode: SyncMode::On, settings, certificate: None })?;
+    let postgres = PostgresServer::start(PostgresOptions {
+        sync_mode: SyncMode::On,
+        settings,
+        certificate: None,
+    })?;
     for setting in ["fsync", "synchronous_commit", "full_page_writes"] {
         let value = postgres.sql("postgres", &format!("SHOW {setting}"))?;
         ensure!(value == "on", "PostgreSQL runs with {setting} = {value}");
@@ -112,21 +115,21 @@ fn start_postgres() -> Result<Postgres> {
 /// Starts a kvstore node with a dedicated database and loads the keys.
 async fn node(
     bench: &StandardBench<'_>,
-    postgres: &Postgres,
-    cache: Option<&Redis>,
+    postgres: &PostgresServer,
+    cache: Option<&RedisServer>,
 ) -> Result<Kvstore> {
     let url = block_in_place(|| postgres.create_database())?;
     let name = url.rsplit('/').next().unwrap_or_default().to_owned();
     let mut settings =
         vec![("KVSTORE_STORAGE", "postgres".to_owned()), ("KVSTORE_DATABASE_URL", url)];
     settings.extend(cache.map(|cache| ("REDIS_URL", cache.url())));
-    let server = servers::start_loaded(Setup { settings, ..bench.setup() }).await?;
+    let server = servers::start_loaded(KvstoreConfig { settings, ..bench.setup() }).await?;
     server.check_operations(key_count(), VALUE_BYTES, PAGE_ENTRIES, BATCH_ITEMS).await?;
     block_in_place(|| vacuum(postgres, &name, "kv"))?;
     Ok(server)
 }
 
-fn create_pgbench_database(postgres: &Postgres) -> Result<String> {
+fn create_pgbench_database(postgres: &PostgresServer) -> Result<String> {
     let url = postgres.create_database()?;
     let database =
         url.rsplit('/').next().context("the database URL has no database name")?.to_owned();
@@ -143,7 +146,7 @@ fn create_pgbench_database(postgres: &Postgres) -> Result<String> {
 }
 
 /// Vacuums a table, so that autovacuum does not run during a round.
-fn vacuum(postgres: &Postgres, database: &str, table: &str) -> Result<()> {
+fn vacuum(postgres: &PostgresServer, database: &str, table: &str) -> Result<()> {
     postgres.sql(database, &format!("VACUUM ANALYZE {table}")).map(drop)
 }
 

@@ -8,22 +8,22 @@ mod deployment;
 
 use anyhow::{Context, Result};
 
-use self::deployment::{Deployment, hits, metric};
-use super::{bench::StandardBench, closed_loops::plan};
+use self::deployment::{BenchDeployment, hits, metric};
+use super::{bench::StandardBench, closed_loops::workload_spec};
 use crate::{
     load::{
-        BatchResponse, KeyDistribution, Load, Operation, Pace,
+        BatchResponseMode, KeyDistribution, LoadOperation, LoadPacing, LoadSpec,
         redis_benchmark::{RedisBenchmark, RedisBenchmarkTest},
     },
     progress::progress,
-    report::{RateUnit, Report},
-    rounds::{Contender, Runner, contenders_for_servers, run_interleaved},
-    targets::{self, Target},
+    report::{BenchReport, RateUnit},
+    rounds::{Contender, LoadRunner, contenders_for_servers, run_interleaved},
+    targets::{self, PerformanceTarget},
     workload::{BATCH_ITEMS, HOT_KEY, PAGE_ENTRIES, key_count},
 };
 
 /// The targets that this group measures.
-pub(super) const TARGETS: &[Target] = &[
+pub(super) const TARGETS: &[PerformanceTarget] = &[
     targets::POSTGRES_GET,
     targets::POSTGRES_CACHED_GET,
     targets::POSTGRES_PUT,
@@ -76,8 +76,8 @@ const UPSERT: &str = upsert!("\\set n random(0, :keys - 1)\n");
 const UPSERT_HOT: &str = upsert!("\\set n :hot\n");
 
 /// Measures this group and compares the results with its targets.
-pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> Result<()> {
-    let deployment = Deployment::start(bench).await?;
+pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut BenchReport) -> Result<()> {
+    let deployment = BenchDeployment::start(bench).await?;
     let hits = measure_cached(bench, &deployment, report).await?;
     for mut contenders in contenders(&deployment) {
         run_interleaved(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
@@ -87,24 +87,24 @@ pub(super) async fn measure(bench: &StandardBench<'_>, report: &mut Report) -> R
     deployment.stop().await
 }
 
-fn pgbench(load: &str, deployment: &Deployment, script: &'static str) -> Contender {
-    Contender::new(PGBENCH, load, Runner::Pgbench(deployment.pgbench(script)))
+fn pgbench(load: &str, deployment: &BenchDeployment, script: &'static str) -> Contender {
+    Contender::new(PGBENCH, load, LoadRunner::Pgbench(deployment.pgbench(script)))
 }
 
 /// Measures GET with a warm cache and returns the hit rate as text for the report.
 async fn measure_cached(
     bench: &StandardBench<'_>,
-    deployment: &Deployment,
-    report: &mut Report,
+    deployment: &BenchDeployment,
+    report: &mut BenchReport,
 ) -> Result<String> {
     progress!("{CACHED}: warming up the cache");
     let working_set = key_count() / CACHED_ONE_IN;
-    let fill = plan(Operation::Get, KeyDistribution::Cycle(working_set));
-    let load = Load {
+    let fill = workload_spec(LoadOperation::Get, KeyDistribution::Cycle(working_set));
+    let load = LoadSpec {
         server: deployment.cached.load_target(),
         workload: fill,
         connections: CONNECTIONS,
-        pace: Pace::Closed,
+        pace: LoadPacing::Closed,
     };
     let (mut filled, mut tries) = (0.0, 0);
     while filled < working_set as f64 * HIT_RATE_MIN && tries < 20 {
@@ -112,11 +112,11 @@ async fn measure_cached(
         filled = metric(&deployment.cached, "kvstore_cache_fills_total").await?;
         tries += 1;
     }
-    let get = plan(Operation::Get, KeyDistribution::Uniform(working_set));
+    let get = workload_spec(LoadOperation::Get, KeyDistribution::Uniform(working_set));
     let mut contenders =
         contenders_for_servers(CACHED_GET, get, &[(CACHED, deployment.cached.load_target())]);
     let redis = RedisBenchmark::new(deployment.redis.load_target(), RedisBenchmarkTest::RandomGet);
-    contenders.push(Contender::new(REDIS_BENCHMARK, CACHED_GET, Runner::Redis(redis)));
+    contenders.push(Contender::new(REDIS_BENCHMARK, CACHED_GET, LoadRunner::Redis(redis)));
     let before = hits(&deployment.cached).await?;
     run_interleaved(&mut contenders, CONNECTIONS, bench.schedule, report).await?;
     let after = hits(&deployment.cached).await?;
@@ -132,42 +132,44 @@ async fn measure_cached(
 }
 
 /// Returns this group's workloads, each with the servers that run it.
-fn contenders(deployment: &Deployment) -> Vec<Vec<Contender>> {
-    let plain = (UNCACHED, deployment.plain.load_target());
+fn contenders(deployment: &BenchDeployment) -> Vec<Vec<Contender>> {
+    let plain = (UNCACHED, deployment.uncached.load_target());
     let both = [plain, (CACHED, deployment.cached.load_target())];
     let with = |mut contenders: Vec<Contender>, other: Contender| {
         contenders.push(other);
         contenders
     };
     let random = KeyDistribution::Uniform(key_count());
-    let page = plan(
-        Operation::Page { entries: PAGE_ENTRIES },
+    let page = workload_spec(
+        LoadOperation::Page { entries: PAGE_ENTRIES },
         KeyDistribution::Uniform(key_count() - PAGE_ENTRIES as u64),
     );
-    let batch =
-        plan(Operation::Batch { items: BATCH_ITEMS, response: BatchResponse::Entries }, random);
+    let batch = workload_spec(
+        LoadOperation::Batch { items: BATCH_ITEMS, response: BatchResponseMode::Entries },
+        random,
+    );
     let batches = Contender {
         peer: UNCACHED,
         load: BATCH.to_owned(),
         unit: ITEMS,
-        runner: Runner::BuiltIn(plain.1, batch),
+        runner: LoadRunner::BuiltIn(plain.1, batch),
     };
     let mix = |reads_percent| {
-        plan(Operation::Mix { reads_percent }, KeyDistribution::Zipfian(key_count()))
+        workload_spec(LoadOperation::Mix { reads_percent }, KeyDistribution::Zipfian(key_count()))
     };
     vec![
         with(
-            contenders_for_servers(GET, plan(Operation::Get, random), &[plain]),
+            contenders_for_servers(GET, workload_spec(LoadOperation::Get, random), &[plain]),
             pgbench(GET, deployment, SELECT),
         ),
         with(
-            contenders_for_servers(PUT, plan(Operation::Put, random), &both),
+            contenders_for_servers(PUT, workload_spec(LoadOperation::Put, random), &both),
             pgbench(PUT, deployment, UPSERT),
         ),
         with(
             contenders_for_servers(
                 HOT_PUT,
-                plan(Operation::Put, KeyDistribution::One(HOT_KEY)),
+                workload_spec(LoadOperation::Put, KeyDistribution::One(HOT_KEY)),
                 &[plain],
             ),
             pgbench(HOT_PUT, deployment, UPSERT_HOT),
@@ -179,7 +181,7 @@ fn contenders(deployment: &Deployment) -> Vec<Vec<Contender>> {
     ]
 }
 
-fn evaluate_targets(hits: &str, report: &mut Report) -> Result<()> {
+fn evaluate_targets(hits: &str, report: &mut BenchReport) -> Result<()> {
     let ratios = [
         (targets::POSTGRES_GET, GET, UNCACHED, PGBENCH),
         (targets::POSTGRES_CACHED_GET, CACHED_GET, CACHED, REDIS_BENCHMARK),

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use kvstore_conformance::START;
 use kvstore_embedded::open_memory;
 use kvstore_storage::{
-    Budget, Checkpoint, ManualClock, Reason, Reserved, Status, Store, StoreError,
+    Budget, Checkpoint, ManualClock, RejectionReason, ReservedRead, Store, StoreError, StoreStatus,
 };
 use kvstore_types::{
     Applied, Condition, Consistency, Entry, Header, Item, Key, Kind, Mutation, Outcome, Page,
@@ -125,11 +125,11 @@ impl StoreWithFault {
 
     /// Writes each item as a separate batch, but returns the outcome of a single batch.
     async fn write_separately(&self, batch: &WriteBatch) -> Result<Outcome, StoreError> {
-        let mut together: Option<Applied> = None;
+        let mut combined: Option<Applied> = None;
         for item in batch.items() {
             match self.inner.write(Arc::new(WriteBatch::one(item.clone(), None))).await? {
-                Outcome::Applied(result) => match &mut together {
-                    None => together = Some(result),
+                Outcome::Applied(result) => match &mut combined {
+                    None => combined = Some(result),
                     Some(all) => all.items.extend(result.items),
                 },
                 Outcome::Unchanged => {}
@@ -137,7 +137,7 @@ impl StoreWithFault {
             }
             self.yield_if_showing_partial_batches().await;
         }
-        Ok(together.map_or(Outcome::Unchanged, Outcome::Applied))
+        Ok(combined.map_or(Outcome::Unchanged, Outcome::Applied))
     }
 
     async fn yield_if_showing_partial_batches(&self) {
@@ -285,14 +285,14 @@ impl Store for StoreWithFault {
         &self,
         keys: &[Key],
         consistency: Consistency,
-    ) -> Result<Reserved<Vec<Option<Entry>>>, StoreError> {
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         if self.has(StoreFault::ReadsManyOneByOne) {
             let mut found = Vec::new();
             for key in keys {
                 found.push(self.inner.read(key, Projection::Full, consistency).await?);
                 self.yield_to_writers().await;
             }
-            return Ok(Reserved {
+            return Ok(ReservedRead {
                 value: found,
                 reservation: Budget::default().empty_reservation(),
             });
@@ -301,21 +301,21 @@ impl Store for StoreWithFault {
         if self.has(StoreFault::SortsMultiKeyReads) {
             keys.sort();
         }
-        let Reserved { value: found, reservation: share } =
+        let ReservedRead { value: found, reservation: inner_reservation } =
             self.inner.read_many(&keys, consistency).await?;
         let value = found
             .into_iter()
             .map(|entry| entry.map(|entry| self.fault.distort_entry(entry, Projection::Full)))
             .collect();
-        Ok(Reserved { value, reservation: share })
+        Ok(ReservedRead { value, reservation: inner_reservation })
     }
 
     async fn read_range(
         &self,
         scan: &RangeQuery,
         consistency: Consistency,
-    ) -> Result<Reserved<Page>, StoreError> {
-        let Reserved { value: mut page, reservation: share } =
+    ) -> Result<ReservedRead<Page>, StoreError> {
+        let ReservedRead { value: mut page, reservation: inner_reservation } =
             self.inner.read_range(scan, consistency).await?;
         if self.has(StoreFault::JoinsPages)
             && let Some(next) = page.next.take()
@@ -341,7 +341,10 @@ impl Store for StoreWithFault {
             .into_iter()
             .map(|entry| self.fault.distort_entry(entry, scan.projection))
             .collect();
-        Ok(Reserved { value: self.fault.distort_page(page, scan), reservation: share })
+        Ok(ReservedRead {
+            value: self.fault.distort_page(page, scan),
+            reservation: inner_reservation,
+        })
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
@@ -353,7 +356,7 @@ impl Store for StoreWithFault {
         }
         let outcome = match self.write_distorted(&batch).await {
             Err(error) if self.has(StoreFault::ReportsRejectionsAsUnknown) => {
-                return Err(Reason::StoreFailed.outcome_unknown(error));
+                return Err(RejectionReason::StoreFailed.outcome_unknown(error));
             }
             outcome => outcome?,
         };
@@ -387,11 +390,11 @@ impl Store for StoreWithFault {
         self.inner.applied_revision()
     }
 
-    fn capabilities(&self) -> kvstore_storage::Capabilities {
+    fn capabilities(&self) -> kvstore_storage::StoreCapabilities {
         self.inner.capabilities()
     }
 
-    fn status(&self) -> Status {
+    fn status(&self) -> StoreStatus {
         self.inner.status()
     }
 

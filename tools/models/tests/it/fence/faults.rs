@@ -1,21 +1,21 @@
 //! Models failures of Redis and of the database server.
 
 use super::{
-    model::{Action, FenceModel, Flaw},
-    state::{Fence, FenceRow, NODES, ReadState, RedisData, State, WriteState},
+    model::{FenceAction, FenceFlaw, FenceModel},
+    state::{FenceModelState, FenceRow, ModelFence, ModelWriteState, NODES, ReadState, RedisData},
 };
 
 impl FenceModel {
     /// Fails over to a standby that has only the initial state. A failover takes longer than a
     /// lease, so all leases expire.
-    pub(super) fn fail_over(&self, state: &mut State) -> Option<()> {
+    pub(super) fn fail_over(&self, state: &mut FenceModelState) -> Option<()> {
         if state.fence.server > 0 {
             return None;
         }
-        let initial = State::initial(0, 0);
+        let initial = FenceModelState::initial(0, 0);
         state.faults_left -= 1;
         (state.value, state.fence, state.rows) =
-            (initial.value, Fence { server: 1, ..initial.fence }, [FenceRow::Missing; NODES]);
+            (initial.value, ModelFence { server: 1, ..initial.fence }, [FenceRow::Missing; NODES]);
         for node in &mut state.nodes {
             node.has_lease = false;
             if let ReadState::LookupSent { min_value, .. }
@@ -24,13 +24,13 @@ impl FenceModel {
                 *min_value = 0;
             }
         }
-        if self.flaw != Flaw::TrustsProtectionFromPreviousServer {
+        if self.flaw != FenceFlaw::TrustsProtectionFromPreviousServer {
             // The new server rejects writes that were in flight.
             for write in &mut state.writes {
                 if let Some((_, protected_by)) = write.in_flight() {
-                    *write = WriteState::Acknowledged { marker_instance: protected_by };
-                } else if matches!(write, WriteState::Unprotected { .. }) {
-                    *write = WriteState::Finished;
+                    *write = ModelWriteState::Acknowledged { marker_instance: protected_by };
+                } else if matches!(write, ModelWriteState::Unprotected { .. }) {
+                    *write = ModelWriteState::Finished;
                 }
             }
         }
@@ -39,18 +39,18 @@ impl FenceModel {
 }
 
 /// Applies a failure of Redis or of the connection to it.
-pub(super) fn break_redis(state: &mut State, action: Action) -> Option<()> {
+pub(super) fn break_redis(state: &mut FenceModelState, action: FenceAction) -> Option<()> {
     match action {
-        Action::Flush => {
+        FenceAction::Flush => {
             state.faults_left -= 1;
             state.redis[0].data = RedisData::default();
         }
-        Action::Restart => {
+        FenceAction::Restart => {
             state.faults_left -= 1;
             state.redis[0].incarnation += 1;
             state.redis[0].data = state.saved_data.unwrap_or_default();
         }
-        Action::SwitchRedis(node) => {
+        FenceAction::SwitchRedis(node) => {
             state.faults_left -= 1;
             if state.redis[1].instances_created == 0 {
                 state.redis[1].data = state.saved_data.unwrap_or_default();

@@ -1,21 +1,25 @@
 //! The steps that maintain the fence and the connections to Redis.
 
 use super::{
-    model::{Action, FenceModel, Flaw},
-    state::{Agreement, FenceRow, Instance, State},
+    model::{FenceAction, FenceFlaw, FenceModel},
+    state::{FenceModelState, FenceRow, ModelAgreement, RedisInstanceId},
 };
 
 impl FenceModel {
     /// Applies the steps of the fence keeper and the passage of time, such as lease and token
     /// expiration.
-    pub(super) fn maintain_fence(&self, state: &mut State, action: Action) -> Option<()> {
+    pub(super) fn maintain_fence(
+        &self,
+        state: &mut FenceModelState,
+        action: FenceAction,
+    ) -> Option<()> {
         match action {
-            Action::ReadFence(index) => self.observe_fence(state, index),
-            Action::LeaseExpires(index) => state.nodes[index].has_lease = false,
-            Action::Agree(index) => {
+            FenceAction::ReadFence(index) => self.observe_fence(state, index),
+            FenceAction::LeaseExpires(index) => state.nodes[index].has_lease = false,
+            FenceAction::Agree(index) => {
                 let node = &state.nodes[index];
                 let instance = node.connection.filter(|_| !node.observed.open && node.joined)?;
-                let agreement = Agreement { epoch: node.observed.epoch, instance };
+                let agreement = ModelAgreement { epoch: node.observed.epoch, instance };
                 let mut own_writes = state
                     .writes
                     .iter()
@@ -24,21 +28,21 @@ impl FenceModel {
                 let all_protected =
                     own_writes.all(|(_, protected_by)| protected_by == Some(instance));
                 if node.agreed == Some(agreement)
-                    || !(all_protected || self.flaw == Flaw::AgreesDespiteUnprotectedWrites)
+                    || !(all_protected || self.flaw == FenceFlaw::AgreesDespiteUnprotectedWrites)
                 {
                     return None;
                 }
                 // The node must not agree twice in one epoch, because it has set markers in the
                 // instance that it agreed to first.
                 if node.agreed.is_some_and(|agreed| agreed.epoch >= agreement.epoch)
-                    && self.flaw != Flaw::AgreesTwiceInOneEpoch
+                    && self.flaw != FenceFlaw::AgreesTwiceInOneEpoch
                 {
                     return None;
                 }
                 state.nodes[index].closed_epoch = None;
                 state.nodes[index].agreed = Some(agreement);
             }
-            Action::SendAgreement(index) => {
+            FenceAction::SendAgreement(index) => {
                 let node = &state.nodes[index];
                 // The first heartbeat to a new server may still carry the previous agreement. The
                 // next heartbeat withdraws it.
@@ -50,11 +54,12 @@ impl FenceModel {
                 }
                 state.nodes[index].joined |= agreed.is_none() || !is_new_server;
             }
-            Action::OpenFence(index) => {
+            FenceAction::OpenFence(index) => {
                 let agreement = state.nodes[index].agreed?;
                 let agrees =
                     |row: &FenceRow| [FenceRow::Missing, FenceRow::Agreed(agreement)].contains(row);
-                let all = state.rows.iter().all(agrees) || self.flaw == Flaw::OpensWithoutAgreement;
+                let all =
+                    state.rows.iter().all(agrees) || self.flaw == FenceFlaw::OpensWithoutAgreement;
                 if state.fence.open || state.fence.epoch != agreement.epoch || !all {
                     return None;
                 }
@@ -63,7 +68,7 @@ impl FenceModel {
                 state.fence.instance = agreement.instance;
                 self.observe_fence(state, index);
             }
-            Action::CloseForNewInstance(index) => {
+            FenceAction::CloseForNewInstance(index) => {
                 let node = &state.nodes[index];
                 let connection = node.connection?;
                 let fence_names_other_instance =
@@ -78,13 +83,13 @@ impl FenceModel {
                 }
                 self.close(state, index);
             }
-            Action::Connect(index) => {
+            FenceAction::Connect(index) => {
                 if state.nodes[index].connection.is_some() || !state.nodes[index].has_redis {
                     return None;
                 }
                 state.nodes[index].connection = Some(connect(state, index));
             }
-            Action::TokenExpires => {
+            FenceAction::TokenExpires => {
                 state.redis.iter_mut().for_each(|redis| redis.data.token = None)
             }
             _ => return None,
@@ -92,11 +97,11 @@ impl FenceModel {
         Some(())
     }
 
-    fn observe_fence(&self, state: &mut State, index: usize) {
+    fn observe_fence(&self, state: &mut FenceModelState, index: usize) {
         let node = &mut state.nodes[index];
         if node.observed.server != state.fence.server {
             node.joined = false;
-            if self.flaw != Flaw::KeepsStateFromPreviousServer {
+            if self.flaw != FenceFlaw::KeepsStateFromPreviousServer {
                 (node.closed_epoch, node.agreed) = (None, None);
             }
         }
@@ -104,7 +109,7 @@ impl FenceModel {
         node.has_lease = true;
     }
 
-    pub(super) fn close(&self, state: &mut State, index: usize) {
+    pub(super) fn close(&self, state: &mut FenceModelState, index: usize) {
         state.fence.epoch += 1;
         state.fence.open = false;
         state.rows[index] = FenceRow::Waiting;
@@ -116,7 +121,7 @@ impl FenceModel {
     }
 }
 
-fn connect(state: &mut State, index: usize) -> Instance {
+fn connect(state: &mut FenceModelState, index: usize) -> RedisInstanceId {
     let redis = &mut state.redis[usize::from(state.nodes[index].redis_index)];
     match redis.data.instance {
         Some(instance) if instance.0 == redis.incarnation => instance,

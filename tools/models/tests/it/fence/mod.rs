@@ -16,52 +16,73 @@ mod writes;
 
 use stateright::Checker as _;
 
-use self::model::{FenceModel, Flaw, InitialState, Standby};
+use self::model::{FenceFlaw, FenceInitialState, FenceModel, Standby};
 use crate::{check, print_report};
 
 /// Each flaw, with the initial state, the standby and the bounds (writes, reads, faults) that
 /// expose it.
-const FLAWS: &[(Flaw, InitialState, Standby, usize, u8, u8)] = &[
-    (Flaw::FillsWithoutToken, InitialState::OpenOrClosed, Standby::None, 1, 2, 0),
-    (Flaw::SkipsInvalidationMarker, InitialState::OpenOrClosed, Standby::None, 1, 2, 0),
-    (Flaw::SkipsLeaseWait, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::TrustsExpiredLease, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::UsesEpochAtFillTime, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::SkipsInstanceCheck, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::OpensWithoutAgreement, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::AgreesDespiteUnprotectedWrites, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::AgreesTwiceInOneEpoch, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::SkipsLeaseWaitOnNewInstance, InitialState::OpenOrClosed, Standby::None, 1, 2, 1),
-    (Flaw::TrustsEntriesFromPreviousServer, InitialState::OpenOrClosed, Standby::Lagging, 1, 2, 1),
+const FLAWS: &[(FenceFlaw, FenceInitialState, Standby, usize, u8, u8)] = &[
+    (FenceFlaw::FillsWithoutToken, FenceInitialState::OpenOrClosed, Standby::None, 1, 2, 0),
+    (FenceFlaw::SkipsInvalidationMarker, FenceInitialState::OpenOrClosed, Standby::None, 1, 2, 0),
+    (FenceFlaw::SkipsLeaseWait, FenceInitialState::OpenOrClosed, Standby::None, 1, 2, 1),
+    (FenceFlaw::TrustsExpiredLease, FenceInitialState::OpenOrClosed, Standby::None, 1, 2, 1),
+    (FenceFlaw::UsesEpochAtFillTime, FenceInitialState::OpenOrClosed, Standby::None, 1, 2, 1),
+    (FenceFlaw::SkipsInstanceCheck, FenceInitialState::OpenOrClosed, Standby::None, 1, 2, 1),
+    (FenceFlaw::OpensWithoutAgreement, FenceInitialState::OpenOrClosed, Standby::None, 1, 2, 1),
     (
-        Flaw::KeepsStateFromPreviousServer,
-        InitialState::WithNonCachingNode,
+        FenceFlaw::AgreesDespiteUnprotectedWrites,
+        FenceInitialState::OpenOrClosed,
+        Standby::None,
+        1,
+        2,
+        1,
+    ),
+    (FenceFlaw::AgreesTwiceInOneEpoch, FenceInitialState::OpenOrClosed, Standby::None, 1, 2, 1),
+    (
+        FenceFlaw::SkipsLeaseWaitOnNewInstance,
+        FenceInitialState::OpenOrClosed,
+        Standby::None,
+        1,
+        2,
+        1,
+    ),
+    (
+        FenceFlaw::TrustsEntriesFromPreviousServer,
+        FenceInitialState::OpenOrClosed,
         Standby::Lagging,
         1,
         2,
         1,
     ),
     (
-        Flaw::TrustsProtectionFromPreviousServer,
-        InitialState::WithNonCachingNode,
+        FenceFlaw::KeepsStateFromPreviousServer,
+        FenceInitialState::WithNonCachingNode,
         Standby::Lagging,
         1,
         2,
         1,
     ),
-    (Flaw::BypassesFence, InitialState::WithNonCachingNode, Standby::None, 1, 2, 0),
-    (Flaw::WritesBeforeJoining, InitialState::Open, Standby::Lagging, 1, 2, 2),
+    (
+        FenceFlaw::TrustsProtectionFromPreviousServer,
+        FenceInitialState::WithNonCachingNode,
+        Standby::Lagging,
+        1,
+        2,
+        1,
+    ),
+    (FenceFlaw::BypassesFence, FenceInitialState::WithNonCachingNode, Standby::None, 1, 2, 0),
+    (FenceFlaw::WritesBeforeJoining, FenceInitialState::Open, Standby::Lagging, 1, 2, 2),
 ];
 
 fn assert_no_stale_read(
-    initial_state: InitialState,
+    initial_state: FenceInitialState,
     standby: Standby,
     writes: usize,
     reads: u8,
     faults: u8,
 ) {
     let (checker, report) =
-        check(FenceModel { flaw: Flaw::None, initial_state, standby, writes, reads, faults });
+        check(FenceModel { flaw: FenceFlaw::None, initial_state, standby, writes, reads, faults });
     print_report(&report);
     assert!(checker.is_done(), "the checker did not explore all states");
     checker.assert_properties();
@@ -69,23 +90,23 @@ fn assert_no_stale_read(
 
 #[test]
 fn no_interleaving_of_two_nodes_causes_a_stale_read() {
-    assert_no_stale_read(InitialState::OpenOrClosed, Standby::None, 1, 2, 1);
+    assert_no_stale_read(FenceInitialState::OpenOrClosed, Standby::None, 1, 2, 1);
 }
 
 #[test]
 fn failover_never_exposes_stale_or_lost_values() {
-    assert_no_stale_read(InitialState::OpenOrClosed, Standby::Lagging, 1, 2, 1);
-    assert_no_stale_read(InitialState::WithNonCachingNode, Standby::Lagging, 2, 2, 1);
+    assert_no_stale_read(FenceInitialState::OpenOrClosed, Standby::Lagging, 1, 2, 1);
+    assert_no_stale_read(FenceInitialState::WithNonCachingNode, Standby::Lagging, 2, 2, 1);
 }
 
 #[test]
 #[ignore = "takes minutes and gigabytes of memory; run it with `make models`"]
 fn no_stale_read_within_wider_bounds() {
-    assert_no_stale_read(InitialState::OpenOrClosed, Standby::None, 2, 2, 1);
-    assert_no_stale_read(InitialState::OpenOrClosed, Standby::None, 1, 2, 2);
-    assert_no_stale_read(InitialState::Open, Standby::None, 1, 3, 2);
-    assert_no_stale_read(InitialState::Open, Standby::None, 2, 2, 2);
-    assert_no_stale_read(InitialState::OpenOrClosed, Standby::Lagging, 1, 2, 2);
+    assert_no_stale_read(FenceInitialState::OpenOrClosed, Standby::None, 2, 2, 1);
+    assert_no_stale_read(FenceInitialState::OpenOrClosed, Standby::None, 1, 2, 2);
+    assert_no_stale_read(FenceInitialState::Open, Standby::None, 1, 3, 2);
+    assert_no_stale_read(FenceInitialState::Open, Standby::None, 2, 2, 2);
+    assert_no_stale_read(FenceInitialState::OpenOrClosed, Standby::Lagging, 1, 2, 2);
 }
 
 #[test]

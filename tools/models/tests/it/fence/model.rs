@@ -1,10 +1,10 @@
 //! The parameters of the model and the actions that it can take.
 
-use super::state::{Instance, RedisData, State};
+use super::state::{FenceModelState, RedisData, RedisInstanceId};
 
 /// The safeguard that is deliberately omitted from the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Flaw {
+pub(super) enum FenceFlaw {
     None,
     FillsWithoutToken,
     SkipsInvalidationMarker,
@@ -33,7 +33,7 @@ pub(super) enum Standby {
 
 /// The initial state of the model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum InitialState {
+pub(super) enum FenceInitialState {
     /// The fence is open and both nodes are running.
     Open,
     /// The fence is either open or has just been closed.
@@ -45,8 +45,8 @@ pub(super) enum InitialState {
 /// The model, with its bounds and an optional deliberate flaw.
 #[derive(Debug, Clone)]
 pub(super) struct FenceModel {
-    pub(super) flaw: Flaw,
-    pub(super) initial_state: InitialState,
+    pub(super) flaw: FenceFlaw,
+    pub(super) initial_state: FenceInitialState,
     pub(super) standby: Standby,
     pub(super) writes: usize,
     pub(super) reads: u8,
@@ -54,7 +54,7 @@ pub(super) struct FenceModel {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum FenceAction {
     // Fence operations in the backing store.
     ReadFence(usize),
     LeaseExpires(usize),
@@ -74,7 +74,7 @@ pub(super) enum Action {
     TimeOut(usize),
     Commit(usize),
     RemoveMarker(usize),
-    ResetMarker(usize),
+    SetMarkerAgain(usize),
     // The steps of a read.
     SendLookup(usize),
     ExecuteLookup(usize),
@@ -96,11 +96,11 @@ impl FenceModel {
     /// instance has changed.
     pub(super) fn script_target<'a>(
         &self,
-        state: &'a mut State,
-        connection: Instance,
+        state: &'a mut FenceModelState,
+        connection: RedisInstanceId,
     ) -> Option<&'a mut RedisData> {
         state.data(connection).filter(|data| {
-            data.instance == Some(connection) || self.flaw == Flaw::SkipsInstanceCheck
+            data.instance == Some(connection) || self.flaw == FenceFlaw::SkipsInstanceCheck
         })
     }
 }

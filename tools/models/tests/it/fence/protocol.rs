@@ -5,8 +5,8 @@ use stateright::{Model, Property};
 
 use super::{
     faults::break_redis,
-    model::{Action, FenceModel, Flaw, InitialState, Standby},
-    state::{NODES, ReadState, State, WRITES},
+    model::{FenceAction, FenceFlaw, FenceInitialState, FenceModel, Standby},
+    state::{FenceModelState, NODES, ReadState, WRITES},
 };
 
 /// Bounds the search in flawed models, because some flaws close and reopen the fence forever. The
@@ -14,23 +14,23 @@ use super::{
 const FLAWED_EPOCHS_MAX: u8 = 6;
 
 impl Model for FenceModel {
-    type State = State;
-    type Action = Action;
+    type State = FenceModelState;
+    type Action = FenceAction;
 
-    fn init_states(&self) -> Vec<State> {
-        let open = State::initial(self.reads, self.faults);
+    fn init_states(&self) -> Vec<FenceModelState> {
+        let open = FenceModelState::initial(self.reads, self.faults);
         match self.initial_state {
-            InitialState::Open => vec![open],
-            InitialState::OpenOrClosed => vec![open.with_closed_fence(), open],
-            InitialState::WithNonCachingNode => {
+            FenceInitialState::Open => vec![open],
+            FenceInitialState::OpenOrClosed => vec![open.with_closed_fence(), open],
+            FenceInitialState::WithNonCachingNode => {
                 let open = open.with_non_caching_node();
                 vec![open.with_closed_fence(), open]
             }
         }
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        use Action::*;
+    fn actions(&self, state: &FenceModelState, actions: &mut Vec<FenceAction>) {
+        use FenceAction::*;
         // If no reads remain and none is waiting for a cache reply, no later state can contain a
         // stale read.
         let awaits_reply = |read: ReadState| {
@@ -70,7 +70,7 @@ impl Model for FenceModel {
                     FinishLeaseWait,
                     Commit,
                     RemoveMarker,
-                    ResetMarker,
+                    SetMarkerAgain,
                 ]
                 .map(|action| action(write)),
             );
@@ -85,55 +85,61 @@ impl Model for FenceModel {
         actions.push(TokenExpires);
     }
 
-    fn next_state(&self, last: &State, action: Action) -> Option<State> {
+    fn next_state(&self, last: &FenceModelState, action: FenceAction) -> Option<FenceModelState> {
         let mut state = *last;
         let applied = match action {
-            Action::BeginWrite(..)
-            | Action::SetMarker(_)
-            | Action::MarkerFails(_)
-            | Action::CloseFence(_)
-            | Action::FinishLeaseWait(_)
-            | Action::TimeOut(_)
-            | Action::Commit(_)
-            | Action::RemoveMarker(_)
-            | Action::ResetMarker(_)
-            | Action::LoseMarkerReply(_) => self.write(&mut state, action),
-            Action::SendLookup(node)
-            | Action::ExecuteLookup(node)
-            | Action::ReceiveReply(node)
-            | Action::AcquireToken(node) => self.read(&mut state, action, node),
-            Action::Fetch(node) | Action::Fill(node) => self.fill(&mut state, action, node),
-            Action::Flush | Action::Restart | Action::SwitchRedis(_) => {
+            FenceAction::BeginWrite(..)
+            | FenceAction::SetMarker(_)
+            | FenceAction::MarkerFails(_)
+            | FenceAction::CloseFence(_)
+            | FenceAction::FinishLeaseWait(_)
+            | FenceAction::TimeOut(_)
+            | FenceAction::Commit(_)
+            | FenceAction::RemoveMarker(_)
+            | FenceAction::SetMarkerAgain(_)
+            | FenceAction::LoseMarkerReply(_) => self.write(&mut state, action),
+            FenceAction::SendLookup(node)
+            | FenceAction::ExecuteLookup(node)
+            | FenceAction::ReceiveReply(node)
+            | FenceAction::AcquireToken(node) => self.read(&mut state, action, node),
+            FenceAction::Fetch(node) | FenceAction::Fill(node) => {
+                self.fill(&mut state, action, node)
+            }
+            FenceAction::Flush | FenceAction::Restart | FenceAction::SwitchRedis(_) => {
                 break_redis(&mut state, action)
             }
-            Action::Failover => self.fail_over(&mut state),
+            FenceAction::Failover => self.fail_over(&mut state),
             _ => self.maintain_fence(&mut state, action),
         };
         // Ignore actions that do not change the state.
         (applied.is_some() && state != *last).then(|| state.canonicalize())
     }
 
-    fn within_boundary(&self, state: &State) -> bool {
-        self.flaw == Flaw::None || state.fence.epoch <= FLAWED_EPOCHS_MAX
+    fn within_boundary(&self, state: &FenceModelState) -> bool {
+        self.flaw == FenceFlaw::None || state.fence.epoch <= FLAWED_EPOCHS_MAX
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("no read is stale", |_, state: &State| !state.stale),
-            Property::sometimes("the cache serves hits again after a fault", |_, state: &State| {
-                let payload = Some((state.fence.era(), state.value));
-                let is_cached = state.redis.iter().any(|redis| {
-                    redis.data.instance == Some(state.fence.instance)
-                        && redis.data.payload == payload
-                });
-                let serves_hits = state.fence.open
-                    && state.fence.epoch > 2
-                    && is_cached
-                    && state.value > 0
-                    && state.faults_left == 0;
-                // The cache never serves hits while a node without Redis is running.
-                serves_hits || state.nodes.iter().any(|node| !node.has_redis)
-            }),
+            Property::always("no read is stale", |_, state: &FenceModelState| !state.stale),
+            Property::sometimes(
+                "the cache serves hits again after a fault",
+                |_, state: &FenceModelState| {
+                    let payload = Some((state.fence.era(), state.value));
+                    let is_cached = state.redis.iter().any(|redis| {
+                        redis.data.instance == Some(state.fence.instance)
+                            && redis.data.payload == payload
+                    });
+                    let serves_hits = state.fence.open
+                        && state.fence.epoch > 2
+                        && is_cached
+                        && state.value > 0
+                        && state.faults_left == 0;
+                    // The cache never serves hits while a node without Redis is running, so the
+                    // property counts as satisfied in that case.
+                    serves_hits || state.nodes.iter().any(|node| !node.has_redis)
+                },
+            ),
         ]
     }
 }

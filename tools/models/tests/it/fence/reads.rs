@@ -1,26 +1,31 @@
 //! The steps of a read, including the fill after a cache miss.
 
 use super::{
-    model::{Action, FenceModel, Flaw},
-    state::{Era, Instance, ReadState, RedisData, State},
+    model::{FenceAction, FenceFlaw, FenceModel},
+    state::{FenceModelState, ReadState, RedisData, RedisInstanceId, ServerEpoch},
 };
 
 impl FenceModel {
-    pub(super) fn read(&self, state: &mut State, action: Action, index: usize) -> Option<()> {
+    pub(super) fn read(
+        &self,
+        state: &mut FenceModelState,
+        action: FenceAction,
+        index: usize,
+    ) -> Option<()> {
         let node = &state.nodes[index];
-        let leased = node.has_lease || self.flaw == Flaw::TrustsExpiredLease;
-        let valid_era = |connection: Instance| {
+        let leased = node.has_lease || self.flaw == FenceFlaw::TrustsExpiredLease;
+        let valid_era = |connection: RedisInstanceId| {
             (leased && node.observed.open && node.observed.instance == connection)
                 .then_some(node.observed.era())
         };
         let next = match (action, node.read) {
-            (Action::SendLookup(_), ReadState::None) if state.reads_left > 0 => {
+            (FenceAction::SendLookup(_), ReadState::None) if state.reads_left > 0 => {
                 let connection = node.connection?;
                 valid_era(connection)?;
                 state.reads_left -= 1;
                 ReadState::LookupSent { min_value: state.value, connection }
             }
-            (Action::ExecuteLookup(_), ReadState::LookupSent { min_value, connection }) => {
+            (FenceAction::ExecuteLookup(_), ReadState::LookupSent { min_value, connection }) => {
                 match state.data(connection) {
                     Some(data) => {
                         ReadState::ReplySent { min_value, connection, payload: data.payload }
@@ -31,7 +36,10 @@ impl FenceModel {
                     }
                 }
             }
-            (Action::ReceiveReply(_), ReadState::ReplySent { min_value, connection, payload }) => {
+            (
+                FenceAction::ReceiveReply(_),
+                ReadState::ReplySent { min_value, connection, payload },
+            ) => {
                 match payload {
                     Some((era, value))
                         if valid_era(connection)
@@ -45,10 +53,10 @@ impl FenceModel {
                     _ => ReadState::Missed { connection, era: node.observed.era() },
                 }
             }
-            (Action::AcquireToken(_), ReadState::Missed { connection, era }) => {
+            (FenceAction::AcquireToken(_), ReadState::Missed { connection, era }) => {
                 let free = |data: &RedisData| {
                     (data.token.is_none() && data.markers == 0)
-                        || self.flaw == Flaw::FillsWithoutToken
+                        || self.flaw == FenceFlaw::FillsWithoutToken
                 };
                 match self.script_target(state, connection) {
                     Some(data) if free(data) => {
@@ -64,18 +72,23 @@ impl FenceModel {
         Some(())
     }
 
-    pub(super) fn fill(&self, state: &mut State, action: Action, index: usize) -> Option<()> {
+    pub(super) fn fill(
+        &self,
+        state: &mut FenceModelState,
+        action: FenceAction,
+        index: usize,
+    ) -> Option<()> {
         let next = match (action, state.nodes[index].read) {
-            (Action::Fetch(_), ReadState::Fetching { connection, era }) => {
+            (FenceAction::Fetch(_), ReadState::Fetching { connection, era }) => {
                 ReadState::Filling { connection, era, value: state.value }
             }
-            (Action::Fill(_), ReadState::Filling { connection, era, value }) => {
-                let era = if self.flaw == Flaw::UsesEpochAtFillTime {
+            (FenceAction::Fill(_), ReadState::Filling { connection, era, value }) => {
+                let era = if self.flaw == FenceFlaw::UsesEpochAtFillTime {
                     state.nodes[index].observed.era()
                 } else {
                     era
                 };
-                let flawed = self.flaw == Flaw::FillsWithoutToken;
+                let flawed = self.flaw == FenceFlaw::FillsWithoutToken;
                 let may_fill = |data: &RedisData| {
                     (data.token == Some(index as u8) && data.markers == 0) || flawed
                 };
@@ -98,9 +111,9 @@ impl FenceModel {
     }
 
     /// Returns whether an entry that was cached in one era is valid in the other.
-    fn is_same_era(&self, current: Era, other: Era) -> bool {
+    fn is_same_era(&self, current: ServerEpoch, other: ServerEpoch) -> bool {
         current.epoch == other.epoch
             && (current.server == other.server
-                || self.flaw == Flaw::TrustsEntriesFromPreviousServer)
+                || self.flaw == FenceFlaw::TrustsEntriesFromPreviousServer)
     }
 }

@@ -12,13 +12,13 @@ pub(super) const SECOND_REDIS_INCARNATION: u8 = 100;
 
 /// Identifies a Redis instance by its incarnation, which changes whenever the Redis process
 /// restarts, and by an identifier that Redis stores with its data and loses when the data is lost.
-pub(super) type Instance = (u8, u8);
+pub(super) type RedisInstanceId = (u8, u8);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct State {
+pub(super) struct FenceModelState {
     // The backing store.
     pub(super) value: u8,
-    pub(super) fence: Fence,
+    pub(super) fence: ModelFence,
     pub(super) rows: [FenceRow; NODES],
     /// Two Redis processes. The second is the target of a Redis failover, during which the nodes
     /// may be split between the two.
@@ -26,8 +26,8 @@ pub(super) struct State {
     /// A past snapshot of Redis's data. Redis restarts from it, and the second process starts from
     /// it.
     pub(super) saved_data: Option<RedisData>,
-    pub(super) nodes: [CacheNode; NODES],
-    pub(super) writes: [WriteState; WRITES],
+    pub(super) nodes: [ModelCacheNode; NODES],
+    pub(super) writes: [ModelWriteState; WRITES],
     pub(super) reads_left: u8,
     pub(super) faults_left: u8,
     /// Whether a read returned a value older than its `min_value`.
@@ -36,7 +36,7 @@ pub(super) struct State {
 
 /// An epoch within one incarnation of the database server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Era {
+pub(super) struct ServerEpoch {
     pub(super) server: u8,
     pub(super) epoch: u8,
 }
@@ -47,21 +47,21 @@ pub(super) enum FenceRow {
     /// The row had not been replicated to the standby when it took over.
     Missing,
     Waiting,
-    Agreed(Agreement),
+    Agreed(ModelAgreement),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Fence {
+pub(super) struct ModelFence {
     pub(super) server: u8,
     pub(super) epoch: u8,
     pub(super) open: bool,
-    pub(super) instance: Instance,
+    pub(super) instance: RedisInstanceId,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Agreement {
+pub(super) struct ModelAgreement {
     pub(super) epoch: u8,
-    pub(super) instance: Instance,
+    pub(super) instance: RedisInstanceId,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -74,9 +74,9 @@ pub(super) struct RedisProcess {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct RedisData {
-    pub(super) instance: Option<Instance>,
+    pub(super) instance: Option<RedisInstanceId>,
     /// The cached value and the era in which its fill started.
-    pub(super) payload: Option<(Era, u8)>,
+    pub(super) payload: Option<(ServerEpoch, u8)>,
     /// The node that holds the fill token.
     pub(super) token: Option<u8>,
     /// One bit for each write whose invalidation marker is set.
@@ -84,19 +84,19 @@ pub(super) struct RedisData {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct CacheNode {
+pub(super) struct ModelCacheNode {
     /// The fence as this node last observed it.
-    pub(super) observed: Fence,
+    pub(super) observed: ModelFence,
     /// Whether the lease on that observation is still valid, which is required for cache hits.
     pub(super) has_lease: bool,
-    pub(super) connection: Option<Instance>,
+    pub(super) connection: Option<RedisInstanceId>,
     pub(super) has_redis: bool,
     /// The index of the Redis process that this node reaches when it connects.
     pub(super) redis_index: u8,
     /// The epoch in which this node knew the fence to be closed, unless it has since agreed to
     /// reopen it.
     pub(super) closed_epoch: Option<u8>,
-    pub(super) agreed: Option<Agreement>,
+    pub(super) agreed: Option<ModelAgreement>,
     /// Whether this node has inserted its row on the database server that it last observed.
     pub(super) joined: bool,
     pub(super) read: ReadState,
@@ -109,59 +109,59 @@ pub(super) enum ReadState {
     /// as it commits, so `min_value` is the value that was committed when the read began.
     LookupSent {
         min_value: u8,
-        connection: Instance,
+        connection: RedisInstanceId,
     },
     /// The reply is in flight.
     ReplySent {
         min_value: u8,
-        connection: Instance,
-        payload: Option<(Era, u8)>,
+        connection: RedisInstanceId,
+        payload: Option<(ServerEpoch, u8)>,
     },
     /// The lookup was a cache miss in this era.
     Missed {
-        connection: Instance,
-        era: Era,
+        connection: RedisInstanceId,
+        era: ServerEpoch,
     },
     /// The node is reading from the backing store. It holds a fill token unless a flaw omits it.
     Fetching {
-        connection: Instance,
-        era: Era,
+        connection: RedisInstanceId,
+        era: ServerEpoch,
     },
     /// The fetched value is in flight to Redis.
     Filling {
-        connection: Instance,
-        era: Era,
+        connection: RedisInstanceId,
+        era: ServerEpoch,
         value: u8,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum WriteState {
+pub(super) enum ModelWriteState {
     /// The write has not started.
     None,
     /// The request to set the marker is in flight. If `wait_epoch` is set, the write then waits for
     /// the leases from before that epoch.
-    SettingMarker { node: u8, connection: Instance, wait_epoch: Option<u8> },
+    SettingMarker { node: u8, connection: RedisInstanceId, wait_epoch: Option<u8> },
     /// The marker may or may not be set, so the write needs the fence to be closed.
-    Unprotected { node: u8, protected_by: Option<Instance> },
+    Unprotected { node: u8, protected_by: Option<RedisInstanceId> },
     /// The write is waiting for the leases from before this epoch to expire.
-    Waiting { node: u8, protected_by: Option<Instance>, closed_epoch: u8 },
+    Waiting { node: u8, protected_by: Option<RedisInstanceId>, closed_epoch: u8 },
     /// The write may commit at any time. `protected_by` is the instance that has its marker, or
     /// `None` if the write is unprotected.
-    Ready { node: u8, protected_by: Option<Instance> },
+    Ready { node: u8, protected_by: Option<RedisInstanceId> },
     /// The node has stopped waiting for the write, but it may still commit at any time.
-    Unknown { node: u8, protected_by: Option<Instance> },
+    Unknown { node: u8, protected_by: Option<RedisInstanceId> },
     /// The write is committed and acknowledged. Its marker, if it has one, has not been removed
     /// yet.
-    Acknowledged { marker_instance: Option<Instance> },
+    Acknowledged { marker_instance: Option<RedisInstanceId> },
     /// The write is finished.
     Finished,
 }
 
-impl WriteState {
+impl ModelWriteState {
     /// Returns the write's node and the instance that the node believes protects it, or `None` if
     /// the write is not in flight.
-    pub(super) const fn in_flight(self) -> Option<(u8, Option<Instance>)> {
+    pub(super) const fn in_flight(self) -> Option<(u8, Option<RedisInstanceId>)> {
         match self {
             Self::SettingMarker { node, connection, .. } => Some((node, Some(connection))),
             Self::Waiting { node, protected_by, .. }
@@ -180,15 +180,15 @@ impl WriteState {
     }
 }
 
-impl Fence {
-    pub(super) const fn era(self) -> Era {
-        Era { server: self.server, epoch: self.epoch }
+impl ModelFence {
+    pub(super) const fn era(self) -> ServerEpoch {
+        ServerEpoch { server: self.server, epoch: self.epoch }
     }
 }
 
-impl State {
+impl FenceModelState {
     /// Returns the data reachable over this connection, if its Redis process is still running.
-    pub(super) fn data(&mut self, connection: Instance) -> Option<&mut RedisData> {
+    pub(super) fn data(&mut self, connection: RedisInstanceId) -> Option<&mut RedisData> {
         self.redis
             .iter_mut()
             .find(|redis| redis.incarnation == connection.0)
@@ -212,12 +212,14 @@ impl State {
         }
         for write in &mut self.writes {
             match write {
-                WriteState::SettingMarker { node, .. }
-                | WriteState::Unprotected { node, .. }
-                | WriteState::Waiting { node, .. }
-                | WriteState::Ready { node, .. }
-                | WriteState::Unknown { node, .. } => *node = other(*node),
-                WriteState::None | WriteState::Acknowledged { .. } | WriteState::Finished => {}
+                ModelWriteState::SettingMarker { node, .. }
+                | ModelWriteState::Unprotected { node, .. }
+                | ModelWriteState::Waiting { node, .. }
+                | ModelWriteState::Ready { node, .. }
+                | ModelWriteState::Unknown { node, .. } => *node = other(*node),
+                ModelWriteState::None
+                | ModelWriteState::Acknowledged { .. }
+                | ModelWriteState::Finished => {}
             }
         }
         self
@@ -243,8 +245,8 @@ impl State {
 
     pub(super) fn initial(reads: u8, faults: u8) -> Self {
         let instance = (1, 1);
-        let fence = Fence { server: 0, epoch: 2, open: true, instance };
-        let node = CacheNode {
+        let fence = ModelFence { server: 0, epoch: 2, open: true, instance };
+        let node = ModelCacheNode {
             observed: fence,
             has_lease: true,
             connection: Some(instance),
@@ -273,7 +275,7 @@ impl State {
             ],
             saved_data: None,
             nodes: [node, node],
-            writes: [WriteState::None; WRITES],
+            writes: [ModelWriteState::None; WRITES],
             reads_left: reads,
             faults_left: faults,
             stale: false,

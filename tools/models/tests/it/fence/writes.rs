@@ -1,19 +1,19 @@
 //! The steps of a write.
 
 use super::{
-    model::{Action, FenceModel, Flaw},
-    state::{Instance, State, WriteState},
+    model::{FenceAction, FenceFlaw, FenceModel},
+    state::{FenceModelState, ModelWriteState, RedisInstanceId},
 };
 
 impl FenceModel {
-    pub(super) fn write(&self, state: &mut State, action: Action) -> Option<()> {
+    pub(super) fn write(&self, state: &mut FenceModelState, action: FenceAction) -> Option<()> {
         match action {
-            Action::BeginWrite(index, node) => {
+            FenceAction::BeginWrite(index, node) => {
                 // Writes differ only in their index, so starting them in order avoids symmetric
                 // states.
                 if index >= self.writes
-                    || state.writes[index] != WriteState::None
-                    || (index > 0 && state.writes[index - 1] == WriteState::None)
+                    || state.writes[index] != ModelWriteState::None
+                    || (index > 0 && state.writes[index - 1] == ModelWriteState::None)
                 {
                     return None;
                 }
@@ -21,11 +21,13 @@ impl FenceModel {
                 // A write does not start if its node last observed the fence on a previous database
                 // server, or if its node has not joined the fence yet.
                 let is_current_server = owner.observed.server == state.fence.server
-                    || self.flaw == Flaw::TrustsProtectionFromPreviousServer;
-                if !is_current_server || !(owner.joined || self.flaw == Flaw::WritesBeforeJoining) {
+                    || self.flaw == FenceFlaw::TrustsProtectionFromPreviousServer;
+                if !is_current_server
+                    || !(owner.joined || self.flaw == FenceFlaw::WritesBeforeJoining)
+                {
                     return None;
                 }
-                let is_usable = |connection: &Instance| {
+                let is_usable = |connection: &RedisInstanceId| {
                     if owner.observed.open {
                         owner.observed.instance == *connection
                     } else {
@@ -36,27 +38,27 @@ impl FenceModel {
                 };
                 let node = node as u8;
                 state.writes[index] = match owner.connection.filter(is_usable) {
-                    Some(connection) if self.flaw == Flaw::SkipsInvalidationMarker => {
-                        WriteState::Ready { node, protected_by: Some(connection) }
+                    Some(connection) if self.flaw == FenceFlaw::SkipsInvalidationMarker => {
+                        ModelWriteState::Ready { node, protected_by: Some(connection) }
                     }
                     Some(connection) => {
                         let instance_changed = !owner.observed.open
                             && owner.observed.instance != connection
-                            && self.flaw != Flaw::SkipsLeaseWaitOnNewInstance;
-                        WriteState::SettingMarker {
+                            && self.flaw != FenceFlaw::SkipsLeaseWaitOnNewInstance;
+                        ModelWriteState::SettingMarker {
                             node,
                             connection,
                             wait_epoch: instance_changed.then_some(owner.observed.epoch),
                         }
                     }
-                    None if self.flaw == Flaw::BypassesFence && !owner.has_redis => {
-                        WriteState::Ready { node, protected_by: None }
+                    None if self.flaw == FenceFlaw::BypassesFence && !owner.has_redis => {
+                        ModelWriteState::Ready { node, protected_by: None }
                     }
-                    None => WriteState::Unprotected { node, protected_by: None },
+                    None => ModelWriteState::Unprotected { node, protected_by: None },
                 };
             }
-            Action::SetMarker(index) | Action::LoseMarkerReply(index) => {
-                let WriteState::SettingMarker { node, connection, wait_epoch } =
+            FenceAction::SetMarker(index) | FenceAction::LoseMarkerReply(index) => {
+                let ModelWriteState::SettingMarker { node, connection, wait_epoch } =
                     state.writes[index]
                 else {
                     return None;
@@ -66,20 +68,23 @@ impl FenceModel {
                 data.token = None;
                 data.markers |= 1 << index;
                 state.writes[index] = match wait_epoch {
-                    Some(closed_epoch) => {
-                        WriteState::Waiting { node, protected_by: Some(connection), closed_epoch }
-                    }
-                    None => WriteState::Ready { node, protected_by: Some(connection) },
+                    Some(closed_epoch) => ModelWriteState::Waiting {
+                        node,
+                        protected_by: Some(connection),
+                        closed_epoch,
+                    },
+                    None => ModelWriteState::Ready { node, protected_by: Some(connection) },
                 };
-                if matches!(action, Action::LoseMarkerReply(_)) {
+                if matches!(action, FenceAction::LoseMarkerReply(_)) {
                     state.faults_left -= 1;
                     state.nodes[usize::from(node)].connection = None;
                     state.writes[index] =
-                        WriteState::Unprotected { node, protected_by: Some(connection) };
+                        ModelWriteState::Unprotected { node, protected_by: Some(connection) };
                 }
             }
-            Action::MarkerFails(index) => {
-                let WriteState::SettingMarker { node, connection, .. } = state.writes[index] else {
+            FenceAction::MarkerFails(index) => {
+                let ModelWriteState::SettingMarker { node, connection, .. } = state.writes[index]
+                else {
                     return None;
                 };
                 // Setting the marker always fails if the instance is gone. Otherwise it fails only
@@ -89,10 +94,12 @@ impl FenceModel {
                 }
                 state.nodes[usize::from(node)].connection = None;
                 state.writes[index] =
-                    WriteState::Unprotected { node, protected_by: Some(connection) };
+                    ModelWriteState::Unprotected { node, protected_by: Some(connection) };
             }
-            Action::CloseFence(index) => {
-                let WriteState::Unprotected { node, .. } = state.writes[index] else { return None };
+            FenceAction::CloseFence(index) => {
+                let ModelWriteState::Unprotected { node, .. } = state.writes[index] else {
+                    return None;
+                };
                 let owner = &state.nodes[usize::from(node)];
                 let agreed_already =
                     owner.agreed.is_some_and(|agreed| agreed.epoch >= owner.observed.epoch);
@@ -103,10 +110,11 @@ impl FenceModel {
                 }
                 let closed_epoch = state.nodes[usize::from(node)].closed_epoch?;
                 state.writes[index] =
-                    WriteState::Waiting { node, protected_by: None, closed_epoch };
+                    ModelWriteState::Waiting { node, protected_by: None, closed_epoch };
             }
-            Action::FinishLeaseWait(index) => {
-                let WriteState::Waiting { node, protected_by, closed_epoch } = state.writes[index]
+            FenceAction::FinishLeaseWait(index) => {
+                let ModelWriteState::Waiting { node, protected_by, closed_epoch } =
+                    state.writes[index]
                 else {
                     return None;
                 };
@@ -114,32 +122,32 @@ impl FenceModel {
                     .nodes
                     .iter()
                     .any(|node| node.has_lease && node.observed.epoch < closed_epoch);
-                if has_old_lease && self.flaw != Flaw::SkipsLeaseWait {
+                if has_old_lease && self.flaw != FenceFlaw::SkipsLeaseWait {
                     return None;
                 }
-                state.writes[index] = WriteState::Ready { node, protected_by };
+                state.writes[index] = ModelWriteState::Ready { node, protected_by };
             }
-            Action::TimeOut(index) => {
-                let WriteState::Ready { node, protected_by } = state.writes[index] else {
+            FenceAction::TimeOut(index) => {
+                let ModelWriteState::Ready { node, protected_by } = state.writes[index] else {
                     return None;
                 };
                 state.faults_left -= 1;
-                state.writes[index] = WriteState::Unknown { node, protected_by };
+                state.writes[index] = ModelWriteState::Unknown { node, protected_by };
             }
-            Action::Commit(index) => {
+            FenceAction::Commit(index) => {
                 state.writes[index] = match state.writes[index] {
-                    WriteState::Ready { protected_by, .. } => {
-                        WriteState::Acknowledged { marker_instance: protected_by }
+                    ModelWriteState::Ready { protected_by, .. } => {
+                        ModelWriteState::Acknowledged { marker_instance: protected_by }
                     }
                     // No caller is waiting for this write. Its marker, if it has one, stays until
                     // it expires.
-                    WriteState::Unknown { .. } => WriteState::Finished,
+                    ModelWriteState::Unknown { .. } => ModelWriteState::Finished,
                     _ => return None,
                 };
                 state.value += 1;
             }
-            Action::RemoveMarker(index) => {
-                let WriteState::Acknowledged { marker_instance: marked } = state.writes[index]
+            FenceAction::RemoveMarker(index) => {
+                let ModelWriteState::Acknowledged { marker_instance: marked } = state.writes[index]
                 else {
                     return None;
                 };
@@ -148,10 +156,10 @@ impl FenceModel {
                     data.token = None;
                     data.markers &= !(1 << index);
                 }
-                state.writes[index] = WriteState::Finished;
+                state.writes[index] = ModelWriteState::Finished;
             }
-            Action::ResetMarker(index) => {
-                let WriteState::Unknown { node, protected_by } = state.writes[index] else {
+            FenceAction::SetMarkerAgain(index) => {
+                let ModelWriteState::Unknown { node, protected_by } = state.writes[index] else {
                     return None;
                 };
                 let connection = state.nodes[usize::from(node)].connection?;
@@ -162,7 +170,8 @@ impl FenceModel {
                 data.payload = None;
                 data.token = None;
                 data.markers |= 1 << index;
-                state.writes[index] = WriteState::Unknown { node, protected_by: Some(connection) };
+                state.writes[index] =
+                    ModelWriteState::Unknown { node, protected_by: Some(connection) };
             }
             _ => return None,
         }

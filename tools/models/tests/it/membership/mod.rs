@@ -1,6 +1,6 @@
 //! A model of how nodes discover each other, bootstrap a cluster and change its membership. The
 //! checker explores all interleavings within fixed bounds: three or four node addresses, and disks
-//! that can be lost at any point. The model mirrors `membership/membership/formation.rs`,
+//! that can be lost at any point. The model mirrors `membership/formation.rs`,
 //! `membership/changes.rs` and `bootstrap.rs` in `crates/cluster/src`, so update it whenever they
 //! change.
 //!
@@ -21,12 +21,12 @@ mod state;
 
 use stateright::Checker as _;
 
-use self::{protocol::MembershipModel, state::Bounds};
+use self::{protocol::MembershipModel, state::EventBudget};
 use crate::{check, print_report};
 
 /// The safeguard that is deliberately omitted from the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Flaw {
+enum MembershipFlaw {
     None,
     BootstrapsWithMajority,
     IgnoresMismatchedLists,
@@ -43,7 +43,7 @@ enum Flaw {
 
 /// The initial state of the model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum InitialState {
+enum MembershipInitialState {
     /// Three empty nodes, each configured with the list of all three.
     Empty,
     /// Like `Empty`, but the last node's list contains only itself.
@@ -54,35 +54,86 @@ enum InitialState {
     Cluster,
 }
 
-const fn bounds(elections: u8, writes: u8, losses: u8, changes: u8) -> Bounds {
-    Bounds { elections, writes, losses, changes }
+const fn bounds(elections: u8, writes: u8, losses: u8, changes: u8) -> EventBudget {
+    EventBudget { elections, writes, losses, changes }
 }
 
 const NO_LOST_WRITE: &str = "no acknowledged write is lost";
 const MEMBERSHIP_AS_REPORTED: &str = "the membership matches what was reported to the operator";
 
 /// Each flaw, with the initial state and bounds that expose it and the property that it violates.
-const FLAWS: &[(Flaw, InitialState, Bounds, &str)] = &[
-    (Flaw::BootstrapsWithMajority, InitialState::Empty, bounds(2, 1, 1, 0), NO_LOST_WRITE),
+const FLAWS: &[(MembershipFlaw, MembershipInitialState, EventBudget, &str)] = &[
     (
-        Flaw::IgnoresMismatchedLists,
-        InitialState::MismatchedLists,
+        MembershipFlaw::BootstrapsWithMajority,
+        MembershipInitialState::Empty,
+        bounds(2, 1, 1, 0),
+        NO_LOST_WRITE,
+    ),
+    (
+        MembershipFlaw::IgnoresMismatchedLists,
+        MembershipInitialState::MismatchedLists,
         bounds(2, 2, 0, 0),
         NO_LOST_WRITE,
     ),
-    (Flaw::SkipsConfirmationRound, InitialState::Empty, bounds(2, 1, 1, 0), NO_LOST_WRITE),
-    (Flaw::ReusesNodeId, InitialState::Empty, bounds(2, 1, 1, 0), NO_LOST_WRITE),
-    (Flaw::StartsWithoutLog, InitialState::Empty, bounds(2, 1, 1, 0), NO_LOST_WRITE),
-    (Flaw::InitializesTwice, InitialState::WithData, bounds(1, 2, 1, 0), NO_LOST_WRITE),
-    (Flaw::MistakesNewNodeForOld, InitialState::Empty, bounds(2, 1, 1, 0), NO_LOST_WRITE),
-    (Flaw::VotesBeforeCatchingUp, InitialState::WithData, bounds(1, 1, 1, 0), NO_LOST_WRITE),
-    (Flaw::AppliesTwoChangesAtOnce, InitialState::Cluster, bounds(1, 1, 0, 2), NO_LOST_WRITE),
-    (Flaw::UsesStaleMembership, InitialState::Cluster, bounds(0, 0, 0, 2), MEMBERSHIP_AS_REPORTED),
-    (Flaw::RecoversWhileOthersExist, InitialState::Cluster, bounds(1, 2, 0, 0), NO_LOST_WRITE),
+    (
+        MembershipFlaw::SkipsConfirmationRound,
+        MembershipInitialState::Empty,
+        bounds(2, 1, 1, 0),
+        NO_LOST_WRITE,
+    ),
+    (
+        MembershipFlaw::ReusesNodeId,
+        MembershipInitialState::Empty,
+        bounds(2, 1, 1, 0),
+        NO_LOST_WRITE,
+    ),
+    (
+        MembershipFlaw::StartsWithoutLog,
+        MembershipInitialState::Empty,
+        bounds(2, 1, 1, 0),
+        NO_LOST_WRITE,
+    ),
+    (
+        MembershipFlaw::InitializesTwice,
+        MembershipInitialState::WithData,
+        bounds(1, 2, 1, 0),
+        NO_LOST_WRITE,
+    ),
+    (
+        MembershipFlaw::MistakesNewNodeForOld,
+        MembershipInitialState::Empty,
+        bounds(2, 1, 1, 0),
+        NO_LOST_WRITE,
+    ),
+    (
+        MembershipFlaw::VotesBeforeCatchingUp,
+        MembershipInitialState::WithData,
+        bounds(1, 1, 1, 0),
+        NO_LOST_WRITE,
+    ),
+    (
+        MembershipFlaw::AppliesTwoChangesAtOnce,
+        MembershipInitialState::Cluster,
+        bounds(1, 1, 0, 2),
+        NO_LOST_WRITE,
+    ),
+    (
+        MembershipFlaw::UsesStaleMembership,
+        MembershipInitialState::Cluster,
+        bounds(0, 0, 0, 2),
+        MEMBERSHIP_AS_REPORTED,
+    ),
+    (
+        MembershipFlaw::RecoversWhileOthersExist,
+        MembershipInitialState::Cluster,
+        bounds(1, 2, 0, 0),
+        NO_LOST_WRITE,
+    ),
 ];
 
-fn assert_correct(initial_state: InitialState, bounds: Bounds) {
-    let (checker, report) = check(MembershipModel { flaw: Flaw::None, initial_state, bounds });
+fn assert_correct(initial_state: MembershipInitialState, bounds: EventBudget) {
+    let (checker, report) =
+        check(MembershipModel { flaw: MembershipFlaw::None, initial_state, bounds });
     print_report(&report);
     assert!(checker.is_done(), "the checker did not explore all states");
     checker.assert_properties();
@@ -90,36 +141,36 @@ fn assert_correct(initial_state: InitialState, bounds: Bounds) {
 
 #[test]
 fn empty_nodes_bootstrap_a_single_cluster() {
-    assert_correct(InitialState::Empty, bounds(2, 2, 1, 0));
+    assert_correct(MembershipInitialState::Empty, bounds(2, 2, 1, 0));
 }
 
 #[test]
 fn first_node_with_data_adds_the_others() {
-    assert_correct(InitialState::WithData, bounds(2, 2, 1, 0));
+    assert_correct(MembershipInitialState::WithData, bounds(2, 2, 1, 0));
 }
 
 #[test]
 fn node_with_mismatched_list_does_not_join() {
-    assert_correct(InitialState::MismatchedLists, bounds(2, 2, 1, 0));
+    assert_correct(MembershipInitialState::MismatchedLists, bounds(2, 2, 1, 0));
 }
 
 #[test]
 fn last_surviving_node_recovers_as_a_new_cluster() {
-    assert_correct(InitialState::Cluster, bounds(1, 1, 2, 0));
+    assert_correct(MembershipInitialState::Cluster, bounds(1, 1, 2, 0));
 }
 
 #[test]
 fn membership_changes_never_split_the_cluster() {
-    assert_correct(InitialState::Cluster, bounds(1, 1, 1, 2));
+    assert_correct(MembershipInitialState::Cluster, bounds(1, 1, 1, 2));
 }
 
 #[test]
 #[ignore = "takes minutes and gigabytes of memory; run it with `make models`"]
 fn properties_hold_within_wider_bounds() {
-    assert_correct(InitialState::Empty, bounds(3, 2, 2, 0));
-    assert_correct(InitialState::WithData, bounds(2, 2, 2, 0));
-    assert_correct(InitialState::WithData, bounds(2, 2, 1, 1));
-    assert_correct(InitialState::Cluster, bounds(2, 2, 1, 2));
+    assert_correct(MembershipInitialState::Empty, bounds(3, 2, 2, 0));
+    assert_correct(MembershipInitialState::WithData, bounds(2, 2, 2, 0));
+    assert_correct(MembershipInitialState::WithData, bounds(2, 2, 1, 1));
+    assert_correct(MembershipInitialState::Cluster, bounds(2, 2, 1, 2));
 }
 
 #[test]

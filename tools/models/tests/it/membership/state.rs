@@ -17,10 +17,10 @@ pub(super) type IdSet = u8;
 pub(super) type AddressSet = u8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct State {
+pub(super) struct MembershipModelState {
     /// The disk at each address. It is `None` if the machine, its disk or its log was lost, or if
     /// no node has started there yet.
-    pub(super) disks: [Option<NodeState>; ADDRESSES],
+    pub(super) disks: [Option<ModelNodeState>; ADDRESSES],
     /// The address of each node, indexed by ID.
     pub(super) addresses: [Option<u8>; IDS],
     pub(super) changes: [Option<PendingChange>; CHANGES],
@@ -28,7 +28,7 @@ pub(super) struct State {
     pub(super) reported_voters: IdSet,
     /// One bit for each acknowledged write.
     pub(super) acknowledged: u8,
-    pub(super) remaining: Bounds,
+    pub(super) remaining: EventBudget,
     /// Whether a majority elected a leader, or accepted a write, while missing an earlier
     /// acknowledged write.
     pub(super) has_lost_write: bool,
@@ -38,7 +38,7 @@ pub(super) struct State {
 
 /// How many more events of each kind may occur.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct Bounds {
+pub(super) struct EventBudget {
     pub(super) elections: u8,
     pub(super) writes: u8,
     pub(super) losses: u8,
@@ -47,10 +47,10 @@ pub(super) struct Bounds {
 
 /// A data directory, together with the in-memory state of the process that uses it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) struct NodeState {
+pub(super) struct ModelNodeState {
     pub(super) id: u8,
-    pub(super) vote: Vote,
-    pub(super) log: Log,
+    pub(super) vote: ModelVote,
+    pub(super) log: ModelLog,
     /// Whether the node believes that it is the leader in the term of its vote.
     pub(super) is_leader: bool,
     /// The discovery replies from the nodes in this node's list.
@@ -58,13 +58,13 @@ pub(super) struct NodeState {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub(super) struct Vote {
+pub(super) struct ModelVote {
     pub(super) term: u8,
     pub(super) candidate: u8,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub(super) struct Log {
+pub(super) struct ModelLog {
     pub(super) term: u8,
     pub(super) length: u8,
     pub(super) writes: u8,
@@ -93,12 +93,12 @@ pub(super) struct PendingChange {
     pub(super) initial_voters: IdSet,
 }
 
-impl NodeState {
+impl ModelNodeState {
     pub(super) fn empty(id: u8) -> Self {
         Self {
             id,
-            vote: Vote::default(),
-            log: Log::default(),
+            vote: ModelVote::default(),
+            log: ModelLog::default(),
             is_leader: false,
             discovered: [None; ADDRESSES],
         }
@@ -112,8 +112,8 @@ impl NodeState {
     /// Makes this node the only member of a cluster that starts with its existing data, as
     /// `kvstore cluster init` does.
     pub(super) fn initialized(mut self) -> Self {
-        self.vote = Vote { term: 1, candidate: self.id };
-        self.log = Log {
+        self.vote = ModelVote { term: 1, candidate: self.id };
+        self.log = ModelLog {
             term: 1,
             length: 1,
             writes: 1,
@@ -125,9 +125,9 @@ impl NodeState {
     }
 }
 
-impl State {
+impl MembershipModelState {
     /// Returns a state with empty nodes at the first `nodes` addresses.
-    pub(super) fn empty(nodes: u8, remaining: Bounds) -> Self {
+    pub(super) fn empty(nodes: u8, remaining: EventBudget) -> Self {
         let mut state = Self {
             disks: [None; ADDRESSES],
             addresses: [None; IDS],
@@ -145,7 +145,7 @@ impl State {
     /// Gives the first node the data of a standalone server and initializes it as a single-node
     /// cluster.
     pub(super) fn with_data(mut self) -> Self {
-        self.disks[0] = self.disks[0].map(NodeState::initialized);
+        self.disks[0] = self.disks[0].map(ModelNodeState::initialized);
         (self.reported_voters, self.acknowledged) = (1 << FIRST_ID, 1);
         self
     }
@@ -154,14 +154,14 @@ impl State {
     /// received yet.
     pub(super) fn with_cluster(mut self, nodes: u8) -> Self {
         let voters = (0..nodes).fold(0, |ids, address| ids | 1 << (FIRST_ID + address));
-        let vote = Vote { term: 1, candidate: FIRST_ID };
-        let log = Log { term: 1, length: 2, writes: 0, voters, is_initial_membership: true };
+        let vote = ModelVote { term: 1, candidate: FIRST_ID };
+        let log = ModelLog { term: 1, length: 2, writes: 0, voters, is_initial_membership: true };
         for disk in self.disks.iter_mut().take(nodes.into()).flatten() {
             (disk.vote, disk.is_leader) = (vote, disk.id == FIRST_ID);
             disk.log = if disk.id == FIRST_ID + nodes - 1 {
                 log
             } else {
-                Log { length: 3, writes: 1, ..log }
+                ModelLog { length: 3, writes: 1, ..log }
             };
         }
         (self.reported_voters, self.acknowledged) = (voters, 1);
@@ -170,7 +170,7 @@ impl State {
 
     /// Starts a node with an empty data directory and the given ID.
     pub(super) fn start(&mut self, address: u8, id: u8) {
-        self.disks[usize::from(address)] = Some(NodeState::empty(id));
+        self.disks[usize::from(address)] = Some(ModelNodeState::empty(id));
         self.addresses[usize::from(id)] = Some(address);
     }
 

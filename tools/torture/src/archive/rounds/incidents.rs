@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use kvstore_client::Client;
 
 use super::{ArchiveRounds, LOAD_MS, POLL_INTERVAL, Termination, health};
-use crate::{archive::writers::Writers, histories::random_duration, server::Server};
+use crate::{archive::writers::WriterTasks, histories::random_duration, server::ServerUnderTest};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(90);
 const MISSING_WRITES: &str = "writes that this server does not have";
@@ -27,7 +27,7 @@ impl ArchiveRounds {
     /// Rolls the data directory back to an older copy. Then checks that the writes missing from the
     /// copy can be restored from the archive, and deletes them from the archive. Returns the server
     /// that runs on the copy.
-    pub(super) async fn roll_back(&mut self, server: Server) -> Result<Server> {
+    pub(super) async fn roll_back(&mut self, server: ServerUnderTest) -> Result<ServerUnderTest> {
         let (data_dir, image) = (self.launch.data_dir.clone(), self.second_server.data_dir.clone());
         self.terminate(server, Termination::Shutdown).await?;
         copy_dir(&data_dir, &image).await?;
@@ -65,9 +65,9 @@ impl ArchiveRounds {
         remove_if_present(&self.second_server.data_dir)?;
         self.restores.restore_into(&self.second_server.data_dir).await?;
         let (second, mut second_journal) =
-            (Server::start(&self.second_server).await?, self.journal.clone());
+            (ServerUnderTest::start(&self.second_server).await?, self.journal.clone());
         let (started_at, writers, second_writers) =
-            (Instant::now(), Writers::start(client), Writers::start(&second.client));
+            (Instant::now(), WriterTasks::start(client), WriterTasks::start(&second.client));
         let problem = self.wait_for_problem(client, MISSING_WRITES, started_at).await?;
         self.wait_for_problem(&second.client, MISSING_WRITES, started_at).await?;
         self.acknowledged += writers.finish(&mut self.journal).await?
@@ -81,7 +81,7 @@ impl ArchiveRounds {
     }
 
     async fn write_briefly(&mut self, client: &Client) -> Result<()> {
-        let writers = Writers::start(client);
+        let writers = WriterTasks::start(client);
         tokio::time::sleep(random_duration(LOAD_MS)).await;
         self.acknowledged += writers.finish(&mut self.journal).await?;
         Ok(())

@@ -11,11 +11,13 @@ use crate::cluster::plan::FaultParams;
 use crate::cluster::{ballast, operator};
 use crate::filler::{DiskFiller, FreeSpace};
 
-/// More than the space that a node has preallocated or reserved.
-const RESERVE_MIB: usize = 24;
+/// The amount of ballast to write so that a node with a full disk uses up the space that it has
+/// preallocated or reserved.
+const EXHAUST_RESERVE_MIB: usize = 24;
 
-/// More than a node's memory limit.
-const STALLED_MIB: usize = MEMORY_MIB as usize + 128;
+/// The amount of ballast to write while the leader's sync is stalled. It exceeds a node's memory
+/// limit.
+const STALL_BALLAST_MIB: usize = MEMORY_MIB as usize + 128;
 
 pub(super) async fn fill(
     deployment: &mut ClusterDeployment,
@@ -51,7 +53,7 @@ pub(super) async fn keep_full(
     let (filler, others) =
         (fill_disk(deployment, follower).await?, deployment.all_except(&[follower]));
     let purged = async {
-        ballast::write(deployment, &others, RESERVE_MIB).await?;
+        ballast::write(deployment, &others, EXHAUST_RESERVE_MIB).await?;
         ballast::write_until_log_purged(deployment, &others)
             .await
             .context("the log is retained for a follower with a full disk")
@@ -94,7 +96,7 @@ pub(super) async fn stall_leader(
     let (syncs, others) =
         (deployment.node(leader)?.syncs.clone(), deployment.all_except(&[leader]));
     syncs.stall()?;
-    ballast::write(deployment, &others, STALLED_MIB)
+    ballast::write(deployment, &others, STALL_BALLAST_MIB)
         .await
         .context("while the leader's sync is stalled")?;
     syncs.heal();

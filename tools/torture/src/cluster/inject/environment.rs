@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use kvstore_client::PutOptions;
-use kvstore_testkit::Flow;
+use kvstore_testkit::TrafficFlow;
 use kvstore_types::{Key, Ttl};
 use tokio::time::Instant;
 
@@ -23,7 +23,7 @@ pub(super) async fn add_latency(
     deployment: &mut ClusterDeployment,
     params: &FaultParams,
 ) -> anyhow::Result<()> {
-    deployment.members().for_each(|node| node.proxy.set_both(Flow::Latency(LATENCY)));
+    deployment.members().for_each(|node| node.proxy.set_both(TrafficFlow::Latency(LATENCY)));
     tokio::time::sleep(params.duration).await;
     deployment.wait_until_writable(&deployment.all(), params.fault, Instant::now()).await?;
     deployment.wait_until_all_serving().await?;

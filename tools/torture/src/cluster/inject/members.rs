@@ -5,7 +5,7 @@
 use anyhow::Context as _;
 
 use crate::cluster::deployment::ClusterDeployment;
-use crate::cluster::operator::{self, MembershipChange};
+use crate::cluster::operator::{self, OperatorAction};
 use crate::cluster::plan::FaultParams;
 use crate::cluster::retry::eventually;
 
@@ -36,7 +36,7 @@ pub(super) async fn add_and_remove(
     deployment.start_node(spare).await?;
     complete_with_optional_crash(
         deployment,
-        &MembershipChange::Add { url: deployment.node(spare)?.url() },
+        &OperatorAction::Add { url: deployment.node(spare)?.url() },
         via,
         params,
     )
@@ -53,7 +53,7 @@ pub(super) async fn remove_and_add(
     let via = (index + 1) % deployment.count();
     complete_with_optional_crash(
         deployment,
-        &MembershipChange::Remove { id: operator::member_id(deployment, index).await? },
+        &OperatorAction::Remove { id: operator::member_id(deployment, index).await? },
         via,
         params,
     )
@@ -61,7 +61,7 @@ pub(super) async fn remove_and_add(
     operator::wait_until_healthy(deployment, via).await?;
     deployment.node_mut(index)?.wipe().await?;
     deployment.start_node(index).await?;
-    MembershipChange::Add { url: deployment.node(index)?.url() }.complete(deployment, via).await
+    OperatorAction::Add { url: deployment.node(index)?.url() }.complete(deployment, via).await
 }
 
 pub(super) async fn replace(
@@ -84,7 +84,7 @@ pub(super) async fn change_address(
     deployment.start_node(index).await?;
     let moved = async {
         deployment.wait_until_serving(index).await?;
-        MembershipChange::Add { url: deployment.node(index)?.url() }
+        OperatorAction::Add { url: deployment.node(index)?.url() }
             .complete(deployment, (index + 1) % deployment.count())
             .await
     };
@@ -95,7 +95,7 @@ pub(super) async fn change_address(
 /// during the first attempt.
 async fn complete_with_optional_crash(
     deployment: &mut ClusterDeployment,
-    change: &MembershipChange,
+    change: &OperatorAction,
     via: usize,
     params: &FaultParams,
 ) -> anyhow::Result<()> {

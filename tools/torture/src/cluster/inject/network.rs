@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvstore_testkit::Flow;
+use kvstore_testkit::TrafficFlow;
 use tokio::time::Instant;
 
 use crate::cluster::ballast;
@@ -17,7 +17,7 @@ pub(super) async fn write_over_slow_links(
     deployment: &mut ClusterDeployment,
     writer: usize,
 ) -> anyhow::Result<()> {
-    deployment.members().for_each(|node| node.proxy.set_both(Flow::Delay(SLOW_LINK)));
+    deployment.members().for_each(|node| node.proxy.set_both(TrafficFlow::Delay(SLOW_LINK)));
     let written = ballast::write(deployment, &[writer], 1).await;
     deployment.members().for_each(|node| node.proxy.heal());
     written

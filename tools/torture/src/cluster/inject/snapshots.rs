@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use kvstore_testkit::{Direction, Flow, Signal};
+use kvstore_testkit::{Signal, TrafficDirection, TrafficFlow};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
 
 use crate::cluster::ballast;
 use crate::cluster::deployment::ClusterDeployment;
-use crate::cluster::operator::{self, MembershipChange};
+use crate::cluster::operator::{self, OperatorAction};
 use crate::cluster::plan::FaultParams;
 use crate::cluster::retry::{WAIT_TIMEOUT, eventually};
 
@@ -131,8 +131,8 @@ pub(super) async fn write_during_snapshot(
 }
 
 /// Corrupts the leader's data and checks that a new node does not inherit the corruption. The
-/// receiver is an additional node, because three members cannot tolerate one corrupt node and one
-/// lost node.
+/// snapshot goes to the spare machine instead of a wiped member, because a three-node cluster
+/// cannot tolerate a corrupt leader and a wiped member at the same time.
 pub(super) async fn snapshot_from_corrupt_leader(
     deployment: &mut ClusterDeployment,
     params: &FaultParams,
@@ -151,7 +151,7 @@ pub(super) async fn snapshot_from_corrupt_leader(
     })
     .await?;
     let found_before = deployment.node(spare)?.times_logged(CORRUPTION_FOUND);
-    let added = MembershipChange::Add { url: deployment.node(spare)?.url() }
+    let added = OperatorAction::Add { url: deployment.node(spare)?.url() }
         .complete(deployment, healthy)
         .await;
     // Check this first. If a compaction finds corruption on the new node, that node exits, and the
@@ -172,7 +172,7 @@ pub(super) async fn snapshot_from_corrupt_leader(
 struct SnapshotTransfer {
     sender: usize,
     receiver: usize,
-    change: MembershipChange,
+    change: OperatorAction,
     command: tokio::task::JoinSet<anyhow::Result<()>>,
 }
 
@@ -188,7 +188,7 @@ impl SnapshotTransfer {
         let lost = operator::member_id(deployment, receiver).await?;
         let change = operator::lose_disk(deployment, receiver, lost).await?;
         let (node, mut command) = (deployment.node(receiver)?, tokio::task::JoinSet::new());
-        node.proxy.set(Direction::ToServer, Flow::Delay(delay));
+        node.proxy.set(TrafficDirection::ToServer, TrafficFlow::Delay(delay));
         eventually("a snapshot transfer to begin", async || {
             let finished = command.try_join_next();
             if command.is_empty() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kvstore_testkit::{Direction, Flow, Proxy, Signal};
+use kvstore_testkit::{Proxy, Signal, TrafficDirection, TrafficFlow};
 use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
 
 use crate::cluster::deployment::ClusterDeployment;
@@ -73,7 +73,9 @@ impl FaultTargets {
                 random_node.syncs.heal();
             }
             ClusterFault::NetworkLatency => {
-                self.nodes.iter().for_each(|node| node.proxy.set_both(Flow::Latency(LATENCY)));
+                self.nodes
+                    .iter()
+                    .for_each(|node| node.proxy.set_both(TrafficFlow::Latency(LATENCY)));
                 heal_after(params, &self.nodes.iter().collect::<Vec<_>>()).await;
             }
             ClusterFault::WrongClock => {
@@ -84,10 +86,10 @@ impl FaultTargets {
             ClusterFault::NodeDeaf | ClusterFault::AnswersLost | ClusterFault::LinksRefused => {
                 match params.fault {
                     ClusterFault::NodeDeaf => {
-                        random_node.proxy.set(Direction::ToServer, Flow::Hold)
+                        random_node.proxy.set(TrafficDirection::ToServer, TrafficFlow::Hold)
                     }
                     ClusterFault::AnswersLost => {
-                        random_node.proxy.set(Direction::ToClient, Flow::Hold)
+                        random_node.proxy.set(TrafficDirection::ToClient, TrafficFlow::Hold)
                     }
                     _ => random_node.proxy.refuse(),
                 }

@@ -31,7 +31,7 @@ fn corruption_in_applied_records_is_skipped() {
             }
             fs::write(&path, &bytes).expect("writable");
             let recovery =
-                Recovery::read(&test_log.path(), STORE, RecordId { number: 8, incarnation })
+                WalRecovery::read(&test_log.path(), STORE, RecordId { number: 8, incarnation })
                     .expect("readable");
             assert!(
                 recovery.corruption().is_none(),
@@ -51,7 +51,7 @@ fn corruption_in_applied_records_is_skipped() {
     let mut bytes = intact;
     bytes[offset(8) + 20] ^= 1;
     fs::write(&path, &bytes).expect("writable");
-    let recovery = Recovery::read(&test_log.path(), STORE, RecordId { number: 8, incarnation })
+    let recovery = WalRecovery::read(&test_log.path(), STORE, RecordId { number: 8, incarnation })
         .expect("readable");
     assert!(
         recovery.corruption().is_some_and(|corruption| corruption.has_later_records),
@@ -59,7 +59,8 @@ fn corruption_in_applied_records_is_skipped() {
     );
 }
 
-/// Otherwise each torn write would quarantine a preallocated 64 MiB segment too.
+/// If empty segments were quarantined, each torn write would also move a preallocated 64 MiB
+/// segment to the quarantine directory.
 #[test]
 fn empty_segments_are_not_quarantined() {
     let test_log = TestLog::new();

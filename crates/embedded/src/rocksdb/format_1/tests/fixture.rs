@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kvstore_storage::{CheckObserver, CheckProgress, Finding, MemoryPlan, OpenError};
+use kvstore_storage::{CheckFinding, CheckObserver, CheckProgress, MemoryPlan, OpenError};
 use kvstore_types::{
     Header, IdempotencyKey, IdempotencyRecord, Projection, RequestHash, Revision, Timestamp, Value,
     encoding::Writer as _,
@@ -19,7 +19,7 @@ use crate::{
     limits::RESTORED_REVISIONS_SKIPPED,
     rocksdb::{
         RocksEngine, check_embedded,
-        column_families::{ENTRIES, EXPIRY, META, REQUESTS, VALUES, column_family},
+        column_families::{ENTRIES, EXPIRY, IDEMPOTENCY, META, VALUES, column_family},
         format_1::log,
         options::{SharedResources, SstFileOptions},
     },
@@ -95,10 +95,10 @@ impl Format1Writer {
         if let Some(at) = header.expires_at {
             write.put_cf(family(EXPIRY), expiry_key(&key, header.revision, at), "");
         }
-        let request = request(number);
-        write.put_cf(family(REQUESTS), idempotency_record_key("once"), request.encode());
+        let request = idempotency_record(number);
+        write.put_cf(family(IDEMPOTENCY), idempotency_record_key("once"), request.encode());
         // Queue entries from earlier uses of the key are not deleted.
-        write.put_cf(family(REQUESTS), queue_key(request.stamp, "once"), "");
+        write.put_cf(family(IDEMPOTENCY), queue_key(request.stamp, "once"), "");
         let mut position = vec![1];
         position.extend(number.to_le_bytes());
         position.put_time(header.updated_at);
@@ -159,7 +159,7 @@ impl Format1Writer {
     }
 }
 
-fn request(number: u64) -> IdempotencyRecord {
+fn idempotency_record(number: u64) -> IdempotencyRecord {
     let stamp = header(number).updated_at;
     IdempotencyRecord {
         hash: RequestHash([7; 32]),
@@ -230,7 +230,7 @@ impl CrashedStore {
                 .expect("readable");
             assert_eq!(
                 request,
-                (writes > 0).then(|| self::request(writes)),
+                (writes > 0).then(|| self::idempotency_record(writes)),
                 "{case}, {start} startup"
             );
             drop(engine);
@@ -282,11 +282,11 @@ impl CrashedStore {
 }
 
 #[derive(Default)]
-struct Findings(Vec<String>);
+struct FindingCollector(Vec<String>);
 
-impl CheckObserver for Findings {
-    fn finding(&mut self, Finding { location, description: case, .. }: Finding) {
-        self.0.push(format!("{location}: {case}"));
+impl CheckObserver for FindingCollector {
+    fn finding(&mut self, CheckFinding { location, description, .. }: CheckFinding) {
+        self.0.push(format!("{location}: {description}"));
     }
 
     fn note(&mut self, _: String) {}
@@ -295,7 +295,7 @@ impl CheckObserver for Findings {
 }
 
 pub(super) fn check(root: &Path) -> Vec<String> {
-    let mut findings = Findings::default();
+    let mut findings = FindingCollector::default();
     check_embedded(root, |_, _, _| unreachable!("a single node has no Raft log"), &mut findings)
         .expect("the directory should be unused");
     findings.0

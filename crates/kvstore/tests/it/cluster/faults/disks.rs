@@ -9,8 +9,8 @@ use super::harness::FaultHarness;
 use crate::{
     cluster::stalls::put,
     support::{
-        cluster_nodes::Nodes,
-        running::{DEADLINE, Server, eventually},
+        cluster_nodes::ClusterLayout,
+        running::{DEADLINE, ServerProcess, eventually},
     },
 };
 
@@ -92,7 +92,7 @@ fn a_follower_that_fails_on_corrupt_data_exits_with_4_and_advises_replacement() 
 /// would fit without crossing the free-space threshold.
 fn assert_log_leaves_space_for_next_file(is_cluster: bool) {
     const FREE_SPACE_THRESHOLD_MIB: u64 = 64;
-    let nodes = Nodes::new(3);
+    let nodes = ClusterLayout::new(3);
     let script = r#"mount -t tmpfs -o size=320m tmpfs "$1" && export KVSTORE_DATA_DIR="$1/data" && { [ ! -d "$2" ] || cp -a "$2" "$1/data"; } \
         && exec "$0" serve --listen "$3" --memory-mb 64 --free-space-floor-mb "$4""#;
     let mut command = Command::new("unshare");
@@ -103,11 +103,11 @@ fn assert_log_leaves_space_for_next_file(is_cluster: bool) {
         .env_remove("KVSTORE_TOKEN");
     fs::create_dir(nodes.data(1)).expect("a mount point");
     if is_cluster {
-        Server::start(&nodes.data(0), &[]).stop();
+        ServerProcess::start(&nodes.data(0), &[]).stop();
         nodes.run_offline("init", 0, 0);
         command.env("REPLICA_NODES", [0, 1, 2].map(|node| nodes.address(node)).join(","));
     }
-    let server = Server::start_command(command);
+    let server = ServerProcess::start_command(command);
     let value = vec![0; 1 << 20];
     (0..124).for_each(|_| {
         eventually("a write", || put(&nodes.address(0), "k", &value, Duration::from_secs(10)))

@@ -114,9 +114,9 @@ fn the_divergence_alarm_is_visible_everywhere_and_survives_a_restart() {
 }
 
 /// The numbered steps under a heading of the manual. A test must perform all of them, in order.
-struct Procedure(std::vec::IntoIter<&'static str>);
+struct NumberedProcedure(std::vec::IntoIter<&'static str>);
 
-impl Procedure {
+impl NumberedProcedure {
     fn under(heading: &str) -> Self {
         let section = MANUAL_PAGE
             .split_once(&format!("# {heading}\n"))
@@ -133,7 +133,7 @@ impl Procedure {
 
     /// Asserts that the next step begins with `words` and contains no command. The caller then
     /// performs the step.
-    fn expect(&mut self, words: &str) {
+    fn expect_step_without_command(&mut self, words: &str) {
         let step = self.0.next().expect("another step");
         assert!(step.starts_with(words) && !step.contains('`'), "{step}");
     }
@@ -162,7 +162,7 @@ impl Procedure {
     }
 }
 
-impl Drop for Procedure {
+impl Drop for NumberedProcedure {
     fn drop(&mut self) {
         assert!(
             self.0.len() == 0 || std::thread::panicking(),
@@ -179,16 +179,16 @@ fn directory(harness: &FaultHarness, node: usize) -> String {
 #[test]
 fn documented_procedure_replaces_a_diverged_node() {
     let (mut harness, mut steps) =
-        (forked_cluster(), Procedure::under("Continue with the data of the other nodes"));
+        (forked_cluster(), NumberedProcedure::under("Continue with the data of the other nodes"));
     let server = harness.server(1).url.clone();
     eventually("another node shows the alarm", || harness.status_of(0, 1).contains(ALARM));
     let status = steps.run(&[("KVSTORE_URL", &server)], 0);
     let fields: Vec<_> =
         status.lines().find(|line| line.contains(ALARM)).expect("the alarm").split('\t').collect();
-    steps.expect("Stop the diverged node");
+    steps.expect_step_without_command("Stop the diverged node");
     harness.stop(0);
     steps.run(&[("DIR", &directory(&harness, 0))], 0);
-    steps.expect("Start the node");
+    steps.expect_step_without_command("Start the node");
     harness.start(0);
     steps.run(&[("KVSTORE_URL", &server), ("ID", fields[0]), ("URL", fields[1])], 0);
     steps.run(&[("KVSTORE_URL", &server)], 0);
@@ -199,14 +199,15 @@ fn documented_procedure_replaces_a_diverged_node() {
 #[test]
 fn documented_procedure_keeps_the_data_of_a_diverged_node() {
     let (mut harness, mut steps) =
-        (forked_cluster(), Procedure::under("Continue with the data of one node"));
-    steps.expect("Stop all nodes");
+        (forked_cluster(), NumberedProcedure::under("Continue with the data of one node"));
+    steps.expect_step_without_command("Stop all nodes");
     ALL.into_iter().for_each(|node| harness.stop(node));
     steps.run(&[("DIR", &directory(&harness, 0))], 0);
-    let mut repeated_step = Procedure(steps.0.clone().take(1).collect::<Vec<_>>().into_iter());
+    let mut repeated_step =
+        NumberedProcedure(steps.0.clone().take(1).collect::<Vec<_>>().into_iter());
     steps.run(&[("DIR", &directory(&harness, 1))], 0);
     repeated_step.run(&[("DIR", &directory(&harness, 2))], 0);
-    steps.expect("Start all nodes");
+    steps.expect_step_without_command("Start all nodes");
     ALL.into_iter().for_each(|node| harness.start(node));
     steps.run(&[("KVSTORE_URL", &harness.server(0).url)], 0);
     wait_until_healthy(harness.server(1));

@@ -10,16 +10,16 @@ use std::{
     time::Duration,
 };
 
-use kvstore_testkit::{Flow, Proxy};
+use kvstore_testkit::{Proxy, TrafficFlow};
 
 use crate::{
     cluster::{
-        stalls::{compile_shim, put},
+        stalls::{compile_preload_library, put},
         status::wait_until_healthy,
     },
     support::{
-        cluster_nodes::Nodes,
-        running::{DEADLINE, Server, eventually, expect_exit, run, text},
+        cluster_nodes::ClusterLayout,
+        running::{DEADLINE, ServerProcess, eventually, expect_exit, run, text},
     },
 };
 
@@ -27,17 +27,17 @@ pub(super) const ALL: [usize; 3] = [0, 1, 2];
 const MACHINES: usize = 5;
 
 pub(super) struct FaultHarness {
-    servers: [Option<Server>; MACHINES],
+    servers: [Option<ServerProcess>; MACHINES],
     pub(super) proxies: Vec<Proxy>,
     /// The election timeout for nodes that are started after this field is set.
     pub(super) election_timeout_ms: Option<u64>,
     library: PathBuf,
-    pub(super) nodes: Nodes,
+    pub(super) nodes: ClusterLayout,
 }
 
 impl FaultHarness {
     pub(super) fn stopped(election_timeout_ms: Option<u64>) -> Self {
-        let nodes = Nodes::new(MACHINES);
+        let nodes = ClusterLayout::new(MACHINES);
         let port = |node| {
             nodes
                 .address(node)
@@ -52,7 +52,7 @@ impl FaultHarness {
             servers: Default::default(),
             proxies,
             election_timeout_ms,
-            library: compile_shim(&nodes),
+            library: compile_preload_library(&nodes),
             nodes,
         }
     }
@@ -74,7 +74,7 @@ impl FaultHarness {
         format!("http://127.0.0.1:{}", self.proxies[node].port())
     }
 
-    pub(super) fn server(&self, node: usize) -> &Server {
+    pub(super) fn server(&self, node: usize) -> &ServerProcess {
         self.servers[node].as_ref().expect("a running node")
     }
 
@@ -95,10 +95,10 @@ impl FaultHarness {
             self.election_timeout_ms
                 .map(|timeout| ("KVSTORE_ELECTION_TIMEOUT_MS", timeout.to_string())),
         );
-        self.servers[node] = Some(Server::start_command(command));
+        self.servers[node] = Some(ServerProcess::start_command(command));
     }
 
-    pub(super) fn take(&mut self, node: usize) -> Server {
+    pub(super) fn take(&mut self, node: usize) -> ServerProcess {
         self.servers[node].take().expect("a running node")
     }
 
@@ -149,9 +149,9 @@ impl FaultHarness {
     }
 
     pub(super) fn set_round_trip(&self, millis: u64) {
-        self.proxies
-            .iter()
-            .for_each(|proxy| proxy.set_both(Flow::Latency(Duration::from_millis(millis / 2))));
+        self.proxies.iter().for_each(|proxy| {
+            proxy.set_both(TrafficFlow::Latency(Duration::from_millis(millis / 2)))
+        });
     }
 
     pub(super) fn slow_syncs(&self, node: usize, millis: u64) {

@@ -13,7 +13,7 @@ use super::harness::FaultHarness;
 use crate::{
     cluster::status::wait_until_healthy,
     redis_protocol,
-    support::running::{DEADLINE, Server, eventually, expect_exit, kvstore, text},
+    support::running::{DEADLINE, ServerProcess, eventually, expect_exit, kvstore, text},
 };
 
 /// Sends a request, and returns the connection and the first line of the response.
@@ -83,7 +83,7 @@ fn a_removed_node_disconnects_its_subscribers() {
 #[test]
 fn growth_continues_after_a_learner_restarts_empty() {
     let mut harness = FaultHarness::stopped(None);
-    Server::start(&harness.nodes.data(0), &[]).stop();
+    ServerProcess::start(&harness.nodes.data(0), &[]).stop();
     let mut init = kvstore(&["cluster", "init", "--node-url", &harness.url(0), "--data-dir"]);
     init.arg(harness.nodes.data(0));
     expect_exit(&crate::support::running::run(init, b""), 0);

@@ -7,7 +7,7 @@ use super::{assert_no_errors_or_external_requests, click_row, row_link, wait_for
 use crate::{
     support::{
         chromium::Browser,
-        running::{Server, expect_exit},
+        running::{ServerProcess, expect_exit},
     },
     web::browser::run_example,
 };
@@ -20,7 +20,7 @@ fn log_in(browser: &Browser, token: &str) {
 }
 
 /// Opens the page in a new tab and logs in with a new token that has these grants.
-fn open_as(browser: &Browser, server: &Server, name: &str, grants: &serde_json::Value) {
+fn open_as(browser: &Browser, server: &ServerProcess, name: &str, grants: &serde_json::Value) {
     browser.open_tab(&format!("{}/kv-store/admin/", server.url));
     let request = json!({
         "method": "POST", "headers": { "Authorization": format!("Bearer {ROOT_TOKEN}"), "Content-Type": "application/json" },
@@ -46,7 +46,7 @@ fn controls(browser: &Browser) -> serde_json::Value {
 #[test]
 fn token_opens_its_prefix_and_sees_only_permitted_controls() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
+    let server = ServerProcess::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
     for key in ["team/plan", "team/ada/todo", "public/news", "private"] {
         expect_exit(&server.client(&["put", key, key, "--token", ROOT_TOKEN], b""), 0);
     }
@@ -135,7 +135,7 @@ fn token_opens_its_prefix_and_sees_only_permitted_controls() {
 fn copied_link_opens_the_keys_folder_and_copied_code_reads_the_key() {
     const KEY: &str = "notes/it's \"$(exit 1)\" \\ `a` & 日本🎉";
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
+    let server = ServerProcess::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
     expect_exit(&server.client(&["put", KEY, "the value", "--token", ROOT_TOKEN], b""), 0);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/#q=exit", server.url));

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::support::{
     chromium::Browser,
-    running::{Server, expect_exit},
+    running::{ServerProcess, expect_exit},
 };
 
 /// A one-pixel GIF, encoded in base64.
@@ -40,7 +40,7 @@ fn wait_for_first_keys(browser: &Browser, names: &[&str]) {
 #[test]
 fn counts_are_exact_show_percentages_and_update_live() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     import(
         &server,
         (0..12_000)
@@ -64,7 +64,7 @@ fn counts_are_exact_show_percentages_and_update_live() {
 #[test]
 fn list_can_be_reversed_and_sorted_by_time() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let put = |key: &str| expect_exit(&server.client(&["put", key, "again"], b""), 0);
     import(&server, (0..450).map(|number| format!("jobs/{number:03}")));
     put("jobs/007");
@@ -95,7 +95,7 @@ fn list_can_be_reversed_and_sorted_by_time() {
 #[test]
 fn values_load_with_their_page_and_images_are_detected_by_content() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let items = [
         json!({ "key": "document", "value": { "a": 1 } }),
         json!({ "key": "large", "value": "x".repeat(70_000), "content_type": "text/plain" }),
@@ -130,9 +130,9 @@ fn values_load_with_their_page_and_images_are_detected_by_content() {
 }
 
 #[test]
-fn a_phone_shows_values_and_selects_without_a_mouse() {
+fn phone_layout_shows_values_and_allows_selection_without_a_mouse() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     import(&server, ["one", "two", "folder/1"].map(str::to_owned));
     let browser = Browser::start();
     browser.resize(390, 800);
@@ -166,7 +166,7 @@ fn input_borders_have_a_contrast_ratio_of_at_least_three() {
         const [dark, light] = [borderTopColor, backgroundColor].map(luminance).sort((one, other) => one - other);
         return light / dark";
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let browser = Browser::start();
     open(&browser, &server);
     wait_for(&browser, "No keys here yet");

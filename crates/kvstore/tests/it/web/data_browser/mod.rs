@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 
 use crate::support::{
     chromium::Browser,
-    running::{Server, eventually, expect_exit, kvstore},
+    running::{ServerProcess, eventually, expect_exit, kvstore},
 };
 
-pub(crate) fn open(browser: &Browser, server: &Server) {
+pub(crate) fn open(browser: &Browser, server: &ServerProcess) {
     browser.open(&format!("{}/kv-store/admin/", server.url));
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn wait_for(browser: &Browser, text: &str) {
 #[track_caller]
 pub(crate) fn assert_no_errors_or_external_requests(
     browser: &Browser,
-    server: &Server,
+    server: &ServerProcess,
     expected: &str,
 ) {
     let console_errors: Vec<_> = browser
@@ -64,7 +64,7 @@ pub(crate) fn assert_no_errors_or_external_requests(
     assert!(external.is_empty(), "{external:?}");
 }
 
-fn import(server: &Server, keys: impl IntoIterator<Item = String>) {
+fn import(server: &ServerProcess, keys: impl IntoIterator<Item = String>) {
     import_items(
         server,
         &keys
@@ -74,7 +74,7 @@ fn import(server: &Server, keys: impl IntoIterator<Item = String>) {
     );
 }
 
-fn import_items(server: &Server, items: &[Value]) {
+fn import_items(server: &ServerProcess, items: &[Value]) {
     let lines: Vec<_> = items.iter().map(Value::to_string).collect();
     expect_exit(&server.client(&["import", "-"], lines.join("\n").as_bytes()), 0);
 }
@@ -89,7 +89,7 @@ pub(crate) fn drop_file(browser: &Browser, selector: &str, name: &str, text: &st
     ));
 }
 
-fn keys(server: &Server) -> String {
+fn keys(server: &ServerProcess) -> String {
     expect_exit(&server.client(&["list", "--keys-only"], b""), 0)
 }
 
@@ -98,7 +98,7 @@ fn keys(server: &Server) -> String {
 #[test]
 fn folders_are_listed_first_and_search_matches_substrings() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     import(
         &server,
         (0..101)
@@ -133,7 +133,7 @@ fn folders_are_listed_first_and_search_matches_substrings() {
 #[test]
 fn long_list_loads_on_scroll_and_bulk_delete_needs_confirmation() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     import(&server, (0..450).map(|number| format!("user:{number:04}")).chain(["other".into()]));
     let browser = Browser::start();
     open(&browser, &server);
@@ -170,7 +170,7 @@ fn long_list_loads_on_scroll_and_bulk_delete_needs_confirmation() {
 #[test]
 fn selected_keys_are_deleted() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     import(&server, ["one", "two", "three", "four"].map(str::to_owned));
     let browser = Browser::start();
     open(&browser, &server);
@@ -199,7 +199,7 @@ fn selected_keys_are_deleted() {
 #[test]
 fn seven_tabs_work_and_hidden_tabs_miss_no_changes() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     import(&server, ["jobs/1".to_owned()]);
     let browser = Browser::start();
     open(&browser, &server);
@@ -229,7 +229,7 @@ fn seven_tabs_work_and_hidden_tabs_miss_no_changes() {
 #[test]
 fn page_reconnects_after_a_server_restart() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     import(&server, ["first".to_owned()]);
     let browser = Browser::start();
     open(&browser, &server);
@@ -239,7 +239,7 @@ fn page_reconnects_after_a_server_restart() {
     server.stop();
     wait_for(&browser, "Can’t reach the server.");
     browser.screenshot("data-away");
-    let restarted = Server::start_command({
+    let restarted = ServerProcess::start_command({
         let mut command = kvstore(&["serve", "--listen", &address, "--data-dir"]);
         command.arg(dir.path());
         command
@@ -255,7 +255,7 @@ fn page_reconnects_after_a_server_restart() {
 
 /// Starts a proxy that serves the server under `/tools/kv/` until the process exits, and returns
 /// its URL.
-fn start_path_prefix_proxy(server: &Server) -> String {
+fn start_path_prefix_proxy(server: &ServerProcess) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let url = format!("http://{}/tools/kv", listener.local_addr().expect("an address"));
     let upstream = server.url.trim_start_matches("http://").to_owned();
@@ -281,11 +281,11 @@ fn forward_request(stream: TcpStream, upstream: &str) -> Option<()> {
         .replace("Connection: keep-alive", "Connection: close");
     let mut server = TcpStream::connect(upstream).ok()?;
     server.write_all(headers.as_bytes()).ok()?;
-    let mut body = server.try_clone().ok()?;
+    let mut to_server = server.try_clone().ok()?;
     std::thread::spawn(move || {
-        let _ = io::copy(&mut requests, &mut body);
+        let _ = io::copy(&mut requests, &mut to_server);
         // The browser has disconnected, so the response is no longer needed.
-        let _ = body.shutdown(Shutdown::Both);
+        let _ = to_server.shutdown(Shutdown::Both);
     });
     io::copy(&mut server, &mut responses).ok()?;
     responses.shutdown(Shutdown::Both).ok()
@@ -294,7 +294,7 @@ fn forward_request(stream: TcpStream, upstream: &str) -> Option<()> {
 #[test]
 fn page_works_behind_a_proxy_with_a_path_prefix() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     import(&server, ["tools/hammer".to_owned()]);
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin", start_path_prefix_proxy(&server)));
@@ -315,7 +315,7 @@ fn page_works_behind_a_proxy_with_a_path_prefix() {
 #[test]
 fn page_prompts_for_a_token_and_keeps_it_for_the_tab() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
+    let server = ServerProcess::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);
     expect_exit(&server.client(&["put", "hidden", "1", "--token", "s3cret"], b""), 0);
     let browser = Browser::start();
     browser.resize(400, 800);

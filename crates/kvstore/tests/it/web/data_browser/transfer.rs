@@ -7,7 +7,7 @@ use super::{
 };
 use crate::support::{
     chromium::Browser,
-    running::{Server, expect_exit},
+    running::{ServerProcess, expect_exit},
 };
 
 /// Drops a file onto the list and proceeds to the import dialog.
@@ -42,7 +42,7 @@ fn csv_import_and_export_match_the_command_line() {
     const CASES: &str = include_str!("../../../tables.json");
     let cases: Value = serde_json::from_str(CASES).expect("JSON");
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let browser = Browser::start();
     // Use a page that does not watch for changes.
     browser.open(&format!("{}/kv-store/admin/#nodes", server.url));
@@ -69,7 +69,7 @@ fn csv_import_and_export_match_the_command_line() {
 #[test]
 fn csv_import_uses_the_selected_key_and_numeric_columns() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let browser = Browser::start();
     open(&browser, &server);
     open_import_dialog(
@@ -115,7 +115,7 @@ fn csv_import_uses_the_selected_key_and_numeric_columns() {
 #[test]
 fn import_format_is_never_guessed_from_a_single_field() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let get = |key: &str| expect_exit(&server.client(&["get", key], b""), 0);
     let browser = Browser::start();
     open(&browser, &server);
@@ -170,7 +170,7 @@ fn import_format_is_never_guessed_from_a_single_field() {
 #[test]
 fn imports_from_other_stores_match_the_command_line() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-    let [by_page, by_command] = dirs.each_ref().map(|dir| Server::start(dir.path(), &[]));
+    let [by_page, by_command] = dirs.each_ref().map(|dir| ServerProcess::start(dir.path(), &[]));
     let browser = Browser::start();
     open(&browser, &by_page);
     let deno = concat!(
@@ -215,7 +215,7 @@ fn imports_from_other_stores_match_the_command_line() {
 #[test]
 fn exports_match_the_command_line_and_round_trip() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let export =
         |options: &[&str]| expect_exit(&server.client(&[&["export"], options].concat(), b""), 0);
     let items = [

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::support::{
     chromium::Browser,
-    running::{Server, expect_exit},
+    running::{ServerProcess, expect_exit},
 };
 
 /// A script that suspends ten-second timers until the test fires them, because a busy machine may
@@ -24,7 +24,7 @@ fn delete_folder(browser: &Browser) {
 #[test]
 fn undo_restores_bytes_types_and_expiry_but_keeps_newer_values() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let get = |key: &str| server.client(&["get", key], b"").stdout;
     let items = [
         json!({ "key": "a/bytes", "value": "/wA=", "encoding": "base64", "content_type": "image/png", "ttl": 7200 }),
@@ -96,7 +96,7 @@ fn undo_restores_bytes_types_and_expiry_but_keeps_newer_values() {
 #[test]
 fn large_value_with_many_escapes_is_saved_for_undo() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     let browser = Browser::start();
     open(&browser, &server);
     let is_kept =
@@ -112,7 +112,7 @@ fn large_value_with_many_escapes_is_saved_for_undo() {
 #[test]
 fn deletion_above_the_undo_limit_warns_in_advance() {
     let dir = tempfile::tempdir().expect("a directory");
-    let server = Server::start(dir.path(), &[]);
+    let server = ServerProcess::start(dir.path(), &[]);
     import(&server, (0..10_001).map(|number| number.to_string()));
     let browser = Browser::start();
     open(&browser, &server);

@@ -4,35 +4,36 @@
 use std::{fs, path::Path};
 
 use kvstore_embedded::DATA_FORMAT;
-use kvstore_testkit::Postgres;
+use kvstore_testkit::PostgresServer;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
-    ROOT_TOKEN, archive,
+    ROOT_TOKEN,
     entries::{exported, to_lines},
     exchange::send,
     fixture_path,
     requests::{idempotent_requests, send_all},
+    tarball,
 };
 use crate::{
     archive::{ArchiveFixture, wait_until_archived},
     support::{
-        cluster_nodes::Nodes,
-        running::{Server, eventually, expect_exit, kvstore, run, text},
+        cluster_nodes::ClusterLayout,
+        running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
     },
 };
 
 /// Writes every kind of data, and waits until the entry with a short TTL has expired.
-fn seed(server: &Server) {
+fn seed(server: &ServerProcess) {
     send_all("stored/seed.ndjson", &server.url);
     eventually("an entry expires", || {
         server.http_get("/kv-store/v1/kv/ttl%2Fshort/").contains(" 404 ")
     });
 }
 
-fn save_entries(server: &Server, path: &Path) {
+fn save_entries(server: &ServerProcess, path: &Path) {
     fs::write(path, to_lines(&exported(&server.url))).expect("a file");
 }
 
@@ -54,14 +55,14 @@ fn generate_data_directory_and_backup_fixtures() {
     let dir = TempDir::new().expect("a directory");
     for name in ["stopped", "killed"] {
         let data = dir.path().join(name);
-        let mut server = Server::start(&data, &[]);
+        let mut server = ServerProcess::start(&data, &[]);
         seed(&server);
         save_entries(&server, &set.join(format!("{name}.ndjson")));
         if name == "stopped" {
             let backup_dir = dir.path().join("backup");
             expect_exit(&server.client(&["backup", backup_dir.to_str().expect("UTF-8")], b""), 0);
             server.stop();
-            archive::pack(&backup_dir, &set.join("backup.tar.zst"));
+            tarball::pack(&backup_dir, &set.join("backup.tar.zst"));
         } else {
             server.signal(Signal::KILL);
             server.wait();
@@ -80,12 +81,12 @@ fn pack_data(data: &Path, path: &Path) {
             fs::remove_file(file).expect("removable");
         }
     }
-    archive::pack(data, path);
+    tarball::pack(data, path);
 }
 
 /// Sends a request with `token` and returns one string field of the JSON response.
 fn request_field(
-    server: &Server,
+    server: &ServerProcess,
     token: &str,
     line: &str,
     body: Option<Value>,
@@ -116,13 +117,13 @@ fn request_field(
 fn generate_cluster_fixtures() {
     const ALL: [usize; 3] = [0, 1, 2];
     for name in ["stopped", "killed"] {
-        let nodes = Nodes::new(3);
+        let nodes = ClusterLayout::new(3);
         if name == "killed" {
-            Server::start(&nodes.data(0), &[]).stop();
+            ServerProcess::start(&nodes.data(0), &[]).stop();
             nodes.run_offline("init", 0, 0);
         }
         let mut running = Vec::from(ALL.map(|node| nodes.start(node, &ALL)));
-        let followers = |node: &Server| {
+        let followers = |node: &ServerProcess| {
             text(&node.client(&["cluster", "status"], b"").stdout).matches("follower").count()
         };
         eventually("the cluster is ready", || {
@@ -151,7 +152,7 @@ fn generate_cluster_fixtures() {
                 &running[0].client(&["backup", backup_dir.to_str().expect("UTF-8")], b""),
                 0,
             );
-            archive::pack(&backup_dir, &set.join("backup.tar.zst"));
+            tarball::pack(&backup_dir, &set.join("backup.tar.zst"));
             running.drain(..).for_each(|node| drop(node.stop()));
         }
         drop(running);
@@ -172,26 +173,29 @@ fn generate_cluster_fixtures() {
 #[ignore = "writes fixtures to the source tree"]
 fn generate_archive_fixture() {
     let set = new_set(&format!("archive-{}", env!("CARGO_PKG_VERSION")));
-    let (fixture, nodes) = (ArchiveFixture::new(), Nodes::new(3));
+    let (fixture, nodes) = (ArchiveFixture::new(), ClusterLayout::new(3));
     let location = fixture.location();
-    let put = |server: &Server, key: &str| {
+    let put = |server: &ServerProcess, key: &str| {
         eventually("the write succeeds", || {
             server.client(&["put", key], &[b'v'; 5_000]).status.success()
         })
     };
-    let server = Server::start(&nodes.data(0), &[]);
+    let server = ServerProcess::start(&nodes.data(0), &[]);
     put(&server, "in the first snapshot");
     server.stop();
-    let server = Server::start(&nodes.data(0), &["--archive", &location]);
+    let server = ServerProcess::start(&nodes.data(0), &["--archive", &location]);
     wait_until_archived(&server);
     seed(&server);
     save_entries(&server, &set.join("single.ndjson"));
     server.stop();
-    let spans = expect_exit(&run(kvstore(&["check", &location, "-o", "json"]), b""), 0);
-    let spans: Value = serde_json::from_str(&spans).expect("JSON");
+    let check_report = expect_exit(&run(kvstore(&["check", &location, "-o", "json"]), b""), 0);
+    let check_report: Value = serde_json::from_str(&check_report).expect("JSON");
     fs::write(
         set.join("single.txt"),
-        format!("{}\n", spans.pointer("/restorable/0/to").and_then(Value::as_str).expect("a time")),
+        format!(
+            "{}\n",
+            check_report.pointer("/restorable/0/to").and_then(Value::as_str).expect("a time")
+        ),
     )
     .expect("a file");
     nodes.run_offline("init", 0, 0);
@@ -203,7 +207,7 @@ fn generate_archive_fixture() {
         save_entries(&server, &set.join("cluster.ndjson"));
         server.stop();
     }
-    archive::pack(Path::new(&location), &set.join("place.tar.zst"));
+    tarball::pack(Path::new(&location), &set.join("place.tar.zst"));
 }
 
 #[test]
@@ -214,7 +218,7 @@ fn generate_token_and_signed_url_fixture() {
         .expect("the data set does not exist yet (existing sets must never change)");
     let dir = TempDir::new().expect("a directory");
     let data = dir.path().join("stopped");
-    let server = Server::start_with(&data, &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
+    let server = ServerProcess::start_with(&data, &[], &[("KVSTORE_TOKEN", ROOT_TOKEN)]);
     let time = request_field(
         &server,
         ROOT_TOKEN,
@@ -268,12 +272,12 @@ fn generate_token_and_signed_url_fixture() {
 #[test]
 #[ignore = "writes fixtures to the source tree"]
 fn generate_postgres_fixture() {
-    let postgres = Postgres::shared().expect("PostgreSQL starts");
+    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let url = postgres.create_database().expect("a database");
     let mut command =
         kvstore(&["serve", "--storage", "postgres", "--listen", "127.0.0.1:0", "--database-url"]);
     command.arg(&url);
-    let server = Server::start_command(command);
+    let server = ServerProcess::start_command(command);
     let schema = postgres
         .sql(
             url.rsplit('/').next().expect("a name"),
@@ -291,5 +295,5 @@ fn generate_postgres_fixture() {
         .output()
         .expect("a dump");
     assert!(dumped.status.success(), "{}", String::from_utf8_lossy(&dumped.stderr));
-    archive::write(&set.join("dump.sql.zst"), &dumped.stdout);
+    tarball::write(&set.join("dump.sql.zst"), &dumped.stdout);
 }

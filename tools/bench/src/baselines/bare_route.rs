@@ -8,12 +8,12 @@ use anyhow::{Context, Result, ensure};
 use axum::{Router, extract::Path as KeyPath, routing::get, serve::ListenerExt};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use kvstore_testkit::{Process, free_port};
+use kvstore_testkit::{ChildProcess, free_port};
 use tokio::{net::TcpListener, process::Command};
 
 use crate::{
     http::HttpClient,
-    load::{Dialect, LoadTarget},
+    load::{LoadTarget, ServerDialect},
     workload::{BASE, HOT_KEY, key_path},
 };
 
@@ -35,7 +35,7 @@ pub(crate) async fn serve(port: u16, entry: &Path, out: &mut (dyn Write + Send))
 
 /// A running baseline server process.
 pub(crate) struct BareRoute {
-    process: Process,
+    process: ChildProcess,
     port: u16,
 }
 
@@ -49,7 +49,7 @@ impl BareRoute {
             Command::new(std::env::current_exe().context("finding the path of this program")?);
         command.arg("bare-route").arg("--port").arg(port.to_string()).arg("--entry").arg(&file);
         let mut process =
-            Process::start("the bare route", command, work_dir.join("bare-route.txt"))?;
+            ChildProcess::start("the bare route", command, work_dir.join("bare-route.txt"))?;
         process.wait_ready(|| async { HttpClient::connect(port).await.is_ok() }).await?;
         let response = HttpClient::connect(port).await?.get(&key_path(HOT_KEY)).await?;
         ensure!(
@@ -61,7 +61,7 @@ impl BareRoute {
 
     /// Returns the target for load generators. It responds to a single-key GET like kvstore does.
     pub(crate) const fn load_target(&self) -> LoadTarget {
-        LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Kvstore }
+        LoadTarget { port: self.port, pid: self.process.pid(), dialect: ServerDialect::Kvstore }
     }
 
     pub(crate) async fn stop(mut self) -> Result<()> {

@@ -4,7 +4,7 @@
 use std::{net::Ipv4Addr, path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use kvstore_testkit::{Process, free_port};
+use kvstore_testkit::{ChildProcess, free_port};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    load::{Dialect, LoadTarget},
+    load::{LoadTarget, ServerDialect},
     workload::{HOT_KEY, VALUE_BYTES, key, key_count, value},
 };
 
@@ -25,13 +25,13 @@ const LOADING_CHUNK: u64 = 1_000;
 const BENCHMARK_HOT_KEY: &str = "key:__rand_int__";
 
 /// A running server. Its data directory is removed when it is dropped.
-pub(crate) struct Redis {
-    process: Process,
+pub(crate) struct RedisPeer {
+    process: ChildProcess,
     port: u16,
     _dir: TempDir,
 }
 
-impl Redis {
+impl RedisPeer {
     /// Starts a server with a data directory under `work_dir`, loads the keys, and checks its
     /// configuration.
     pub(crate) async fn start(work_dir: &Path) -> Result<Self> {
@@ -45,8 +45,9 @@ impl Redis {
         command.args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""]);
         // An AOF rewrite during a round would slow Redis down and make kvstore look better.
         command.args(["--auto-aof-rewrite-percentage", "0"]);
-        let mut process = Process::start("redis-server", command, dir.path().join("output.txt"))?;
-        process.wait_ready(|| async { Connection::open(port).await.is_ok() }).await?;
+        let mut process =
+            ChildProcess::start("redis-server", command, dir.path().join("output.txt"))?;
+        process.wait_ready(|| async { InlineRedisClient::open(port).await.is_ok() }).await?;
         timeout(LOADING_TIMEOUT, load(port)).await.context("loading Redis timed out")??;
         let redis = Self { process, port, _dir: dir };
         redis.check().await?;
@@ -55,12 +56,12 @@ impl Redis {
 
     /// Returns the target for load generators.
     pub(crate) const fn load_target(&self) -> LoadTarget {
-        LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Redis }
+        LoadTarget { port: self.port, pid: self.process.pid(), dialect: ServerDialect::Redis }
     }
 
     /// Checks that Redis syncs every write and contains the loaded keys.
     pub(crate) async fn check(&self) -> Result<()> {
-        let mut connection = Connection::open(self.port).await?;
+        let mut connection = InlineRedisClient::open(self.port).await?;
         let setting = connection.query("CONFIG GET appendfsync\r\n", 5).await?;
         ensure!(setting.contains("always"), "Redis does not sync every write: {setting}");
         let state = connection.query("INFO persistence\r\n", 1).await?;
@@ -83,7 +84,7 @@ impl Redis {
 }
 
 async fn load(port: u16) -> Result<()> {
-    let mut connection = Connection::open(port).await?;
+    let mut connection = InlineRedisClient::open(port).await?;
     connection
         .set_all(std::iter::once((BENCHMARK_HOT_KEY.to_owned(), value(0, VALUE_BYTES))))
         .await?;
@@ -97,9 +98,9 @@ async fn load(port: u16) -> Result<()> {
 }
 
 /// A minimal client that uses inline commands, for loading and checks.
-struct Connection(BufReader<TcpStream>);
+struct InlineRedisClient(BufReader<TcpStream>);
 
-impl Connection {
+impl InlineRedisClient {
     async fn open(port: u16) -> Result<Self> {
         let mut connection =
             Self(BufReader::new(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?));

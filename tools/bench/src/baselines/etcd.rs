@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use base64::{Engine, prelude::BASE64_STANDARD};
-use kvstore_testkit::{Process, free_port};
+use kvstore_testkit::{ChildProcess, free_port};
 use serde::Deserialize;
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -13,8 +13,8 @@ use tokio::process::Command;
 use crate::{
     http::HttpClient,
     load::{
-        BatchResponse, Dialect, KeyDistribution, Load, LoadTarget, Operation, Pace, RunDeadline,
-        WorkloadSpec,
+        BatchResponseMode, KeyDistribution, LoadOperation, LoadPacing, LoadSpec, LoadTarget,
+        RunDeadline, ServerDialect, WorkloadSpec,
     },
     workload::{HOT_KEY, VALUE_BYTES, key, key_count},
 };
@@ -29,7 +29,7 @@ const LOADING_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running server. Its data directory is removed when it is dropped.
 pub(crate) struct Etcd {
-    process: Process,
+    process: ChildProcess,
     port: u16,
     dir: TempDir,
 }
@@ -65,22 +65,23 @@ impl Etcd {
 
     /// Returns the target for load generators.
     pub(crate) const fn load_target(&self) -> LoadTarget {
-        LoadTarget { port: self.port, pid: self.process.pid(), dialect: Dialect::Etcd }
+        LoadTarget { port: self.port, pid: self.process.pid(), dialect: ServerDialect::Etcd }
     }
 
     /// Writes every key once, in batches.
     async fn load(&self) -> Result<()> {
-        let operation = Operation::Batch { items: BATCH_ITEMS, response: BatchResponse::Minimal };
+        let operation =
+            LoadOperation::Batch { items: BATCH_ITEMS, response: BatchResponseMode::Minimal };
         let plan = WorkloadSpec {
             operation,
             keys: KeyDistribution::Scattered(key_count()),
             value_bytes: VALUE_BYTES,
         };
-        let load = Load {
+        let load = LoadSpec {
             server: self.load_target(),
             workload: plan,
             connections: LOADING_CONNECTIONS,
-            pace: Pace::Closed,
+            pace: LoadPacing::Closed,
         };
         let stop =
             RunDeadline::after_requests(LOADING_TIMEOUT, key_count().div_ceil(BATCH_ITEMS as u64));
@@ -117,7 +118,7 @@ impl Etcd {
 }
 
 /// Starts a single-member cluster and waits for its health check.
-async fn spawn_one(dir: &Path) -> Result<(Process, u16)> {
+async fn spawn_one(dir: &Path) -> Result<(ChildProcess, u16)> {
     let (mut process, port) = spawn(dir, 1)?.pop().context("no etcd member was started")?;
     process
         .wait_ready(|| async {
@@ -129,7 +130,7 @@ async fn spawn_one(dir: &Path) -> Result<(Process, u16)> {
 }
 
 /// Starts the members of a cluster and returns each process with its client port.
-pub(crate) fn spawn(dir: &Path, members: usize) -> Result<Vec<(Process, u16)>> {
+pub(crate) fn spawn(dir: &Path, members: usize) -> Result<Vec<(ChildProcess, u16)>> {
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let ports =
         (0..members).map(|_| Ok((free_port()?, free_port()?))).collect::<Result<Vec<_>>>()?;
@@ -166,7 +167,8 @@ pub(crate) fn spawn(dir: &Path, members: usize) -> Result<Vec<(Process, u16)>> {
                 command.env_remove(&name);
             }
         }
-        spawned.push((Process::start("etcd", command, dir.join(format!("{name}.txt")))?, port));
+        spawned
+            .push((ChildProcess::start("etcd", command, dir.join(format!("{name}.txt")))?, port));
     }
     Ok(spawned)
 }
