@@ -196,7 +196,7 @@ impl ArchiveHandle {
         })
     }
 
-    /// Returns whether `files/` contains an object that is named like an archive file.
+    /// Returns whether `files/` contains an object whose name is a content hash.
     pub(crate) async fn has_files(&self) -> Result<bool, ArchiveError> {
         count_request("list");
         let prefix = Path::from(FILES);
@@ -431,7 +431,7 @@ fn parse(
         ParsedPath::Object(object) => {
             Ok(Some(ArchiveObject { written: last_modified(meta), bytes: meta.size, ..object }))
         }
-        ParsedPath::Unparsable => Err(ArchiveError::Newer(meta.location.to_string())),
+        ParsedPath::Unparsable => Err(ArchiveError::UnsupportedFormat(meta.location.to_string())),
         ParsedPath::Foreign => Ok(None),
     }
 }

@@ -24,7 +24,7 @@ use crate::{
 /// right name and size is intact.
 const FILE_REMEDY: &str = "Later snapshots would reuse the corrupt file. Delete it and restart \
     the server, or delete it and run `kvstore archive snapshot`";
-const LATEST_IS_RESTORABLE: &str =
+const EARLIER_POINTS_ONLY_ADVICE: &str =
     "This only affects earlier points in time, and the problem disappears when they expire";
 const SNAPSHOT_REMEDY: &str = "Run `kvstore archive snapshot`, so that restores of the latest \
     state no longer need this object";
@@ -71,8 +71,8 @@ pub async fn check(
         ArchiveChecker { archive, observer, read: CheckProgress::default(), errors: Vec::new() };
     let (log, others): (Vec<_>, Vec<_>) = objects.iter().cloned().partition(ArchiveObject::is_log);
     check.read.items_expected = log.len() as u64;
-    check.snapshots(others.iter().filter(|object| object.is_snapshot())).await?;
-    check.log(log).await?;
+    check.check_snapshots(others.iter().filter(|object| object.is_snapshot())).await?;
+    check.check_log(log).await?;
     let ArchiveChecker { observer, read, mut errors, .. } = check;
 
     // List the archive again, to ignore objects that retention deleted during the check and objects
@@ -97,7 +97,7 @@ pub async fn check(
         })
     };
     let advice = if histories_before.first().is_some_and(reaches_end) {
-        LATEST_IS_RESTORABLE
+        EARLIER_POINTS_ONLY_ADVICE
     } else {
         SNAPSHOT_REMEDY
     };
@@ -114,7 +114,7 @@ pub async fn check(
 }
 
 impl ArchiveChecker<'_> {
-    async fn snapshots(
+    async fn check_snapshots(
         &mut self,
         snapshots: impl Iterator<Item = &ArchiveObject>,
     ) -> Result<(), ArchiveError> {
@@ -158,7 +158,7 @@ impl ArchiveChecker<'_> {
         Ok(())
     }
 
-    async fn log(&mut self, objects: Vec<ArchiveObject>) -> Result<(), ArchiveError> {
+    async fn check_log(&mut self, objects: Vec<ArchiveObject>) -> Result<(), ArchiveError> {
         let mut downloads = pin!(self.archive.read_logs(objects.clone()));
         for object in objects {
             self.record_error(downloads.next().await.transpose(), vec![object.to_string()])?;

@@ -22,7 +22,7 @@ pub enum ArchiveError {
         "{0} was written by a newer version or does not belong to the archive; use a newer \
          kvstore, or move the object if kvstore did not write it"
     )]
-    Newer(String),
+    UnsupportedFormat(String),
     #[error("{0} is missing")]
     Missing(String),
     #[error("{object} is corrupt: {reason}")]

@@ -49,7 +49,7 @@ pub(crate) struct ArchivedHistory<'a> {
     pub(crate) end: &'a ArchiveObject,
     /// The time of the last upload of its last incarnation, according to the object store's clock.
     pub(crate) written: Timestamp,
-    /// The time of its last write or snapshot, according to the store clock.
+    /// The time of its last write or snapshot, according to kvstore's own clock.
     pub(crate) time: Timestamp,
     /// The contiguous ranges of records, in order. Records are missing between any two ranges.
     pub(crate) ranges: Vec<ContiguousRange<'a>>,
@@ -115,7 +115,8 @@ impl WriterIncarnation<'_> {
             before.incarnation != self.end.last.incarnation
                 && incarnations.contains_key(&before.incarnation)
         });
-        // Prefer a log object, which knows its predecessor. A gap marker may only contain a guess.
+        // Prefer a log object, which names its exact predecessor. The predecessor in a gap marker
+        // may be just a guess.
         let (object, guess) =
             match links.max_by_key(|(object, before)| (object.is_log(), before.number)) {
                 Some((object, before)) if object.is_log() => return Some(before),
@@ -301,11 +302,11 @@ impl<'a> ArchivedHistory<'a> {
         earlier.written > later.diverged_at(earlier) && earlier.written > minus(later.written, DAY)
     }
 
-    /// Returns whether it is unclear that this history supersedes `older`, although `older`
-    /// received its last upload earlier.
+    /// Returns whether there is doubt about which of the two histories is the current one. `older`
+    /// is the one that received its last upload earlier.
     pub(crate) fn conflicts_with(&self, older: &Self) -> bool {
         // Copying an archive assigns new upload times in arbitrary order, so their order is only
-        // trusted if the store clock timestamps have the same order.
+        // trusted if kvstore's own timestamps have the same order.
         self.is_concurrent_with(older) || older.time > self.time || self.resumed_after(older)
     }
 

@@ -4,7 +4,7 @@
 //! ```text
 //! kvstore-archive         empty marker, written when the location is first used
 //! files/<BLAKE3>          a storage engine file, deduplicated by content hash
-//! files/<BLAKE3>.claim    a list of files that may be left without a snapshot (`claim.rs`)
+//! files/<BLAKE3>.claim    lists kvstore's files while no manifest refers to them (`claim.rs`)
 //! <store>/log/...         log records from one writer incarnation (`log_object.rs`)
 //! <store>/snapshots/...   the manifest of a snapshot (`manifest.rs`)
 //! <store>/gaps/...        empty marker for records that were never archived
@@ -38,9 +38,9 @@
 //!   create two histories instead (`divergence.rs`).
 //! - Log objects are not segments of the write-ahead log, because a cluster has no such segments
 //!   and a restore would have to rewrite all of their headers anyway.
-//! - A restored store is a branch of its origin, and record IDs are valid across stores. Its writes
-//!   can therefore be restored from a snapshot of its origin until it has its own first snapshot,
-//!   which takes minutes for a large store.
+//! - A restored store is a branch of its origin, and record IDs are valid across stores. Its log
+//!   can therefore be replayed on top of a snapshot of its origin. This protects its writes until
+//!   its own first snapshot is complete, which takes minutes for a large store.
 //! - A gap marker is a separate object instead of a field in the next manifest, so it survives a
 //!   restart or a leader change that happens before the next snapshot. `check` can thus always
 //!   distinguish a gap from lost objects.
@@ -52,19 +52,23 @@
 //!   requested time is after the end of the archive. The reported lag (`behind_seconds`) includes
 //!   the time spent waiting for a usable snapshot, so 0 means that a restore would contain every
 //!   write.
-//! - A history only counts as the newest if the object store's dates and the store clock agree,
-//!   because either may be wrong. For example, the objects in a copied archive have new dates.
-//! - An emptied bucket receives a new snapshot, but a completely empty directory does not, because
-//!   it may be a mount point whose disk is not mounted.
+//! - A history only counts as the newest if it is the newest both by the object store's upload
+//!   times and by kvstore's own timestamps, because either may be wrong. For example, the objects
+//!   in a copied archive have new upload times.
+//! - If the archiver finds its bucket emptied, it uploads a new snapshot. If it finds a local
+//!   directory completely empty, it reports an error instead, because the directory may be a mount
+//!   point whose disk is not mounted.
 //!
 //! # Limits
 //!
 //! - Followers do not retain log for the archive. A leader change therefore leaves a gap if more
 //!   log than `--changes-kept-mb` has accumulated during an outage of the object store.
-//! - Copies that keep the same incarnation are indistinguishable and need separate locations. This
-//!   applies to a machine that was cloned with its memory, and to a copy of all disks of a cluster.
-//! - Log uploads use the memory budget. The check of a snapshot and three 8 MiB upload parts need
-//!   additional memory, as does the check of a scheduled backup.
+//! - Copies of a store that keep the same incarnation are indistinguishable and need separate
+//!   locations. This applies to a machine that was cloned with its memory, and to a copy of all
+//!   disks of a cluster.
+//! - Only log uploads count against the memory budget. A snapshot needs additional memory for its
+//!   corruption check and for three upload parts of 8 MiB each. The check of a scheduled backup is
+//!   also outside the budget.
 
 mod archive;
 mod archiver;

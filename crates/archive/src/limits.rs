@@ -28,8 +28,7 @@ pub(crate) const FILE_ATTEMPTS_MAX: u32 = 5;
 /// The maximum number of times that a restore is planned again because objects are missing or
 /// corrupt.
 pub(crate) const RESTORE_ATTEMPTS_MAX: usize = 32;
-/// An upper bound on the number of revisions that the writes covered by one fsync of the log can
-/// use.
+/// An upper bound on how far the revision can advance between two fsyncs of the log.
 pub(crate) const REVISIONS_PER_SYNC_MAX: i128 = 1_000_000;
 /// A snapshot is due once the log after the previous snapshot is this many times as large as that
 /// snapshot.
@@ -60,8 +59,8 @@ pub(crate) const VERIFY_INTERVAL: Duration = Duration::from_secs(40);
 pub(crate) const VERIFY_INTERVAL_IDLE: Duration = Duration::from_secs(3_600);
 /// A shutdown waits at most this long for its verification of the archive.
 pub(crate) const FINAL_VERIFICATION_MAX: Duration = Duration::from_secs(5);
-/// For this long after startup, even an idle store watches for writes of the server that it may
-/// have replaced.
+/// For this long after startup, even an idle store checks for uploads from another server, because
+/// the server that it replaced may still be running.
 pub(crate) const OVERLAP_WINDOW: Duration = Duration::from_secs(600);
 /// A verification lists at most this many log objects of a store, which is one page of an S3
 /// listing.

@@ -69,7 +69,7 @@ pub(crate) fn decode(
 ) -> Result<Vec<LogRecord>, ArchiveError> {
     let frame = unseal(object, sealed)?
         .strip_prefix(FORMAT)
-        .ok_or_else(|| ArchiveError::Newer(object.to_string()))?;
+        .ok_or_else(|| ArchiveError::UnsupportedFormat(object.to_string()))?;
     let length = zstd_safe::get_frame_content_size(frame)
         .ok()
         .flatten()
@@ -154,7 +154,7 @@ mod tests {
         );
         assert!(matches!(
             decode(&object, &seal(&object, b"kvsarc 2".into())),
-            Err(ArchiveError::Newer(_))
+            Err(ArchiveError::UnsupportedFormat(_))
         ));
     }
 }

@@ -109,7 +109,7 @@ impl SnapshotManifest {
         let json = unseal(object, sealed)?;
         let corrupt = |error| ArchiveError::corrupt(object, &error);
         if serde_json::from_slice::<FormatProbe>(json).map_err(corrupt)?.format > FORMAT {
-            return Err(ArchiveError::Newer(object.to_string()));
+            return Err(ArchiveError::UnsupportedFormat(object.to_string()));
         }
         let manifest: Self = serde_json::from_slice(json).map_err(corrupt)?;
         match manifest.files.iter().find(|file| !is_plain(&file.name) || !is_hash(&file.blake3)) {
@@ -153,7 +153,7 @@ mod tests {
         ));
         assert!(matches!(
             SnapshotManifest::decode(&object, &seal(&object, br#"{"format": 2}"#.into())),
-            Err(ArchiveError::Newer(_))
+            Err(ArchiveError::UnsupportedFormat(_))
         ));
     }
 }

@@ -39,8 +39,9 @@ pub(crate) struct ArchiveObject {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ObjectKind {
-    /// Contains the records after `before`. `lowest` has their first revision and their earliest
-    /// timestamp, which may not be the first one because the store clock can move backward.
+    /// Contains the records after `before`. `lowest` holds their first revision and their earliest
+    /// timestamp. That timestamp may not be the first record's, because the store clock can move
+    /// backward.
     Log {
         before: RecordId,
         lowest: Position,
@@ -57,8 +58,8 @@ pub(crate) enum ObjectKind {
 /// The result of parsing a path under a store's prefix.
 pub(crate) enum ParsedPath {
     Object(ArchiveObject),
-    /// The name starts like an object name but cannot be parsed. Skipping it could hide the newest
-    /// writes.
+    /// The name starts like an object name but cannot be parsed. This is treated as an error,
+    /// because skipping the object could hide the newest writes.
     Unparsable,
     Foreign,
 }

@@ -58,8 +58,8 @@ pub struct RestoreProgress {
 /// An error, and the object that the next plan must avoid.
 type DownloadFailure = (ArchiveError, ArchiveObject);
 
-/// Restores the requested state into a sink, which is opened once a plan exists. `now` is the local
-/// time. Writing to the sink blocks the calling thread.
+/// Restores the requested state into a sink, which is opened once a plan exists. `now` is the
+/// current time on this machine. Writing to the sink blocks the calling thread.
 ///
 /// # Errors
 /// See [`ArchiveError`]. An error from `open` is propagated.
@@ -257,7 +257,9 @@ fn selection_error(
         SelectionError::AfterLastRevision => {
             format!("{at} is after the last revision in {location}")
         }
-        SelectionError::SkippedRevision => format!("{at} was skipped by the store in {location}"),
+        SelectionError::SkippedRevision => {
+            format!("{at} was skipped by the store in {location}, so no write has that revision")
+        }
         SelectionError::InGap => {
             format!(
                 "{location} has a gap before {at}, because the server purged its log before it \

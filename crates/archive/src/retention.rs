@@ -3,8 +3,8 @@
 //!
 //! For each history that was in use during the retention period, it keeps the newest snapshot from
 //! before the period and everything after that snapshot, and at least two snapshots. An object only
-//! counts as old if both the object store's clock and the store clock agree, because either one may
-//! have been wrong.
+//! counts as old if it is old both by the object store's clock and by kvstore's own clock, because
+//! either one may have been wrong.
 
 use std::{collections::HashSet, ptr, time::Duration};
 
@@ -32,7 +32,8 @@ pub(crate) struct RetentionContext<'a> {
 
 /// Returns the objects that may be deleted, in deletion order: manifests first, and older objects
 /// before newer ones. The caller must have verified that the archive has no writes that this server
-/// lacks, because all other histories expire after the retention period.
+/// lacks, because this function would otherwise let the history with those writes expire after the
+/// retention period.
 pub(crate) fn expired<'a>(
     histories: &[ArchivedHistory<'a>],
     context: &RetentionContext<'_>,

@@ -50,8 +50,8 @@ impl PointInTime {
             .find(|time| minus(now, 365 * DAY) < *time && minus(*time, DAY) < now)
     }
 
-    /// Returns whether this is a revision that is further past `position` than the writes covered
-    /// by one fsync of the log can account for.
+    /// Returns whether this point is a revision that exceeds the revision of `position` by more
+    /// than `REVISIONS_PER_SYNC_MAX`.
     pub(crate) fn is_far_after(self, position: Position) -> bool {
         matches!(self, Self::Revision(_)) && self.distance(position) > REVISIONS_PER_SYNC_MAX
     }
@@ -115,8 +115,9 @@ pub(crate) enum SelectionError<'a> {
     AmbiguousPointInTime(HistoryId, HistoryId),
     BeforeFirstSnapshot,
     AfterLastRevision,
-    /// The revision is in a range of revisions that an earlier restore skipped, and is too far past
-    /// the last write before that range to belong to it.
+    /// The revision is in a range of revisions that an earlier restore skipped. It is more than
+    /// `REVISIONS_PER_SYNC_MAX` past the last write before that range, and it looks like a Unix
+    /// time.
     SkippedRevision,
     /// The requested point is in a marked gap, or after a gap but before the next snapshot.
     InGap,

@@ -213,9 +213,9 @@ impl From<ArchiveError> for FatalError {
                 kvstore_objects::StorageErrorKind::Unreachable => Exit::Unreachable,
             },
             ArchiveError::OtherStore { .. } | ArchiveError::Rejected(_) => Exit::Error,
-            ArchiveError::Empty(_) | ArchiveError::Newer(_) | ArchiveError::Local(_) => {
-                Exit::DataDir
-            }
+            ArchiveError::Empty(_)
+            | ArchiveError::UnsupportedFormat(_)
+            | ArchiveError::Local(_) => Exit::DataDir,
             ArchiveError::Missing(_)
             | ArchiveError::Corrupt { .. }
             | ArchiveError::Incomplete(_) => Exit::Corrupt,

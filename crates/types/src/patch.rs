@@ -1,4 +1,4 @@
-//! Defines `Patch`, a modification of a stored entry. [`evaluate`](crate::evaluate) computes the
+//! Defines `Patch`, a modification of a stored entry. [`evaluate`](crate::evaluate()) computes the
 //! new value atomically with the write, so no other write can come in between.
 
 use crate::{

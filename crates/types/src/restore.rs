@@ -146,7 +146,7 @@ pub struct RestoreEvaluation<'a> {
     pub stamp: Timestamp,
 }
 
-/// Determines the outcome of a restore batch, as [`evaluate`](crate::evaluate) does for a write
+/// Determines the outcome of a restore batch, as [`evaluate`](crate::evaluate()) does for a write
 /// batch.
 ///
 /// - `current` contains the stored header for each item's key, in item order, including the headers

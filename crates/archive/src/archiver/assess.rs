@@ -132,14 +132,14 @@ impl HistoryComparison {
             status.report_deletion();
         }
         let after = base.as_ref().map_or(u64::MAX, |base| base.newest.last.number);
-        let is_unsnapshotted =
+        let is_after_newest_snapshot =
             |object: &&ArchiveObject| object.last.number > after && object.first() <= record.number;
         // These are compressed sizes, which underestimate the log, so the first snapshot after a
         // restart may be triggered late.
         let log_bytes = own
             .iter()
             .flat_map(|own| own.objects())
-            .filter(is_unsnapshotted)
+            .filter(is_after_newest_snapshot)
             .map(|object| object.bytes)
             .sum();
         status.log_bytes = status.log_bytes.max(log_bytes);

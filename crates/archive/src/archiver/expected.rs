@@ -1,4 +1,5 @@
-//! Summarizes the result of the last scan so that a few cheap requests can verify it.
+//! Summarizes the result of the last scan, so that a few cheap requests can verify that the archive
+//! still matches it.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -20,8 +21,8 @@ pub(super) struct ExpectedObjects {
     pub(super) stores: HashSet<Arc<str>>,
     /// The first record of the newest log object of this store that has been verified.
     pub(super) log_from: u64,
-    /// The most recently written other store, which is usually the origin of a restored store, and
-    /// the number of its next record.
+    /// The name and the next record number of the store, other than this one, that uploaded most
+    /// recently. This is usually the store that this one was restored from.
     pub(super) other_log: Option<(Arc<str>, u64)>,
     /// The last record number of each writer incarnation.
     incarnation_ends: HashMap<u64, u64>,

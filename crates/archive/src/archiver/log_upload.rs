@@ -21,7 +21,8 @@ use crate::{
     object::{ArchiveObject, ObjectKind},
 };
 
-/// The maximum part of the upload interval that is reserved for the upload itself.
+/// Uploads start early so that they finish within the upload interval. This is the limit on how
+/// early they start.
 const UPLOAD_TIME_MAX: Duration = Duration::from_millis(1_500);
 
 struct LogUploader<'a> {
@@ -57,9 +58,9 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
                     return;
                 }
             }
-            // Without a snapshot, log objects cannot be restored but still make the location
-            // non-empty. Delay the first log upload so that a small store can upload its snapshot
-            // first.
+            // Log objects cannot be restored without a snapshot, so a location that contains only
+            // log objects would look used but restore nothing. Delay the first log upload so that a
+            // small store can upload its snapshot first.
             let last = last_upload.or(status.base.is_none().then_some(started));
             let has_full_object =
                 written_bytes.saturating_sub(status.archived_bytes) >= LOG_OBJECT_BYTES;

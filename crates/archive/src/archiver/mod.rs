@@ -76,8 +76,8 @@ impl Archiver {
             oneshot::channel(),
         );
         let thread_context = Arc::clone(&context);
-        // Use a dedicated thread, because reading, compressing and signing would block the requests
-        // on an async worker.
+        // Use a dedicated thread, because reading the log, compressing it and signing uploads would
+        // block an async worker that also serves client requests.
         let work = move || {
             runtime.block_on(run(thread_context));
             let _ = exit_sender.send(());

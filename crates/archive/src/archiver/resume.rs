@@ -44,7 +44,7 @@ pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> Archi
     }
     let mut backoff = ArchiverBackoff::default();
     loop {
-        match attempt(context, store).await {
+        match try_resume(context, store).await {
             Ok(cursor) => return cursor,
             Err(error) => {
                 if let Some(next_try_in_seconds) = backoff.fail(context, Duration::ZERO) {
@@ -58,7 +58,7 @@ pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> Archi
     }
 }
 
-async fn attempt(
+async fn try_resume(
     context: &ArchiverContext,
     store: &Arc<str>,
 ) -> Result<ArchiveCursor, ArchiveError> {
@@ -66,8 +66,8 @@ async fn attempt(
     let objects = archive.list_merged().await?;
     let is_emptied = objects.is_empty() && !archive.exists(MARKER).await?;
     if is_emptied && archive.is_directory() {
-        let advice = "mount it, or start a new archive by removing the ARCHIVE file from the data \
-            directory and restarting";
+        let advice = "mount its disk, or start a new archive by removing the ARCHIVE file from \
+            the data directory and restarting";
         return Err(ArchiveError::Rejected(format!(
             "{} is empty, although this store has been archived there before; {advice}",
             archive.location()
@@ -185,8 +185,9 @@ fn find_cursor(
             *known = object;
         }
     }
-    // In a cluster, a record may have no store position. That does not matter here, because a
-    // cluster only resumes from the last record of an object, whose position is known.
+    // A resume point takes the store position of the object that contains it, which is only exact
+    // for the object's last record. In a cluster, other records may have no position at all. That
+    // does not matter here, because a cluster only resumes from the last record of an object.
     let known = |point: RecordId| {
         objects.iter().filter(|object| object.covers(point)).min_by_key(|object| object.last.number)
     };

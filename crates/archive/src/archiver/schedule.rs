@@ -54,8 +54,8 @@ pub(super) async fn run_snapshot_schedule(
             let status = context.status.lock();
             (status.gaps, status.snapshot_requests)
         };
-        // A new gap marker proves that the object store works again, and an operator's request
-        // should not wait.
+        // Reset the backoff after a new gap marker or snapshot request. A written marker proves
+        // that the object store works again, and an operator's request should not wait.
         if std::mem::replace(&mut events, latest_events) != latest_events {
             backoff = ArchiverBackoff::default();
         }
@@ -136,7 +136,8 @@ impl PeriodicScans {
         {
             return;
         }
-        // Uploads and verifications already report an unavailable object store.
+        // Do not report the error, because uploads and verifications already report an unavailable
+        // object store.
         self.has_failed = rescan(context, store, RetentionMode::Run).await.is_err();
         self.retry_wait = if is_failing {
             (self.retry_wait * 2).min(SCAN_INTERVAL_MAX)

@@ -203,7 +203,8 @@ async fn wait_for_log(
     }
 }
 
-/// Writes the manifest once a listing shows all of its files.
+/// Writes the manifest, but first lists the archive and fails if any of the snapshot's files is
+/// missing or has the wrong size.
 async fn publish(
     context: &ArchiverContext,
     snapshot: &ArchiveObject,

@@ -170,12 +170,12 @@ fn retention_keeps_one_old_snapshot_and_deletes_an_old_abandoned_branch() {
 fn retention_ignores_one_wrong_clock_and_spares_other_stores() {
     let simulation = || ArchiveSimulation::run(&days(5));
     let years = 100_000 * HOUR;
-    let mut store_ahead = simulation();
-    store_ahead.now = Timestamp::from_micros(store_ahead.now.as_micros() + years);
-    assert_eq!(expired_objects(&store_ahead, WEEK), []);
-    let mut storage_ahead = simulation();
-    storage_ahead.objects.last_mut().unwrap().written = store_ahead.now;
-    assert_eq!(expired_objects(&storage_ahead, WEEK), []);
+    let mut kvstore_clock_ahead = simulation();
+    kvstore_clock_ahead.now = Timestamp::from_micros(kvstore_clock_ahead.now.as_micros() + years);
+    assert_eq!(expired_objects(&kvstore_clock_ahead, WEEK), []);
+    let mut object_store_clock_ahead = simulation();
+    object_store_clock_ahead.objects.last_mut().unwrap().written = kvstore_clock_ahead.now;
+    assert_eq!(expired_objects(&object_store_clock_ahead, WEEK), []);
 
     // Create a branch, and then a late upload to the history that it branched off.
     let mut concurrent = ArchiveSimulation::run(

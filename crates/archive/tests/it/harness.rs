@@ -177,7 +177,7 @@ impl ArchiveHarness {
         self.restored_from(&self.storage, Some(PointInTime::Time(time))).await
     }
 
-    pub(crate) fn log_files(&self, name: &str) -> usize {
+    pub(crate) fn log_file_count(&self, name: &str) -> usize {
         std::fs::read_dir(self.path(name).join("db-000001/wal")).expect("a log").count()
     }
 }

@@ -40,7 +40,7 @@ async fn startup_does_not_purge_unarchived_log() {
     assert_eq!(harness.restored().await, node.state().await);
     assert!(node.stop(DEADLINE).await);
     let _node = harness.start("data").await;
-    wait_until("the archived log is purged", || harness.log_files("data") == 1).await;
+    wait_until("the archived log is purged", || harness.log_file_count("data") == 1).await;
 }
 
 /// If a restart reset the lag, a server that restarts often would never trigger the alert.
@@ -69,7 +69,7 @@ async fn lag_is_measured_from_the_first_unarchived_write_across_restarts() {
             .open(&EmbeddedConfig { archive_retention_bytes: None, ..harness.config("data") })
             .await,
     );
-    wait_until("the log is purged", || harness.log_files("data") == 1).await;
+    wait_until("the log is purged", || harness.log_file_count("data") == 1).await;
     harness.storage.set_policy(|operation, path| {
         if operation == "put" && path.contains("/snapshots/") {
             RequestBehavior::Rejected
@@ -123,9 +123,9 @@ async fn log_is_not_retained_if_archiving_is_disabled_or_disk_is_low() {
     {
         let harness = ArchiveHarness::new();
         restart_during_an_outage(&harness).await;
-        assert!(harness.log_files("data") >= 3);
+        assert!(harness.log_file_count("data") >= 3);
         let store = harness.open(&change(harness.config("data"))).await;
-        wait_until("the log shrinks", || harness.log_files("data") == 1).await;
+        wait_until("the log shrinks", || harness.log_file_count("data") == 1).await;
         assert_eq!(harness.path("data/ARCHIVE").exists(), keeps_archive_file);
         drop(store);
 

@@ -167,8 +167,8 @@ async fn each_write_causes_one_put_and_an_idle_store_uploads_nothing() {
         node.wait_until_archived().await;
     }
     harness.clock.advance(Duration::from_secs(3_600));
-    // Wait for many polling intervals. A loaded machine can hide a bug during this wait but cannot
-    // fail the test.
+    // Wait for many polling intervals. On a slow machine, this wait may be too short to expose a
+    // bug, but it never causes a false failure.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(node.stop(DEADLINE).await);
     let mut requests = harness.storage.take_requests();

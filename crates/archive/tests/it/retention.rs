@@ -109,8 +109,9 @@ async fn clock_years_ahead_deletes_nothing_and_all_states_stay_restorable() {
         harness.storage.paths("/snapshots/").len() == 4
     })
     .await;
-    // Wait so that the scan that follows the snapshot can run while everything appears expired. A
-    // loaded machine can hide a bug during this wait but cannot fail the test.
+    // Wait so that the scan that follows the snapshot can run while everything appears expired. On
+    // a slow machine, this wait may be too short to expose a bug, but it never causes a false
+    // failure.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(node.stop(DEADLINE).await);
 
@@ -342,8 +343,8 @@ async fn failed_deletions_are_reported_and_retried_with_a_long_wait() {
         simulate_day(&harness, &node).await;
     }
     node.wait_for_problem("the storage refuses").await;
-    // The clock no longer advances, so no retry is due. A loaded machine can hide a bug during
-    // these waits but cannot fail the test.
+    // The clock no longer advances, so no retry is due. On a slow machine, these waits may be too
+    // short to expose a bug, but they never cause a false failure.
     tokio::time::sleep(Duration::from_secs(1)).await;
     harness.storage.take_requests();
     tokio::time::sleep(Duration::from_secs(2)).await;

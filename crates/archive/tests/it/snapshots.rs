@@ -39,8 +39,8 @@ async fn crash_after_any_request_leaves_no_partial_snapshot() {
         harness.clock.advance(DAY);
         wait_until("files are uploaded", || harness.storage.paths("files/").len() >= files + 3)
             .await;
-        // Leave time for a manifest to be written too early. A loaded machine can hide a bug during
-        // this wait but cannot fail the test.
+        // Give a buggy archiver time to write the manifest too early. On a slow machine, this wait
+        // may be too short to expose a bug, but it never causes a false failure.
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
         harness.storage.set_behavior(RequestBehavior::Served);
         wait_until("a snapshot", || harness.storage.paths("/snapshots/").len() > day).await;

@@ -87,7 +87,8 @@ impl MockObjectStore {
         std::mem::take(&mut self.0.requests.lock())
     }
 
-    /// Returns the states since the last call. The first call enables recording.
+    /// Returns the copies of the object store that were recorded after each upload since the last
+    /// call. The first call enables recording.
     pub(crate) fn take_states(&self) -> Vec<Self> {
         self.0.states.lock().replace(Vec::new()).unwrap_or_default()
     }

@@ -20,8 +20,8 @@ async fn an_idle_store_notices_an_emptied_archive_within_an_hour() {
     harness.storage.take_requests();
     for _ in 0..5 {
         harness.clock.advance(HOUR);
-        // Many polling intervals pass. A loaded machine can hide a bug during this wait but cannot
-        // fail the test.
+        // Wait for many polling intervals. On a slow machine, this wait may be too short to expose
+        // a bug, but it never causes a false failure.
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
     let requests = harness.storage.take_requests();
