@@ -107,13 +107,15 @@ fn haproxy_uses_tls_on_both_sides_and_excludes_a_mismatched_certificate() {
     haproxy.args(["-db", "-f"]).arg(cluster.path("haproxy.cfg")).stdout(Stdio::null()).stderr(log);
     let _haproxy = Haproxy(haproxy.spawn().expect("HAProxy starts"));
 
-    let url = format!("https://{address}");
-    eventually("a write through the proxy", || {
-        cluster.run_client(&url, &["put", "k", "v"]).status.success()
-    });
+    // Send no request before the health check fails. A failed request would also mark the node as
+    // down, but HAProxy would log a different cause.
     eventually("the third node is marked as down because of its certificate", || {
         let log = fs::read_to_string(cluster.path("haproxy.log")).expect("readable");
         log.lines().any(|line| line.contains("nodes/n3 is DOWN") && line.contains("Layer6"))
+    });
+    let url = format!("https://{address}");
+    eventually("a write through the proxy", || {
+        cluster.run_client(&url, &["put", "k", "v"]).status.success()
     });
     drop(cluster.servers.remove(0));
     eventually("a read through the proxy, without the first node", || {
