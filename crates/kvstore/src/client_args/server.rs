@@ -47,6 +47,10 @@ pub(crate) struct ServerArgs {
     token: Option<String>,
 
     /// PEM file with the CA or server certificates to trust [default: the system's CA certificates]
+    ///
+    /// If `KVSTORE_TLS_CERT` is set, as in the server's container, commands also trust a local
+    /// server that presents that certificate. `kvstore health` queries the server at
+    /// `KVSTORE_LISTEN` even if it does not trust the certificate, but then omits the token.
     #[arg(long, env = "KVSTORE_CA_FILE", value_name = "FILE", help_heading = "Connection options")]
     ca_file: Option<PathBuf>,
 

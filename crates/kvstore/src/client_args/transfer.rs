@@ -29,6 +29,9 @@ pub(crate) struct DialectArgs {
     pub(crate) delimiter: Option<u8>,
 
     /// CSV decimal separator [default: a comma if the delimiter is a semicolon, otherwise a point]
+    ///
+    /// An import accepts an ambiguous number such as `1.234` or `1,234` only if it uses this
+    /// separator.
     #[arg(long, value_name = "CHAR", help_heading = "CSV options")]
     pub(crate) decimal: Option<DecimalSeparatorArg>,
 }

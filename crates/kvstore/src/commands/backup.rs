@@ -47,9 +47,15 @@ use crate::{
 #[command(after_help = BACKUP_HELP)]
 pub(super) struct BackupCommand {
     /// Directory for the backup, which must be empty or not exist yet
+    ///
+    /// The backup directory appears only when it is complete, and cannot be inside a data directory
+    /// or another backup.
     dir: PathBuf,
 
     /// Maximum transfer rate in MiB per second, or 0 for no limit [default: 64]
+    ///
+    /// The server sends up to four backups at once, and a stalled download loses its slot to a new
+    /// one.
     #[arg(long, value_name = "MIB")]
     rate_mb: Option<u32>,
 

@@ -36,7 +36,8 @@ const HELP: &str = "Exit codes: 0 no problems were found, although there may be 
 /// Check this machine and the server settings for problems
 ///
 /// Use the same settings as for `kvstore serve`. The checks leave no changes behind and do not
-/// disturb a running server.
+/// disturb a running server. The checks cover the disk, sync time, TLS files, archive, open-file
+/// limit, memory and clock. On PostgreSQL, they cover the database and the optional Redis cache.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(super) struct DoctorCommand {

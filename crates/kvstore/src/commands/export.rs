@@ -48,10 +48,20 @@ pub(super) struct ExportCommand {
     end: Option<Key>,
 
     /// Output format
+    ///
+    /// A CSV export puts an apostrophe before strings that a spreadsheet would run as formulas.
+    /// Formulas begin with `=`, `+`, `-`, `@` or their full-width forms. These characters are also
+    /// escaped after `,`, `;`, `|`, a tab or a line break, because a program that assumes another
+    /// separator would start a new cell there.
     #[arg(long, value_name = "FORMAT", default_value = "ndjson")]
     format: ExportFormatArg,
 
     /// Write a CSV column for each field of the JSON values, which requires reading the range twice
+    ///
+    /// The `kv:value` column holds values that are not JSON objects. It also holds documents that
+    /// do not fit into columns. Only the first 1,000 field names in the export get a column, and a
+    /// field must fit within Excel's limit of 32,767 characters per cell. A document that is
+    /// reimported from columns keeps its field order but loses its whitespace.
     #[arg(long, help_heading = "CSV options")]
     columns: bool,
 
@@ -75,6 +85,9 @@ pub(super) struct ExportCommand {
     with_metadata: bool,
 
     /// Resume an interrupted export to the same file
+    ///
+    /// An export records its range and progress in `FILE.export-state`. Compressed exports can also
+    /// be resumed.
     #[arg(long, conflicts_with = "force")]
     resume: bool,
 

@@ -35,10 +35,19 @@ use crate::{
 #[derive(Debug, Args)]
 pub(super) struct ImportCommand {
     /// Input file, or `-` for stdin
+    ///
+    /// NDJSON is stored as it arrives, even from a pipe. A single JSON object could be the first of
+    /// many rows, so the command checks the whole input first. It therefore reads a file twice, or
+    /// buffers piped input in a temporary file.
     #[arg(required_unless_present = "from_redis")]
     file: Option<PathBuf>,
 
     /// Input format [default: detected from the content]
+    ///
+    /// The CSV importer skips empty rows, repeated headers, and up to nine lines that precede the
+    /// header. It always trims spaces around keys. It trims other cells only if the header is also
+    /// padded with spaces. It treats an `expires_at` without a time zone as UTC and warns about it.
+    /// Ambiguous dates such as `01/02/2026` are rejected.
     #[arg(long, value_name = "FORMAT", help_heading = "Input options")]
     format: Option<ImportFormatArg>,
 
@@ -51,15 +60,26 @@ pub(super) struct ImportCommand {
 
     /// Import strings and their TTLs from this Redis server instead of a file
     ///
-    /// For `rediss://` URLs, the certificates in `--ca-file` are also trusted.
+    /// For `rediss://` URLs, the certificates in `--ca-file` are also trusted. If the Redis server
+    /// belongs to a cluster with several masters, the command warns you and exits with code 2,
+    /// because it reads only one server. In that case, run the import once for each master, and add
+    /// `--skip-invalid` to avoid that exit code.
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format", "with_metadata"], help_heading = "Input options")]
     from_redis: Option<String>,
 
     /// Restore the metadata from `export --with-metadata` into an empty store
+    ///
+    /// If the export comes from a newer version and contains unknown fields, the import ignores
+    /// those fields and reports how many entries had them.
     #[arg(long, help_heading = "Input options")]
     with_metadata: bool,
 
     /// Resume an interrupted import from its state file
+    ///
+    /// An import records its progress in `FILE.import-state` and deletes that state file when it
+    /// finishes. Without the state file, `--resume` imports everything again. With it, idempotency
+    /// keys ensure that no batch is applied twice. Entries keep their `expires_at` time, and those
+    /// that expire before they are imported are skipped.
     #[arg(long)]
     resume: bool,
 
@@ -77,6 +97,9 @@ pub(super) struct ImportCommand {
     skip_invalid: bool,
 
     /// How to report progress on stderr
+    ///
+    /// The report estimates the remaining time only if the total is known, which is the case for
+    /// imports from a file or Redis.
     #[arg(long, value_name = "FORMAT", default_value = "auto")]
     progress: ProgressMode,
 

@@ -69,6 +69,12 @@ pub(super) struct RestoreCommand {
 
     /// Time (such as 2026-12-21T12:00:00Z) or revision to restore from an archive [default: the
     /// latest]
+    ///
+    /// Specify an RFC 3339 time or a revision, but not a Unix time. Writes that were synced
+    /// together are restored together or not at all, so the result can end slightly before the
+    /// requested point. In particular, restoring to a write's own `updated_at` may omit that write.
+    /// If the point cannot be restored, the command fails and lists the restorable ranges. A time
+    /// after the last archived write restores the latest state with a warning.
     #[arg(long, value_name = "TIME|REVISION")]
     at: Option<PointInTime>,
 
@@ -78,7 +84,9 @@ pub(super) struct RestoreCommand {
 
     /// Do nothing if the data directory already contains a store or the archive is empty
     ///
-    /// The command fails if the archive has newer writes than the existing store.
+    /// If the directory holds a single-node store and the archive has newer writes, the command
+    /// exits with code 2. If it cannot check this within 15 seconds, it warns and succeeds, so that
+    /// an outage of the archive does not prevent a restart.
     #[arg(long)]
     if_new: bool,
 

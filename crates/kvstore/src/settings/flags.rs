@@ -52,6 +52,9 @@ pub(crate) struct ServerSettings {
     pub(crate) redis_listen: Option<SocketAddr>,
 
     /// Data directory, which is created if necessary
+    ///
+    /// If an existing directory is open to all users, the server removes that access at startup, or
+    /// warns if another user owns the directory. Group permissions do not change.
     #[arg(long, env = "KVSTORE_DATA_DIR", value_name = "DIR", default_value = "./kvstore-data", help_heading = GENERAL)]
     pub(crate) data_dir: PathBuf,
 
@@ -79,15 +82,26 @@ pub(crate) struct ServerSettings {
     /// The syntax is
     /// `postgres://user:password@host:port/database?sslmode=verify-full`. Use either this URL or the `--postgres-*`
     /// settings.
+    ///
+    /// If the URL lists several hosts (`postgres://db1,db2/kvstore`), the node tries them until one
+    /// accepts writes, starting with the last one that responded. It never uses a standby. Each
+    /// attempt may take 5 seconds, or the URL's `connect_timeout`.
     #[arg(long, env = "KVSTORE_DATABASE_URL", hide_env_values = true, value_name = "URL", help_heading = POSTGRES)]
     pub(crate) database_url: Option<String>,
 
     /// Maximum number of database connections from this node
+    ///
+    /// The node closes connections that are unused for a minute. If `max_connections` or the role's
+    /// `CONNECTION LIMIT` is lower than this setting, requests wait for an open connection.
+    /// `kvstore doctor` compares these limits.
     #[arg(long, env = "KVSTORE_DATABASE_CONNECTIONS", value_name = "N", default_value_t = limits::DATABASE_CONNECTIONS_MAX_DEFAULT)]
     #[arg(help_heading = POSTGRES)]
     pub(crate) database_connections: usize,
 
     /// Pooling mode: `session`, or `transaction` for a pooler such as PgBouncer in transaction mode
+    ///
+    /// In `transaction` mode, each transaction sets its own timeouts and `synchronous_commit`, and
+    /// the node cancels slow single reads itself.
     #[arg(long, env = "KVSTORE_DATABASE_POOLING", value_name = "MODE", default_value = PoolingMode::default().as_str())]
     #[arg(help_heading = POSTGRES)]
     pub(super) database_pooling: String,
@@ -124,7 +138,7 @@ pub(crate) struct ServerSettings {
     /// PostgreSQL TLS mode: disable, allow, prefer, require, verify-ca or verify-full [default:
     /// prefer]
     ///
-    /// If `--postgres-sslrootcert` is set, the default is verify-full.
+    /// If `--postgres-sslrootcert` is set, the default is verify-full. Unix sockets never use TLS.
     #[arg(long, env = "POSTGRES_SSLMODE", value_name = "MODE", help_heading = POSTGRES)]
     pub(crate) postgres_sslmode: Option<String>,
 
@@ -143,10 +157,16 @@ pub(crate) struct ServerSettings {
     pub(super) tls_cert: Option<PathBuf>,
 
     /// PEM file with the private key for `--tls-cert`
+    ///
+    /// The key must be an unencrypted RSA (2048 to 4096 bits), P-256, P-384 or Ed25519 key.
     #[arg(long, env = "KVSTORE_TLS_KEY", value_name = "FILE", help_heading = TLS)]
     pub(super) tls_key: Option<PathBuf>,
 
     /// Enable HTTPS for testing, with a self-signed certificate created in the data directory
+    ///
+    /// The certificate, `tls/cert.pem`, is valid for `localhost`, the listen address and the host
+    /// name. The server reuses it and replaces it a month before it expires. Delete `tls/` if the
+    /// host name changes.
     #[arg(long, help_heading = TLS)]
     pub(crate) tls_self_signed: bool,
 
@@ -184,6 +204,12 @@ pub(crate) struct ServerSettings {
     /// Memory budget for caches, write buffers and requests, in MiB
     ///
     /// The minimum is 64. You can also specify a unit, as in 512M or 2G.
+    ///
+    /// Half of the budget is shared by RocksDB and the process's own overhead, which is counted as
+    /// an eighth of the budget or 64 MiB, whichever is less. An eighth caches entries that are read
+    /// often or were just written, and an eighth stays spare. A quarter holds request bodies,
+    /// queued writes and responses. Responses may use 75% of that quarter, and watchers may use
+    /// half of that 75%.
     #[arg(long, env = "KVSTORE_MEMORY_MB", value_name = "MIB", default_value_t = limits::MEMORY_MB_DEFAULT, value_parser = parse_mib)]
     #[arg(help_heading = LIMITS)]
     pub(crate) memory_mb: u64,
@@ -201,19 +227,32 @@ pub(crate) struct ServerSettings {
     /// Maximum number of open connections
     ///
     /// The server also limits connections to 16 per MiB of `--memory-mb`, which is 8,192 by
-    /// default.
+    /// default. When the limit is reached, a new connection replaces the one that has been idle
+    /// longest. If none has been idle for at least a second, it replaces the connection whose
+    /// client has stalled longest mid-request or mid-response. If all connections are busy, the new
+    /// one can use the health endpoints but gets 503 for everything else.
     #[arg(long, env = "KVSTORE_MAX_CONNECTIONS", value_name = "N", default_value_t = limits::CONNECTIONS_MAX_DEFAULT)]
     #[arg(help_heading = LIMITS)]
     pub(crate) max_connections: usize,
 
     /// Free-space threshold in MiB, below which puts fail with status 507
     ///
-    /// Reads and deletes continue to work.
+    /// Reads and deletes continue to work. If the disk or a quota is completely exhausted, deletes
+    /// can fail too, and the server frees the space and inodes that it set aside in `RESERVE` and
+    /// `RESERVED_INODES/` in its data directory. Startup on a full disk also uses this reserve. If
+    /// that is not enough, the server exits with code 3 without losing data.
     #[arg(long, env = "KVSTORE_FREE_SPACE_FLOOR_MB", value_name = "MIB", default_value_t = limits::FREE_SPACE_FLOOR_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) free_space_floor_mb: u64,
 
     /// Amount of log to retain for the change feed, in MiB
+    ///
+    /// A cluster leader retains extra log for a lagging follower that still accepts entries at
+    /// least every 5 seconds, and for a node that is catching up from a Raft snapshot. The limit is
+    /// the data size, but at least 128 MiB in the first case and 1 GiB in the second. Extra log
+    /// uses at most half of the space above `--free-space-floor-mb`. When free space falls to
+    /// within 80 MiB of that threshold, a cluster node keeps only the log files that it needs to
+    /// restart.
     #[arg(long, env = "KVSTORE_CHANGES_KEPT_MB", value_name = "MIB", default_value_t = limits::CHANGES_KEPT_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) changes_kept_mb: u64,
@@ -232,7 +271,9 @@ pub(crate) struct ServerSettings {
 
     /// Existing directory for scheduled backups, preferably on another disk
     ///
-    /// Scheduled backups require embedded storage.
+    /// Scheduled backups require embedded storage. Backup names contain the time and the store ID,
+    /// as in `kvstore-20261222T044546Z-0a35aadf`, and a renamed backup is never deleted. The
+    /// schedule survives restarts, and failed backups are retried.
     #[arg(long, env = "KVSTORE_BACKUP_DIR", value_name = "DIR", help_heading = BACKUP)]
     pub(super) backup_dir: Option<PathBuf>,
 
@@ -254,18 +295,27 @@ pub(crate) struct ServerSettings {
     /// Maximum time that the archive may lag behind the store, up to 1d [default: 10s]
     ///
     /// Use the unit s, m, h, d or w. A number without a unit means seconds.
+    ///
+    /// The server compresses new log records and uploads them within this time, or as soon as 8 MiB
+    /// is waiting. After startup or a leader change, the lag can be longer, because the server
+    /// first lists the location with one request per 1,000 objects. On a new leader,
+    /// `behind_seconds` is an estimate until this listing finishes.
     #[arg(long, env = "KVSTORE_ARCHIVE_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_every: Option<u64>,
 
     /// How far back you can restore from the archive, at least 1h [default: the value recorded in
     /// the archive, or 7d]
     ///
-    /// Use the unit s, m, h, d or w. A number without a unit means seconds.
+    /// Use the unit s, m, h, d or w. A number without a unit means seconds. The server keeps the
+    /// newest snapshot that is older than this period and everything after it, and it always keeps
+    /// at least two snapshots. It deletes only objects that kvstore wrote.
     #[arg(long, env = "KVSTORE_ARCHIVE_KEEP", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_keep: Option<u64>,
 
     /// How long shutdown waits for in-flight requests, and then for the last archive upload, in
     /// milliseconds
+    ///
+    /// If the last archive upload fails, the server exits with code 9.
     #[arg(long, env = "KVSTORE_DRAIN_MS", value_name = "MS", default_value_t = limits::DRAIN_MS_MAX_DEFAULT, help_heading = GENERAL)]
     pub(crate) drain_ms: u64,
 
@@ -289,14 +339,18 @@ pub(crate) struct ServerSettings {
     /// Comma-separated names to accept in the Host header
     ///
     /// Loopback and the listen address are always accepted. A server without a token rejects other
-    /// names with status 421.
+    /// names with status 421. The patterns are the same as for `--cors-origins`, but a pattern
+    /// without a port matches any port.
     #[arg(long, env = "KVSTORE_ALLOWED_HOSTS", value_name = "NAMES", value_delimiter = ',', help_heading = ACCESS)]
     pub(crate) allowed_hosts: Vec<String>,
 
     /// Comma-separated origins whose web pages may call the API (CORS)
     ///
-    /// The scheme is optional, and `*.` matches one DNS label. A server without a token rejects
-    /// writes from other origins with status 403.
+    /// A server without a token rejects writes from other origins with status 403. A path or the
+    /// default port in a pattern is ignored. A pattern without a scheme, such as `localhost:5173`,
+    /// matches `http` and `https`. `https://*.example.com` matches exactly one DNS label,
+    /// `http://localhost:*` matches any port, and `*` matches any origin. The server ignores a
+    /// pattern that cannot match anything, and logs a warning.
     #[arg(long, env = "KVSTORE_CORS_ORIGINS", value_name = "ORIGINS", value_delimiter = ',', help_heading = ACCESS)]
     pub(crate) cors_origins: Vec<String>,
 
