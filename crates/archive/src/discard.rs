@@ -22,8 +22,8 @@ pub struct DiscardPlan {
     pub history: HistoryId,
     /// The first and last revision that no other history contains, if there are any.
     pub revisions: Option<(Revision, Revision)>,
-    /// Whether no other history has received a later upload, in which case a running server is
-    /// probably using this one.
+    /// Whether this history received the most recent upload, in which case a running server is
+    /// probably using it.
     pub is_newest: bool,
     /// When the history last received an upload.
     pub last_upload: Timestamp,

@@ -1,8 +1,8 @@
 //! Finds archived writes that a store lacks.
 //!
-//! This happens if a server starts on a stale volume, or if another server keeps writing after the
-//! store was copied or restored. kvstore never chooses between the two histories. It reports the
-//! writes and keeps them until an operator discards them.
+//! Such writes exist if a server starts on a stale volume, or if another server keeps writing after
+//! the store was copied or restored. kvstore never chooses between the two histories. It reports
+//! the writes and keeps them until an operator discards them.
 
 use std::fmt;
 

@@ -135,8 +135,9 @@ impl WriterIncarnation<'_> {
                     (*first, earlier.map(|end| end.last).max_by_key(|last| last.number)?)
                 }
             };
-        // If this incarnation's data is older than the guessed record, it was rolled back. Treating
-        // it as a successor would hide the points in time in between.
+        // If this incarnation's data is older than the guessed record, the store was rolled back.
+        // Treating the incarnation as that record's successor would hide the points in time between
+        // the two.
         let is_rolled_back = incarnations
             .get(&guess.incarnation)?
             .last_write_until(guess.number)
@@ -287,8 +288,8 @@ impl<'a> ArchivedHistory<'a> {
         })
     }
 
-    /// Returns the upload time of the first object that is not part of the other history, according
-    /// to the object store's clock.
+    /// Returns the upload time of this history's first object that is not part of `other`,
+    /// according to the object store's clock.
     pub(crate) fn diverged_at(&self, other: &Self) -> Timestamp {
         let own = self.objects().filter(|object| !other.contains(self.last_of(object)));
         own.map(|object| object.written).min().unwrap_or(self.written)

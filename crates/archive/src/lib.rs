@@ -4,15 +4,15 @@
 //! ```text
 //! kvstore-archive         empty marker, written when the location is first used
 //! files/<BLAKE3>          a storage engine file, deduplicated by content hash
-//! files/<BLAKE3>.claim    lists kvstore's files while no manifest refers to them (`claim.rs`)
+//! files/<BLAKE3>.claim    marks files as kvstore's while no manifest lists them (`claim.rs`)
 //! <store>/log/...         log records from one writer incarnation (`log_object.rs`)
 //! <store>/snapshots/...   the manifest of a snapshot (`manifest.rs`)
 //! <store>/gaps/...        empty marker for records that were never archived
 //! ```
 //!
-//! A writer *incarnation* is one run of the log writer (`RecordId::incarnation`). In a cluster, it
-//! consists of the cluster's number and the Raft term. A *history* is one timeline of revisions
-//! (`history.rs`).
+//! A writer *incarnation* is one run of the log writer (`RecordId::incarnation`). In a cluster, the
+//! incarnation's ID combines the cluster's numeric ID and the Raft term. A *history* is one
+//! timeline of revisions (`history.rs`).
 //!
 //! The archive maintains these invariants:
 //!
@@ -67,8 +67,8 @@
 //!   locations. This applies to a machine that was cloned with its memory, and to a copy of all
 //!   disks of a cluster.
 //! - Only log uploads count against the memory budget. A snapshot needs additional memory for its
-//!   corruption check and for three upload parts of 8 MiB each. The check of a scheduled backup is
-//!   also outside the budget.
+//!   corruption check and for three upload parts of 8 MiB each. The corruption check of a scheduled
+//!   backup does not count against the budget either.
 
 mod archive;
 mod archiver;

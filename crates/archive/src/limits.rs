@@ -33,7 +33,7 @@ pub(crate) const REVISIONS_PER_SYNC_MAX: i128 = 1_000_000;
 /// A snapshot is due once the log after the previous snapshot is this many times as large as that
 /// snapshot.
 pub(crate) const SNAPSHOT_LOG_FACTOR: u64 = 4;
-/// Less log than this replays quickly enough that it never triggers a snapshot.
+/// A log smaller than this replays quickly, so its size never triggers a snapshot.
 pub(crate) const SNAPSHOT_LOG_BYTES_MIN: u64 = 256 << 20;
 /// This much log always triggers a snapshot.
 pub(crate) const SNAPSHOT_LOG_BYTES_MAX: u64 = 32 << 30;

@@ -32,8 +32,8 @@ pub(crate) struct ArchiveObject {
     pub(crate) written: Timestamp,
     /// The size of the object. It is not part of the name.
     pub(crate) bytes: u64,
-    /// The number of stored objects that this value represents. If it is more than one, the path
-    /// does not exist (see `merge.rs`).
+    /// The number of stored objects that this value represents. If it is more than one, this is a
+    /// merged object, and nothing is stored under its path (see `merge.rs`).
     pub(crate) count: u32,
 }
 

@@ -180,8 +180,8 @@ async fn find_target<'a>(
     if histories.is_empty() {
         return Err(ArchiveError::Empty(archive.location().to_owned()));
     }
-    // Also compare with the archive's own timestamps, because the store clock may be ahead of this
-    // machine.
+    // Reject the time only if it is also later than the archive's own timestamps, because the store
+    // clock may be ahead of this machine's clock.
     if let Some(PointInTime::Time(time)) = request.at
         && histories.iter().all(|history| time > history.time.max(now))
     {

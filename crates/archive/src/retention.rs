@@ -1,10 +1,10 @@
 //! Determines which objects are not needed to restore any point in time within the retention
 //! period. This module performs no I/O.
 //!
-//! For each history that was in use during the retention period, it keeps the newest snapshot from
-//! before the period and everything after that snapshot, and at least two snapshots. An object only
-//! counts as old if it is old both by the object store's clock and by kvstore's own clock, because
-//! either one may have been wrong.
+//! For each history that was in use during the retention period, retention keeps the newest
+//! snapshot from before the period and everything after that snapshot. It also keeps at least two
+//! snapshots of each such history. An object only counts as old if it is old both by the object
+//! store's clock and by kvstore's own clock, because either one may have been wrong.
 
 use std::{collections::HashSet, ptr, time::Duration};
 

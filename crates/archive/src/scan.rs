@@ -112,8 +112,8 @@ impl ArchiveScan {
             .flat_map(|manifest| &manifest.files);
         let mut garbage: BTreeSet<_> =
             released.map(|file| file.blake3.clone()).filter(is_garbage).collect();
-        // A full object store rejects the claim, and that must not prevent the deletions that free
-        // space.
+        // Ignore a failure to write the claim. An object store that is out of space rejects the
+        // write, and that must not prevent the deletions that free space.
         let mut claims = Vec::from_iter(claim::write(archive, &garbage).await.ok().flatten());
         archive.delete_objects(&snapshots).await?;
         archive.delete_objects(&log).await?;

@@ -237,8 +237,8 @@ fn last_at<'a>(
     Ok(found)
 }
 
-/// Rejects a target that cannot be reached from a snapshot, and a requested point that may be among
-/// the missing records after the target.
+/// Rejects a target that cannot be reached from a snapshot. Also fails if records are missing
+/// directly after the target and the requested point may be among them.
 fn require_reachable<'a>(
     target: RestoreEndRecord<'a>,
     at: Option<PointInTime>,

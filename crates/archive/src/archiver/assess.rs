@@ -64,9 +64,10 @@ pub(super) async fn rescan(
     Ok(())
 }
 
-/// The state of the other histories in the archive.
+/// The result of comparing the other histories in the archive with this store.
 pub(super) struct HistoryComparison {
-    /// Writes that this store lacks, each with the last object of their history.
+    /// The writes that this store lacks, grouped by history and paired with that history's last
+    /// object.
     missing: Vec<(MissingWrites, ArchiveObject)>,
     /// The deliberately abandoned histories that still exist.
     abandoned: Vec<RecordId>,
@@ -243,9 +244,9 @@ async fn delete_expired(
 /// Returns the time from which the retention period is measured.
 ///
 /// This is normally the current time, but the clock may be wrong shortly after startup. Until
-/// `CLOCK_TRUST_DELAY` has passed, this therefore uses an upload time instead. It ignores the
-/// uploads within `CLOCK_TRUST_DELAY` of the newest one, and takes the latest of the rest. A
-/// process that never runs for that long thus still deletes the objects that had expired during its
+/// `CLOCK_TRUST_DELAY` has passed, this function therefore returns the latest upload time that is
+/// at least `CLOCK_TRUST_DELAY` before the newest upload. As a result, even a process that always
+/// exits before `CLOCK_TRUST_DELAY` has passed deletes the objects that had expired during its
 /// previous run.
 fn trusted_now(context: &ArchiverContext, own: &ArchivedHistory<'_>) -> Option<Timestamp> {
     let clock = &context.options.clock;

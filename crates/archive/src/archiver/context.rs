@@ -39,7 +39,8 @@ pub(super) struct ArchiverContext {
     pub(super) expected: tokio::sync::Mutex<ExpectedObjects>,
     /// The start time of the archiver, according to the monotonic store clock.
     pub(super) started: Timestamp,
-    /// Canceled when the server shuts down, to upload the remaining log.
+    /// Canceled when the server shuts down, which tells the archiver to upload the remaining log
+    /// and then exit.
     pub(super) finish: CancellationToken,
     /// Canceled to stop all work immediately.
     pub(super) abort: CancellationToken,

@@ -12,17 +12,18 @@ use crate::{history::ArchivedHistory, object::ArchiveObject, scan::ArchiveScan};
 
 #[derive(Default)]
 pub(super) struct ExpectedObjects {
-    /// The newest usable manifest, its oldest file, and the first log object after it. A lifecycle
-    /// rule that deletes by age would remove these first.
+    /// The paths of the newest usable manifest, its oldest file, and the first log object after it.
+    /// A lifecycle rule that deletes by age would remove these first.
     pub(super) required: Vec<String>,
-    /// The last object of each history with writes that this store lacks. It disappears when an
-    /// operator discards that history.
+    /// The path of the last object of each history with writes that this store lacks. That object
+    /// is deleted when an operator discards the history.
     pub(super) diverged: Vec<String>,
     pub(super) stores: HashSet<Arc<str>>,
-    /// The first record of the newest log object of this store that has been verified.
+    /// The number of the first record in this store's newest verified log object. The next
+    /// verification lists the log from here.
     pub(super) log_from: u64,
-    /// The name and the next record number of the store, other than this one, that uploaded most
-    /// recently. This is usually the store that this one was restored from.
+    /// The name and next record number of whichever other store uploaded most recently. That is
+    /// usually the store from which this store was restored.
     pub(super) other_log: Option<(Arc<str>, u64)>,
     /// The last record number of each writer incarnation.
     incarnation_ends: HashMap<u64, u64>,

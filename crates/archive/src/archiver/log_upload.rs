@@ -45,8 +45,9 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
     let (started, mut last_upload, mut backoff) =
         (Instant::now(), None::<Instant>, ArchiverBackoff::default());
     loop {
-        // Read the current time and the written byte count before reading the log's end position,
-        // so that archiving up to that position covers every write that they account for.
+        // Read the current time and the written byte count before reading the log's end position.
+        // Archiving up to that position then covers every write that was made before that time or
+        // is included in that count.
         let (is_finishing, checked_at, written_bytes) =
             (context.finish.is_cancelled(), Instant::now(), context.source.written_bytes());
         let (end, archived) = (context.source.last_applied().0.number, uploader.cursor.0.number);

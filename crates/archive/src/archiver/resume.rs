@@ -185,9 +185,10 @@ fn find_cursor(
             *known = object;
         }
     }
-    // A resume point takes the store position of the object that contains it, which is only exact
-    // for the object's last record. In a cluster, other records may have no position at all. That
-    // does not matter here, because a cluster only resumes from the last record of an object.
+    // Each resume point is paired with the store position of the object that contains it. That
+    // position is only exact if the resume point is the object's last record. In a cluster, the
+    // object's other records may have no position at all, but that does not matter here, because a
+    // cluster only resumes from the last record of an object.
     let known = |point: RecordId| {
         objects.iter().filter(|object| object.covers(point)).min_by_key(|object| object.last.number)
     };
@@ -209,9 +210,9 @@ fn find_cursor(
             Err(error) => return Err(ArchiveError::local(error)),
         }
     }
-    // If this store was restored from another store, that store's records after the restore point
-    // are not part of this one. A gap marker after those records would hide that this store lacks
-    // them.
+    // If this store was restored from another store, it does not contain the records that the other
+    // store wrote after the restore point. A gap marker after those records would hide the fact
+    // that this store lacks them.
     let is_inherited = |object: &&ArchiveObject| {
         source.inherited_until(&object.store).is_some_and(|last| object.last.number <= last)
     };

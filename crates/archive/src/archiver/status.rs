@@ -29,9 +29,7 @@ const PROBLEM_KINDS: [&str; 8] = [
     "missing_writes",
     "retention",
 ];
-const OBJECTS_DELETED_MESSAGE: &str = "objects that a restore needs were deleted from the \
-    archive, so earlier points in time may be lost. A new snapshot replaces them. Remove the \
-    lifecycle rule or job that deleted them. For a directory, check that it is mounted";
+const OBJECTS_DELETED_MESSAGE: &str = "objects that a restore needs were deleted from the archive, so earlier points in time may be lost. A new snapshot replaces them. Remove the lifecycle rule or job that deleted them. If the archive is a directory, check that it is mounted";
 
 #[derive(Default)]
 pub(super) struct ArchiverStatus {
@@ -53,7 +51,8 @@ pub(super) struct ArchiverStatus {
     pub(super) gaps: u64,
     /// Whether a gap was detected but its marker has not been written yet.
     pub(super) has_open_gap: bool,
-    /// The record that a pending snapshot needs the archived log to reach.
+    /// The number of the record up to which the log must be archived before the pending snapshot
+    /// can be published.
     pub(super) awaited_record: u64,
     pub(super) log_problem: Option<String>,
     pub(super) snapshot_problem: Option<String>,

@@ -135,8 +135,8 @@ async fn assess_loss(
     }
 }
 
-/// Compares the archive with the last scan. Unless `is_full` is set, this only looks for other
-/// writers and for discarded histories.
+/// Compares the archive with the last scan. Unless `is_full_check` is set, this only looks for
+/// other writers and for discarded histories.
 async fn compare(
     context: &ArchiverContext,
     store: &Arc<str>,

@@ -62,8 +62,8 @@ async fn lag_is_measured_from_the_first_unarchived_write_across_restarts() {
     assert!(node.health().lag > DAY / 2, "the lag should be derived from the archive listing");
     assert!(!node.stop(Duration::ZERO).await);
 
-    // Now let the log be purged, so that the archive catches up with the end of the log but has a
-    // gap with no snapshot after it.
+    // Now let the unarchived log be purged. The archiver then skips to the end of the log, which
+    // leaves a gap with no snapshot after it.
     drop(
         harness
             .open(&EmbeddedConfig { archive_retention_bytes: None, ..harness.config("data") })

@@ -64,7 +64,7 @@ async fn restores_to_random_points_in_time_match_the_model() {
             harness.clock.advance(Duration::from_millis(random.random_range(1..2_900_000)));
             write_batches(&node, &mut random, &mut model).await;
             // While the clock is frozen, each write's timestamp is one microsecond after the
-            // previous one, so advance past them.
+            // previous one, so advance the clock past those timestamps.
             harness.clock.advance(Duration::from_millis(1));
             journal.push((harness.clock.now(), model.clone()));
         }

@@ -16,7 +16,8 @@ use crate::{
     storage::RequestBehavior,
 };
 
-/// Each recorded state of the object store is what a crash after that request would leave behind.
+/// The mock object store records its state after each upload. Each of those states is what a crash
+/// at that point would leave behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn crash_after_any_request_leaves_no_partial_snapshot() {
     let harness = ArchiveHarness::new();
