@@ -33,8 +33,8 @@ use crate::{
     object::{ArchiveObject, LOG, ParsedPath, STORE_SUBDIRS, is_store, log_offset},
 };
 
-/// The marker object of an archive. If it is missing after the first startup, the location was
-/// unmounted or emptied.
+/// The name of the archive marker, an empty object that the first startup writes. If the marker is
+/// missing later, the location was unmounted or emptied.
 pub(crate) const MARKER: &str = "kvstore-archive";
 pub(crate) const REQUESTS_METRIC: &str = "kvstore_archive_requests_total";
 
@@ -53,7 +53,7 @@ pub struct ArchiveHandle {
 #[derive(Debug, Default)]
 pub(crate) struct StoredFiles {
     pub(crate) by_hash: HashMap<String, StoredFile>,
-    /// The path of each claim and the time when it was written.
+    /// The path and upload time of each claim. A claim lists files that kvstore uploaded.
     pub(crate) claims: Vec<(String, Timestamp)>,
 }
 
@@ -113,9 +113,9 @@ impl ArchiveHandle {
         }
     }
 
-    /// Marks the location as a local directory. If it is later found empty, the archiver reports an
-    /// error instead of starting a new archive, because the directory may be a mount point whose
-    /// disk is not mounted.
+    /// Marks the location as a local directory. If the archiver later finds the directory empty, it
+    /// reports an error instead of starting a new archive, because the directory may be a mount
+    /// point whose disk is not mounted.
     #[must_use]
     pub fn as_local_directory(self) -> Self {
         Self { is_directory: true, ..self }

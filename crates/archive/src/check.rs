@@ -20,8 +20,8 @@ use crate::{
     restore::receive_and_verify_file,
 };
 
-/// The advice for a corrupt file. It must be deleted, because a server assumes that a file with the
-/// right name and size is intact.
+/// The advice for a corrupt file. The operator must delete the file, because a server never uploads
+/// a file again while the archive has one with the right name and size.
 const FILE_REMEDY: &str = "Later snapshots would reuse the corrupt file. Delete it and restart \
     the server, or delete it and run `kvstore archive snapshot`";
 const EARLIER_POINTS_ONLY_ADVICE: &str =
@@ -75,8 +75,9 @@ pub async fn check(
     check.check_log(log).await?;
     let ArchiveChecker { observer, read, mut errors, .. } = check;
 
-    // List the archive again, to ignore objects that retention deleted during the check and objects
-    // that the first listing missed because of a concurrent upload.
+    // List the archive again, and only report the problems that the second listing confirms. A
+    // running server can cause false alarms in two ways: retention may delete an object during the
+    // check, and the first listing may miss an object that was being uploaded.
     let later = archive.list().await?;
     let (paths, later_losses): (HashSet<_>, _) =
         (later.iter().map(ArchiveObject::to_string).collect(), losses(&histories(&later)));
@@ -195,7 +196,7 @@ fn losses(histories: &[ArchivedHistory<'_>]) -> Vec<String> {
     let mut losses: Vec<_> = histories.iter().flat_map(ArchivedHistory::losses).collect();
     if histories
         .first()
-        .is_some_and(|newest| newest.bases_of(newest.end.last.number).next().is_none())
+        .is_some_and(|newest| newest.base_snapshots_for(newest.end.last.number).next().is_none())
     {
         losses.push(
             "there is no snapshot to restore the newest log from, because it is not complete yet \
@@ -219,8 +220,9 @@ fn notes(histories: &[ArchivedHistory<'_>]) -> Vec<String> {
             )
         };
         notes.extend(marked.map(|(records, _)| gap(records.into_inner())));
-        let rivals = histories.iter().skip(at + 1).filter(|other| history.conflicts_with(other));
-        notes.extend(rivals.map(|other| {
+        let conflicting =
+            histories.iter().skip(at + 1).filter(|other| history.conflicts_with(other));
+        notes.extend(conflicting.map(|other| {
             format!(
                 "the histories {id} and {} were written side by side, or either may be the newer \
                  one; a restore needs --history",

@@ -1,10 +1,13 @@
 //! Claims record which objects in `files/` kvstore wrote, so that retention never deletes an object
 //! of another application.
 //!
-//! A manifest proves that its files belong to kvstore. A claim provides the same proof while no
-//! manifest does: before a snapshot is published, and after its manifest has been deleted. If
-//! either operation is interrupted, a later cleanup finds the files through the claim. A claim
-//! contains one hash per line and is named after the BLAKE3 hash of its contents.
+//! Normally, a manifest proves that the files it lists belong to kvstore. However, there are two
+//! periods in which no manifest lists a file: while a snapshot is being uploaded, and between the
+//! deletion of a manifest and the deletion of its files. kvstore writes a claim before each of
+//! these periods. If the upload or the deletion is interrupted, retention later finds the leftover
+//! files through the claim.
+//!
+//! A claim contains one file hash per line and is named after the BLAKE3 hash of its contents.
 
 use std::collections::BTreeSet;
 

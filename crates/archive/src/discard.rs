@@ -29,8 +29,9 @@ pub struct DiscardPlan {
     pub last_upload: Timestamp,
     /// The objects that belong only to this history.
     exclusive: Vec<ArchiveObject>,
-    /// Log objects in which another history branches off, each with the last record that is still
-    /// needed.
+    /// The log objects of which another history needs only the first records, because it branches
+    /// off in the middle of the object. Each object is paired with the number of the last record
+    /// that is still needed.
     shared: Vec<(ArchiveObject, u64)>,
 }
 
@@ -64,8 +65,8 @@ impl DiscardPlan {
         for (object, last) in &self.shared {
             upload_truncated_log_object(archive, object, *last).await?;
         }
-        // Deleting the newest records first leaves a shorter history, not a broken one, if the
-        // command is interrupted.
+        // Delete the newest records first. If the command is interrupted, the history is then
+        // merely shorter, and no records are missing from its middle.
         let mut objects: Vec<_> =
             self.exclusive.iter().chain(self.shared.iter().map(|(object, _)| object)).collect();
         objects.sort_by_key(|object| Reverse(object.last.number));
@@ -98,7 +99,7 @@ impl DiscardPlan {
         let (shared, exclusive): (Vec<_>, Vec<_>) =
             target.objects().partition(|object| kept.contains(&ptr::from_ref(*object)));
         let needed_until = |object: &ArchiveObject| {
-            others.iter().map(|other| other.last_of(object).number).max().unwrap_or_default()
+            others.iter().map(|other| other.last_record_in(object).number).max().unwrap_or_default()
         };
         let shared = shared.into_iter().filter(|object| needed_until(object) < object.last.number);
         let mut missing = Vec::new();
@@ -134,8 +135,8 @@ async fn upload_truncated_log_object(
     let mut records = archive.read_log(object).await?;
     records.retain(|record| record.id.number <= last);
     let before = (object.before().unwrap_or_default(), object.lowest());
-    let Some((prefix, contents)) = log_object::encode(&object.store, before, records)? else {
+    let Some((truncated, contents)) = log_object::encode(&object.store, before, records)? else {
         return Ok(());
     };
-    archive.put(prefix.to_string(), contents.into()).await
+    archive.put(truncated.to_string(), contents.into()).await
 }

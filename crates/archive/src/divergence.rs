@@ -1,8 +1,9 @@
 //! Finds archived writes that a store lacks.
 //!
-//! Such writes exist if a server starts on a stale volume, or if another server keeps writing after
-//! the store was copied or restored. kvstore never chooses between the two histories. It reports
-//! the writes and keeps them until an operator discards them.
+//! For example, a server may start on a volume that was rolled back, or the old server may keep
+//! writing after its store was copied or restored. The archive then contains two histories, and the
+//! archiver never chooses between them. It reports the writes that its store lacks, and keeps them
+//! until an operator discards them.
 
 use std::fmt;
 
@@ -35,7 +36,7 @@ impl fmt::Display for MissingWrites {
 pub(crate) struct Ancestry<'a> {
     /// A history that contains the store's last archived record. It may continue past that record.
     pub(crate) history: Option<&'a ArchivedHistory<'a>>,
-    /// The number of that record.
+    /// The number of the store's last archived record, or `u64::MAX` to include all of `history`.
     pub(crate) record: u64,
     /// The last records of the histories that point-in-time restores deliberately abandoned.
     pub(crate) abandoned: &'a [RecordId],
@@ -49,8 +50,9 @@ impl Ancestry<'_> {
         archive: &ArchiveHandle,
         other: &ArchivedHistory<'_>,
     ) -> Result<Option<MissingWrites>, ArchiveError> {
-        // If a history received uploads after it was abandoned, a server is still writing to it, so
-        // report it.
+        // An abandoned history is not reported, because the operator chose to drop its writes. The
+        // exception is a history that received uploads after this store branched off it, because
+        // another server is then still writing to that history.
         if self.abandoned.contains(&other.end.last)
             && self.history.is_none_or(|own| other.written <= own.diverged_at(other))
         {
@@ -73,9 +75,9 @@ impl Ancestry<'_> {
         let shared_until = |object: &ArchiveObject| {
             Some(
                 self.history?
-                    .last_of(object)
+                    .last_record_in(object)
                     .number
-                    .min(other.last_of(object).number)
+                    .min(other.last_record_in(object).number)
                     .min(self.record),
             )
         };
@@ -90,8 +92,9 @@ impl Ancestry<'_> {
         if number == object.last.number {
             return Ok(object.position.revision);
         }
-        // The histories diverge within this object. If it cannot be read, all of its writes are
-        // reported.
+        // The histories diverge in the middle of this object, so download it to find the revision
+        // of the last shared record. If the object is missing or corrupt, treat none of its writes
+        // as shared.
         let records = match archive.read_log(object).await {
             Err(error) if error.affects_one_object() => Vec::new(),
             read => read?,
@@ -106,9 +109,12 @@ impl Ancestry<'_> {
     }
 }
 
-/// Returns the archived writes that directly follow the last record of a stopped store. Such writes
-/// only exist if its data directory is stale. If the store was restored and has not been archived
-/// since, the comparison starts from the restore point in `restored`.
+/// Checks whether the data directory of a stopped store is stale, and returns the archived writes
+/// that follow the store's last record, `end`.
+///
+/// If the store was restored and has not archived anything since, the comparison starts from its
+/// restore point, `restored`, instead. This does not apply if the restore deliberately abandoned
+/// the later writes.
 ///
 /// # Errors
 /// Returns an error if the archive cannot be listed.
@@ -126,7 +132,8 @@ pub async fn writes_after(
             Some(point) => (point.record, point.position.revision),
             None => end,
         };
-    // Retention may already have deleted the record itself.
+    // Retention may already have deleted the object that contained `record`. In that case, look for
+    // a history of the same store that starts after `record`.
     let begins_later = |history: &ArchivedHistory<'_>| {
         history
             .objects()

@@ -1,11 +1,15 @@
 //! Reconstructs the histories of an archive from the names of its objects, without any I/O. A
 //! history is one timeline of revisions.
 //!
-//! Each incarnation of the log writer produces a linear sequence of records, and its first object
-//! names the record that it continues from. Incarnations therefore form trees. A history is the
-//! path from a root to the end of an incarnation that no other incarnation continues. Cloning a
-//! store, rolling back its volume, or restoring to an earlier point in time each creates a new
-//! history.
+//! Each incarnation (one run of the log writer) produces a linear sequence of records. The name of
+//! its first object identifies the record that it continues from, which links the incarnation to a
+//! parent. These links form trees. A history is the path from a root to the last record of an
+//! incarnation, provided that no other incarnation continues from that record.
+//!
+//! For example, suppose that incarnation A writes records 1 to 100. If B continues from record 100
+//! after a restart, there is one history. If B continues from record 80, there are two: one ends
+//! with A and one with B. This happens when a store is cloned, its volume is rolled back, or it is
+//! restored to an earlier point in time.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -47,14 +51,15 @@ impl FromStr for HistoryId {
 pub(crate) struct ArchivedHistory<'a> {
     /// The object that contains the history's last record.
     pub(crate) end: &'a ArchiveObject,
-    /// The time of the last upload of its last incarnation, according to the object store's clock.
+    /// The time of the last upload by the history's last incarnation, according to the object
+    /// store's clock.
     pub(crate) written: Timestamp,
-    /// The time of its last write or snapshot, according to kvstore's own clock.
-    pub(crate) time: Timestamp,
+    /// The time of the history's last write or snapshot, according to kvstore's clock.
+    pub(crate) last_activity: Timestamp,
     /// The contiguous ranges of records, in order. Records are missing between any two ranges.
     pub(crate) ranges: Vec<ContiguousRange<'a>>,
-    /// The incarnations in this history, each with the number of its last record that belongs to
-    /// the history.
+    /// Maps each incarnation in this history to the number of the last record that the incarnation
+    /// contributes to the history.
     last_records: BTreeMap<u64, u64>,
 }
 
@@ -102,13 +107,13 @@ pub(crate) fn histories(objects: &[ArchiveObject]) -> Vec<ArchivedHistory<'_>> {
     let mut histories: Vec<_> = ends
         .map(|(_, incarnation)| ArchivedHistory::ending_with(incarnation, &incarnations, &parents))
         .collect();
-    histories.sort_by_key(|history| std::cmp::Reverse((history.written, history.time)));
+    histories.sort_by_key(|history| std::cmp::Reverse((history.written, history.last_activity)));
     histories
 }
 
 impl WriterIncarnation<'_> {
-    /// Returns the record that this incarnation continues from, if the archive contains the
-    /// incarnation that wrote it.
+    /// Returns the record that this incarnation continues from. Returns `None` if the archive has
+    /// no objects of the parent incarnation.
     fn parent(&self, incarnations: &BTreeMap<u64, Self>) -> Option<RecordId> {
         let links = self.objects.iter().filter_map(|object| Some((*object, object.before()?)));
         let links = links.filter(|(_, before)| {
@@ -122,8 +127,9 @@ impl WriterIncarnation<'_> {
                 Some((object, before)) if object.is_log() => return Some(before),
                 Some(link) => link,
                 None => {
-                    // The object that named the predecessor is lost. Assume that the same store's
-                    // earlier objects precede this incarnation, so that the loss is detected.
+                    // No object names the predecessor, so that object may have been lost. Guess
+                    // that this incarnation follows the same store's latest earlier incarnation.
+                    // The records between the two are then reported as missing.
                     let first = self.objects.iter().min_by_key(|object| object.starts_after())?;
                     let written = self.objects.iter().map(|object| object.written).min()?;
                     let ends = incarnations.values().map(|incarnation| incarnation.end);
@@ -135,9 +141,10 @@ impl WriterIncarnation<'_> {
                     (*first, earlier.map(|end| end.last).max_by_key(|last| last.number)?)
                 }
             };
-        // If this incarnation's data is older than the guessed record, the store was rolled back.
-        // Treating the incarnation as that record's successor would hide the points in time between
-        // the two.
+        // Reject the guess if this incarnation starts with older data than the guessed predecessor
+        // has, which means that the store was rolled back. For example, the predecessor was last
+        // written at 12:00, but this incarnation starts with the data from 10:00. If both formed
+        // one history, a restore to 11:00 would select the data from 10:00.
         let is_rolled_back = incarnations
             .get(&guess.incarnation)?
             .last_write_until(guess.number)
@@ -168,7 +175,7 @@ impl<'a> ArchivedHistory<'a> {
         let mut history = Self {
             end: last.end,
             written: last.objects.iter().map(|object| object.written).max().unwrap_or_default(),
-            time: taken.fold(last.end.position.stamp, Timestamp::max),
+            last_activity: taken.fold(last.end.position.stamp, Timestamp::max),
             ranges: Vec::new(),
             last_records: ancestors.map(|id| (id.incarnation, id.number)).collect(),
         };
@@ -177,8 +184,9 @@ impl<'a> ArchivedHistory<'a> {
             .keys()
             .filter_map(|incarnation| incarnations.get(incarnation))
             .flat_map(|incarnation| incarnation.objects.iter().copied());
-        let mut objects: Vec<_> =
-            candidates.filter(|object| history.last_of(object).number >= object.first()).collect();
+        let mut objects: Vec<_> = candidates
+            .filter(|object| history.last_record_in(object).number >= object.first())
+            .collect();
         objects.sort_by_key(|object| (object.starts_after(), object.last.number, object.taken()));
         history.ranges = history.build_ranges(objects.into_iter());
         history
@@ -199,7 +207,7 @@ impl<'a> ArchivedHistory<'a> {
     ) -> Vec<ContiguousRange<'a>> {
         let mut ranges: Vec<ContiguousRange<'a>> = Vec::new();
         for object in in_order {
-            let last = self.last_of(object).number;
+            let last = self.last_record_in(object).number;
             match ranges.last_mut() {
                 Some(range) if object.starts_after() <= range.last => {
                     range.last = range.last.max(last);
@@ -233,7 +241,7 @@ impl<'a> ArchivedHistory<'a> {
 
     /// Returns the last of an object's records that belongs to this history. A history can branch
     /// off in the middle of an object.
-    pub(crate) fn last_of(&self, object: &ArchiveObject) -> RecordId {
+    pub(crate) fn last_record_in(&self, object: &ArchiveObject) -> RecordId {
         let limit = self.last_records.get(&object.last.incarnation).copied().unwrap_or_default();
         RecordId { number: object.last.number.min(limit), ..object.last }
     }
@@ -253,7 +261,7 @@ impl<'a> ArchivedHistory<'a> {
     }
 
     /// Returns the snapshots from which the log can be replayed up to a record, oldest first.
-    pub(crate) fn bases_of(
+    pub(crate) fn base_snapshots_for(
         &self,
         record: u64,
     ) -> impl DoubleEndedIterator<Item = &'a ArchiveObject> {
@@ -262,8 +270,9 @@ impl<'a> ArchivedHistory<'a> {
         objects.filter(move |object| object.is_snapshot() && object.last.number <= record)
     }
 
-    /// Returns the ranges of records that are missing after the oldest snapshot, and whether each
-    /// range has a gap marker.
+    /// Returns the holes after the oldest snapshot, and whether each hole has a gap marker. A hole
+    /// is any range of missing records. A hole with a marker is a gap, and a hole without one means
+    /// that objects were lost.
     pub(crate) fn holes(&self) -> Vec<(RangeInclusive<u64>, bool)> {
         let oldest = self.snapshots().next().map_or(u64::MAX, |oldest| oldest.last.number);
         let pairs = self
@@ -288,10 +297,11 @@ impl<'a> ArchivedHistory<'a> {
         })
     }
 
-    /// Returns the upload time of this history's first object that is not part of `other`,
-    /// according to the object store's clock.
+    /// Returns when this history diverged from `other`, according to the object store's clock. This
+    /// is the earliest upload time among the objects that belong to this history but not to
+    /// `other`.
     pub(crate) fn diverged_at(&self, other: &Self) -> Timestamp {
-        let own = self.objects().filter(|object| !other.contains(self.last_of(object)));
+        let own = self.objects().filter(|object| !other.contains(self.last_record_in(object)));
         own.map(|object| object.written).min().unwrap_or(self.written)
     }
 
@@ -303,16 +313,19 @@ impl<'a> ArchivedHistory<'a> {
         earlier.written > later.diverged_at(earlier) && earlier.written > minus(later.written, DAY)
     }
 
-    /// Returns whether there is doubt about which of the two histories is the current one. `older`
-    /// is the one that received its last upload earlier.
+    /// Returns whether it is unclear which of the two histories is the current one. The last upload
+    /// to `older` must not be later than the last upload to `self`.
     pub(crate) fn conflicts_with(&self, older: &Self) -> bool {
-        // Copying an archive assigns new upload times in arbitrary order, so their order is only
-        // trusted if kvstore's own timestamps have the same order.
-        self.is_concurrent_with(older) || older.time > self.time || self.resumed_after(older)
+        // Copying an archive assigns new upload times in arbitrary order. `self` therefore only
+        // counts as newer if kvstore's clock agrees with the upload times.
+        self.is_concurrent_with(older)
+            || older.last_activity > self.last_activity
+            || self.resumed_after(older)
     }
 
-    /// Returns whether `other` was restored from this history and replaced it, after which this
-    /// history resumed. This happens if a lost machine boots again.
+    /// Detects this sequence: the server of this history stopped uploading, a store that was
+    /// restored from it wrote `other`, and then the original server resumed uploading. This happens
+    /// if a machine that was believed lost boots again.
     fn resumed_after(&self, other: &Self) -> bool {
         let is_restored = other.end.store != self.end.store
             && other.objects().any(|object| object.store == self.end.store);

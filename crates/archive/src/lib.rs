@@ -10,9 +10,30 @@
 //! <store>/gaps/...        empty marker for records that were never archived
 //! ```
 //!
-//! A writer *incarnation* is one run of the log writer (`RecordId::incarnation`). In a cluster, the
-//! incarnation's ID combines the cluster's numeric ID and the Raft term. A *history* is one
-//! timeline of revisions (`history.rs`).
+//! # Concepts
+//!
+//! - A *store* is one kvstore database, on a single node or in a cluster. The *object store* is the
+//!   bucket or local directory that holds the archive. A restore creates a new store, and the
+//!   stores that it descends from are its *origins*.
+//! - A *record* is one numbered entry in a store's log. Its *position* is the store's revision and
+//!   timestamp after the record has been applied.
+//! - An *incarnation* is one run of the log writer (`RecordId::incarnation`). In a cluster, the
+//!   incarnation's ID combines the cluster's numeric ID and the Raft term.
+//! - A *history* is one timeline of revisions, formed by a chain of incarnations (`history.rs`). A
+//!   *branch* is a history that shares its first records with another history. Restoring to an
+//!   earlier point in time creates a branch and *abandons* the rest of the old history.
+//! - A *snapshot* is a copy of the storage engine's files at one record. Its *manifest* lists those
+//!   files. A *claim* lists files that kvstore uploaded but that may not be in any manifest.
+//! - A *gap* is a range of records that were never archived, for example because the server purged
+//!   them from its log during an outage of the object store.
+//! - A *restorable range* is a part of a history in which every point in time can be restored. It
+//!   starts at a snapshot and extends as far as the archived log is contiguous.
+//! - A *scan* lists the whole archive and reads its manifests. *Retention* deletes the objects that
+//!   are no longer needed.
+//! - Times come from two clocks. *kvstore's clock* provides the timestamps of writes and snapshots.
+//!   The *object store's clock* provides the upload time of each object. Either may be wrong.
+//!
+//! # Invariants
 //!
 //! The archive maintains these invariants:
 //!
@@ -33,14 +54,15 @@
 //!
 //! # Design decisions
 //!
-//! - The archive uses no lock, lease or conditional write. Some object stores do not support them,
-//!   and a test copy of a store that started first could lock the production store out. Two writers
-//!   create two histories instead (`divergence.rs`).
+//! - The archive uses no lock, lease or conditional write, because some object stores do not
+//!   support them. In addition, a test copy of a store could acquire the lock first and lock the
+//!   production store out. If two servers write to one location, they create two histories
+//!   (`divergence.rs`).
 //! - Log objects are not segments of the write-ahead log, because a cluster has no such segments
 //!   and a restore would have to rewrite all of their headers anyway.
-//! - A restored store is a branch of its origin, and record IDs are valid across stores. Its log
-//!   can therefore be replayed on top of a snapshot of its origin. This protects its writes until
-//!   its own first snapshot is complete, which takes minutes for a large store.
+//! - Record IDs are valid across stores, so the log of a restored store can be replayed on top of a
+//!   snapshot of its origin. The restored store's writes are therefore protected even before its
+//!   first snapshot is complete, which takes minutes for a large store.
 //! - A gap marker is a separate object instead of a field in the next manifest, so it survives a
 //!   restart or a leader change that happens before the next snapshot. `check` can thus always
 //!   distinguish a gap from lost objects.
@@ -52,9 +74,8 @@
 //!   requested time is after the end of the archive. The reported lag (`behind_seconds`) includes
 //!   the time spent waiting for a usable snapshot, so 0 means that a restore would contain every
 //!   write.
-//! - A history only counts as the newest if it is the newest both by the object store's upload
-//!   times and by kvstore's own timestamps, because either may be wrong. For example, the objects
-//!   in a copied archive have new upload times.
+//! - A history only counts as the newest if both clocks agree that it is. Upload times are not
+//!   sufficient, because copying an archive gives all of its objects new upload times.
 //! - If the archiver finds its bucket emptied, it uploads a new snapshot. If it finds a local
 //!   directory completely empty, it reports an error instead, because the directory may be a mount
 //!   point whose disk is not mounted.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-/// The maximum size of the records in one log object. A larger record gets a separate object. This
-/// many unarchived bytes also trigger an upload.
+/// The maximum total size of the records in one log object. A single record that exceeds the limit
+/// gets its own object. An upload also starts as soon as this many bytes are unarchived.
 pub(crate) const LOG_OBJECT_BYTES: u64 = 8 << 20;
-/// The size of a log object if the memory budget is exhausted. This much is read without a
-/// reservation.
+/// The size limit of a log object while the memory budget is exhausted. The uploader may read this
+/// many bytes without reserving memory.
 pub(crate) const LOG_OBJECT_BYTES_MIN: u64 = 512 << 10;
 /// Files are uploaded and downloaded in parts of this size.
 pub(crate) const PART_BYTES: u64 = 8 << 20;
@@ -37,8 +37,9 @@ pub(crate) const SNAPSHOT_LOG_FACTOR: u64 = 4;
 pub(crate) const SNAPSHOT_LOG_BYTES_MIN: u64 = 256 << 20;
 /// This much log always triggers a snapshot.
 pub(crate) const SNAPSHOT_LOG_BYTES_MAX: u64 = 32 << 30;
-/// Below `SNAPSHOT_LOG_BYTES_MAX`, the size of the log triggers at most one snapshot in this
-/// interval. This limits the number of manifests, all of which every scan must read.
+/// The minimum time between two snapshots that are triggered by the size of the log, unless the log
+/// reaches `SNAPSHOT_LOG_BYTES_MAX`. This limits the number of manifests, because every scan must
+/// read all of them.
 pub(crate) const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(3_600);
 /// A store with new writes takes a snapshot once its newest snapshot is this old. The files of an
 /// unfinished snapshot are also deleted at this age.
@@ -51,8 +52,8 @@ pub(crate) const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(6 * 3_600);
 /// The first wait before the next scan while uploads or deletions fail. Each further wait is twice
 /// as long.
 pub(crate) const SCAN_RETRY_WAIT_MIN: Duration = Duration::from_secs(600);
-/// A store that receives writes verifies its archive after this many upload intervals, and at least
-/// every `VERIFY_INTERVAL`.
+/// A store that receives writes verifies its archive after this many upload intervals or after
+/// `VERIFY_INTERVAL`, whichever is shorter.
 pub(crate) const VERIFY_EVERY_UPLOADS: u32 = 4;
 pub(crate) const VERIFY_INTERVAL: Duration = Duration::from_secs(40);
 /// How often an idle store verifies its archive.

@@ -32,8 +32,8 @@ pub(crate) struct SnapshotManifest {
     /// as a record number and an incarnation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     abandoned: Vec<(u64, u64)>,
-    /// The server's retention period, which a restored server adopts unless it is configured with
-    /// another one.
+    /// The retention period of the server that wrote the manifest. A server that runs on the
+    /// restored store adopts this period unless another one is configured.
     #[serde(default)]
     keep_seconds: Option<u64>,
     pub(crate) files: Vec<ManifestFile>,
@@ -87,7 +87,7 @@ impl SnapshotManifest {
             .map(|&(number, incarnation_id)| RecordId { number, incarnation: incarnation_id })
     }
 
-    pub(crate) fn keep(&self) -> Option<Duration> {
+    pub(crate) fn retention_period(&self) -> Option<Duration> {
         self.keep_seconds.map(Duration::from_secs)
     }
 

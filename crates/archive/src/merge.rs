@@ -9,8 +9,9 @@ use crate::{
     object::{ArchiveObject, ObjectKind},
 };
 
-/// Appends the next object of a listing. The last object of an incarnation is never merged, so its
-/// path remains valid.
+/// Appends `next` to a listing. If the listing is large, this first merges the previous two
+/// entries, provided that they and `next` are consecutive log objects of one incarnation. The last
+/// object of an incarnation is thus never merged, so callers can still use its path.
 pub(crate) fn push_merging(objects: &mut Vec<ArchiveObject>, next: ArchiveObject) {
     if objects.len() > UNMERGED_OBJECTS_MAX
         && let [.., merged, last] = objects.as_mut_slice()

@@ -7,8 +7,9 @@
 //! snapshots/<record>-<incarnation>-<revision>-<time>-<creation time>
 //! ```
 //!
-//! The previous incarnation is that of the record before the first one. The first number has 20
-//! digits, incarnations have 16 hex digits, and times are microseconds since the Unix epoch.
+//! `<previous incarnation>` is the incarnation that wrote the record directly before `<first
+//! record>`. The first number in a name has 20 digits, incarnations have 16 hex digits, and times
+//! are microseconds since the Unix epoch.
 
 use std::{fmt, sync::Arc};
 
@@ -32,8 +33,9 @@ pub(crate) struct ArchiveObject {
     pub(crate) written: Timestamp,
     /// The size of the object. It is not part of the name.
     pub(crate) bytes: u64,
-    /// The number of stored objects that this value represents. If it is more than one, this is a
-    /// merged object, and nothing is stored under its path (see `merge.rs`).
+    /// The number of stored objects that this value represents. It is more than one if `merge.rs`
+    /// has merged consecutive log objects in a listing. The path of such a merged value does not
+    /// exist in the object store.
     pub(crate) count: u32,
 }
 
@@ -111,8 +113,8 @@ impl ArchiveObject {
         }
     }
 
-    /// Returns the record number after which this object's contiguous range starts. Snapshots and
-    /// gap markers contain no log records, so for them this is the number in `last`.
+    /// Returns the number of the record that directly precedes this log object's records. Snapshots
+    /// and gap markers contain no log records, so for them this returns `last.number`.
     pub(crate) const fn starts_after(&self) -> u64 {
         match self.kind {
             ObjectKind::Log { before, .. } => before.number,

@@ -31,7 +31,7 @@ impl fmt::Display for RestorableRange {
 /// objects.
 pub(crate) fn restorable_ranges(history: &ArchivedHistory<'_>) -> Vec<RestorableRange> {
     let restorable_ranges = history.ranges.iter().filter_map(|range| {
-        let from = history.bases_of(range.last).next()?;
+        let from = history.base_snapshots_for(range.last).next()?;
         let contained = range.objects.iter().filter(|object| history.contains(object.last));
         let to = contained.max_by_key(|object| object.last.number)?;
         Some(RestorableRange { history: history.id(), from: from.position, to: to.position })

@@ -1,6 +1,7 @@
 //! Restores a store by passing the files of a snapshot and the subsequent log to a sink. If an
-//! object is missing or corrupt, the restore is planned again without that object, but it never
-//! falls back to an earlier record than the requested one.
+//! object is missing or corrupt, the restore is planned again without that object, for example from
+//! an older snapshot. If no plan reaches the requested record, the restore fails instead of
+//! stopping at an earlier record.
 
 use std::{
     collections::HashSet,
@@ -180,10 +181,11 @@ async fn find_target<'a>(
     if histories.is_empty() {
         return Err(ArchiveError::Empty(archive.location().to_owned()));
     }
-    // Reject the time only if it is also later than the archive's own timestamps, because the store
-    // clock may be ahead of this machine's clock.
+    // Reject a time in the future. The clock of the server that wrote the archive may have been
+    // ahead of this machine's clock, so a time only counts as future if it is later than both `now`
+    // and the last activity of every history.
     if let Some(PointInTime::Time(time)) = request.at
-        && histories.iter().all(|history| time > history.time.max(now))
+        && histories.iter().all(|history| time > history.last_activity.max(now))
     {
         let (time, now) = (format_time(time), format_time(now));
         return Err(ArchiveError::Rejected(format!(
@@ -192,11 +194,12 @@ async fn find_target<'a>(
         )));
     }
     let unix_time = request.at.and_then(|at| at.as_unix_time(now));
-    let reject = |obstacle: &SelectionError<'_>| {
-        selection_error(archive.location(), histories, (request, unix_time), obstacle)
+    let reject = |failure: &SelectionError<'_>| {
+        selection_error(archive.location(), histories, (request, unix_time), failure)
     };
-    // If the archive is a local directory, the upload times come from the clock of the server that
-    // wrote it. If they are far in the future, the order of the histories is unreliable.
+    // Histories are ordered by upload time. In a local directory, upload times come from the clock
+    // of the server that wrote the archive. If the newest upload is more than a day in the future,
+    // that clock may have been wrong, so the user must choose a history.
     if let ([newest, other, ..], None) = (histories, request.history)
         && minus(newest.written, DAY) > now
     {
@@ -219,7 +222,7 @@ async fn find_target<'a>(
                     records.iter().filter_map(|record| record.position).collect(),
                 );
             }
-            Err(obstacle) => return Err(reject(&obstacle)),
+            Err(failure) => return Err(reject(&failure)),
         }
     }
 }
@@ -230,11 +233,11 @@ fn selection_error(
     location: &str,
     histories: &[ArchivedHistory<'_>],
     (request, unix_time): (RestoreRequest, Option<Timestamp>),
-    obstacle: &SelectionError<'_>,
+    failure: &SelectionError<'_>,
 ) -> ArchiveError {
     let at = request.at.map_or("the latest state".into(), |at| at.to_string());
     let choose = "choose one with --history";
-    let description = match obstacle {
+    let description = match failure {
         SelectionError::Unread(object) => format!("{object} was not read"),
         SelectionError::UnknownHistory => format!(
             "{location} has no such history; a history gets a new ID each time its server starts"
@@ -286,7 +289,7 @@ fn selection_error(
         "{description}{advice}. Restorable: {}",
         if spans.is_empty() { "nothing".into() } else { spans.join("; ") }
     );
-    match obstacle {
+    match failure {
         SelectionError::Lost(..) | SelectionError::NoSnapshot => ArchiveError::Incomplete(text),
         SelectionError::InGap if request.at.is_none() => ArchiveError::Incomplete(text),
         _ => ArchiveError::Rejected(text),
@@ -309,7 +312,7 @@ async fn download(
         manifest.files.iter().try_for_each(|file| stored.verify(file))?;
         // Snapshots share files, so fail early instead of downloading a file that is known to be
         // corrupt.
-        let known = errors.iter().find_map(|failure| match failure {
+        let known_corruption = errors.iter().find_map(|failure| match failure {
             ArchiveError::Corrupt { object, reason }
                 if manifest.files.iter().any(|file| file.label() == *object) =>
             {
@@ -317,7 +320,7 @@ async fn download(
             }
             _ => None,
         });
-        known.map_or(Ok(manifest.files), |(object, reason)| {
+        known_corruption.map_or(Ok(manifest.files), |(object, reason)| {
             Err(ArchiveError::corrupt(object, reason))
         })
     };

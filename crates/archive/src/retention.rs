@@ -3,8 +3,8 @@
 //!
 //! For each history that was in use during the retention period, retention keeps the newest
 //! snapshot from before the period and everything after that snapshot. It also keeps at least two
-//! snapshots of each such history. An object only counts as old if it is old both by the object
-//! store's clock and by kvstore's own clock, because either one may have been wrong.
+//! snapshots of each such history. An object only counts as old if both the object store's clock
+//! and kvstore's clock show it to be old, because either clock may have been wrong.
 
 use std::{collections::HashSet, ptr, time::Duration};
 
@@ -31,9 +31,10 @@ pub(crate) struct RetentionContext<'a> {
 }
 
 /// Returns the objects that may be deleted, in deletion order: manifests first, and older objects
-/// before newer ones. The caller must have verified that the archive has no writes that this server
-/// lacks, because this function would otherwise let the history with those writes expire after the
-/// retention period.
+/// before newer ones.
+///
+/// The caller must first verify that the archive has no writes that this server lacks. This
+/// function does not protect such writes, and lets their history expire like any other.
 pub(crate) fn expired<'a>(
     histories: &[ArchivedHistory<'a>],
     context: &RetentionContext<'_>,
@@ -49,13 +50,14 @@ pub(crate) fn expired<'a>(
         .map(|history| {
             let is_ours = history.is_related_to(own)
                 || context.stores.iter().any(|store| **store == *history.end.store);
-            // An idle history remained in use until the server's own history diverged from it, even
-            // if it received no uploads.
+            // The last upload does not show when a history stopped being used, because an idle
+            // server uploads nothing. Assume that the history was in use at least until this
+            // server's history diverged from it.
             let served_until = history.written.max(own.diverged_at(history));
             if !is_ours {
                 0
             } else if !history.contains(context.record)
-                && is_old(served_until, history.time, context.keep.max(DAY))
+                && is_old(served_until, history.last_activity, context.keep.max(DAY))
             {
                 u64::MAX
             } else {
@@ -75,8 +77,10 @@ pub(crate) fn expired<'a>(
             history.objects().filter(|object| is_needed(history, object, *from))
         });
         let kept: HashSet<_> = kept.map(ptr::from_ref).collect();
-        // If a snapshot is kept for one history, every other history that contains it must keep the
-        // log after it too.
+        // Histories can share a snapshot. If one history keeps a shared snapshot, the other
+        // unexpired histories must keep their log from that snapshot on, or they would appear to
+        // have lost records. Keeping more can affect further histories, so repeat until nothing
+        // changes.
         let before = kept_from.clone();
         for (history, from) in
             histories.iter().zip(&mut kept_from).filter(|(_, from)| **from < u64::MAX)
@@ -100,6 +104,6 @@ pub(crate) fn expired<'a>(
 }
 
 fn is_needed(history: &ArchivedHistory<'_>, object: &ArchiveObject, from: u64) -> bool {
-    let last = history.last_of(object).number;
+    let last = history.last_record_in(object).number;
     if object.is_log() { last > from } else { last >= from }
 }

@@ -25,8 +25,8 @@ pub(crate) struct ArchiveScan {
 }
 
 impl ArchiveScan {
-    /// Reads the manifests and then lists the files. The files are listed last, because a
-    /// snapshot's files are uploaded before its manifest.
+    /// Reads the manifests and then lists the files. A snapshot's files are uploaded before its
+    /// manifest, so this order ensures that the files of a new snapshot never appear to be missing.
     pub(crate) async fn read(
         archive: &ArchiveHandle,
         objects: Vec<ArchiveObject>,
@@ -79,9 +79,10 @@ impl ArchiveScan {
         self.manifests.values().flatten().flat_map(SnapshotManifest::abandoned)
     }
 
-    /// Deletes objects in the given order, followed by the files that only they referred to. Also
-    /// deletes the unused files of all claims that were written before `claimed_before`. Returns
-    /// the number of deleted objects.
+    /// Deletes the given snapshots, then the other given objects, and then the files that only
+    /// those snapshots used. Also deletes the leftover files of interrupted operations, which are
+    /// the unused files in claims written before `claimed_before`. Returns the number of deleted
+    /// objects.
     pub(crate) async fn delete(
         &self,
         archive: &ArchiveHandle,
@@ -104,32 +105,33 @@ impl ArchiveScan {
             .flat_map(|manifest| &manifest.files)
             .map(|file| &file.blake3)
             .collect();
-        let is_garbage =
+        let is_unused =
             |hash: &String| !used.contains(hash) && self.files.by_hash.contains_key(hash);
         let released = snapshots
             .iter()
             .filter_map(|snapshot| self.manifest(snapshot))
             .flat_map(|manifest| &manifest.files);
-        let mut garbage: BTreeSet<_> =
-            released.map(|file| file.blake3.clone()).filter(is_garbage).collect();
-        // Ignore a failure to write the claim. An object store that is out of space rejects the
-        // write, and that must not prevent the deletions that free space.
-        let mut claims = Vec::from_iter(claim::write(archive, &garbage).await.ok().flatten());
+        let mut unused_files: BTreeSet<_> =
+            released.map(|file| file.blake3.clone()).filter(is_unused).collect();
+        // List the unused files in a claim, so that they can still be found if this deletion is
+        // interrupted. Continue even if the claim cannot be written, because a full object store
+        // rejects writes until the deletions below have freed space.
+        let mut claims = Vec::from_iter(claim::write(archive, &unused_files).await.ok().flatten());
         archive.delete_objects(&snapshots).await?;
         archive.delete_objects(&log).await?;
         let count = objects.iter().map(|object| object.count as usize).sum();
-        // A manifest that cannot be read may refer to any file.
+        // If a remaining manifest cannot be read, it may refer to any file, so delete no files.
         if kept.iter().any(|manifest| manifest.is_err()) {
             return Ok(count);
         }
         for (path, _) in self.files.claims.iter().filter(|(_, written)| *written < claimed_before) {
             if let Some(hashes) = claim::read(archive, path).await? {
-                garbage.extend(hashes.into_iter().filter(is_garbage));
+                unused_files.extend(hashes.into_iter().filter(is_unused));
                 claims.push(path.clone());
             }
         }
-        archive.delete(garbage.iter().map(|hash| format!("{FILES}/{hash}")).collect()).await?;
+        archive.delete(unused_files.iter().map(|hash| format!("{FILES}/{hash}")).collect()).await?;
         archive.delete(claims).await?;
-        Ok(count + garbage.len())
+        Ok(count + unused_files.len())
     }
 }

@@ -115,9 +115,9 @@ pub(crate) enum SelectionError<'a> {
     AmbiguousPointInTime(HistoryId, HistoryId),
     BeforeFirstSnapshot,
     AfterLastRevision,
-    /// The revision is in a range of revisions that an earlier restore skipped. It is more than
-    /// `REVISIONS_PER_SYNC_MAX` past the last write before that range, and it looks like a Unix
-    /// time.
+    /// The requested revision is probably a Unix time that was passed by mistake. It looks like a
+    /// recent Unix time, and it falls in a range of revisions that an earlier restore skipped, more
+    /// than `REVISIONS_PER_SYNC_MAX` after the preceding write.
     SkippedRevision,
     /// The requested point is in a marked gap, or after a gap but before the next snapshot.
     InGap,
@@ -167,7 +167,8 @@ pub(crate) fn select<'a>(
             && other.history.snapshots().any(|snapshot| snapshot.last.number <= other.record.number)
     };
     for other in others.iter().filter(has_other_writes) {
-        let (own, theirs) = (at.distance(target.position), at.distance(other.position));
+        let (target_distance, other_distance) =
+            (at.distance(target.position), at.distance(other.position));
         let have_diverged = !other.history.contains(target.record);
         if have_diverged && target.history.conflicts_with(other.history) {
             return Err(SelectionError::AmbiguousNewestHistory(
@@ -175,7 +176,10 @@ pub(crate) fn select<'a>(
                 other.history.id(),
             ));
         }
-        if theirs < own || have_diverged && theirs == own && matches!(at, PointInTime::Revision(_))
+        if other_distance < target_distance
+            || have_diverged
+                && other_distance == target_distance
+                && matches!(at, PointInTime::Revision(_))
         {
             return Err(SelectionError::AmbiguousPointInTime(
                 target.history.id(),
@@ -184,7 +188,8 @@ pub(crate) fn select<'a>(
         }
     }
     let target = require_reachable(*target, Some(at))?;
-    // The requested point may be among the records that are missing from an older branch.
+    // An older history may select the same record only because its next records are missing. The
+    // requested point may be among those missing records, so the request is ambiguous.
     let ends_at_hole = |other: &&RestoreEndRecord<'_>| {
         matches!(
             require_reachable(**other, Some(at)),
@@ -207,7 +212,7 @@ fn last_at<'a>(
 ) -> Result<Option<RestoreEndRecord<'a>>, SelectionError<'a>> {
     let mut found: Option<RestoreEndRecord<'a>> = None;
     for object in history.objects().rev() {
-        let last = history.last_of(object);
+        let last = history.last_record_in(object);
         if at.distance(object.lowest()) < 0
             || found.is_some_and(|found| found.record.number >= last.number)
         {
@@ -245,7 +250,7 @@ fn require_reachable<'a>(
 ) -> Result<RestoreEndRecord<'a>, SelectionError<'a>> {
     let (history, number) = (target.history, target.record.number);
     let holes = history.holes();
-    let hole = if history.bases_of(number).next().is_some() {
+    let hole = if history.base_snapshots_for(number).next().is_some() {
         holes.iter().find(|(records, _)| {
             *records.start() == number + 1 && at.is_some_and(|at| at.distance(target.position) > 0)
         })
@@ -271,8 +276,9 @@ fn require_reachable<'a>(
     }
 }
 
-/// Finds an earlier restorable object that represents the same state as the target, because the
-/// records in between contain no writes. This happens when a cluster is bootstrapped.
+/// Finds a substitute for a target that no snapshot reaches. The substitute is an earlier object
+/// that can be restored and has the same state as the target, because the records between the two
+/// contain no writes. Bootstrapping a cluster produces such records.
 fn equivalent_before_gap<'a>(
     target: &RestoreEndRecord<'a>,
     at: Option<PointInTime>,
@@ -287,7 +293,7 @@ fn equivalent_before_gap<'a>(
         object.last.number < target.record.number && history.contains(object.last)
     });
     let same = earlier.filter(|object| {
-        is_same(object.position) && history.bases_of(object.last.number).next().is_some()
+        is_same(object.position) && history.base_snapshots_for(object.last.number).next().is_some()
     });
     same.max_by_key(|object| object.last.number)
 }
@@ -309,10 +315,10 @@ pub(crate) fn plan_restore<'a>(
     let is_usable =
         |object: &&ArchiveObject| avoided.is_empty() || !avoided.contains(&object.to_string());
     let objects = &history.range_of(goal.number)?.objects;
-    history.bases_of(goal.number).rev().filter(is_usable).find_map(|snapshot| {
+    history.base_snapshots_for(goal.number).rev().filter(is_usable).find_map(|snapshot| {
         let (mut reached, mut log) = (snapshot.last, Vec::new());
         for object in objects.iter().copied().filter(|object| object.is_log()).filter(is_usable) {
-            let last = history.last_of(object).number.min(goal.number);
+            let last = history.last_record_in(object).number.min(goal.number);
             // Compare record IDs instead of numbers, so that records are never applied to the state
             // of another branch.
             if last > reached.number && (object.before() == Some(reached) || object.covers(reached))

@@ -44,9 +44,9 @@ pub(super) async fn rescan(
     let Some(record) = archived else { return Ok(()) };
     let mut scan =
         ArchiveScan::read(&context.archive, context.archive.list_merged().await?).await?;
-    let findings = HistoryComparison::compare(context, &scan, record).await?;
+    let comparison = HistoryComparison::compare(context, &scan, record).await?;
     if retention == RetentionMode::Run {
-        let deleted = if findings.missing.is_empty() {
+        let deleted = if comparison.missing.is_empty() {
             delete_expired(context, store, record, &mut scan).await
         } else {
             Ok(())
@@ -59,17 +59,17 @@ pub(super) async fn rescan(
     }
     let mut status = context.status.lock();
     if status.gaps == gaps && !status.has_open_gap {
-        *expected = findings.report(context, store, &scan, record, &mut status);
+        *expected = comparison.update_status(context, store, &scan, record, &mut status);
     }
     Ok(())
 }
 
 /// The result of comparing the other histories in the archive with this store.
 pub(super) struct HistoryComparison {
-    /// The writes that this store lacks, grouped by history and paired with that history's last
-    /// object.
+    /// One entry for each history that has writes that this store lacks. The entry holds those
+    /// writes and the history's last object.
     missing: Vec<(MissingWrites, ArchiveObject)>,
-    /// The deliberately abandoned histories that still exist.
+    /// The last record of each abandoned history that is still in the archive.
     abandoned: Vec<RecordId>,
 }
 
@@ -104,8 +104,9 @@ impl HistoryComparison {
         Ok(Self { missing, abandoned })
     }
 
-    /// Updates the status from the scan, and returns what later verifications expect to find.
-    pub(super) fn report(
+    /// Updates the status from the scan. Returns the objects that later verifications (`verify.rs`)
+    /// should find in the archive.
+    pub(super) fn update_status(
         self,
         context: &ArchiverContext,
         store: &Arc<str>,
@@ -117,7 +118,7 @@ impl HistoryComparison {
         let own = histories.iter().find(|history| history.contains(record));
         let bases: Vec<_> = own
             .iter()
-            .flat_map(|own| own.bases_of(record.number))
+            .flat_map(|own| own.base_snapshots_for(record.number))
             .filter(|base| scan.defect(base).is_none())
             .collect();
         let manifest = bases.last().and_then(|newest| scan.manifest(newest));
@@ -135,8 +136,9 @@ impl HistoryComparison {
         let after = base.as_ref().map_or(u64::MAX, |base| base.newest.last.number);
         let is_after_newest_snapshot =
             |object: &&ArchiveObject| object.last.number > after && object.first() <= record.number;
-        // These are compressed sizes, which underestimate the log, so the first snapshot after a
-        // restart may be triggered late.
+        // A listing only shows the compressed sizes of log objects, so this sum underestimates the
+        // size of the log. After a restart, the first snapshot that is triggered by the size of the
+        // log may therefore be late.
         let log_bytes = own
             .iter()
             .flat_map(|own| own.objects())
@@ -147,7 +149,9 @@ impl HistoryComparison {
         status.set_base(base);
         status.recorded_keep = own
             .and_then(|own| {
-                own.snapshots().rev().find_map(|snapshot| scan.manifest(snapshot)?.keep())
+                own.snapshots()
+                    .rev()
+                    .find_map(|snapshot| scan.manifest(snapshot)?.retention_period())
             })
             .or(status.recorded_keep);
         status.abandoned = self.abandoned;
@@ -194,8 +198,9 @@ fn describe(context: &ArchiverContext, writes: &MissingWrites) -> String {
     )
 }
 
-/// Deletes the expired objects and removes them from the scan. They are removed from the scan even
-/// if the deletion fails, because any of them may be gone.
+/// Deletes the expired objects from the archive and removes them from `scan`. A deletion that fails
+/// may still have deleted some objects, so all expired objects are removed from `scan` in that case
+/// too.
 async fn delete_expired(
     context: &ArchiverContext,
     store: &str,
@@ -241,13 +246,15 @@ async fn delete_expired(
     Ok(())
 }
 
-/// Returns the time from which the retention period is measured.
+/// Returns the time that retention treats as the present, or `None` if no time can be trusted yet.
 ///
-/// This is normally the current time, but the clock may be wrong shortly after startup. Until
-/// `CLOCK_TRUST_DELAY` has passed, this function therefore returns the latest upload time that is
-/// at least `CLOCK_TRUST_DELAY` before the newest upload. As a result, even a process that always
-/// exits before `CLOCK_TRUST_DELAY` has passed deletes the objects that had expired during its
-/// previous run.
+/// A machine may boot with a clock that is far ahead, which would make every object look expired.
+/// This function therefore only returns the current time once the archiver has run for
+/// `CLOCK_TRUST_DELAY`.
+///
+/// Before then, it takes a time from the archive: the latest upload time in `own` that is at least
+/// `CLOCK_TRUST_DELAY` before the newest upload. This fallback lets a server that never runs for
+/// `CLOCK_TRUST_DELAY` still delete the objects that had expired during its previous run.
 fn trusted_now(context: &ArchiverContext, own: &ArchivedHistory<'_>) -> Option<Timestamp> {
     let clock = &context.options.clock;
     let now = clock.now().min(clock.wall());

@@ -20,8 +20,8 @@ use crate::{
 pub struct ArchiverOptions {
     /// The upload interval, which bounds how far the archive lags behind the store.
     pub every: Duration,
-    /// The retention period. If it is `None`, the period that is recorded in the archive applies,
-    /// or else the default.
+    /// The retention period. If this is `None`, the archiver uses the period in the newest
+    /// manifest, or the default period if no manifest records one.
     pub keep: Option<Duration>,
     pub check_database: CheckDatabase,
     /// The memory budget from which log uploads reserve their buffers.
@@ -34,8 +34,8 @@ pub(super) struct ArchiverContext {
     pub(super) source: Arc<dyn ArchiveSource>,
     pub(super) options: ArchiverOptions,
     pub(super) status: Mutex<ArchiverStatus>,
-    /// This lock is held during each scan and verification, and while a snapshot is published, so
-    /// that none of these operations observes another one in progress.
+    /// The objects that the archive should contain according to the last scan. Scans, verifications
+    /// and the publication of a snapshot all hold this lock, so they never overlap.
     pub(super) expected: tokio::sync::Mutex<ExpectedObjects>,
     /// The start time of the archiver, according to the monotonic store clock.
     pub(super) started: Timestamp,

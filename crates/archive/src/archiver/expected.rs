@@ -12,26 +12,29 @@ use crate::{history::ArchivedHistory, object::ArchiveObject, scan::ArchiveScan};
 
 #[derive(Default)]
 pub(super) struct ExpectedObjects {
-    /// The paths of the newest usable manifest, its oldest file, and the first log object after it.
-    /// A lifecycle rule that deletes by age would remove these first.
+    /// The paths of up to three objects that a restore needs: the manifest of the newest usable
+    /// snapshot, that snapshot's oldest file, and the first log object after the snapshot. If a
+    /// bucket lifecycle rule deletes objects by age, these are the first needed objects to go.
     pub(super) required: Vec<String>,
-    /// The path of the last object of each history with writes that this store lacks. That object
-    /// is deleted when an operator discards the history.
+    /// For each history with writes that this store lacks, the path of the history's last object.
+    /// If that object disappears, an operator has probably discarded the history.
     pub(super) diverged: Vec<String>,
     pub(super) stores: HashSet<Arc<str>>,
     /// The number of the first record in this store's newest verified log object. The next
     /// verification lists the log from here.
     pub(super) log_from: u64,
-    /// The name and next record number of whichever other store uploaded most recently. That is
-    /// usually the store from which this store was restored.
+    /// Where to look for new uploads from another store: the name of the store, and the number of
+    /// the next record that it would upload. Of all other stores, only the one with the most recent
+    /// upload is watched. It is usually the store from which this store was restored.
     pub(super) other_log: Option<(Arc<str>, u64)>,
     /// The last record number of each writer incarnation.
     incarnation_ends: HashMap<u64, u64>,
 }
 
 impl ExpectedObjects {
-    /// Builds the summary from a scan. `own` is the history that contains `record`, with the newest
-    /// usable snapshot before that record.
+    /// Builds the summary from a scan. `record` is this store's last archived record. `own` holds
+    /// the history that contains `record`, and the newest usable snapshot from which `record` can
+    /// be restored.
     pub(super) fn from_scan(
         scan: &ArchiveScan,
         store: &Arc<str>,

@@ -21,8 +21,8 @@ use crate::{
     object::{ArchiveObject, ObjectKind},
 };
 
-/// Uploads start early so that they finish within the upload interval. This is the limit on how
-/// early they start.
+/// The time allowed for one upload. To finish within the upload interval, an upload starts early by
+/// a quarter of the interval, but by no more than this duration.
 const UPLOAD_TIME_MAX: Duration = Duration::from_millis(1_500);
 
 struct LogUploader<'a> {
@@ -31,9 +31,9 @@ struct LogUploader<'a> {
     cursor: ArchiveCursor,
     /// Whether the last attempt to save the archive position locally failed.
     save_failed: bool,
-    /// The memory reservation for one upload. It is kept while there is a backlog. If it were
-    /// released between uploads, client requests could take the memory under overload and force
-    /// small uploads just when the log grows fastest.
+    /// The memory reservation for one upload. The uploader keeps the reservation between uploads
+    /// while it has a backlog. Otherwise, client requests on an overloaded server could take the
+    /// memory, which would force small uploads just when the log grows fastest.
     memory: Option<Reservation>,
 }
 
@@ -45,9 +45,9 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
     let (started, mut last_upload, mut backoff) =
         (Instant::now(), None::<Instant>, ArchiverBackoff::default());
     loop {
-        // Read the current time and the written byte count before reading the log's end position.
-        // Archiving up to that position then covers every write that was made before that time or
-        // is included in that count.
+        // Read `checked_at` and `written_bytes` before `end`. Once the log is archived up to `end`,
+        // the status reports both values as archived. If they were read after `end`, they could
+        // include a later write that has not been uploaded.
         let (is_finishing, checked_at, written_bytes) =
             (context.finish.is_cancelled(), Instant::now(), context.source.written_bytes());
         let (end, archived) = (context.source.last_applied().0.number, uploader.cursor.0.number);
@@ -59,9 +59,10 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
                     return;
                 }
             }
-            // Log objects cannot be restored without a snapshot, so a location that contains only
-            // log objects would look used but restore nothing. Delay the first log upload so that a
-            // small store can upload its snapshot first.
+            // If there is no snapshot yet, delay the first log upload by one period, which gives a
+            // small store time to upload its snapshot first. Otherwise, a crash could leave a
+            // location that contains only log objects. Such a location looks used, but nothing can
+            // be restored from it.
             let last = last_upload.or(status.base.is_none().then_some(started));
             let has_full_object =
                 written_bytes.saturating_sub(status.archived_bytes) >= LOG_OBJECT_BYTES;

@@ -1,9 +1,10 @@
 //! Writes the archive of a running store on a dedicated thread. In a cluster, a node only archives
 //! while it is the leader.
 //!
-//! A session starts with a scan of the archive (`resume.rs`). Three tasks then run concurrently:
-//! one uploads the log (`log_upload.rs`), one takes snapshots and runs retention (`schedule.rs`),
-//! and one verifies that the archive is still intact (`verify.rs`).
+//! A *session* is one period of archiving. It lasts until the server shuts down or the node becomes
+//! a follower. A session starts with a scan of the archive (`resume.rs`). Three tasks then run
+//! concurrently: one uploads the log (`log_upload.rs`), one takes snapshots and runs retention
+//! (`schedule.rs`), and one verifies that the archive is still intact (`verify.rs`).
 
 mod assess;
 mod backoff;
@@ -166,8 +167,8 @@ async fn initialize_location(
 ) -> Result<(), ArchiveError> {
     let objects = archive.list_merged().await?;
     reject_other_application(archive, &objects).await?;
-    // A node that has not joined its cluster yet has no store name. Its first session performs this
-    // check instead.
+    // A node that has not joined its cluster yet has no store name to compare with the archive.
+    // Such a node checks for a different store later, when it first becomes the leader.
     if let Some(store) = source.name() {
         resume::reject_other_store(
             archive,
@@ -186,9 +187,12 @@ async fn initialize_location(
     Ok(())
 }
 
-/// Records that this store uses the location. A cluster node does this only after it has joined a
-/// cluster. Until then, each startup counts as the first one and checks the archive, so the node
-/// cannot bootstrap a new cluster on top of the archive of a lost cluster.
+/// Saves the location in the data directory, so that later startups skip the checks of a first
+/// startup.
+///
+/// A cluster node only saves the location after it has joined a cluster. Until then, the node
+/// checks the archive at every startup. This prevents the node from bootstrapping a new cluster at
+/// a location that holds the archive of a lost cluster.
 fn record_location(archive: &ArchiveHandle, source: &dyn ArchiveSource) {
     if archive.is_new_to(source)
         && source.name().is_some()

@@ -1,11 +1,12 @@
-//! Determines the record from which a new session resumes uploading. The content of the archive
-//! takes precedence over the position saved in the data directory, because objects may have been
-//! deleted, another node may have uploaded some, or the data directory may have been rolled back.
+//! Determines the record from which a new session resumes uploading. The data directory stores the
+//! last archived record, but that information can be wrong: objects may have been deleted, another
+//! node may have uploaded more log, or the data directory may have been rolled back. The content of
+//! the archive therefore takes precedence.
 //!
 //! No log is uploaded until the location has been listed, which takes one request per 1,000 objects
 //! (about 70 requests for a busy week). After a startup or a leader change, the lag can therefore
-//! exceed `--archive-every`. `behind_seconds` includes this time, and on a new leader it is an
-//! estimate until the listing completes.
+//! exceed `--archive-every`. The reported lag (`behind_seconds`) includes the time spent listing.
+//! On a new leader, the reported lag is an estimate until the listing completes.
 
 use std::{
     cmp::Reverse,
@@ -81,16 +82,16 @@ async fn try_resume(
     let scan = ArchiveScan::read(archive, objects).await?;
     let cursor = find_cursor(&scan.objects, store, source)?;
     source.retain_after(cursor.0.number);
-    let findings = HistoryComparison::compare(context, &scan, cursor.0).await?;
+    let comparison = HistoryComparison::compare(context, &scan, cursor.0).await?;
     let mut expected = context.expected.lock().await;
-    // A restart must not reset the lag, or a server that restarts often would never trigger the
-    // alert.
+    // Measure the lag from the first unarchived write. If it were measured from startup, a server
+    // that restarts often would never report enough lag to trigger an alert.
     let unarchived_since = first_write_after(context, cursor.0).unwrap_or(Some(cursor.1.stamp));
     let mut status = context.status.lock();
     status.caught_up_at =
         Some(unarchived_since.map_or_else(Instant::now, |time| instant_of(context, time)));
     (status.archived, status.log_problem) = (Some(cursor.0), None);
-    *expected = findings.report(context, store, &scan, cursor.0, &mut status);
+    *expected = comparison.update_status(context, store, &scan, cursor.0, &mut status);
     if let Some(time) = restorable_until(&scan, cursor.0).filter(|_| status.base.is_none()) {
         status.no_base_since = Some(instant_of(context, time));
     }
@@ -113,8 +114,8 @@ async fn try_resume(
     Ok(cursor)
 }
 
-/// Returns the latest time to which the history with this record can be restored, or its start time
-/// if it cannot be restored at all.
+/// Finds the history that contains `record`, and returns the latest time to which that history can
+/// be restored. If no part of the history can be restored, returns the time at which it starts.
 fn restorable_until(scan: &ArchiveScan, record: RecordId) -> Option<Timestamp> {
     let histories = histories(&scan.objects);
     let own = histories.iter().find(|history| history.contains(record))?;
@@ -169,9 +170,13 @@ fn belongs_to(object: &ArchiveObject, names: &[String]) -> bool {
     names.iter().any(|name| *object.store == **name)
 }
 
-/// Returns the last record that exists in both the archive and the local log. If there is none,
-/// returns the last record that this store archived earlier, so that the gap after it gets a
-/// marker. If this store has not archived any record, returns the end of the log.
+/// Returns the record after which uploading resumes. This is the first of the following that
+/// exists:
+///
+/// 1. The last record that is in both the archive and the local log.
+/// 2. The last record that this store archived earlier. The local log no longer continues from that
+///    record, so the uploader will write a gap marker after it.
+/// 3. The end of the local log, if this store has not archived any record.
 fn find_cursor(
     objects: &[ArchiveObject],
     store: &str,
@@ -180,22 +185,23 @@ fn find_cursor(
     let (end, names) = (source.last_applied(), store_and_origin_names(store, source));
     let mut incarnation_ends: BTreeMap<u64, &ArchiveObject> = BTreeMap::new();
     for object in objects.iter().filter(|object| belongs_to(object, &names)) {
-        let known = incarnation_ends.entry(object.last.incarnation).or_insert(object);
-        if object.last.number > known.last.number {
-            *known = object;
+        let latest = incarnation_ends.entry(object.last.incarnation).or_insert(object);
+        if object.last.number > latest.last.number {
+            *latest = object;
         }
     }
-    // Each resume point is paired with the store position of the object that contains it. That
-    // position is only exact if the resume point is the object's last record. In a cluster, the
-    // object's other records may have no position at all, but that does not matter here, because a
-    // cluster only resumes from the last record of an object.
-    let known = |point: RecordId| {
+    // The store also suggests records from which to resume, called resume points. A cursor needs a
+    // position as well as a record, so use the position in the name of the object that contains the
+    // resume point. The name holds the position of the object's last record, so the result is
+    // approximate for an earlier record. Earlier records of a cluster may have no position at all,
+    // but a cluster only resumes from the last record of an object.
+    let object_containing = |point: RecordId| {
         objects.iter().filter(|object| object.covers(point)).min_by_key(|object| object.last.number)
     };
     let points: Vec<_> = source
         .resume_points()
         .into_iter()
-        .filter_map(|point| Some((point, known(point)?.position)))
+        .filter_map(|point| Some((point, object_containing(point)?.position)))
         .collect();
     let mut cursors: Vec<ArchiveCursor> = incarnation_ends
         .values()
@@ -210,9 +216,10 @@ fn find_cursor(
             Err(error) => return Err(ArchiveError::local(error)),
         }
     }
-    // If this store was restored from another store, it does not contain the records that the other
-    // store wrote after the restore point. A gap marker after those records would hide the fact
-    // that this store lacks them.
+    // The local log continues from none of the candidates, so choose the record after which the gap
+    // starts. Objects of an origin store only qualify up to the restore point. For example, if this
+    // store was restored at record 100 and its origin wrote on until record 120, a gap marker after
+    // record 120 would wrongly imply that this store contains records 101 to 120.
     let is_inherited = |object: &&ArchiveObject| {
         source.inherited_until(&object.store).is_some_and(|last| object.last.number <= last)
     };

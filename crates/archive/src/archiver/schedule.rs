@@ -1,9 +1,12 @@
 //! Decides when to take a snapshot and when to run retention.
 //!
-//! A snapshot is due if this store has no usable one, after a day with writes, once the log is
-//! large compared with the data, and on request. Retention runs with the scan that follows each
-//! snapshot, and with periodic scans. Those are more frequent while uploads fail, because the
-//! object store may be full.
+//! A snapshot is due if this store has no usable snapshot, if the newest snapshot is a day old and
+//! there are newer writes, if the log has grown large compared with the data, or if an operator
+//! requests one.
+//!
+//! Retention runs as part of a scan. The archive is scanned after each snapshot and also
+//! periodically. Periodic scans are more frequent while uploads fail, because the object store may
+//! be full and retention may free some space.
 
 use std::{
     sync::Arc,
@@ -75,8 +78,9 @@ pub(super) async fn run_snapshot_schedule(
             Some(taken)
         } else if !is_confirmed && !context.finish.is_cancelled() {
             let confirmed = cancel.run_until_cancelled(confirm_snapshot(context, store)).await;
-            // Reset the backoff only after a scan has found the new snapshot, so that an object
-            // store that loses objects does not receive snapshots in a tight loop.
+            // Reset the backoff only after a scan has found the new snapshot. If the object store
+            // accepts uploads but loses them, the archiver would otherwise take snapshots in a
+            // tight loop.
             if matches!(confirmed, Some(Ok(()))) {
                 (is_confirmed, backoff, scans.last) = (true, ArchiverBackoff::default(), now);
             }

@@ -2,8 +2,8 @@
 //! files that the archive lacks, waits until the log is archived up to the checkpoint, and finally
 //! writes the manifest.
 //!
-//! Every file is hashed for every snapshot, so an SST file that has changed on disk is stored under
-//! a new name.
+//! Files are named after their content hash, and every file is hashed again for every snapshot. An
+//! SST file that has changed on disk is therefore stored under a new name.
 
 use std::{pin::pin, sync::Arc};
 
@@ -35,7 +35,7 @@ const CANCELED: &str = "the snapshot was canceled";
 struct UploadedSnapshot {
     snapshot: ArchiveObject,
     manifest: SnapshotManifest,
-    /// The path of the claim on the new files.
+    /// The path of the claim that lists the newly uploaded files until the manifest is written.
     claim: Option<String>,
 }
 
@@ -84,7 +84,8 @@ pub(super) async fn take_snapshot(
 }
 
 /// Uploads the files of a checkpoint, but aborts if free disk space falls to
-/// `--free-space-floor-mb`, because a checkpoint retains SST files that compaction has replaced.
+/// `--free-space-floor-mb`. Aborting frees space, because the checkpoint keeps SST files on disk
+/// even after compaction has replaced them.
 async fn upload_files_unless_disk_is_low(
     context: &Arc<ArchiverContext>,
     store: &Arc<str>,
@@ -179,8 +180,8 @@ fn upload_files(
     })
 }
 
-/// Waits until the archived log reaches the snapshot. `gaps` is the number of gaps at the time of
-/// the checkpoint.
+/// Waits until the log is archived up to the snapshot. `gaps` is the number of gap markers that the
+/// session had written before the checkpoint. Fails if another gap has occurred since then.
 async fn wait_for_log(
     context: &ArchiverContext,
     snapshot: &ArchiveObject,

@@ -41,7 +41,7 @@ pub(super) struct ArchiverStatus {
     pub(super) archived: Option<RecordId>,
     /// How many of the bytes appended since the log was opened have been archived.
     pub(super) archived_bytes: u64,
-    /// The snapshots from which the latest state can be restored.
+    /// The base snapshots, which are the snapshots from which the latest state can be restored.
     pub(super) base: Option<BaseSnapshots>,
     /// The time since which writes cannot be restored because there is no base snapshot.
     pub(super) no_base_since: Option<Instant>,
@@ -64,11 +64,12 @@ pub(super) struct ArchiverStatus {
     pub(super) missing_writes: Option<String>,
     /// The last time that the archive's marker or newest snapshot was found to be missing.
     deletion_found: Option<Instant>,
-    /// The number of snapshots that operators have requested, and how many of those requests a
-    /// later snapshot has satisfied.
+    /// The number of snapshots that operators have requested. `satisfied_requests` counts the
+    /// requests for which a snapshot has since been completed.
     pub(super) snapshot_requests: u64,
     pub(super) satisfied_requests: u64,
-    /// The deliberately abandoned histories, which each new manifest must record again.
+    /// The last record of each abandoned history. Every new manifest repeats this list, so that it
+    /// survives the deletion of older manifests.
     pub(super) abandoned: Vec<RecordId>,
     /// The retention period in the newest manifest.
     pub(super) recorded_keep: Option<Duration>,

@@ -59,17 +59,17 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
         };
         let interval =
             if archived == verified_record { VERIFY_INTERVAL_IDLE } else { busy_interval };
-        let is_full = backoff.failures() > 0 || minus(now, interval) >= verified_at;
+        let is_full_check = backoff.failures() > 0 || minus(now, interval) >= verified_at;
         let is_writer_check_due = (is_diverged || minus(now, OVERLAP_WINDOW) < started)
             && minus(now, VERIFY_INTERVAL) >= writer_checked_at;
         let may_run = backoff.has_elapsed(context)
             && !context.finish.is_cancelled()
             && context.source.role() == ArchiveRole::Leader;
-        if !may_run || !(is_full || is_writer_check_due) {
+        if !may_run || !(is_full_check || is_writer_check_due) {
             continue;
         }
         let verified = async {
-            match compare(context, store, is_full).await? {
+            match compare(context, store, is_full_check).await? {
                 ArchiveChange::None => scan_wait = Duration::ZERO,
                 ArchiveChange::OtherWriter if minus(now, scan_wait) < scanned_at => {}
                 ArchiveChange::OtherWriter => {
@@ -90,7 +90,7 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
             }
         } else {
             (writer_checked_at, backoff) = (now, ArchiverBackoff::default());
-            if is_full {
+            if is_full_check {
                 (verified_at, verified_record) = (now, archived);
             }
         }
@@ -98,9 +98,10 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
     }
 }
 
-/// Verifies the archive after the last upload of a shutdown, because an operator may remove the
-/// data directory after a successful exit. If objects are missing, this waits for the snapshot that
-/// replaces them. If the archive is unreachable at this point, it is assumed to be intact.
+/// Verifies the archive after the last upload of a shutdown. An operator may remove the data
+/// directory after a successful exit, so the archive must be restorable by then. If objects that a
+/// restore needs are missing, this function waits for a new snapshot. If the archive is
+/// unreachable, it is assumed to be intact.
 pub(super) async fn verify_before_exit(context: &ArchiverContext, store: &Arc<str>) {
     let compared =
         tokio::time::timeout(FINAL_VERIFICATION_MAX, compare(context, store, true)).await;
@@ -108,8 +109,8 @@ pub(super) async fn verify_before_exit(context: &ArchiverContext, store: &Arc<st
     else {
         return;
     };
-    // The shutdown must report a failure unless the scan or a new snapshot proves that the latest
-    // state can be restored.
+    // Treat the latest state as not restorable, so that the shutdown reports a failure unless the
+    // following scan finds a usable snapshot or a new snapshot completes.
     context.status.lock().no_base_since.get_or_insert_with(Instant::now);
     if let Err(error) = assess_loss(context, store, change).await {
         context.status.lock().verification_problem = Some(error.to_string());
@@ -140,11 +141,11 @@ async fn assess_loss(
 async fn compare(
     context: &ArchiverContext,
     store: &Arc<str>,
-    is_full: bool,
+    is_full_check: bool,
 ) -> Result<ArchiveChange, ArchiveError> {
     let (archive, mut expected) = (&context.archive, context.expected.lock().await);
     let mut has_other_writer = false;
-    if is_full {
+    if is_full_check {
         let top_level = archive.list_top_level().await?;
         if !top_level.has_marker {
             return Ok(ArchiveChange::MarkerMissing);
@@ -152,7 +153,7 @@ async fn compare(
         has_other_writer =
             top_level.stores.iter().any(|store| !expected.stores.contains(store.as_str()));
     }
-    for path in expected.required.iter().filter(|_| is_full).chain(&expected.diverged) {
+    for path in expected.required.iter().filter(|_| is_full_check).chain(&expected.diverged) {
         if !archive.exists(path).await? {
             return Ok(ArchiveChange::ObjectMissing);
         }
@@ -168,8 +169,10 @@ async fn compare(
     Ok(change.max(if has_other_writer { ArchiveChange::OtherWriter } else { ArchiveChange::None }))
 }
 
-/// Follows the log back from the last archived record to the last verified object. Any other new
-/// object belongs to another server.
+/// Checks the log objects that were uploaded under this store's name since the last verification.
+/// They must form an unbroken chain from the last archived record back to the last verified object.
+/// A new object outside that chain comes from another server, unless this store contains the
+/// object's last record.
 async fn compare_own_log(
     context: &ArchiverContext,
     store: &Arc<str>,

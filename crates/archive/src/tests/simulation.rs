@@ -52,8 +52,8 @@ pub(super) struct ArchiveSimulation {
     pub(super) store: Arc<str>,
     pub(super) now: Timestamp,
     pub(super) archived: RecordId,
-    /// Each record and the time at which it was written. From that time on, the simulated server
-    /// served the state that includes the record.
+    /// Each record with the time at which the simulated server wrote it. The record was the
+    /// server's latest state from that time until the next entry.
     pub(super) served: Vec<(Timestamp, RecordId)>,
     /// The predecessor and position of each record, by record number and incarnation.
     records: HashMap<(u64, u64), (Option<RecordId>, Position)>,
