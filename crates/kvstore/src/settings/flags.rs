@@ -206,10 +206,10 @@ pub(crate) struct ServerSettings {
     /// The minimum is 64. You can also specify a unit, as in 512M or 2G.
     ///
     /// Half of the budget is shared by RocksDB and the process's own overhead, which is counted as
-    /// an eighth of the budget or 64 MiB, whichever is less. An eighth caches entries that are read
-    /// often or were just written, and an eighth stays spare. A quarter holds request bodies,
-    /// queued writes and responses. Responses may use 75% of that quarter, and watchers may use
-    /// half of that 75%.
+    /// an eighth of the budget or 64 MiB, whichever is less. Of the whole budget, one eighth is a
+    /// cache for entries that are read often or were just written, and another eighth stays spare.
+    /// A quarter holds request bodies, queued writes and responses. Responses may use 75% of that
+    /// quarter, and watchers may use half of that 75%.
     #[arg(long, env = "KVSTORE_MEMORY_MB", value_name = "MIB", default_value_t = limits::MEMORY_MB_DEFAULT, value_parser = parse_mib)]
     #[arg(help_heading = LIMITS)]
     pub(crate) memory_mb: u64,
@@ -248,11 +248,11 @@ pub(crate) struct ServerSettings {
     /// Amount of log to retain for the change feed, in MiB
     ///
     /// A cluster leader retains extra log for a lagging follower that still accepts entries at
-    /// least every 5 seconds, and for a node that is catching up from a Raft snapshot. The limit is
-    /// the data size, but at least 128 MiB in the first case and 1 GiB in the second. Extra log
-    /// uses at most half of the space above `--free-space-floor-mb`. When free space falls to
-    /// within 80 MiB of that threshold, a cluster node keeps only the log files that it needs to
-    /// restart.
+    /// least every 5 seconds, and for a node that is catching up from a Raft snapshot. This extra
+    /// log can grow to the size of the stored data. If the data is smaller, the log can still reach
+    /// 128 MiB for a lagging follower and 1 GiB after a snapshot. Extra log uses at most half of
+    /// the space above `--free-space-floor-mb`. When free space falls to within 80 MiB of that
+    /// threshold, a cluster node keeps only the log files that it needs to restart.
     #[arg(long, env = "KVSTORE_CHANGES_KEPT_MB", value_name = "MIB", default_value_t = limits::CHANGES_KEPT_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) changes_kept_mb: u64,
