@@ -25,7 +25,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::{
     error::ArchiveError,
     limits::{
-        DOWNLOADS_IN_FLIGHT, LOG_TAIL_OBJECTS_MAX, PART_BYTES, READ_RETRY_MAX, READ_RETRY_WAIT,
+        DOWNLOADS_IN_FLIGHT, LOG_TAIL_OBJECTS_MAX, PART_BYTES, READ_RETRY_TIMEOUT, READ_RETRY_WAIT,
     },
     log_object,
     manifest::{CLAIM_SUFFIX, FILES, ManifestFile, SnapshotManifest, is_hash},
@@ -381,8 +381,8 @@ impl ArchiveHandle {
             count_request(operation);
             match request().await {
                 Err(ArchiveError::Storage(error)) => {
-                    let has_time =
-                        first_failure.get_or_insert_with(Instant::now).elapsed() < READ_RETRY_MAX;
+                    let has_time = first_failure.get_or_insert_with(Instant::now).elapsed()
+                        < READ_RETRY_TIMEOUT;
                     if !(has_time
                         && (self.is_transient)(&error)
                         && self.has_responded.load(Ordering::Relaxed))

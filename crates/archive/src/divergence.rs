@@ -113,8 +113,8 @@ impl Ancestry<'_> {
 /// that follow the store's last record, `end`.
 ///
 /// If the store was restored and has not archived anything since, the comparison starts from its
-/// restore point, `restored`, instead. This does not apply if the restore deliberately abandoned
-/// the later writes.
+/// restore point, `restored`, instead. However, if that restore deliberately abandoned the later
+/// writes, the comparison still starts from `end`.
 ///
 /// # Errors
 /// Returns an error if the archive cannot be listed.

@@ -127,9 +127,10 @@ impl WriterIncarnation<'_> {
                 Some((object, before)) if object.is_log() => return Some(before),
                 Some(link) => link,
                 None => {
-                    // No object names the predecessor, so that object may have been lost. Guess
-                    // that this incarnation follows the same store's latest earlier incarnation.
-                    // The records between the two are then reported as missing.
+                    // No object names this incarnation's predecessor, so the incarnation's first
+                    // object may have been lost. Guess that this incarnation follows the latest
+                    // earlier incarnation of the same store. The records between the two are then
+                    // reported as missing.
                     let first = self.objects.iter().min_by_key(|object| object.starts_after())?;
                     let written = self.objects.iter().map(|object| object.written).min()?;
                     let ends = incarnations.values().map(|incarnation| incarnation.end);

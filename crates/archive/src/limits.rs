@@ -16,7 +16,7 @@ pub(crate) const PARTS_IN_FLIGHT: usize = 2;
 /// The number of concurrent downloads during a restore or a check.
 pub(crate) const DOWNLOADS_IN_FLIGHT: usize = 16;
 /// How long a read during a restore or a check is retried while the object store is unavailable.
-pub(crate) const READ_RETRY_MAX: Duration = Duration::from_secs(60);
+pub(crate) const READ_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const READ_RETRY_WAIT: Duration = Duration::from_millis(500);
 /// The rate limit for reading a checkpoint to check and hash it.
 pub(crate) const READ_BYTES_PER_SECOND: u64 = 64 << 20;
@@ -59,16 +59,16 @@ pub(crate) const VERIFY_INTERVAL: Duration = Duration::from_secs(40);
 /// How often an idle store verifies its archive.
 pub(crate) const VERIFY_INTERVAL_IDLE: Duration = Duration::from_secs(3_600);
 /// A shutdown waits at most this long for its verification of the archive.
-pub(crate) const FINAL_VERIFICATION_MAX: Duration = Duration::from_secs(5);
+pub(crate) const FINAL_VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// For this long after startup, even an idle store checks for uploads from another server, because
 /// the server that it replaced may still be running.
 pub(crate) const OVERLAP_WINDOW: Duration = Duration::from_secs(600);
 /// A verification lists at most this many log objects of a store, which is one page of an S3
 /// listing.
 pub(crate) const LOG_TAIL_OBJECTS_MAX: usize = 1_000;
-/// Health reports a lost snapshot for at least this long, so that monitoring sees the loss even if
-/// it is repaired at once.
-pub(crate) const LOSS_REPORT_MIN: Duration = Duration::from_secs(60);
+/// The health status reports a lost snapshot for at least this long, so that monitoring sees the
+/// loss even if it is repaired at once.
+pub(crate) const LOSS_REPORT_DURATION: Duration = Duration::from_secs(60);
 /// When a server lists the archive, it keeps up to this many objects as separate entries. Beyond
 /// that, it merges consecutive log objects into one entry to save memory.
 pub(crate) const UNMERGED_OBJECTS_MAX: usize = 10_000;
@@ -78,7 +78,8 @@ pub(crate) const SNAPSHOTS_KEPT_MIN: usize = 2;
 /// The delay after the first failure. It doubles with each further failure.
 pub(crate) const RETRY_WAIT_MIN: Duration = Duration::from_secs(1);
 pub(crate) const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
-/// The maximum delay after a snapshot attempt that ran for a long time before it failed.
+/// If a snapshot fails repeatedly, the next attempt waits at least as long as the failed attempt
+/// took, but no longer than this.
 pub(crate) const SNAPSHOT_RETRY_WAIT_MAX: Duration = Duration::from_secs(900);
 /// The retry delay during shutdown.
 pub(crate) const STOP_RETRY_WAIT: Duration = Duration::from_millis(250);

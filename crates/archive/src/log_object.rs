@@ -23,8 +23,8 @@ use crate::{
 const FORMAT: &[u8] = b"kvsarc 1";
 /// The fastest regular zstd level, which leaves the CPU to client requests.
 const LEVEL: i32 = 1;
-/// An upper bound on the framing of one record (position and lengths), and on that of the object
-/// (header and checksum).
+/// An upper bound on two kinds of overhead: the position and length prefixes of one record, and the
+/// header and checksum of the whole object.
 const FRAMING_BYTES: usize = 80;
 
 /// Encodes the records that follow `before` as a log object. Returns `None` if there are no
@@ -80,10 +80,14 @@ pub(crate) fn decode(
     }
     zstd_safe::decompress(&mut uncompressed, frame)
         .map_err(|code| ArchiveError::corrupt(object, &zstd_safe::get_error_name(code)))?;
-    records(object, &uncompressed.into()).map_err(|error| ArchiveError::corrupt(object, &error))
+    decode_records(object, &uncompressed.into())
+        .map_err(|error| ArchiveError::corrupt(object, &error))
 }
 
-fn records(object: &ArchiveObject, uncompressed: &Bytes) -> Result<Vec<LogRecord>, DecodeError> {
+fn decode_records(
+    object: &ArchiveObject,
+    uncompressed: &Bytes,
+) -> Result<Vec<LogRecord>, DecodeError> {
     let mut rest = &uncompressed[..];
     let mut records = Vec::new();
     for number in object.first()..=object.last.number {

@@ -7,9 +7,9 @@
 //! snapshots/<record>-<incarnation>-<revision>-<time>-<creation time>
 //! ```
 //!
-//! `<previous incarnation>` is the incarnation that wrote the record directly before `<first
-//! record>`. The first number in a name has 20 digits, incarnations have 16 hex digits, and times
-//! are microseconds since the Unix epoch.
+//! `<previous incarnation>` is the incarnation that wrote the record directly before
+//! `<first record>`. The first number in a name has 20 digits, incarnations have 16 hex digits, and
+//! times are microseconds since the Unix epoch.
 
 use std::{fmt, sync::Arc};
 
@@ -42,7 +42,7 @@ pub(crate) struct ArchiveObject {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ObjectKind {
     /// Contains the records after `before`. `lowest` holds their first revision and their earliest
-    /// timestamp. That timestamp may not be the first record's, because the store clock can move
+    /// timestamp. That timestamp may not be the first record's, because kvstore's clock can move
     /// backward.
     Log {
         before: RecordId,

@@ -16,7 +16,7 @@ use crate::{
 #[non_exhaustive]
 pub struct HistoryOverview {
     pub id: HistoryId,
-    /// The store that wrote its last record.
+    /// The store that wrote the history's last record.
     pub store: String,
     /// Whether a restore without `--history` uses this history. There is no default if two
     /// histories conflict.
@@ -26,7 +26,7 @@ pub struct HistoryOverview {
     pub snapshots: usize,
     /// The ranges that can be restored, oldest first.
     pub restorable: Vec<RestorableRange>,
-    /// Whether its last record can be restored.
+    /// Whether the history's last record can be restored.
     pub is_end_restorable: bool,
     /// Describes an object that is missing from this history.
     pub loss: Option<String>,

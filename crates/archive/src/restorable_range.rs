@@ -39,7 +39,7 @@ pub(crate) fn restorable_ranges(history: &ArchivedHistory<'_>) -> Vec<Restorable
     restorable_ranges.collect()
 }
 
-/// Formats a timestamp in the same way as the `updated_at` field.
+/// Formats a timestamp as RFC 3339 with microseconds, like the `updated_at` field in the REST API.
 #[must_use]
 pub fn format_time(time: Timestamp) -> String {
     jiff::Timestamp::from_microsecond(time.as_micros())

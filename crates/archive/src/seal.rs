@@ -7,7 +7,7 @@ use crate::{error::ArchiveError, object::ArchiveObject};
 const LINE_BYTES: usize = 66;
 
 pub(crate) fn seal(object: &ArchiveObject, mut contents: Vec<u8>) -> Vec<u8> {
-    let line = line(object, &contents);
+    let line = checksum_line(object, &contents);
     contents.extend_from_slice(line.as_bytes());
     contents
 }
@@ -18,12 +18,14 @@ pub(crate) fn unseal<'a>(
     sealed: &'a [u8],
 ) -> Result<&'a [u8], ArchiveError> {
     match sealed.split_last_chunk::<LINE_BYTES>() {
-        Some((contents, found)) if found == line(object, contents).as_bytes() => Ok(contents),
+        Some((contents, found)) if found == checksum_line(object, contents).as_bytes() => {
+            Ok(contents)
+        }
         _ => Err(ArchiveError::corrupt(object, &"its checksum does not match its content")),
     }
 }
 
-fn line(object: &ArchiveObject, contents: &[u8]) -> String {
+fn checksum_line(object: &ArchiveObject, contents: &[u8]) -> String {
     format!(
         "\n{}\n",
         blake3::Hasher::new()

@@ -188,8 +188,9 @@ pub(crate) fn select<'a>(
         }
     }
     let target = require_reachable(*target, Some(at))?;
-    // An older history may select the same record only because its next records are missing. The
-    // requested point may be among those missing records, so the request is ambiguous.
+    // An older history can yield the same target record merely because the records that follow it
+    // in that history are missing. The requested point may be among those missing records, so the
+    // request is ambiguous.
     let ends_at_hole = |other: &&RestoreEndRecord<'_>| {
         matches!(
             require_reachable(**other, Some(at)),

@@ -28,6 +28,8 @@ use crate::{
 /// `kvstore-backup.b3`, contains their BLAKE3 checksums. If that file is missing, the download was
 /// interrupted. To restore the backup, unpack it into a directory and pass that directory to
 /// `kvstore restore`.
+///
+/// The server sends up to four backups at once, and a stalled download loses its slot to a new one.
 #[utoipa::path(
     get,
     path = "/kv-store/v1/backup/",

@@ -133,9 +133,10 @@ impl HistoryComparison {
         if base.is_none() && status.base.is_some() {
             status.report_deletion();
         }
-        let after = base.as_ref().map_or(u64::MAX, |base| base.newest.last.number);
-        let is_after_newest_snapshot =
-            |object: &&ArchiveObject| object.last.number > after && object.first() <= record.number;
+        let newest_snapshot_record = base.as_ref().map_or(u64::MAX, |base| base.newest.last.number);
+        let is_after_newest_snapshot = |object: &&ArchiveObject| {
+            object.last.number > newest_snapshot_record && object.first() <= record.number
+        };
         // A listing only shows the compressed sizes of log objects, so this sum underestimates the
         // size of the log. After a restart, the first snapshot that is triggered by the size of the
         // log may therefore be late.
@@ -147,13 +148,13 @@ impl HistoryComparison {
             .sum();
         status.log_bytes = status.log_bytes.max(log_bytes);
         status.set_base(base);
-        status.recorded_keep = own
+        status.recorded_retention_period = own
             .and_then(|own| {
                 own.snapshots()
                     .rev()
                     .find_map(|snapshot| scan.manifest(snapshot)?.retention_period())
             })
-            .or(status.recorded_keep);
+            .or(status.recorded_retention_period);
         status.abandoned = self.abandoned;
         status.loss = own.and_then(|own| scan.loss(own)).map(|loss| {
             tracing::error!(
@@ -261,9 +262,9 @@ fn trusted_now(context: &ArchiverContext, own: &ArchivedHistory<'_>) -> Option<T
     if minus(clock.now(), CLOCK_TRUST_DELAY) >= context.started {
         return Some(now);
     }
-    let settled = own
+    let trusted_upload_times = own
         .objects()
         .map(|object| object.written)
         .filter(|written| *written <= minus(own.written, CLOCK_TRUST_DELAY));
-    settled.max().map(|written| written.min(now))
+    trusted_upload_times.max().map(|written| written.min(now))
 }

@@ -37,7 +37,7 @@ pub(super) struct ArchiverContext {
     /// The objects that the archive should contain according to the last scan. Scans, verifications
     /// and the publication of a snapshot all hold this lock, so they never overlap.
     pub(super) expected: tokio::sync::Mutex<ExpectedObjects>,
-    /// The start time of the archiver, according to the monotonic store clock.
+    /// The start time of the archiver, according to kvstore's monotonic clock (`Clock::now`).
     pub(super) started: Timestamp,
     /// Canceled when the server shuts down, which tells the archiver to upload the remaining log
     /// and then exit.
@@ -75,7 +75,7 @@ impl ArchiverContext {
     pub(super) fn retention_period(&self) -> Duration {
         self.options
             .keep
-            .or(self.status.lock().recorded_keep)
+            .or(self.status.lock().recorded_retention_period)
             .unwrap_or(Duration::from_secs(ARCHIVE_KEEP_SECONDS_DEFAULT))
     }
 

@@ -21,15 +21,16 @@ use crate::{
     object::{ArchiveObject, ObjectKind},
 };
 
-/// The time allowed for one upload. To finish within the upload interval, an upload starts early by
-/// a quarter of the interval, but by no more than this duration.
-const UPLOAD_TIME_MAX: Duration = Duration::from_millis(1_500);
+/// The maximum time by which an upload starts early, so that it finishes within the upload
+/// interval. An upload starts early by a quarter of the interval or by this duration, whichever is
+/// less.
+const UPLOAD_LEAD_TIME_MAX: Duration = Duration::from_millis(1_500);
 
 struct LogUploader<'a> {
     context: &'a ArchiverContext,
     store: &'a Arc<str>,
     cursor: ArchiveCursor,
-    /// Whether the last attempt to save the archive position locally failed.
+    /// Whether the last attempt to save the upload progress in the data directory failed.
     save_failed: bool,
     /// The memory reservation for one upload. The uploader keeps the reservation between uploads
     /// while it has a backlog. Otherwise, client requests on an overloaded server could take the
@@ -40,14 +41,15 @@ struct LogUploader<'a> {
 /// Uploads the log continuously. Returns once the server is shutting down and all writes can be
 /// restored.
 pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, cursor: ArchiveCursor) {
-    let period = context.options.every - (context.options.every / 4).min(UPLOAD_TIME_MAX);
+    let period = context.options.every - (context.options.every / 4).min(UPLOAD_LEAD_TIME_MAX);
     let mut uploader = LogUploader { context, store, cursor, save_failed: false, memory: None };
     let (started, mut last_upload, mut backoff) =
         (Instant::now(), None::<Instant>, ArchiverBackoff::default());
     loop {
         // Read `checked_at` and `written_bytes` before `end`. Once the log is archived up to `end`,
-        // the status reports both values as archived. If they were read after `end`, they could
-        // include a later write that has not been uploaded.
+        // the status reports that everything up to that time and that byte count is archived. If
+        // the two values were read after `end`, they could include a later write that has not been
+        // uploaded.
         let (is_finishing, checked_at, written_bytes) =
             (context.finish.is_cancelled(), Instant::now(), context.source.written_bytes());
         let (end, archived) = (context.source.last_applied().0.number, uploader.cursor.0.number);

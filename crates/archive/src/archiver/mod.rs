@@ -101,12 +101,12 @@ impl Archiver {
     pub async fn stop(mut self, time_limit: Duration) -> bool {
         self.context.finish.cancel();
         let is_in_time = timeout(time_limit, &mut self.exited).await.is_ok();
-        let missing = self.context.health().filter(|health| !health.lag.is_zero());
+        let lagging_health = self.context.health().filter(|health| !health.lag.is_zero());
         if !is_in_time {
             self.context.abort.cancel();
             let _ = timeout(RELEASE_TIMEOUT, &mut self.exited).await;
         }
-        let Some(ArchiveHealth { lag: behind, problem, .. }) = missing else { return true };
+        let Some(ArchiveHealth { lag: behind, problem, .. }) = lagging_health else { return true };
         let problem = problem.as_deref().unwrap_or("the upload took longer than --drain-ms");
         tracing::error!(
             behind_seconds = behind.as_secs(),
@@ -183,7 +183,7 @@ async fn initialize_location(
     archive.delete(vec![PROBE.into()]).await?;
     read?;
     archive.put(MARKER.into(), Bytes::new()).await?;
-    record_location(archive, source);
+    save_location(archive, source);
     Ok(())
 }
 
@@ -193,7 +193,7 @@ async fn initialize_location(
 /// A cluster node only saves the location after it has joined a cluster. Until then, the node
 /// checks the archive at every startup. This prevents the node from bootstrapping a new cluster at
 /// a location that holds the archive of a lost cluster.
-fn record_location(archive: &ArchiveHandle, source: &dyn ArchiveSource) {
+fn save_location(archive: &ArchiveHandle, source: &dyn ArchiveSource) {
     if archive.is_new_to(source)
         && source.name().is_some()
         && let Err(error) = source.save_progress(archive.location(), None)
@@ -205,7 +205,7 @@ fn record_location(archive: &ArchiveHandle, source: &dyn ArchiveSource) {
 async fn run(context: Arc<ArchiverContext>) {
     while !context.abort.is_cancelled() {
         let is_last_round = context.finish.is_cancelled();
-        record_location(&context.archive, &*context.source);
+        save_location(&context.archive, &*context.source);
         let end = match (context.source.role(), context.source.name()) {
             (ArchiveRole::Leader, Some(store)) => Some(session(&context, store.into()).await),
             (ArchiveRole::Follower, _) => {

@@ -37,7 +37,7 @@ const FIRST_WRITE_BYTES_MAX: u64 = 4 << 10;
 
 /// Scans the archive, retrying until it succeeds, and returns the cursor to resume from.
 pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> ArchiveCursor {
-    // Until the object store responds, rely on the position saved in the data directory.
+    // Until the object store responds, rely on the upload progress saved in the data directory.
     let points = context.source.resume_points();
     context.source.retain_after(points.iter().map(|point| point.number).min().unwrap_or_default());
     if let Some(time) = points.first().and_then(|saved| first_write_after(context, *saved).ok()?) {
@@ -131,7 +131,7 @@ fn first_write_after(
     Ok(records.iter().find_map(|record| Some(record.position?.stamp)))
 }
 
-/// Converts a store clock timestamp to an `Instant` that is not in the future.
+/// Converts a timestamp from kvstore's clock to an `Instant` that is not in the future.
 fn instant_of(context: &ArchiverContext, time: Timestamp) -> Instant {
     let micros = context.options.clock.now().as_micros().saturating_sub(time.as_micros());
     // A store that has never been written has the timestamp zero.
@@ -191,10 +191,11 @@ fn find_cursor(
         }
     }
     // The store also suggests records from which to resume, called resume points. A cursor needs a
-    // position as well as a record, so use the position in the name of the object that contains the
-    // resume point. The name holds the position of the object's last record, so the result is
-    // approximate for an earlier record. Earlier records of a cluster may have no position at all,
-    // but a cluster only resumes from the last record of an object.
+    // position as well as a record, so take the position from the name of the object that contains
+    // the resume point. That is the position of the object's last record, so it is only approximate
+    // if the resume point is in the middle of the object. In a cluster, a record in the middle of
+    // an object may have no position at all, but a cluster only resumes from the last record of an
+    // object.
     let object_containing = |point: RecordId| {
         objects.iter().filter(|object| object.covers(point)).min_by_key(|object| object.last.number)
     };

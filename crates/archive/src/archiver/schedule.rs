@@ -45,7 +45,8 @@ pub(super) async fn run_snapshot_schedule(
     store: &Arc<str>,
     cancel: &CancellationToken,
 ) {
-    let (mut backoff, mut events, mut is_confirmed) = (ArchiverBackoff::default(), (0, 0), true);
+    let (mut backoff, mut seen_counters, mut is_confirmed) =
+        (ArchiverBackoff::default(), (0, 0), true);
     let mut scans = PeriodicScans {
         last: context.options.clock.now(),
         retry_wait: SCAN_RETRY_WAIT_MIN,
@@ -53,13 +54,13 @@ pub(super) async fn run_snapshot_schedule(
     };
     let mut size_triggered_at = Timestamp::ZERO;
     while !cancel.is_cancelled() {
-        let latest_events = {
+        let latest_counters = {
             let status = context.status.lock();
             (status.gaps, status.snapshot_requests)
         };
         // Reset the backoff after a new gap marker or snapshot request. A written marker proves
         // that the object store works again, and an operator's request should not wait.
-        if std::mem::replace(&mut events, latest_events) != latest_events {
+        if std::mem::replace(&mut seen_counters, latest_counters) != latest_counters {
             backoff = ArchiverBackoff::default();
         }
         cancel.run_until_cancelled(scans.run_if_due(context, store, backoff.failures() > 0)).await;

@@ -8,7 +8,7 @@ use metrics::{describe_counter, describe_gauge, gauge};
 
 use crate::{
     archive::REQUESTS_METRIC,
-    limits::{LAG_MAX, LOSS_REPORT_MIN},
+    limits::{LAG_MAX, LOSS_REPORT_DURATION},
     object::ArchiveObject,
 };
 
@@ -29,7 +29,10 @@ const PROBLEM_KINDS: [&str; 8] = [
     "missing_writes",
     "retention",
 ];
-const OBJECTS_DELETED_MESSAGE: &str = "objects that a restore needs were deleted from the archive, so earlier points in time may be lost. A new snapshot replaces them. Remove the lifecycle rule or job that deleted them. If the archive is a directory, check that it is mounted";
+const OBJECTS_DELETED_MESSAGE: &str = "objects that a restore needs were deleted from the \
+    archive, so earlier points in time may be lost. A new snapshot replaces them. Remove the \
+    lifecycle rule or job that deleted them. If the archive is a directory, check that it is \
+    mounted";
 
 #[derive(Default)]
 pub(super) struct ArchiverStatus {
@@ -72,7 +75,7 @@ pub(super) struct ArchiverStatus {
     /// survives the deletion of older manifests.
     pub(super) abandoned: Vec<RecordId>,
     /// The retention period in the newest manifest.
-    pub(super) recorded_keep: Option<Duration>,
+    pub(super) recorded_retention_period: Option<Duration>,
 }
 
 /// The snapshots after which the archived log has no gap.
@@ -115,7 +118,7 @@ impl ArchiverStatus {
     }
 
     fn is_deletion_recent(&self) -> bool {
-        self.deletion_found.is_some_and(|found| found.elapsed() < LOSS_REPORT_MIN)
+        self.deletion_found.is_some_and(|found| found.elapsed() < LOSS_REPORT_DURATION)
     }
 
     /// Returns the health status, or `None` between sessions. `end` is the number of the store's

@@ -24,7 +24,7 @@ use crate::{
     error::ArchiveError,
     history::minus,
     limits::{
-        FINAL_VERIFICATION_MAX, OVERLAP_WINDOW, SCAN_INTERVAL_MAX, VERIFY_EVERY_UPLOADS,
+        FINAL_VERIFICATION_TIMEOUT, OVERLAP_WINDOW, SCAN_INTERVAL_MAX, VERIFY_EVERY_UPLOADS,
         VERIFY_INTERVAL, VERIFY_INTERVAL_IDLE,
     },
 };
@@ -104,7 +104,7 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
 /// unreachable, it is assumed to be intact.
 pub(super) async fn verify_before_exit(context: &ArchiverContext, store: &Arc<str>) {
     let compared =
-        tokio::time::timeout(FINAL_VERIFICATION_MAX, compare(context, store, true)).await;
+        tokio::time::timeout(FINAL_VERIFICATION_TIMEOUT, compare(context, store, true)).await;
     let Ok(Ok(change @ (ArchiveChange::ObjectMissing | ArchiveChange::MarkerMissing))) = compared
     else {
         return;

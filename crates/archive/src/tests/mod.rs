@@ -28,8 +28,8 @@ fn restored(
     request: RestoreRequest,
 ) -> Result<RecordId, String> {
     let histories = histories(objects);
-    let target = select(&histories, request, &simulation.positions)
-        .map_err(|obstacle| format!("{obstacle:?}"))?;
+    let target =
+        select(&histories, request, &simulation.positions).map_err(|error| format!("{error:?}"))?;
     let plan = plan_restore(&target, &HashSet::new()).expect("a plan for the selected target");
     let mut replayed = vec![plan.snapshot.last];
     for (object, last) in plan.log {
@@ -90,7 +90,7 @@ proptest! {
                 let by_revision = ancestors.iter().find(|record| simulation.position(**record).revision <= revision);
                 for (point, expected) in [(PointInTime::Time(time), by_time), (PointInTime::Revision(revision), by_revision)] {
                     match restored(&simulation, &simulation.objects, at(point, Some(history.id()))) {
-                        Err(obstacle) => prop_assert!(has_gaps && obstacle == "InGap", "{point}: {obstacle}"),
+                        Err(error) => prop_assert!(has_gaps && error == "InGap", "{point}: {error}"),
                         found => prop_assert_eq!(found.ok(), expected.copied(), "{}", point),
                     }
                 }
@@ -104,7 +104,7 @@ proptest! {
         for (time, served) in &simulation.served {
             match restored(&simulation, &simulation.objects, at(PointInTime::Time(*time), None)) {
                 Ok(record) => prop_assert_eq!(record, *served),
-                Err(obstacle) => prop_assert!(obstacle == "InGap" || obstacle.starts_with("AmbiguousPointInTime"), "{obstacle}"),
+                Err(error) => prop_assert!(error == "InGap" || error.starts_with("AmbiguousPointInTime"), "{error}"),
             }
         }
     }
@@ -217,7 +217,7 @@ fn copied_archive_does_not_default_to_an_abandoned_branch() {
         .for_each(|object| object.written = copy.now.plus_seconds(60));
     assert!(
         restored(&copy, &copy.objects, RestoreRequest::default())
-            .is_err_and(|obstacle| obstacle.starts_with("AmbiguousNewestHistory"))
+            .is_err_and(|error| error.starts_with("AmbiguousNewestHistory"))
     );
     assert!(restored(&copy, &copy.objects, at(PointInTime::Revision(Revision(1)), None)).is_ok());
 }

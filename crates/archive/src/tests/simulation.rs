@@ -19,9 +19,9 @@ pub(super) const HOUR: i64 = 3_600_000_000;
 pub(super) enum SimulationStep {
     /// Writes this many records and uploads them as one object.
     Write(u64),
-    /// Like `Write`, but first uploads the first record separately, as if the response to that
-    /// upload was lost.
-    WriteTwice(u64),
+    /// Like `Write`, but the first record is uploaded twice: once on its own, as if the response to
+    /// that upload was lost, and then together with the other records.
+    WriteWithRetry(u64),
     Snapshot,
     Restart,
     /// Advances the clock by this many hours.
@@ -36,7 +36,7 @@ pub(super) enum SimulationStep {
 pub(super) fn steps() -> impl Strategy<Value = Vec<SimulationStep>> {
     let step = prop_oneof![
         5 => (1..4_u64).prop_map(SimulationStep::Write),
-        1 => (2..4_u64).prop_map(SimulationStep::WriteTwice),
+        1 => (2..4_u64).prop_map(SimulationStep::WriteWithRetry),
         3 => Just(SimulationStep::Snapshot),
         2 => Just(SimulationStep::Restart),
         4 => (1..100_i64).prop_map(SimulationStep::Wait),
@@ -100,9 +100,9 @@ impl ArchiveSimulation {
     fn apply(&mut self, step: SimulationStep) {
         let before = self.archived;
         match step {
-            SimulationStep::Write(count) | SimulationStep::WriteTwice(count) => {
+            SimulationStep::Write(count) | SimulationStep::WriteWithRetry(count) => {
                 let records = self.write(before, count);
-                if matches!(step, SimulationStep::WriteTwice(_)) {
+                if matches!(step, SimulationStep::WriteWithRetry(_)) {
                     self.upload(before, &records[..1]);
                 }
                 self.upload(before, &records);

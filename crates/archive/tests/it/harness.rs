@@ -243,9 +243,11 @@ impl ArchivedNode {
         wait_until("all writes are archived", || self.health().lag.is_zero()).await;
     }
 
-    pub(crate) async fn wait_for_problem(&self, part: &str) {
-        wait_until(part, || self.health().problem.is_some_and(|problem| problem.contains(part)))
-            .await;
+    pub(crate) async fn wait_for_problem(&self, substring: &str) {
+        wait_until(substring, || {
+            self.health().problem.is_some_and(|problem| problem.contains(substring))
+        })
+        .await;
     }
 
     /// Shuts down gracefully and returns whether all writes were archived.

@@ -120,10 +120,10 @@ async fn large_sst_file_is_retried_on_failure_and_never_uploaded_again() {
 async fn snapshot_is_aborted_on_low_disk_space_and_retried_later() {
     let harness = ArchiveHarness::new();
     let is_stalled = Arc::new(AtomicBool::new(false));
-    let seen = Arc::clone(&is_stalled);
+    let is_stalled_in_policy = Arc::clone(&is_stalled);
     harness.storage.set_policy(move |operation, path| {
         let stalls = operation == "put" && path.starts_with("files/");
-        seen.fetch_or(stalls, Ordering::Relaxed);
+        is_stalled_in_policy.fetch_or(stalls, Ordering::Relaxed);
         if stalls { RequestBehavior::Stalled } else { RequestBehavior::Served }
     });
     let node = harness.start("data").await;

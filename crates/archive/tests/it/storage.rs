@@ -94,13 +94,13 @@ impl MockObjectStore {
     }
 
     /// Returns the sorted paths that contain a substring.
-    pub(crate) fn paths(&self, part: &str) -> Vec<String> {
+    pub(crate) fn paths(&self, substring: &str) -> Vec<String> {
         self.0
             .modified_times
             .lock()
             .keys()
             .map(ToString::to_string)
-            .filter(|path| path.contains(part))
+            .filter(|path| path.contains(substring))
             .collect()
     }
 
@@ -139,12 +139,12 @@ impl MockObjectStore {
         let mut modified_times = self.0.modified_times.lock();
         // Keep modification times strictly increasing, even while the test clock is frozen.
         let now = self.0.clock.now().as_micros().cast_unsigned();
-        let date = modified_times
+        let modified_at = modified_times
             .values()
-            .filter(|date| (now..now + 1_000_000).contains(date))
+            .filter(|modified_at| (now..now + 1_000_000).contains(modified_at))
             .max()
             .map_or(now, |last| last + 1);
-        modified_times.insert(path.clone(), date);
+        modified_times.insert(path.clone(), modified_at);
         if let Some(states) = &mut *self.0.states.lock() {
             states.push(Self::with_objects(
                 self.0.objects.fork(),
