@@ -37,7 +37,7 @@ pub enum ResourceDemand {
 ///     caller: &Caller,
 ///     key: &Key,
 /// ) -> Result<ReadValueResult, ServiceError> {
-///     let session = service.enter(caller, Demand::Entries { bytes: 0 })?;
+///     let session = service.enter(caller, ResourceDemand::Entries { bytes: 0 })?;
 ///     session.read_value(key, Projection::Full, Consistency::Linearizable).await
 /// }
 /// ```
