@@ -30,9 +30,9 @@ pub(super) fn page() -> String {
          | Type | Status | Title |\n\
          |---|---|---|\n\
          {types}\n\
-         ## RejectionReason codes\n\n\
+         ## Reason codes\n\n\
          {REASON_CODES}\n\n\
-         | RejectionReason | Status | Meaning | What to do |\n\
+         | Reason | Status | Meaning | What to do |\n\
          |---|---|---|---|\n\
          {reasons}"
     )
