@@ -25,7 +25,7 @@ pub(crate) enum Exit {
     /// The server cannot listen on its address.
     Listen = 6,
     /// The server or object storage is unreachable or did not respond in time. `serve` uses this
-    /// code only if a new archive location is unreachable at the first startup with it.
+    /// code only if it cannot reach an archive location that it is using for the first time.
     Unreachable = 7,
     /// A precondition failed. Read the key again before you retry the write.
     PreconditionFailed = 8,

@@ -25,8 +25,8 @@ use crate::{
 ///
 /// Each NDJSON line has a `key` and a `value`, plus `"encoding": "base64"` for binary values and
 /// `expires_at` for entries that expire. The export reads the keys in pages. Each page is
-/// consistent, but the export as a whole is not a snapshot. It includes every key that exists from
-/// the start of the export to its end.
+/// consistent, but the export as a whole is not a snapshot. It includes every key that exists for
+/// the whole duration of the export.
 #[derive(Debug, Args)]
 pub(super) struct ExportCommand {
     /// Output file, or `-` for stdout [default: stdout]

@@ -100,8 +100,8 @@ pub(crate) struct ServerSettings {
 
     /// Pooling mode: `session`, or `transaction` for a pooler such as PgBouncer in transaction mode
     ///
-    /// In `transaction` mode, each transaction sets its own timeouts and `synchronous_commit`, and
-    /// the node cancels slow single reads itself.
+    /// In `transaction` mode, each transaction sets its own timeouts and `synchronous_commit`. If a
+    /// read runs outside a transaction and takes too long, the node cancels it.
     #[arg(long, env = "KVSTORE_DATABASE_POOLING", value_name = "MODE", default_value = PoolingMode::default().as_str())]
     #[arg(help_heading = POSTGRES)]
     pub(super) database_pooling: String,
@@ -205,11 +205,11 @@ pub(crate) struct ServerSettings {
     ///
     /// The minimum is 64. You can also specify a unit, as in 512M or 2G.
     ///
-    /// Half of the budget is shared by RocksDB and the process's own overhead, which is counted as
-    /// an eighth of the budget or 64 MiB, whichever is less. Of the whole budget, one eighth is a
-    /// cache for entries that are read often or were just written, and another eighth stays spare.
-    /// A quarter holds request bodies, queued writes and responses. Responses may use 75% of that
-    /// quarter, and watchers may use half of that 75%.
+    /// RocksDB gets half of the budget, minus an allowance for process overhead. That allowance is
+    /// an eighth of the budget, but at most 64 MiB. One eighth of the budget is a cache for entries
+    /// that are read often or were just written, and another eighth stays spare. The last quarter
+    /// holds request bodies, queued writes and responses. Responses may use 75% of that quarter,
+    /// and watchers may use half of that 75%.
     #[arg(long, env = "KVSTORE_MEMORY_MB", value_name = "MIB", default_value_t = limits::MEMORY_MB_DEFAULT, value_parser = parse_mib)]
     #[arg(help_heading = LIMITS)]
     pub(crate) memory_mb: u64,
@@ -238,9 +238,9 @@ pub(crate) struct ServerSettings {
     /// Free-space threshold in MiB, below which puts fail with status 507
     ///
     /// Reads and deletes continue to work. If the disk or a quota is completely exhausted, deletes
-    /// can fail too, and the server frees the space and inodes that it set aside in `RESERVE` and
-    /// `RESERVED_INODES/` in its data directory. Startup on a full disk also uses this reserve. If
-    /// that is not enough, the server exits with code 3 without losing data.
+    /// can fail too. The server keeps a reserve of disk space (`RESERVE`) and inodes
+    /// (`RESERVED_INODES/`) in its data directory, and releases it when the disk is full, including
+    /// at startup. If the reserve is not enough, the server exits with code 3 without losing data.
     #[arg(long, env = "KVSTORE_FREE_SPACE_FLOOR_MB", value_name = "MIB", default_value_t = limits::FREE_SPACE_FLOOR_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) free_space_floor_mb: u64,
@@ -248,11 +248,12 @@ pub(crate) struct ServerSettings {
     /// Amount of log to retain for the change feed, in MiB
     ///
     /// A cluster leader retains extra log for a lagging follower that still accepts entries at
-    /// least every 5 seconds, and for a node that is catching up from a Raft snapshot. This extra
-    /// log can grow to the size of the stored data. If the data is smaller, the log can still reach
-    /// 128 MiB for a lagging follower and 1 GiB after a snapshot. Extra log uses at most half of
-    /// the space above `--free-space-floor-mb`. When free space falls to within 80 MiB of that
-    /// threshold, a cluster node keeps only the log files that it needs to restart.
+    /// least every 5 seconds, and for a node that is catching up from a Raft snapshot. For a
+    /// lagging follower, this extra log is limited to the size of the stored data or 128 MiB,
+    /// whichever is larger. After a snapshot, the limit is the size of the data or 1 GiB, whichever
+    /// is larger. Extra log uses at most half of the space above `--free-space-floor-mb`. When free
+    /// space falls to within 80 MiB of that threshold, a cluster node keeps only the log files that
+    /// it needs to restart.
     #[arg(long, env = "KVSTORE_CHANGES_KEPT_MB", value_name = "MIB", default_value_t = limits::CHANGES_KEPT_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) changes_kept_mb: u64,
@@ -272,8 +273,8 @@ pub(crate) struct ServerSettings {
     /// Existing directory for scheduled backups, preferably on another disk
     ///
     /// Scheduled backups require embedded storage. Backup names contain the time and the store ID,
-    /// as in `kvstore-20261222T044546Z-0a35aadf`, and a renamed backup is never deleted. The
-    /// schedule survives restarts, and failed backups are retried.
+    /// as in `kvstore-20261222T044546Z-0a35aadf`. If you rename a backup, the server never deletes
+    /// it. The schedule survives restarts, and failed backups are retried.
     #[arg(long, env = "KVSTORE_BACKUP_DIR", value_name = "DIR", help_heading = BACKUP)]
     pub(super) backup_dir: Option<PathBuf>,
 
@@ -298,8 +299,8 @@ pub(crate) struct ServerSettings {
     ///
     /// The server compresses new log records and uploads them within this time, or as soon as 8 MiB
     /// is waiting. After startup or a leader change, the lag can be longer, because the server
-    /// first lists the location with one request per 1,000 objects. On a new leader,
-    /// `behind_seconds` is an estimate until this listing finishes.
+    /// first lists the location with one request per 1,000 objects. On a new leader, the lag in the
+    /// health field `archive.behind_seconds` is an estimate until this listing finishes.
     #[arg(long, env = "KVSTORE_ARCHIVE_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_every: Option<u64>,
 

@@ -20,8 +20,8 @@ use crate::{
 /// Permanently delete an abandoned history from an archive
 ///
 /// Writes that exist only in this history are lost, so restore it first if you may need them.
-/// Objects that other histories need are kept. A running server stops reporting the history within
-/// a minute.
+/// Objects that other histories need are kept. Within a minute, a running server stops reporting
+/// this history as a problem in its health response.
 #[derive(Debug, Args)]
 pub(super) struct ArchiveDiscardCommand {
     /// Archive location: `s3://BUCKET/PATH` or a directory
