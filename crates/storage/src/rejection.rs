@@ -56,27 +56,33 @@ reasons! {
     /// If request latency has risen, check the disk or database. Otherwise, reduce client
     /// concurrency or use batches.
     TooManyRequests     "too_many_requests"    Overloaded  "too many requests are in flight"
-    /// Every connection is busy, or this one was evicted because its request body stalled.
+    /// The server is at its connection limit. Either it found no idle connection to close to make
+    /// room for this one, or it closed this one to make room for another because the client had
+    /// stopped sending the request body.
     ///
     /// Shrink client connection pools, or raise `--max-connections` and `--memory-mb`.
     TooManyConnections  "too_many_connections" Overloaded  "too many connections are open"
-    /// Watchers occupy half of the allowed connections.
+    /// Clients that are waiting for changes (watchers) already use half of `--max-connections`,
+    /// which is their limit.
     ///
     /// Share one watcher per process, or raise `--max-connections`.
     TooManyListeners    "too_many_listeners"   Overloaded  "too many clients are watching for \
         changes"
-    /// Request bodies and unread responses have exhausted their memory budget.
+    /// The memory reserved for request bodies and for responses that clients have not read yet is
+    /// used up.
     ///
     /// Raise `--memory-mb`, use smaller batches and pages, or find the clients that read slowly.
     MemoryFull          "memory_full"          Overloaded  "the memory budget for in-flight \
         requests is exhausted"
-    /// The read buffers are exhausted, and this request's headers exceed 8 KiB.
+    /// The request's headers are larger than the 8 KiB buffer that every connection has, and the
+    /// server has no memory left to enlarge that buffer.
     ///
     /// Send fewer or shorter headers, such as cookies, or raise `--memory-mb`.
     BuffersFull         "buffers_full"         Overloaded  "the memory budget for large request \
         headers is exhausted"
-    /// Reads arrive faster than the disk, database or leader can serve them, or a Redis command
-    /// that lists keys or reads a large hash waited 10 seconds for a thread.
+    /// Reads arrive faster than the disk or database can serve them, and 4,096 are already waiting.
+    /// A Redis command that lists keys or reads a large hash also fails with this reason if no
+    /// worker thread becomes free within 10 seconds.
     ///
     /// Reduce the load, raise `--memory-mb` for a larger cache, or use a faster disk.
     ReadQueueFull       "read_queue_full"      Overloaded  "too many reads are waiting"
@@ -88,19 +94,22 @@ reasons! {
     ///
     /// Reduce write concurrency or use batches.
     WriteQueueFull      "write_queue_full"     Overloaded  "too many writes are waiting"
-    /// A write waited 5 seconds for earlier commits, or a Redis transaction or script waited 10
-    /// seconds for its keys or a thread.
+    /// The write was canceled because it had waited in the queue for 5 seconds while earlier writes
+    /// were being committed. A Redis transaction or script also fails with this reason if it waits
+    /// 10 seconds for a worker thread or for other transactions to release its keys.
     ///
-    /// Check the disk or database. `kvstore doctor` measures sync latency.
+    /// Check whether the disk or database is slow. `kvstore doctor` measures sync latency.
     WriteQueueTimeout   "write_queue_timeout"  Overloaded  "the write timed out in the queue"
-    /// A commit has been running for 30 seconds. Writes that may be part of it fail with 504.
+    /// A commit has not finished after 30 seconds. Writes that may be part of that commit fail with
+    /// 504, and other writes fail with 503.
     ///
-    /// Check the disk with `iostat -x` and `dmesg`. Writes resume when it responds.
+    /// Check the disk with `iostat -x` and `dmesg`. Writes resume when the disk responds.
     WriteStalled        "write_stalled"        Overloaded  "a write to the disk has stalled"
-    /// Other nodes keep changing the same keys or tokens, or a database transaction has locked
-    /// their rows.
+    /// The write kept conflicting with other nodes' changes to the same keys or tokens, or another
+    /// database transaction has locked the rows that it needs.
     ///
-    /// Retry. Split frequently written keys, and look for long transactions in `pg_stat_activity`.
+    /// Retry. Spread frequent writes over more keys, and look for long transactions in
+    /// `pg_stat_activity`.
     Contention          "contention"           Overloaded  "the write kept conflicting with other \
         writes to the same keys"
     /// Disk space, inodes or a quota are exhausted. `detail` names the resource and the node.
@@ -114,9 +123,10 @@ reasons! {
     /// backup.
     DataDamaged         "data_damaged"         Unavailable "stored data is corrupt, so the server \
         only serves reads of intact data; see its health endpoint"
-    /// A write, a sync or an internal task failed. Writes in progress fail with 504.
+    /// A write, a disk sync or an internal task failed. Writes that were in progress fail with 504.
     ///
-    /// Find the cause in the log. After exit code 5, check the disk and restart the server.
+    /// Find the cause in the log. If the server exited with code 5, check the disk before you
+    /// restart it.
     StoreFailed         "store_failed"         Unavailable "the store has failed; see the \
         server's log"
     /// The server is shutting down.
@@ -150,13 +160,14 @@ reasons! {
     /// If the error persists, start the missing nodes or repair the network.
     NoLeader            "no_leader"            Unavailable "the cluster has no leader; a majority \
         of its nodes must be up to elect one"
-    /// Too few nodes respond to confirm a read or commit a write. Writes already proposed fail with 504.
+    /// Too few nodes respond to confirm a read or commit a write. Writes that the leader had
+    /// already started to replicate fail with 504.
     ///
     /// Find the missing nodes with `kvstore cluster status`, then start them or repair the network.
     NoMajority          "no_majority"          Unavailable "a majority of the cluster nodes is \
         unreachable"
-    /// The last known leader does not respond, and no other has been elected. Writes already
-    /// forwarded fail with 504.
+    /// The last known leader does not respond, and no new leader has been elected. Writes that this
+    /// node had already forwarded to the leader fail with 504.
     ///
     /// Use another node. If every node returns this error, quorum is lost, so start the missing
     /// nodes.
@@ -164,17 +175,21 @@ reasons! {
         leader"
     /// The node is still catching up with the cluster.
     ///
-    /// Use another node or `consistency=stale`. If the error persists, check this node's disk.
+    /// Use another node, or read with `consistency=stale` if outdated data is acceptable. If the
+    /// error persists, check this node's disk.
     NodeBehind          "node_behind"          Unavailable "this node has not caught up with the \
         cluster; use another node"
     /// The node is no longer a cluster member.
     ///
-    /// Remove it from the load balancer, or add it again with an empty data directory.
+    /// Remove the node from the load balancer, or add it to the cluster again with an empty data
+    /// directory.
     NodeRemoved         "node_removed"         Unavailable "this node was removed from its \
         cluster; use another node"
-    /// The node's log was rolled back, or its data differs from the leader's.
+    /// The node's log or data contradicts the rest of the cluster, for example because a disk was
+    /// restored from an image.
     ///
-    /// Use another node, and follow the manual's procedure for the divergence alarm.
+    /// Send requests to another node, and
+    /// [respond to the divergence alarm](../operations/cluster.md#respond-to-the-divergence-alarm).
     NodeDiverged        "node_diverged"        Unavailable "this node has diverged from its \
         cluster and needs an operator's attention; use another node"
     /// The leader's version does not support this kind of write.
