@@ -83,8 +83,9 @@ impl OperationMetrics {
 fn describe() {
     describe_counter!(
         "kvstore_requests_total",
-        "Completed HTTP requests. Most series appear with their first response. The series for \
-         503 on reads and writes, and for 504 and 507 on writes, start at 0."
+        "Completed HTTP requests. A series normally appears only after its first response. So \
+         that alerts detect the first error, the series for status 503 (reads and writes), 504 \
+         and 507 (writes) are exported from startup with a value of 0."
     );
     describe_histogram!(
         "kvstore_request_duration_seconds",

@@ -17,12 +17,14 @@ impl ConnectionMetrics {
         describe_gauge!("kvstore_connections", "Open client connections.");
         describe_counter!(
             "kvstore_connections_evicted_total",
-            "Idle or stalled connections closed to admit new ones."
+            "Idle or stalled connections that the server closed to make room for a new \
+             connection at the connection limit."
         );
         describe_counter!(
             "kvstore_connections_refused_total",
-            "New connections that were closed or limited to health probes because every open \
-             connection was busy."
+            "New connections that were rejected because the server was at its connection limit \
+             and had no idle or stalled connection to close. The count includes connections that \
+             were accepted only to serve health probes."
         );
         describe_counter!(
             "kvstore_tls_handshakes_failed_total",

@@ -25,13 +25,14 @@ impl CommandMetrics {
     pub(crate) fn new(table: &CommandTable) -> Self {
         describe_counter!(
             "kvstore_redis_commands_total",
-            "Completed Redis protocol commands. The result is `ok` or `error`."
+            "Completed Redis protocol commands. The `result` label is `ok` or `error`."
         );
         describe_histogram!(
             "kvstore_redis_run_duration_seconds",
             Unit::Seconds,
-            "Time to execute a group of pipelined commands of one kind, labeled with its first \
-             command."
+            "Time to execute one Redis protocol command or one group of commands. The server \
+             groups consecutive reads or consecutive writes in a pipeline and records one sample \
+             per group. The `command` label is the name of the group's first command."
         );
         Self(
             table

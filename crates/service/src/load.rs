@@ -24,7 +24,10 @@ impl NodeLoad {
             Unit::Bytes,
             "Memory reserved for request and response bodies."
         );
-        describe_gauge!("kvstore_listeners", "Watchers: clients that are waiting for changes.");
+        describe_gauge!(
+            "kvstore_listeners",
+            "Clients that are currently waiting for changes, also called watchers."
+        );
         Self {
             working: AtomicIsize::new(0),
             exempt: AtomicIsize::new(0),

@@ -41,9 +41,14 @@ impl PendingRejection {
 pub(crate) fn register_metrics() {
     describe_counter!(
         "kvstore_refusals_total",
-        "Requests that failed with status 429, 503, 504 or 507, by reason code."
+        "Requests that failed with status 429, 503, 504 or 507, or with the equivalent Redis \
+         protocol error. The `reason` label is the reason code."
     );
-    describe_counter!("kvstore_shed_total", "Requests rejected because too many were in flight.");
+    describe_counter!(
+        "kvstore_shed_total",
+        "Requests rejected because too many were in flight. `kvstore_refusals_total` also counts \
+         them, with the reason `too_many_requests`."
+    );
     RejectionReason::ALL.iter().for_each(|reason| count(*reason, 0));
 }
 

@@ -93,20 +93,29 @@ pub fn describe_metrics() {
     describe_histogram!("kvstore_committer_group_batches", "Write batches per commit group.");
     describe_counter!(
         "kvstore_committer_groups_total",
-        "Commit groups, each written with one disk sync."
+        "Commit groups written. A commit group combines concurrent write batches so that they \
+         share one disk sync."
     );
-    describe_counter!("kvstore_committer_batches_total", "Write batches in all commit groups.");
+    describe_counter!(
+        "kvstore_committer_batches_total",
+        "Write batches processed, summed over all commit groups."
+    );
     describe_counter!("kvstore_reclaimed_entries_total", "Expired entries removed from storage.");
     describe_gauge!(
         "kvstore_clock_ahead_seconds",
-        "How far the store clock is ahead of the system clock. Negative if it is behind."
+        "How far the store clock, which timestamps writes and expires entries, is ahead of the \
+         system clock. The value is negative if the store clock is behind."
     );
     describe_counter!("kvstore_entry_cache_hits_total", "Reads served from the entry cache.");
     describe_counter!("kvstore_entry_cache_misses_total", "Reads that missed the entry cache.");
-    describe_gauge!("kvstore_entry_cache_bytes", "Size of the entry cache.");
+    describe_gauge!(
+        "kvstore_entry_cache_bytes",
+        "Size of the entry cache, which keeps recently used entries in memory."
+    );
     describe_gauge!(
         "kvstore_idempotency_bytes",
-        "Size of the idempotency records. The oldest are evicted at 1 GiB."
+        "Size of the records that the store keeps to recognize retried writes by their \
+         idempotency key. When they reach 1 GiB, the oldest records are evicted."
     );
     describe_gauge!("kvstore_applied_revision", "Revision of the last applied write.");
     describe_gauge!(
@@ -115,8 +124,9 @@ pub fn describe_metrics() {
     );
     describe_gauge!(
         "kvstore_changes_kept_seconds",
-        "A lower bound on how long a change feed client can be disconnected without missing \
-         changes."
+        "How far back in time the change feed is known to be complete. A client that has been \
+         disconnected for less than this time can resume without missing changes. Older changes \
+         may also still be available."
     );
     describe_gauge!("kvstore_engine_memtable_bytes", "Size of the RocksDB write buffers.");
     describe_gauge!("kvstore_engine_table_files_bytes", "Size of the SST files on disk.");
@@ -127,8 +137,8 @@ pub fn describe_metrics() {
     describe_gauge!("kvstore_engine_block_cache_bytes", "Size of the block cache.");
     describe_gauge!(
         "kvstore_engine_block_cache_pinned_bytes",
-        "Pinned part of the block cache. It includes the top-level index and filter of each open \
-         SST file, so it grows with the data."
+        "Size of the part of the block cache that cannot be evicted. It includes the top-level \
+         index and filter of each open SST file, so it grows with the data."
     );
     describe_gauge!(
         "kvstore_engine_pending_compaction_bytes",
@@ -168,8 +178,9 @@ pub fn describe_metrics() {
     describe_gauge!("kvstore_engine_background_errors", "Errors during flushes and compactions.");
     describe_gauge!(
         "kvstore_cache_state",
-        "State of the Redis cache: 0 is off, 1 is closed (Redis is available, but cached entries \
-         are ignored), and 2 is on."
+        "State of the Redis cache. 0 (off): this node cannot use Redis. 1 (closed): this node \
+         can use Redis, but caching is suspended, for example because another node cannot reach \
+         Redis. 2 (on): the cache serves reads. In states 0 and 1, all reads go to PostgreSQL."
     );
     describe_counter!("kvstore_cache_hits_total", "Reads served from the Redis cache.");
     describe_counter!("kvstore_cache_misses_total", "Reads that missed the Redis cache.");
@@ -177,8 +188,9 @@ pub fn describe_metrics() {
     describe_counter!("kvstore_cache_fills_total", "Entries added to the Redis cache.");
     describe_counter!(
         "kvstore_cache_fills_refused_total",
-        "Entries not cached because a write was in progress, another reader had already started \
-         to cache them, or Redis was full."
+        "Entries that were read from the database but not added to the Redis cache, for example \
+         because the key was being written, another reader was already caching it, or Redis was \
+         full."
     );
     describe_counter!(
         "kvstore_cache_errors_total",
@@ -191,7 +203,8 @@ pub fn describe_metrics() {
     );
     describe_counter!(
         "kvstore_cache_closings_total",
-        "Times that this node suspended caching for all nodes."
+        "Times that this node suspended caching on all nodes, for example because it could not \
+         invalidate a key in Redis before a write."
     );
     describe_counter!(
         "kvstore_cache_compared_total",

@@ -206,23 +206,29 @@ impl ArchiverStatus {
 pub(super) fn describe_metrics() {
     describe_gauge!(
         BEHIND_SECONDS,
-        "How long the archive has been missing writes or a snapshot that a restore needs. 0 if it \
-         is up to date, and on followers."
+        "Time since the archive was last up to date, which means that a restore could have \
+         recovered every write. It grows while writes are waiting to be uploaded or the archive \
+         has no usable snapshot. It is 0 while the archive is up to date, and always 0 on \
+         cluster followers."
     );
-    describe_gauge!(BEHIND_BYTES, "Size of the log written since startup and not yet archived.");
+    describe_gauge!(
+        BEHIND_BYTES,
+        "Bytes of log that have not been archived yet. Log written before the server started is \
+         not counted."
+    );
     describe_gauge!(
         LAST_SNAPSHOT,
         "Unix time of the newest archive snapshot, or 0 if there is none."
     );
     describe_gauge!(
         PROBLEM,
-        "1 while the archive has a problem of this kind. The health field `archive.problem` \
-         describes it."
+        "1 while the archive has the problem named by the `kind` label. The `archive.problem` \
+         field of the health response describes the problem."
     );
     describe_counter!(
         REQUESTS_METRIC,
-        "Archive storage operations: `put`, `get`, `list` or `delete`. A paginated listing or \
-         deletion counts once."
+        "Operations on the archive's storage. The `operation` label is `put`, `get`, `list` or \
+         `delete`. A listing or deletion that needs several requests counts once."
     );
     [BEHIND_SECONDS, BEHIND_BYTES, LAST_SNAPSHOT].into_iter().for_each(|name| gauge!(name).set(0));
     PROBLEM_KINDS.into_iter().for_each(|kind| gauge!(PROBLEM, "kind" => kind).set(0));

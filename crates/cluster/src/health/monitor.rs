@@ -91,16 +91,19 @@ pub(crate) fn describe_metrics() {
     );
     metrics::describe_gauge!(
         "kvstore_cluster_lag_entries",
-        "Replication lag of the member with this URL, excluding entries from the last half \
-         second. NaN for a former member."
+        "Replication lag, as the number of Raft log entries that a member has not applied yet. \
+         The `node` label is the member's URL. Entries from about the last half second are not \
+         counted, so a healthy member reports 0 even under load. The value is NaN if the lag is \
+         unknown or the member was removed."
     );
     metrics::describe_gauge!(
         "kvstore_cluster_node_reachable",
-        "1 if the member with this URL responds to this node. NaN for a former member."
+        "1 if a member responds to this node, and 0 if it does not. The `node` label is the \
+         member's URL. The value is NaN if the member was removed."
     );
     metrics::describe_gauge!(
         "kvstore_cluster_sync_delay_seconds",
-        "Current disk latency of an append to this node's Raft log."
+        "How long an append to this node's Raft log currently waits for the disk."
     );
     metrics::describe_counter!(
         "kvstore_cluster_misplaced_total",
@@ -108,7 +111,8 @@ pub(crate) fn describe_metrics() {
     );
     metrics::describe_gauge!(
         "kvstore_cluster_diverged",
-        "1 if this node has raised the divergence alarm and needs an operator."
+        "1 if this node's log or data contradicts the rest of the cluster. The node then raises \
+         the divergence alarm and rejects requests until an operator repairs it."
     );
     metrics::counter!("kvstore_cluster_leader_changes_total").increment(0);
     metrics::counter!("kvstore_cluster_misplaced_total").increment(0);

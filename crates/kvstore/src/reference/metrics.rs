@@ -21,25 +21,27 @@ const METRIC_TYPES: [&str; 3] = ["counter", "gauge", "histogram"];
 /// The sections of the page, with the name prefixes that belong in each. The longest matching
 /// prefix wins.
 const SECTIONS: &[(&str, &[&str])] = &[
-    ("Requests and connections", &["kvstore_"]),
+    ("Requests", &["kvstore_in_flight_", "kvstore_refusals_", "kvstore_request", "kvstore_shed_"]),
+    ("Redis protocol", &["kvstore_redis_"]),
+    ("Connections and TLS", &["kvstore_connections", "kvstore_tls_"]),
+    ("Change feed", &["kvstore_changes_", "kvstore_listeners"]),
     (
         "Storage",
         &[
             "kvstore_applied_",
-            "kvstore_changes_",
             "kvstore_clock_",
             "kvstore_committer_",
             "kvstore_disk_",
             "kvstore_entry_cache_",
             "kvstore_idempotency_",
-            "kvstore_log_sync_",
             "kvstore_reclaimed_",
         ],
     ),
-    ("Storage engine", &["kvstore_engine_"]),
+    ("Write-ahead log", &["kvstore_engine_wal_", "kvstore_log_sync_"]),
+    ("Storage engine (RocksDB)", &["kvstore_engine_"]),
     ("Backups and archiving", &["kvstore_archive_", "kvstore_backup_"]),
     ("Cluster", &["kvstore_cluster_"]),
-    ("Redis cache", &["kvstore_cache_"]),
+    ("Redis cache for PostgreSQL", &["kvstore_cache_"]),
     ("Process", &["kvstore_build_", "kvstore_log_lines_", "process_"]),
 ];
 
