@@ -83,9 +83,9 @@ impl OperationMetrics {
 fn describe() {
     describe_counter!(
         "kvstore_requests_total",
-        "Completed HTTP requests. A series normally appears only after its first response. So \
-         that alerts detect the first error, the series for status 503 (reads and writes), 504 \
-         and 507 (writes) are exported from startup with a value of 0."
+        "Completed HTTP requests. A series normally appears only after its first response. \
+         However, the series for status 503 on reads and writes, and for 504 and 507 on writes, \
+         start at 0 when the server starts, so that alerts can detect the first error."
     );
     describe_histogram!(
         "kvstore_request_duration_seconds",

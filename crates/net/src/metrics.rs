@@ -22,9 +22,9 @@ impl ConnectionMetrics {
         );
         describe_counter!(
             "kvstore_connections_refused_total",
-            "New connections that were rejected because the server was at its connection limit \
-             and had no idle or stalled connection to close. The count includes connections that \
-             were accepted only to serve health probes."
+            "New connections that were rejected because the server was at its connection limit and \
+             had no idle or stalled connection to close. A connection also counts as rejected if \
+             the server accepted it but allowed it to use only the health endpoints."
         );
         describe_counter!(
             "kvstore_tls_handshakes_failed_total",

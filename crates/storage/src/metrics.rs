@@ -98,7 +98,8 @@ pub fn describe_metrics() {
     );
     describe_counter!(
         "kvstore_committer_batches_total",
-        "Write batches processed, summed over all commit groups."
+        "Write batches processed. A write batch is a set of changes that is applied atomically, \
+         such as one PUT or one batch request."
     );
     describe_counter!("kvstore_reclaimed_entries_total", "Expired entries removed from storage.");
     describe_gauge!(

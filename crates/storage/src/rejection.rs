@@ -56,9 +56,9 @@ reasons! {
     /// If request latency has risen, check the disk or database. Otherwise, reduce client
     /// concurrency or use batches.
     TooManyRequests     "too_many_requests"    Overloaded  "too many requests are in flight"
-    /// The server is at its connection limit. Either it found no idle connection to close to make
-    /// room for this one, or it closed this one to make room for another because the client had
-    /// stopped sending the request body.
+    /// The server is at its connection limit. A new connection gets this error if there is no idle
+    /// connection for it to replace. An existing connection gets it if the client stopped sending
+    /// the request body and the server closed the connection to make room for a new one.
     ///
     /// Shrink client connection pools, or raise `--max-connections` and `--memory-mb`.
     TooManyConnections  "too_many_connections" Overloaded  "too many connections are open"

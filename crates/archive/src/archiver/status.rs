@@ -206,10 +206,10 @@ impl ArchiverStatus {
 pub(super) fn describe_metrics() {
     describe_gauge!(
         BEHIND_SECONDS,
-        "Time since the archive was last up to date, which means that a restore could have \
-         recovered every write. It grows while writes are waiting to be uploaded or the archive \
-         has no usable snapshot. It is 0 while the archive is up to date, and always 0 on \
-         cluster followers."
+        "Time since the archive was last up to date. The archive is up to date when a restore from \
+         it would recover every write. The value grows while writes are waiting to be uploaded or \
+         the archive has no usable snapshot. It is 0 while the archive is up to date, and always 0 \
+         on cluster followers."
     );
     describe_gauge!(
         BEHIND_BYTES,

@@ -107,7 +107,8 @@ pub(crate) fn describe_metrics() {
     );
     metrics::describe_counter!(
         "kvstore_cluster_misplaced_total",
-        "Log entries that did not match this node's state. Each one raises the divergence alarm."
+        "Raft log entries that this node could not apply because the leader had computed them from \
+         a different state than this node's. Each one raises the divergence alarm."
     );
     metrics::describe_gauge!(
         "kvstore_cluster_diverged",

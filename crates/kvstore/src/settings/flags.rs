@@ -251,16 +251,17 @@ pub(crate) struct ServerSettings {
     /// least every 5 seconds, and for a node that is catching up from a Raft snapshot. For a
     /// lagging follower, this extra log is limited to the size of the stored data or 128 MiB,
     /// whichever is larger. After a snapshot, the limit is the size of the data or 1 GiB, whichever
-    /// is larger. Extra log uses at most half of the space above `--free-space-floor-mb`. When free
-    /// space falls to within 80 MiB of that threshold, a cluster node keeps only the log files that
-    /// it needs to restart.
+    /// is larger. The extra log also uses at most half of the free disk space in excess of
+    /// `--free-space-floor-mb`. When free space falls to within 80 MiB of that threshold, a cluster
+    /// node keeps only the log files that it needs to restart.
     #[arg(long, env = "KVSTORE_CHANGES_KEPT_MB", value_name = "MIB", default_value_t = limits::CHANGES_KEPT_BYTES_DEFAULT >> 20)]
     #[arg(help_heading = LIMITS)]
     pub(crate) changes_kept_mb: u64,
 
     /// How long to retain changes for the change feed, in hours
     ///
-    /// Older changes are deleted as new ones are written. A restart resets their age.
+    /// Older changes are deleted as new ones are written. After a restart, the age of the retained
+    /// changes is counted from the restart.
     #[arg(long, env = "KVSTORE_CHANGES_KEPT_HOURS", value_name = "HOURS", default_value_t = limits::CHANGES_KEPT_HOURS_DEFAULT)]
     #[arg(help_heading = LIMITS)]
     pub(crate) changes_kept_hours: u64,
@@ -347,11 +348,12 @@ pub(crate) struct ServerSettings {
 
     /// Comma-separated origins whose web pages may call the API (CORS)
     ///
-    /// A server without a token rejects writes from other origins with status 403. A path or the
-    /// default port in a pattern is ignored. A pattern without a scheme, such as `localhost:5173`,
-    /// matches `http` and `https`. `https://*.example.com` matches exactly one DNS label,
-    /// `http://localhost:*` matches any port, and `*` matches any origin. The server ignores a
-    /// pattern that cannot match anything, and logs a warning.
+    /// A server without a token rejects writes from other origins with status 403. Each item in the
+    /// list is a pattern. If it includes a path or its scheme's default port, that part is ignored.
+    /// A pattern without a scheme, such as `localhost:5173`, matches `http` and `https`.
+    /// `https://*.example.com` matches exactly one DNS label, `http://localhost:*` matches any
+    /// port, and `*` matches any origin. The server ignores a pattern that cannot match anything,
+    /// and logs a warning.
     #[arg(long, env = "KVSTORE_CORS_ORIGINS", value_name = "ORIGINS", value_delimiter = ',', help_heading = ACCESS)]
     pub(crate) cors_origins: Vec<String>,
 
