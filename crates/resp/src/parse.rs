@@ -1,5 +1,6 @@
 //! An incremental parser for requests, which are arrays of bulk strings or inline commands. It
-//! resumes where the previous input ended, and it does not interpret the commands.
+//! resumes where the previous input ended, and it does not interpret the commands. kvstore has its
+//! own parser so that it can resume inside an incomplete value and enforce size limits.
 
 use std::ops::Range;
 

@@ -301,7 +301,8 @@ pub(crate) struct ServerSettings {
     /// The server compresses new log records and uploads them within this time, or as soon as 8 MiB
     /// is waiting. After startup or a leader change, the lag can be longer, because the server
     /// first lists the location with one request per 1,000 objects. On a new leader, the lag in the
-    /// health field `archive.behind_seconds` is an estimate until this listing finishes.
+    /// health field `archive.behind_seconds` is an estimate until this listing finishes. If the
+    /// server has uploaded nothing for this long, it uploads the next write immediately.
     #[arg(long, env = "KVSTORE_ARCHIVE_EVERY", value_name = "DURATION", value_parser = parse_seconds, help_heading = BACKUP)]
     pub(super) archive_every: Option<u64>,
 

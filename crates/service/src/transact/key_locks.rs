@@ -1,6 +1,9 @@
 //! Key locks with group commit. Transactions on the same node that share a key wait for each other
 //! instead of conflicting. When locks are released, the transactions that become ready run as one
 //! group.
+//!
+//! Queues chosen by a key's hash would not be enough, because transactions with several keys must
+//! wait for each other if they share any one of them.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
