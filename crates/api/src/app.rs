@@ -9,7 +9,7 @@ use std::{
     time::Instant,
 };
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use futures_util::FutureExt;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body::Body as _;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::{HeaderValue, Method, header};
 use kvstore_service::{AuthenticationFailure, Caller, RejectionReason};
 

@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use axum::body::Body;
+use axum_core::body::Body;
 use http::{HeaderValue, Version, header};
 use http_body::Body as _;
 use hyper::{

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use axum::{body::Body, extract::Request};
+use axum_core::{body::Body, extract::Request};
 use http::{HeaderValue, StatusCode, header};
 use kvstore_net::ClientStream;
 

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use axum::body::Body;
+use axum_core::body::Body;
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use kvstore_service::{Rejection, RejectionClass, RejectionReason, ServiceError, StoreError};
 use serde::Serialize;

@@ -7,7 +7,7 @@ use std::{
     time::Instant,
 };
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::{HeaderValue, Method, Uri};
 use kvstore_service::{Caller, RejectionReason};
 

@@ -7,7 +7,7 @@
 
 use std::sync::OnceLock;
 
-use axum::body::Body;
+use axum_core::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 

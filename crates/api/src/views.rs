@@ -24,7 +24,7 @@ mod restore;
 mod schema;
 mod tokens;
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 
 pub(crate) use self::{
     access::*, archive::*, backup::*, batch::*, changes::*, delete_range::*, delete_value::*,

@@ -4,7 +4,7 @@
 //! The parser accepts a strict subset of what hyper accepts, and everything else is passed to hyper
 //! unchanged. It depends only on the input bytes, so tests can compare its results with hyper's.
 
-use axum::body::Body;
+use axum_core::body::Body;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use httparse::{Header, Status};
 

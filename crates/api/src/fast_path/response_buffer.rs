@@ -86,7 +86,7 @@ impl<'a> ResponseBuffer<'a> {
     pub(super) async fn push_response(
         &mut self,
         response: Response,
-    ) -> Result<Option<Response>, axum::Error> {
+    ) -> Result<Option<Response>, axum_core::Error> {
         let is_short =
             response.body().size_hint().exact().is_some_and(|length| length <= BODY_BYTES_MAX);
         if !is_short || response.headers().contains_key(header::CONNECTION) {

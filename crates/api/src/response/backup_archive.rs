@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use axum::body::Body;
+use axum_core::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use kvstore_service::{BackupTransfer, PreparedBackup, Reservation};

@@ -1,6 +1,6 @@
 //! Builds responses and sets their ETag, caching and revision headers.
 
-use axum::body::Body;
+use axum_core::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use kvstore_types::{Header, Revision};

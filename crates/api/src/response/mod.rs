@@ -4,4 +4,4 @@ pub(crate) mod backup_archive;
 pub(crate) mod headers;
 
 /// An HTTP response.
-pub(crate) type Response = http::Response<axum::body::Body>;
+pub(crate) type Response = http::Response<axum_core::body::Body>;

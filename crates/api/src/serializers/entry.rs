@@ -9,7 +9,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use axum::body::Body;
+use axum_core::body::Body;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};

@@ -3,7 +3,7 @@
 
 use std::num::NonZeroU32;
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::StatusCode;
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -1,7 +1,7 @@
 //! `POST /archive/snapshot/` starts a snapshot of the store, which is written to the continuous
 //! archive.
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::StatusCode;
 
 use crate::{

@@ -1,6 +1,6 @@
 //! `GET /backup/` streams a consistent backup of the whole store while the server keeps running.
 
-use axum::{body::Body, extract::Request};
+use axum_core::{body::Body, extract::Request};
 use http::{HeaderValue, Method, StatusCode, header};
 
 use crate::{

@@ -1,6 +1,6 @@
 //! `POST /kv/batch/` applies multiple writes atomically.
 
-use axum::{body::Body, extract::Request};
+use axum_core::{body::Body, extract::Request};
 use http::StatusCode;
 use kvstore_service::{BatchItemOutcome, BatchOutcome};
 use kvstore_types::{FailedCondition, Key, UnfitItem};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use axum::{body::Body, extract::Request};
+use axum_core::{body::Body, extract::Request};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -184,7 +184,7 @@ fn json_suffix(page: &ChangesPage) -> Vec<u8> {
 fn events(
     watcher: Watcher,
     first: Option<ChangesPage>,
-) -> impl Stream<Item = Result<Bytes, axum::Error>> {
+) -> impl Stream<Item = Result<Bytes, axum_core::Error>> {
     let pages = stream::unfold((watcher, first), |(mut watcher, ready)| async move {
         let page = match ready {
             Some(page) => page,
@@ -212,7 +212,7 @@ async fn next_page(watcher: &mut Watcher) -> Option<ChangesPage> {
 /// before the event is sent. This byte cannot occur in JSON.
 const LINE_END: char = '\0';
 
-fn event(page: ChangesPage) -> impl Stream<Item = Result<Bytes, axum::Error>> {
+fn event(page: ChangesPage) -> impl Stream<Item = Result<Bytes, axum_core::Error>> {
     let id = format!("id: {}{LINE_END}", page.next);
     let body = if page.has_updates {
         let end = [json_suffix(&page), vec![LINE_END as u8; 2]].concat();

@@ -1,6 +1,6 @@
 //! `DELETE /kv/?prefix=` deletes a range of keys, one batch per request.
 
-use axum::{body::Body, extract::Request};
+use axum_core::{body::Body, extract::Request};
 use http::{HeaderMap, StatusCode};
 
 use super::read_range::{key_parameter, key_range, write_cursor_fields};

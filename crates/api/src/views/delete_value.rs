@@ -1,6 +1,6 @@
 //! `DELETE /kv/<key>/` deletes one key.
 
-use axum::{body::Body, extract::Request};
+use axum_core::{body::Body, extract::Request};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use kvstore_service::{DeleteOutcome, DeleteValue};
 use kvstore_types::Key;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::StatusCode;
 use kvstore_service::{ArchiveHealth, BackupHealth, ClusterStatus, StoreState};
 use kvstore_types::Timestamp;

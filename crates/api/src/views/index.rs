@@ -3,7 +3,7 @@
 //! Like the pages in `pages.rs`, it requires no token. It reveals no more than the health endpoint,
 //! which is also public.
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -1,7 +1,7 @@
 //! `POST /links/` creates signed URLs for clients that cannot send an `Authorization` header, such
 //! as an `EventSource`, an `<img>` element, or a download link in an email.
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::{StatusCode, Uri};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

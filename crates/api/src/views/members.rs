@@ -1,6 +1,6 @@
 //! `/cluster/members/` and `/cluster/leader/` manage cluster membership and leadership.
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::StatusCode;
 use kvstore_service::{MembershipChange, Permission, StoreError};
 use serde::{Deserialize, Serialize};

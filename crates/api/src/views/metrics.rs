@@ -1,6 +1,6 @@
 //! `GET /metrics` serves the metrics in the Prometheus text format.
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::StatusCode;
 use kvstore_service::Permission;
 

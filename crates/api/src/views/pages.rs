@@ -6,7 +6,7 @@
 //! calls from these pages still need a token. Swagger UI accepts it under "Authorize", and the data
 //! browser prompts for it.
 
-use axum::{body::Body, extract::Request};
+use axum_core::{body::Body, extract::Request};
 use http::{HeaderValue, StatusCode, header};
 use utoipa::{IntoParams, ToSchema};
 

@@ -1,6 +1,6 @@
 //! `PATCH /kv/<key>/` changes part of a value or its TTL.
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::{HeaderName, HeaderValue, header};
 use kvstore_service::{PatchOutcome, PatchValue};
 use kvstore_types::{Expiry, Key, RequestHash};

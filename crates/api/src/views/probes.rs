@@ -1,7 +1,7 @@
 //! Probes for supervisors and load balancers: `/livez` for liveness, `/readyz` for readiness, and
 //! `/health/leader/` for routing writes to the leader.
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::StatusCode;
 use kvstore_service::MemberRole;
 

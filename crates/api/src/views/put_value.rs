@@ -1,6 +1,6 @@
 //! `PUT /kv/<key>/` stores one value, which is sent either wrapped in JSON or as raw bytes.
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use kvstore_service::{PutOutcome, PutValue};
 use kvstore_types::{Entry, Expiry, Key, Ttl, Value, limits::INLINE_VALUE_BYTES_MAX};
@@ -81,7 +81,7 @@ async fn put(
     key: &Key,
     query: &Query<'_>,
     headers: &HeaderMap,
-    body: axum::body::Body,
+    body: axum_core::body::Body,
 ) -> Result<Response, ApiProblem> {
     let condition = conditions::parse_write_condition(headers)?;
     let idempotency_key = idempotency_key(headers)?;

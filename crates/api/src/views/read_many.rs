@@ -1,6 +1,6 @@
 //! `POST /read/` reads multiple keys from one consistent snapshot.
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::StatusCode;
 use kvstore_service::ReadManyResult;
 use kvstore_types::{Key, limits::READ_KEYS_MAX};

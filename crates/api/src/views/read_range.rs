@@ -1,6 +1,6 @@
 //! `GET /kv/` lists keys in order, one page at a time.
 
-use axum::{body::Body, extract::Request};
+use axum_core::{body::Body, extract::Request};
 use http::{StatusCode, header};
 use kvstore_service::{DelimitedPage, DelimitedQuery, PreviewPage, ReadRangeResult, Reservation};
 use kvstore_types::{

@@ -1,6 +1,6 @@
 //! `GET` and `HEAD` on `/kv/<key>/` return an entry as JSON or as its raw value.
 
-use axum::{body::Body, extract::Request};
+use axum_core::{body::Body, extract::Request};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use kvstore_service::{ReadValueResult, ServiceError};
 use kvstore_types::{Consistency, Entry, Header, Key, MediaType, Projection, Revision};

@@ -1,6 +1,6 @@
 //! `POST /restore/` writes exported entries back with all their metadata.
 
-use axum::{body::Body, extract::Request};
+use axum_core::{body::Body, extract::Request};
 use http::StatusCode;
 use kvstore_types::RestoreOutcome;
 

@@ -1,6 +1,6 @@
 //! `GET /kv-store/schema/` serves the OpenAPI document as JSON or YAML.
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::{HeaderValue, StatusCode, header};
 
 use crate::{

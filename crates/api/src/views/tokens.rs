@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use axum::extract::Request;
+use axum_core::extract::Request;
 use http::StatusCode;
 use kvstore_service::{TokenRecord, TokenSpec};
 use kvstore_types::{Timestamp, json_fault, limits::TTL_SECONDS_MAX};

@@ -66,6 +66,7 @@ const ALLOWED_DEV_DEPENDENCIES: &[(&str, &[&str])] = &[
 
 const HTTP_CRATES: &[&str] = &[
     "axum",
+    "axum-core",
     "axum-server",
     "http",
     "http-body",
