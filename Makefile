@@ -45,7 +45,7 @@ fmt: ## Format the code
 docs: deps ## Build the API documentation
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
 
-reference: deps ## Regenerate the pages in docs/reference from the source code
+reference: deps ## Regenerate docs/reference and crates/api/openapi.json from the source code
 	UPDATE_REFERENCE=1 cargo test --locked -p kvstore -p kvstore-api --lib --bins reference::
 
 bench: tools ## Measure the server against its peers on this machine

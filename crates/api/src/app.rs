@@ -20,7 +20,6 @@ use tower_http::cors::CorsLayer;
 
 use crate::{
     extensions::ProbesOnly,
-    openapi,
     operation::Operation,
     options::ApiOptions,
     peer_upgrade,
@@ -47,7 +46,7 @@ impl HttpApp {
     /// already be set. Metrics are sent to the recorder that is installed at the time of this call.
     #[must_use]
     pub fn new(service: Service, options: ApiOptions) -> Self {
-        let api = ApiState::new(service, options, openapi::document());
+        let api = ApiState::new(service, options);
         Self { cors: api.origins.cors(), api: Arc::new(api), peer: None }
     }
 

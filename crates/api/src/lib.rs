@@ -2,7 +2,7 @@
 //!
 //! Each endpoint has a handler in `views` that parses the request, makes one service call, and
 //! serializes the response. This crate does not depend on a storage backend, the settings, or the
-//! command line. The OpenAPI document (`openapi.rs`) defines the wire contract, `operation.rs`
+//! command line. The OpenAPI document (`openapi.json`) defines the wire contract, `operation.rs`
 //! lists the operations, and `problem.rs` lists the problem types.
 
 mod allowed_hosts;

@@ -1,14 +1,14 @@
-//! Generates the OpenAPI document from the handlers. The document is built on first use and then
-//! cached.
+//! Generates the OpenAPI document from the handlers. Only tests compile this module, because utoipa
+//! takes long to compile. The server embeds the result, which `reference.rs` writes to
+//! `openapi.json`.
+#![cfg(test)]
 
 mod entry_fields;
 mod headers;
 mod problems;
+mod reference;
 mod shared_responses;
 
-use std::sync::LazyLock;
-
-use bytes::Bytes;
 use http::Method;
 use utoipa::{
     Modify, OpenApi,
@@ -21,8 +21,7 @@ use utoipa::{
 
 use self::{entry_fields::AddEntryFields, shared_responses::SharedResponses};
 use crate::{
-    operation::{ROUTES, Route, with_operations},
-    state::OpenApiDocument,
+    operation::{KV, ROUTES, Route, with_operations},
     views,
 };
 
@@ -170,31 +169,20 @@ fn operation_mut<'a>(model: &'a mut Model, route: &Route) -> Option<&'a mut Oper
     }
 }
 
-/// Returns the OpenAPI document, which is built on first use.
-pub(crate) fn document() -> OpenApiDocument {
-    OpenApiDocument {
-        // Serialization can fail only because of a bug in this crate, which the snapshot test would
-        // catch.
-        json: LazyLock::new(|| build(|model| model.to_pretty_json().unwrap_or_default())),
-        yaml: LazyLock::new(|| build(|model| model.to_yaml().unwrap_or_default())),
+impl Route {
+    /// Returns whether requests on this route can specify a key, either in the path or with
+    /// `?key=`.
+    fn has_key(&self) -> bool {
+        self.path == KV || self.path.ends_with("/{key}/")
     }
 }
 
-/// Builds the document on a temporary thread, so that the stack and heap memory used for building
-/// are released when the thread exits.
-fn build(write: fn(&Model) -> String) -> Bytes {
-    let builder = std::thread::Builder::new().name("document".to_owned());
-    let built = builder.spawn(move || write(&ApiDescription::openapi()));
-    built.ok().and_then(|thread| thread.join().ok()).unwrap_or_default().into()
-}
-
-#[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn document_and_route_table_list_the_same_operations() {
-        let document: serde_json::Value = serde_json::from_slice(&document().json).unwrap();
+        let document = serde_json::to_value(ApiDescription::openapi()).unwrap();
         let paths = document["paths"].as_object().unwrap();
         let mut documented: Vec<_> = paths
             .iter()
@@ -214,7 +202,7 @@ mod tests {
 
     #[test]
     fn operation_ids_are_distinct() {
-        let document: serde_json::Value = serde_json::from_slice(&document().json).unwrap();
+        let document = serde_json::to_value(ApiDescription::openapi()).unwrap();
         let items = document["paths"].as_object().unwrap().values();
         let mut ids: Vec<_> = items
             .flat_map(|item| {

@@ -7,8 +7,6 @@
 
 use http::Method;
 
-use crate::problem::ProblemKind;
-
 /// The base path of the API.
 pub(crate) const BASE: &str = "/kv-store/v1";
 /// The path prefix of a key.
@@ -42,14 +40,6 @@ pub(crate) struct Route {
     /// The path template, as it appears in the OpenAPI document.
     pub(crate) path: &'static str,
     pub(crate) operation: Operation,
-}
-
-impl Route {
-    /// Returns whether requests on this route can specify a key, either in the path or with
-    /// `?key=`.
-    pub(crate) fn has_key(&self) -> bool {
-        self.path == KV || self.path.ends_with("/{key}/")
-    }
 }
 
 /// Passes the operation table to the macro `$then`. Each handler has the same name as its
@@ -97,7 +87,7 @@ macro_rules! with_operations {
 pub(crate) use with_operations;
 
 macro_rules! define {
-    ($($operation:ident $name:ident $class:ident [$($method:ident $path:literal),+] [$($problem:ident),*])+) => {
+    ($($operation:ident $name:ident $class:ident [$($method:ident $path:literal),+] $problems:tt)+) => {
         /// An API operation.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum Operation {
@@ -122,15 +112,6 @@ macro_rules! define {
                 match self {
                     $(Self::$operation => OperationClass::$class,)+
                     Self::Unknown => OperationClass::NeverShed,
-                }
-            }
-
-            /// Returns the problems that this operation can return in addition to those of its
-            /// class.
-            pub(crate) const fn own_problems(self) -> &'static [ProblemKind] {
-                match self {
-                    $(Self::$operation => &[$(ProblemKind::$problem),*],)+
-                    Self::Unknown => &[],
                 }
             }
         }

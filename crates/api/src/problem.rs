@@ -24,6 +24,7 @@ macro_rules! kinds {
 
         impl ProblemKind {
             /// All kinds, ordered by status.
+            #[cfg(test)]
             pub(crate) const ALL: &[Self] = &[$(Self::$name),*];
 
             /// Returns the status, the suffix of the `type` URI, and the title.

@@ -1,21 +1,14 @@
 //! The state that handlers use. `RequestContext` combines the caller's service session with the
 //! state that all requests share.
 
-use std::{ops::Deref, sync::LazyLock};
+use std::ops::Deref;
 
-use bytes::Bytes;
 use kvstore_service::{Service, Session};
 
 use crate::{
     allowed_hosts::AllowedHosts, metrics::RequestMetrics, options::ApiOptions,
     origins::AllowedOrigins, readiness::ReadinessTracker,
 };
-
-/// The OpenAPI document as JSON and YAML. Each is built on first use.
-pub(crate) struct OpenApiDocument {
-    pub(crate) json: LazyLock<Bytes>,
-    pub(crate) yaml: LazyLock<Bytes>,
-}
 
 /// The context of one request.
 pub(crate) struct RequestContext<'a> {
@@ -40,7 +33,6 @@ pub(crate) struct ApiState {
     pub(crate) origins: AllowedOrigins,
     pub(crate) metrics: RequestMetrics,
     pub(crate) readiness: ReadinessTracker,
-    pub(crate) document: OpenApiDocument,
     /// Whether the server has a root token and therefore requires authentication.
     pub(crate) needs_token: bool,
 }
@@ -51,7 +43,7 @@ impl ApiState {
         RequestContext { session, shared: self }
     }
 
-    pub(crate) fn new(service: Service, options: ApiOptions, document: OpenApiDocument) -> Self {
+    pub(crate) fn new(service: Service, options: ApiOptions) -> Self {
         let needs_token = service.token_cache().has_root();
         Self {
             service,
@@ -60,7 +52,6 @@ impl ApiState {
             options,
             metrics: RequestMetrics::new(),
             readiness: ReadinessTracker::new(),
-            document,
             needs_token,
         }
     }

@@ -13,11 +13,24 @@ use utoipa::openapi::{
 };
 
 use crate::{
-    operation::Route,
+    operation::{Operation, Route, with_operations},
     problem::{ProblemKind, TYPE_PREFIX},
 };
 
 pub(super) const PROBLEM_MEDIA_TYPE: &str = "application/problem+json";
+
+macro_rules! define {
+    ($($operation:ident $view:ident $class:ident $routes:tt [$($problem:ident),*])+) => {
+        /// Returns the problems that `operation` can return in addition to those of its class.
+        const fn own_problems(operation: Operation) -> &'static [ProblemKind] {
+            match operation {
+                $(Operation::$operation => &[$(ProblemKind::$problem),*],)+
+                Operation::Unknown => &[],
+            }
+        }
+    };
+}
+with_operations!(define);
 
 /// Problems that any operation can return because they do not depend on its handler.
 const COMMON_PROBLEMS: &[ProblemKind] = &[
@@ -57,7 +70,7 @@ fn kinds(openapi_operation: &OpenApiOperation, route: &Route) -> Vec<ProblemKind
         (route.has_key(), &[ProblemKind::BadKey]),
         (openapi_operation.request_body.is_some(), BODY_PROBLEMS),
         (operation.is_write(), WRITE_PROBLEMS),
-        (true, operation.own_problems()),
+        (true, own_problems(operation)),
     ];
     groups
         .into_iter()

@@ -1,5 +1,6 @@
 //! Helpers that build the OpenAPI examples. Each example is defined with its handler, and both the
 //! browser test and this crate's tests compare the examples with real responses.
+#![cfg(test)]
 
 use kvstore_types::{Entry, Header, Key, Revision, Timestamp};
 use serde_json::Value;

@@ -2,12 +2,12 @@
 
 use kvstore_service::Permission;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::problem::ValidationErrors;
 
 /// A set of permissions on the keys that start with any of the given prefixes.
-#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Grant {
     /// The permissions: one or more of `read`, `write`, `admin` and `metrics`.

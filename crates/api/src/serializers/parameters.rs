@@ -1,6 +1,6 @@
 //! Describes query parameters and headers for the OpenAPI document. These types are not used for
 //! parsing, which happens in `request/`.
-
+#![cfg(test)]
 #![expect(
     dead_code,
     reason = "these types are only read by the macros that generate the OpenAPI document"
@@ -257,4 +257,39 @@ pub(crate) struct BatchHeaders {
     /// Send `return=minimal` to receive a summary instead of a result for each item.
     #[param(rename = "Prefer", required = false, nullable = false)]
     prefer: Option<String>,
+}
+
+/// The path parameter of a static file.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(crate) struct FileInPath {
+    /// The name of a static file that the web pages load.
+    #[param(inline, example = "icon.svg")]
+    file: File,
+}
+
+/// The static files of the web pages. The data browser's files in `admin/` are not listed because
+/// they change between versions.
+#[derive(Serialize, ToSchema)]
+pub(crate) enum File {
+    #[serde(rename = "docs.js")]
+    DocsJs,
+    #[serde(rename = "icon.svg")]
+    Icon,
+    #[serde(rename = "index.js")]
+    IndexJs,
+    #[serde(rename = "pages.css")]
+    PagesCss,
+    #[serde(rename = "redoc.css")]
+    RedocCss,
+    #[serde(rename = "redoc.js")]
+    RedocJs,
+    #[serde(rename = "redoc.standalone.js")]
+    Redoc,
+    #[serde(rename = "schema.js")]
+    SchemaJs,
+    #[serde(rename = "swagger-ui-bundle.js")]
+    SwaggerUi,
+    #[serde(rename = "swagger-ui.css")]
+    SwaggerUiCss,
 }

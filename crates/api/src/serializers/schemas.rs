@@ -3,7 +3,7 @@
 //! These types exist only for documentation. Requests are parsed in `put_body.rs`, `patch_body.rs`
 //! and `batch_items.rs`, and responses are written in `entry.rs`. `openapi/entry_fields.rs` adds
 //! the metadata fields to each schema that contains an entry.
-
+#![cfg(test)]
 #![expect(
     dead_code,
     reason = "these types are only read by the macros that generate the OpenAPI document"

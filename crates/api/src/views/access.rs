@@ -6,7 +6,6 @@ use std::num::NonZeroU32;
 use axum_core::extract::Request;
 use http::StatusCode;
 use serde::Serialize;
-use utoipa::ToSchema;
 
 use super::tokens::{format_timestamp, json_response};
 use crate::{
@@ -15,7 +14,8 @@ use crate::{
 };
 
 /// The caller's permissions.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Access {
     /// The token's name. It is `-` for the root token, or if the server does not require a token.
     name: String,
@@ -33,7 +33,7 @@ struct Access {
 /// Get the caller's permissions
 ///
 /// Any valid token may call this operation.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/v1/access/",
     tag = "access",
@@ -43,7 +43,7 @@ struct Access {
             "grants": [{ "rights": ["read"], "prefixes": ["team/"] }, { "rights": ["write"], "prefixes": ["team/ada/"] }],
         }))),
     ))),
-)]
+))]
 pub(crate) async fn read_access(
     api: &RequestContext<'_>,
     request: Request,

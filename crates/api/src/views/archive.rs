@@ -16,12 +16,12 @@ use crate::{
 /// Starts a snapshot in the background. The snapshot is complete when `archive.snapshot_requested`
 /// in the health response is false again and `archive.last_snapshot_at` has changed. This operation
 /// requires the `admin` permission. In a cluster, send it to the leader.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/archive/snapshot/",
     tag = "operation",
     responses((status = 202, description = "The snapshot has been scheduled")),
-)]
+))]
 pub(crate) async fn snapshot_archive(
     api: &RequestContext<'_>,
     request: Request,

@@ -3,6 +3,8 @@
 use axum_core::{body::Body, extract::Request};
 use http::{HeaderValue, Method, StatusCode, header};
 
+#[cfg(test)]
+use crate::serializers::{parameters, schemas};
 use crate::{
     limits::{BACKUP_RATE_MB_DEFAULT, BACKUP_RATE_MB_MAX},
     problem::ApiProblem,
@@ -15,7 +17,6 @@ use crate::{
         backup_archive::{self, TransferRate},
         headers,
     },
-    serializers::{parameters, schemas},
     state::RequestContext,
 };
 
@@ -30,7 +31,7 @@ use crate::{
 /// `kvstore restore`.
 ///
 /// The server sends up to four backups at once, and a stalled download loses its slot to a new one.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/v1/backup/",
     tag = "operation",
@@ -42,7 +43,7 @@ use crate::{
             examples(("archive" = (summary = "The first bytes of the archive", value = json!("kvstore-backup.json")))),
         ),
     ),
-)]
+))]
 pub(crate) async fn backup(
     api: &RequestContext<'_>,
     request: Request,

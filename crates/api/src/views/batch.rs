@@ -5,6 +5,8 @@ use http::StatusCode;
 use kvstore_service::{BatchItemOutcome, BatchOutcome};
 use kvstore_types::{FailedCondition, Key, UnfitItem};
 
+#[cfg(test)]
+use crate::serializers::{examples, parameters, schemas};
 use crate::{
     problem::{ApiProblem, ProblemKind, ValidationErrors},
     request::{
@@ -17,7 +19,6 @@ use crate::{
     serializers::{
         batch_items::parse_batch,
         entry::{ArrayElement, array_body, write_escaped},
-        examples, parameters, schemas,
     },
     state::RequestContext,
 };
@@ -30,7 +31,7 @@ use crate::{
 /// The response contains one result per item, in request order. With `Prefer: return=minimal`, it
 /// contains only the number of items and the batch's revision. The revision is omitted if the batch
 /// changed nothing.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/kv/batch/",
     tag = "values",
@@ -61,7 +62,7 @@ use crate::{
             ("minimal" = (summary = "With `Prefer: return=minimal`", value = json!({ "count": 2, "revision": 42 }))),
         )),
     ),
-)]
+))]
 pub(crate) async fn batch(
     api: &RequestContext<'_>,
     request: Request,

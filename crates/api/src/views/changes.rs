@@ -11,6 +11,8 @@ use kvstore_service::{ChangesPage, ChangesQuery, Watcher};
 use kvstore_types::{ChangeEvent, ChangesCursor, Key, Projection, Revision};
 
 use super::read_range::parse_limit;
+#[cfg(test)]
+use crate::serializers::{examples, parameters, schemas};
 use crate::{
     extensions::EndlessStream,
     limits::{CHANGES_DEFAULT, CHANGES_WAIT_SECONDS_MAX, EVENTS_IDLE_SECONDS_MAX},
@@ -20,10 +22,7 @@ use crate::{
         query::{Query, bad_query},
     },
     response::{Response, headers},
-    serializers::{
-        entry::{ArrayElement, array_body, write_escaped},
-        examples, parameters, schemas,
-    },
+    serializers::entry::{ArrayElement, array_body, write_escaped},
     state::RequestContext,
 };
 
@@ -46,7 +45,7 @@ use crate::{
 ///
 /// With `Accept: text/event-stream`, the response is a stream of server-sent events. The data of
 /// each event is one page of changes, and its ID is the cursor.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/v1/changes/",
     tag = "values",
@@ -68,7 +67,7 @@ use crate::{
             })))),
         ),
     ),
-)]
+))]
 pub(crate) async fn changes(
     api: &RequestContext<'_>,
     request: Request,

@@ -4,11 +4,12 @@ use axum_core::{body::Body, extract::Request};
 use http::{HeaderMap, StatusCode};
 
 use super::read_range::{key_parameter, key_range, write_cursor_fields};
+#[cfg(test)]
+use crate::serializers::{parameters, schemas};
 use crate::{
     problem::{ApiProblem, ProblemKind},
     request::query::{Query, bad_query},
     response::{Response, headers},
-    serializers::{parameters, schemas},
     state::RequestContext,
 };
 
@@ -17,7 +18,7 @@ use crate::{
 /// Atomically deletes up to 10,000 keys and returns how many were deleted. If `has_more` is true,
 /// send the request again with `next_cursor` as the cursor. At least one of `prefix`, `start` and
 /// `end` is required. Keys that are created concurrently may not be deleted.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/kv-store/v1/kv/",
     tag = "values",
@@ -27,7 +28,7 @@ use crate::{
             ("deleted" = (summary = "All keys in the range were deleted", value = json!({ "deleted": 3, "has_more": false }))),
         )),
     ),
-)]
+))]
 pub(crate) async fn delete_range(
     api: &RequestContext<'_>,
     request: Request,

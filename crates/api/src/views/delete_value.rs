@@ -9,16 +9,17 @@ use super::{
     put_value::{condition_failed, with_key_header},
     read_value::not_found,
 };
+#[cfg(test)]
+use crate::serializers::parameters;
 use crate::{
     problem::ApiProblem,
     request::{conditions, headers::idempotency_key, key},
     response::{Response, headers},
-    serializers::parameters,
     state::RequestContext,
 };
 
 /// Delete a key
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/kv-store/v1/kv/{key}/",
     tag = "values",
@@ -26,7 +27,7 @@ use crate::{
     responses(
         (status = 204, description = "The key was deleted"),
     ),
-)]
+))]
 pub(crate) async fn delete_value(
     api: &RequestContext<'_>,
     request: Request,

@@ -8,21 +8,23 @@ use http::StatusCode;
 use kvstore_service::{ArchiveHealth, BackupHealth, ClusterStatus, StoreState};
 use kvstore_types::Timestamp;
 use serde::Serialize;
-use utoipa::ToSchema;
 
+#[cfg(test)]
+use crate::serializers::schemas;
 use crate::{
     problem::ApiProblem,
     request::query::Query,
     response::{Response, headers},
-    serializers::{schemas, time::write_time},
+    serializers::time::write_time,
     state::RequestContext,
 };
 
 /// The health of a node.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Health {
     /// `healthy`, `degraded` or `unhealthy`. A degraded node serves reads but rejects some writes.
-    #[schema(example = "healthy")]
+    #[cfg_attr(test, schema(example = "healthy"))]
     status: &'static str,
     cluster: Cluster,
     storage: Storage,
@@ -39,7 +41,8 @@ pub(crate) struct Health {
 }
 
 /// The nodes that replicate the data, or that share a PostgreSQL database.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Cluster {
     /// Whether kvstore replicates the data. This is false with PostgreSQL because the database
     /// handles replication.
@@ -58,7 +61,7 @@ struct Cluster {
     /// This node's role: `leader`, `follower`, `learner` (receiving data but not yet a voter), or
     /// `alone` (a single node). Omitted if several nodes share a PostgreSQL database.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(example = "alone")]
+    #[cfg_attr(test, schema(example = "alone"))]
     role: Option<&'static str>,
     /// This node's ID. This field and `term` are present only in a Raft cluster. `term` is the Raft
     /// term, which increases with each election.
@@ -156,14 +159,15 @@ impl Cluster {
 }
 
 /// The health of one node.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Node {
     url: String,
     healthy: bool,
     /// One of the values of `storage.state`. For another node, it can also be `not_asked` (not
     /// probed yet), `silent` (not responding), or `foreign` (a different service or store
     /// responded). Other nodes are probed every two seconds.
-    #[schema(example = "ready")]
+    #[cfg_attr(test, schema(example = "ready"))]
     state: &'static str,
     /// The node's role, with the same values as `cluster.role`. This field, `lag` (log entries that
     /// the node has not applied yet) and `last_contact_ms` (time since its last response) are
@@ -198,14 +202,15 @@ impl Node {
 }
 
 /// The state of the storage backend.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Storage {
     /// The name of the storage backend.
-    #[schema(example = "embedded")]
+    #[cfg_attr(test, schema(example = "embedded"))]
     backend: &'static str,
     /// `ready`, `disk_full`, `stalled`, `damaged`, `read_only`, `unreachable`, `stopping` or
     /// `failed`.
-    #[schema(example = "ready")]
+    #[cfg_attr(test, schema(example = "ready"))]
     state: &'static str,
     /// Explains why the store serves reads but rejects writes, and how to fix it. Omitted if the
     /// store accepts writes.
@@ -219,26 +224,28 @@ struct Storage {
 }
 
 /// The cache in front of the storage backend.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Cache {
     /// The name of the cache backend.
-    #[schema(example = "redis")]
+    #[cfg_attr(test, schema(example = "redis"))]
     backend: &'static str,
     /// The cache's consistency protocol, which is always `fenced`.
-    #[schema(example = "fenced")]
+    #[cfg_attr(test, schema(example = "fenced"))]
     mode: &'static str,
     /// `on`, `closed` (the cache is reachable, but its entries are currently not used), or `off`.
-    #[schema(example = "on")]
+    #[cfg_attr(test, schema(example = "on"))]
     state: &'static str,
     /// The latency of the last request to the cache in milliseconds, or null if the cache is off.
     latency_ms: Option<f64>,
 }
 
 /// The state of scheduled backups.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Backup {
     /// The start time of the last successful backup, or null if there is none.
-    #[schema(example = "2026-11-22T21:00:00.000000Z")]
+    #[cfg_attr(test, schema(example = "2026-11-22T21:00:00.000000Z"))]
     last: Option<String>,
     /// The age of the last successful backup in seconds.
     age_seconds: Option<u64>,
@@ -257,17 +264,18 @@ impl Backup {
 }
 
 /// The state of the continuous archive.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Archive {
     /// How far the archive lags behind the store, in seconds and rounded up. It is 0 if all writes
     /// are archived.
     behind_seconds: u64,
     /// The store can be restored to any point since this time. Null until the first snapshot is
     /// complete.
-    #[schema(example = "2026-11-22T21:00:00.000000Z")]
+    #[cfg_attr(test, schema(example = "2026-11-22T21:00:00.000000Z"))]
     restorable_since: Option<String>,
     /// When the newest usable snapshot was taken, or null if there is none.
-    #[schema(example = "2026-11-29T21:00:00.000000Z")]
+    #[cfg_attr(test, schema(example = "2026-11-29T21:00:00.000000Z"))]
     last_snapshot_at: Option<String>,
     /// Whether a snapshot that an operator requested is still in progress.
     snapshot_requested: bool,
@@ -310,7 +318,7 @@ fn time_text(time: Timestamp) -> String {
 }
 
 /// Get the node's health
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/v1/health/",
     tag = "operation",
@@ -324,7 +332,7 @@ fn time_text(time: Timestamp) -> String {
             (schemas::Problem = "application/problem+json"),
         )),
     ),
-)]
+))]
 pub(crate) async fn health(
     api: &RequestContext<'_>,
     request: Request,
@@ -368,6 +376,7 @@ fn millis(duration: Duration) -> f64 {
 }
 
 /// Returns an example response for the OpenAPI document.
+#[cfg(test)]
 fn example(healthy: bool) -> Health {
     let url = "http://127.0.0.1:8000/kv-store/v1";
     let state = if healthy { "ready" } else { "failed" };

@@ -6,13 +6,13 @@
 use axum_core::extract::Request;
 use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
-use utoipa::ToSchema;
 
+#[cfg(test)]
+use crate::serializers::examples;
 use crate::{
     problem::ApiProblem,
     request::accept,
     response::{Response, headers},
-    serializers::examples,
     state::RequestContext,
     static_files,
 };
@@ -37,7 +37,8 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// The locations of the API and its related pages.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct Index {
     name: &'static str,
     version: &'static str,
@@ -76,7 +77,7 @@ impl Index {
 /// Get the index of endpoints
 ///
 /// Returns an HTML page for browsers (`Accept: text/html`) and JSON for all other clients.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/",
     tag = "documents",
@@ -91,7 +92,7 @@ impl Index {
             ),
         ),
     ),
-)]
+))]
 pub(crate) async fn index(
     api: &RequestContext<'_>,
     request: Request,

@@ -4,7 +4,6 @@
 use axum_core::extract::Request;
 use http::{StatusCode, Uri};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::tokens::{json_body, json_response};
 use crate::{
@@ -23,21 +22,23 @@ const TTL_SECONDS_MAX: u32 = 31 * 86_400;
 const FILENAME_BYTES_MAX: usize = 255;
 
 /// A request for a signed URL.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LinkBody {
     /// The path and query string to sign, exactly as they will be requested.
-    #[schema(example = "/kv-store/v1/changes/?prefix=todo:")]
+    #[cfg_attr(test, schema(example = "/kv-store/v1/changes/?prefix=todo:"))]
     path: String,
     /// The lifetime of the URL in seconds. The default is one hour and the maximum is 31 days.
     ttl: Option<u32>,
     /// The file name for the download. The default is the last segment of the key.
-    #[schema(example = "report-2026.zip")]
+    #[cfg_attr(test, schema(example = "report-2026.zip"))]
     filename: Option<String>,
 }
 
 /// A signed URL.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Link {
     /// The path and query string, including the signature. It is valid on every node.
     url: String,
@@ -48,7 +49,7 @@ struct Link {
 /// The URL allows only GET and HEAD requests for the given path and query. It has the permissions
 /// of the token that created it, and it stops working when that token expires or is revoked. Its
 /// responses include a file name in `Content-Disposition`, and any site may embed them.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/links/",
     tag = "access",
@@ -59,7 +60,7 @@ struct Link {
     responses((status = 201, description = "The signed URL", body = Link, examples(
         ("link" = (summary = "A URL that works without an Authorization header", value = json!({ "url": "/kv-store/v1/changes/?prefix=todo:&link=todo-app.1795384800.5f6c" }))),
     ))),
-)]
+))]
 pub(crate) async fn create_link(
     api: &RequestContext<'_>,
     request: Request,

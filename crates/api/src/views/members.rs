@@ -4,7 +4,6 @@ use axum_core::extract::Request;
 use http::StatusCode;
 use kvstore_service::{MembershipChange, Permission, StoreError};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::tokens::json_body;
 use crate::{
@@ -16,7 +15,8 @@ use crate::{
 };
 
 /// The members of a cluster.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Members {
     members: Vec<ClusterMember>,
     /// Whether the responding node is in contact with a leader and a majority of the nodes.
@@ -29,15 +29,16 @@ struct Members {
 }
 
 /// A cluster member.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct ClusterMember {
     /// The node's unique ID. A replacement node has a different ID.
-    #[schema(example = "5ed9ed7b57ffa1c8")]
+    #[cfg_attr(test, schema(example = "5ed9ed7b57ffa1c8"))]
     id: String,
-    #[schema(example = "http://n1:8000")]
+    #[cfg_attr(test, schema(example = "http://n1:8000"))]
     url: String,
     /// `leader`, `follower`, or `learner`. A learner is still receiving data and cannot vote.
-    #[schema(example = "leader")]
+    #[cfg_attr(test, schema(example = "leader"))]
     role: &'static str,
     /// The number of log entries that the node has not applied yet, or null if unknown.
     lag: Option<u64>,
@@ -51,29 +52,31 @@ struct ClusterMember {
 }
 
 /// A node to add to the cluster.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewMember {
     /// The URL at which the other nodes can reach the node. A new node must have no data and must
     /// use the same `KVSTORE_CLUSTER_SECRET`. If the node is already a member, its address is
     /// updated.
-    #[schema(example = "http://n4:8000")]
+    #[cfg_attr(test, schema(example = "http://n4:8000"))]
     url: String,
     /// The ID of a permanently failed node that the new node replaces.
-    #[schema(example = "5ed9ed7b57ffa1c8")]
+    #[cfg_attr(test, schema(example = "5ed9ed7b57ffa1c8"))]
     replaces: Option<String>,
 }
 
 /// The node that should become the leader.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewLeader {
-    #[schema(example = "5ed9ed7b57ffa1c8")]
+    #[cfg_attr(test, schema(example = "5ed9ed7b57ffa1c8"))]
     id: String,
 }
 
 /// List the cluster members
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/v1/cluster/members/",
     tag = "operation",
@@ -82,7 +85,7 @@ pub(crate) struct NewLeader {
             { "id": "5ed9ed7b57ffa1c8", "url": "http://n1:8000", "role": "leader", "lag": 0, "last_contact_ms": 0, "reachable": true },
         ], "has_leader": true, "nodes_to_spare": 0 }))),
     ))),
-)]
+))]
 pub(crate) async fn read_members(
     api: &RequestContext<'_>,
     request: Request,
@@ -120,7 +123,7 @@ pub(crate) async fn read_members(
 /// Responds when the node has caught up and become a voter, which takes as long as copying the
 /// data. The change is rejected if too few nodes are reachable to form a majority of the new
 /// membership.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/cluster/members/",
     tag = "operation",
@@ -128,7 +131,7 @@ pub(crate) async fn read_members(
         ("added" = (summary = "Add a node", value = json!({ "url": "http://127.0.0.1:8004" }))),
     )),
     responses((status = 204, description = "The node is now a cluster member")),
-)]
+))]
 pub(crate) async fn add_member(
     api: &RequestContext<'_>,
     request: Request,
@@ -152,13 +155,13 @@ pub(crate) async fn add_member(
 ///
 /// If the node is the leader, it transfers leadership first. The removed node keeps running but no
 /// longer serves requests.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/kv-store/v1/cluster/members/{id}/",
     tag = "operation",
     params(("id" = String, Path, description = "The ID of the node to remove", example = "5ed9ed7b57ffa1c8")),
     responses((status = 204, description = "The node is no longer a cluster member")),
-)]
+))]
 pub(crate) async fn remove_member(
     api: &RequestContext<'_>,
     request: Request,
@@ -179,14 +182,14 @@ pub(crate) async fn remove_member(
 ///
 /// Responds when the node has been elected. The node must be a voter, must be reachable and up to
 /// date, and must be at least as healthy as the current leader.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/cluster/leader/",
     tag = "operation",
     request_body(content = NewLeader, examples(("chosen" = (summary = "Transfer leadership to a \
         follower", value = json!({ "id": "5ed9ed7b57ffa1c8" }))))),
     responses((status = 204, description = "The node is now the leader")),
-)]
+))]
 pub(crate) async fn move_lead(
     api: &RequestContext<'_>,
     request: Request,

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Get Prometheus metrics
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/metrics",
     tag = "operation",
@@ -24,7 +24,7 @@ use crate::{
             )),
         )),
     ),
-)]
+))]
 pub(crate) async fn metrics(api: &RequestContext<'_>, _: Request) -> Result<Response, ApiProblem> {
     api.session.check(Permission::Metrics)?;
     api.session.publish_load();

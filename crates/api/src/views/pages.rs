@@ -8,13 +8,13 @@
 
 use axum_core::{body::Body, extract::Request};
 use http::{HeaderValue, StatusCode, header};
-use utoipa::{IntoParams, ToSchema};
 
+#[cfg(test)]
+use crate::serializers::{examples, parameters};
 use crate::{
     problem::{ApiProblem, ProblemKind},
     request::query::Query,
     response::Response,
-    serializers::examples,
     state::RequestContext,
     static_files::{self, ADMIN, ASSETS_PATH, Asset, DOCS, REDOC},
 };
@@ -61,7 +61,7 @@ fn page(
 /// Data browser
 ///
 /// A web page for viewing and editing keys and values.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/admin/",
     tag = "documents",
@@ -74,7 +74,7 @@ fn page(
         ),
         (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
-)]
+))]
 pub(crate) async fn admin(
     _: &RequestContext<'_>,
     request: Request,
@@ -85,7 +85,7 @@ pub(crate) async fn admin(
 /// Swagger UI
 ///
 /// Interactive API documentation in which you can try each operation.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/docs/",
     tag = "documents",
@@ -98,7 +98,7 @@ pub(crate) async fn admin(
         ),
         (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
-)]
+))]
 pub(crate) async fn docs(_: &RequestContext<'_>, request: Request) -> Result<Response, ApiProblem> {
     page(&DOCS, DOCS_POLICY, "docs/", &request)
 }
@@ -106,7 +106,7 @@ pub(crate) async fn docs(_: &RequestContext<'_>, request: Request) -> Result<Res
 /// ReDoc
 ///
 /// Read-only API documentation.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/redoc/",
     tag = "documents",
@@ -119,7 +119,7 @@ pub(crate) async fn docs(_: &RequestContext<'_>, request: Request) -> Result<Res
         ),
         (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
-)]
+))]
 pub(crate) async fn redoc(
     _: &RequestContext<'_>,
     request: Request,
@@ -127,56 +127,13 @@ pub(crate) async fn redoc(
     page(&REDOC, REDOC_POLICY, "redoc/", &request)
 }
 
-/// The path parameter of a static file.
-#[derive(IntoParams)]
-#[into_params(parameter_in = Path)]
-#[expect(
-    dead_code,
-    reason = "this type is only read by the macros that generate the OpenAPI document"
-)]
-pub(crate) struct FileInPath {
-    /// The name of a static file that the web pages load.
-    #[param(inline, example = "icon.svg")]
-    file: File,
-}
-
-/// The static files of the web pages. The data browser's files in `admin/` are not listed because
-/// they change between versions.
-#[derive(serde::Serialize, ToSchema)]
-#[expect(
-    dead_code,
-    reason = "this type is only read by the macros that generate the OpenAPI document"
-)]
-enum File {
-    #[serde(rename = "docs.js")]
-    DocsJs,
-    #[serde(rename = "icon.svg")]
-    Icon,
-    #[serde(rename = "index.js")]
-    IndexJs,
-    #[serde(rename = "pages.css")]
-    PagesCss,
-    #[serde(rename = "redoc.css")]
-    RedocCss,
-    #[serde(rename = "redoc.js")]
-    RedocJs,
-    #[serde(rename = "redoc.standalone.js")]
-    Redoc,
-    #[serde(rename = "schema.js")]
-    SchemaJs,
-    #[serde(rename = "swagger-ui-bundle.js")]
-    SwaggerUi,
-    #[serde(rename = "swagger-ui.css")]
-    SwaggerUiCss,
-}
-
 /// Get a static file
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/assets/{file}",
     tag = "documents",
     security(()),
-    params(FileInPath),
+    params(parameters::FileInPath),
     responses(
         (status = 200, description = "The file's content", headers(("ETag")), content(
             (String = "text/javascript", examples(("script" = (summary = "The start of a script", value = json!("\"use strict\";\n"))))),
@@ -187,7 +144,7 @@ enum File {
         )),
         (status = 304, description = "The ETag in `If-None-Match` is still current"),
     ),
-)]
+))]
 pub(crate) async fn asset(
     _: &RequestContext<'_>,
     request: Request,
@@ -206,7 +163,8 @@ mod tests {
 
     #[test]
     fn openapi_document_lists_the_served_files() {
-        let schema = serde_json::to_value(<File as utoipa::PartialSchema>::schema()).unwrap();
+        let schema =
+            serde_json::to_value(<parameters::File as utoipa::PartialSchema>::schema()).unwrap();
         let listed: Vec<_> =
             schema["enum"].as_array().unwrap().iter().map(|name| name.as_str().unwrap()).collect();
         let served: Vec<_> = static_files::ASSETS

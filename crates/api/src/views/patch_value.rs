@@ -9,6 +9,8 @@ use super::{
     put_value::{condition_failed, stored_response, with_key_header},
     read_value::not_found,
 };
+#[cfg(test)]
+use crate::serializers::{examples, parameters, schemas};
 use crate::{
     problem::{ApiProblem, ProblemKind},
     request::{
@@ -19,9 +21,8 @@ use crate::{
     },
     response::Response,
     serializers::{
-        examples, json, parameters,
+        json,
         patch_body::{parse_merge, parse_patch},
-        schemas,
     },
     state::RequestContext,
 };
@@ -44,7 +45,7 @@ const PATCH_MEDIA_TYPES: &str = "application/merge-patch+json, application/json"
 ///
 /// Each patch creates a new version. Patches are atomic, so concurrent patches to the same key do
 /// not conflict. With `Prefer: return=minimal`, the response omits the value.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     patch,
     path = "/kv-store/v1/kv/{key}/",
     tag = "values",
@@ -80,7 +81,7 @@ const PATCH_MEDIA_TYPES: &str = "application/merge-patch+json, application/json"
             examples(("counted" = (summary = "The previous value was 16", value = json!(examples::json_entry("visits", 17, 17, 58))))),
         ),
     ),
-)]
+))]
 pub(crate) async fn patch_value(
     api: &RequestContext<'_>,
     request: Request,

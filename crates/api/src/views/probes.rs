@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Check whether the process is running
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/livez",
     tag = "operation",
@@ -22,13 +22,13 @@ use crate::{
             ("alive" = (summary = "The process is running", value = json!("ok\n"))),
         )),
     ),
-)]
+))]
 pub(crate) async fn livez(_: &RequestContext<'_>, _: Request) -> Result<Response, ApiProblem> {
     Ok(headers::uncacheable(StatusCode::OK, "text/plain; charset=utf-8", "ok\n"))
 }
 
 /// Check whether the node is ready
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/readyz",
     tag = "operation",
@@ -42,7 +42,7 @@ pub(crate) async fn livez(_: &RequestContext<'_>, _: Request) -> Result<Response
             ("stopping" = (summary = "The node is shutting down", value = json!("stopping\n"))),
         )),
     ),
-)]
+))]
 pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Response, ApiProblem> {
     api.readiness.record_probe();
     if api.readiness.is_shutting_down() {
@@ -72,7 +72,7 @@ pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Respo
 ///
 /// A load balancer can use this probe to send writes only to the cluster's leader. A single node or
 /// a node that uses PostgreSQL always reports itself as the leader.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/v1/health/leader/",
     tag = "operation",
@@ -86,7 +86,7 @@ pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Respo
             ("follower" = (summary = "This node is a follower", value = json!("follower\n"))),
         )),
     ),
-)]
+))]
 pub(crate) async fn leads(api: &RequestContext<'_>, _: Request) -> Result<Response, ApiProblem> {
     let status = api.session.health().await.status;
     // A node that is still waiting to join a cluster is not a leader.

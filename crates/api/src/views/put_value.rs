@@ -5,6 +5,8 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use kvstore_service::{PutOutcome, PutValue};
 use kvstore_types::{Entry, Expiry, Key, Ttl, Value, limits::INLINE_VALUE_BYTES_MAX};
 
+#[cfg(test)]
+use crate::serializers::{examples, parameters, schemas};
 use crate::{
     problem::{ApiProblem, ProblemKind, sentence},
     request::{
@@ -18,9 +20,8 @@ use crate::{
     response::{Response, headers},
     serializers::{
         entry::entry_body,
-        examples, json, parameters,
+        json,
         put_body::{ParsedPutBody, parse_put},
-        schemas,
         ttl_input::KEEP,
     },
     state::RequestContext,
@@ -36,7 +37,7 @@ use crate::{
 ///
 /// A PUT without a TTL removes any existing expiry, and `"ttl": "keep"` retains it. With
 /// `Prefer: return=minimal`, the response omits the value.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put,
     path = "/kv-store/v1/kv/{key}/",
     tag = "values",
@@ -65,7 +66,7 @@ use crate::{
             ("updated" = (summary = "The key already existed", value = json!(examples::entry("user:1", "Ada Lovelace", 2, 43)))),
         )),
     ),
-)]
+))]
 pub(crate) async fn put_value(
     api: &RequestContext<'_>,
     request: Request,

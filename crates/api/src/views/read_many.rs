@@ -6,6 +6,8 @@ use kvstore_service::ReadManyResult;
 use kvstore_types::{Key, limits::READ_KEYS_MAX};
 
 use super::read_value::consistency;
+#[cfg(test)]
+use crate::serializers::{examples, parameters, schemas};
 use crate::{
     problem::{ApiProblem, ProblemKind, ValidationErrors},
     request::{
@@ -16,7 +18,7 @@ use crate::{
     response::{Response, headers},
     serializers::{
         entry::{ArrayElement, array_body},
-        examples, json, parameters, schemas,
+        json,
     },
     state::RequestContext,
 };
@@ -25,7 +27,7 @@ use crate::{
 ///
 /// Reads all keys from one consistent snapshot. The response contains an entry or null for each
 /// key, in request order.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/read/",
     tag = "values",
@@ -41,7 +43,7 @@ use crate::{
             )),
         )),
     ),
-)]
+))]
 pub(crate) async fn read_many(
     api: &RequestContext<'_>,
     request: Request,

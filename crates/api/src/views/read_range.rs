@@ -9,6 +9,8 @@ use kvstore_types::{
 };
 
 use super::read_value::consistency;
+#[cfg(test)]
+use crate::serializers::{examples, parameters, schemas};
 use crate::{
     problem::{ApiProblem, sentence},
     request::{
@@ -18,9 +20,7 @@ use crate::{
     response::{Response, headers},
     serializers::{
         entry::{ArrayElement, array_body, write_escaped},
-        examples, parameters,
         preview::preview_element,
-        schemas,
     },
     state::RequestContext,
 };
@@ -33,7 +33,7 @@ use crate::{
 ///
 /// With `?key=`, this operation reads a single key like `/kv/{key}/`. Use it for keys whose path a
 /// client or proxy would rewrite.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/v1/kv/",
     tag = "values",
@@ -66,7 +66,7 @@ use crate::{
             ("count" = (summary = "With `count_only=true`", value = json!({ "count": 2, "results": [], "has_more": false }))),
         )),
     ),
-)]
+))]
 pub(crate) async fn read_range(
     api: &RequestContext<'_>,
     request: Request,
@@ -229,7 +229,7 @@ pub(super) fn write_cursor_fields(out: &mut Vec<u8>, next: Option<&Key>) {
 }
 
 /// List keys (headers only)
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     head,
     path = "/kv-store/v1/kv/",
     tag = "values",
@@ -237,7 +237,7 @@ pub(super) fn write_cursor_fields(out: &mut Vec<u8>, next: Option<&Key>) {
     responses(
         (status = 200, description = "The same headers as for GET, without a body"),
     ),
-)]
+))]
 pub(crate) async fn head_range(
     api: &RequestContext<'_>,
     request: Request,

@@ -4,9 +4,10 @@ use axum_core::{body::Body, extract::Request};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use kvstore_service::{ReadValueResult, ServiceError};
 use kvstore_types::{Consistency, Entry, Header, Key, MediaType, Projection, Revision};
-use serde_json::json;
 
 use super::put_value::condition_failed;
+#[cfg(test)]
+use crate::serializers::{examples, parameters, schemas};
 use crate::{
     problem::{ApiProblem, ProblemKind},
     request::{
@@ -18,7 +19,7 @@ use crate::{
         range::{self, RequestedRange},
     },
     response::{Response, headers},
-    serializers::{entry::entry_body, examples, parameters, schemas, time::http_date},
+    serializers::{entry::entry_body, time::http_date},
     state::RequestContext,
 };
 
@@ -35,7 +36,7 @@ const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
 ///
 /// Raw values support `Range` requests, which return status 206. That status is not listed below
 /// because a second success status would change the return types of generated clients.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/v1/kv/{key}/",
     tag = "values",
@@ -43,7 +44,7 @@ const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
     responses(
         (status = 200, description = "The entry", body = schemas::Entry, examples(
             ("a_text" = (summary = "A string", value = json!(examples::entry("user:1", "Ada", 1, 42)))),
-            ("a_document" = (summary = "JSON", value = json!(examples::json_entry("user:2", json!({ "name": "Ada", "born": 1815 }), 1, 43)))),
+            ("a_document" = (summary = "JSON", value = json!(examples::json_entry("user:2", serde_json::json!({ "name": "Ada", "born": 1815 }), 1, 43)))),
             ("base64" = (
                 summary = "Binary data",
                 value = json!(examples::with_field(examples::entry("logo", "iVBORw0KGgo=", 1, 44), "encoding", "base64"))
@@ -52,7 +53,7 @@ const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
         (status = 304, description = "The ETag in `If-None-Match` is still current, or the value \
             has not changed since `If-Modified-Since`"),
     ),
-)]
+))]
 pub(crate) async fn read_value(
     api: &RequestContext<'_>,
     request: Request,
@@ -120,7 +121,7 @@ pub(crate) fn unconditional_read_response(
 }
 
 /// Read a value (headers only)
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     head,
     path = "/kv-store/v1/kv/{key}/",
     tag = "values",
@@ -130,7 +131,7 @@ pub(crate) fn unconditional_read_response(
         (status = 304, description = "The ETag in `If-None-Match` is still current, or the value \
             has not changed since `If-Modified-Since`"),
     ),
-)]
+))]
 pub(crate) async fn head_value(
     api: &RequestContext<'_>,
     request: Request,

@@ -4,6 +4,8 @@ use axum_core::{body::Body, extract::Request};
 use http::StatusCode;
 use kvstore_types::RestoreOutcome;
 
+#[cfg(test)]
+use crate::serializers::{examples, schemas};
 use crate::{
     problem::{ApiProblem, ProblemKind, ValidationErrors},
     request::{
@@ -13,7 +15,7 @@ use crate::{
         query::Query,
     },
     response::{Response, headers},
-    serializers::{examples, restore_items::parse_restore, schemas},
+    serializers::restore_items::parse_restore,
     state::RequestContext,
 };
 
@@ -23,7 +25,7 @@ use crate::{
 /// atomically, and only if the store's last applied revision equals `if_applied_revision`. This
 /// guarantees that nothing other than the restore has written to the store since it was empty.
 /// Entries that have already been restored are skipped, so you can safely retry a batch.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/restore/",
     tag = "operation",
@@ -39,7 +41,7 @@ use crate::{
             ("restored" = (summary = "Both entries were restored", value = json!({ "count": 2, "applied_revision": 42 }))),
         )),
     ),
-)]
+))]
 pub(crate) async fn restore(
     api: &RequestContext<'_>,
     request: Request,

@@ -1,18 +1,38 @@
 //! `GET /kv-store/schema/` serves the OpenAPI document as JSON or YAML.
 
+use std::{sync::LazyLock, thread};
+
 use axum_core::extract::Request;
 use http::{HeaderValue, StatusCode, header};
 
+#[cfg(test)]
+use crate::serializers::schemas;
 use crate::{
     problem::ApiProblem,
     request::{accept, query::Query},
     response::{Response, headers},
-    serializers::schemas,
     state::RequestContext,
 };
 
+/// The document that `make reference` generates from the handlers.
+const JSON: &[u8] = include_bytes!("../../openapi.json");
+
+/// The document as YAML. It is converted on a temporary thread, so that the stack and heap memory
+/// used for the conversion are released when the thread exits.
+static YAML: LazyLock<String> = LazyLock::new(|| {
+    let converter = thread::Builder::new().name("document".to_owned()).spawn(|| json_to_yaml(JSON));
+    converter.ok().and_then(|thread| thread.join().ok()?).unwrap_or_default()
+});
+
+/// Converts JSON to YAML. It parses into a YAML value because that type keeps the order of keys,
+/// whereas `serde_json::Value` sorts them.
+pub(crate) fn json_to_yaml(json: &[u8]) -> Option<String> {
+    let document: yaml_serde::Value = serde_json::from_slice(json).ok()?;
+    yaml_serde::to_string(&document).ok()
+}
+
 /// Get the OpenAPI document
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/schema/",
     tag = "documents",
@@ -27,9 +47,9 @@ use crate::{
             )),
         )),
     ),
-)]
+))]
 pub(crate) async fn schema(
-    api: &RequestContext<'_>,
+    _: &RequestContext<'_>,
     request: Request,
 ) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
@@ -39,9 +59,9 @@ pub(crate) async fn schema(
             .filter_map(|name| name.split_once('/'))
             .any(|(kind, subtype)| accept::prefers(request.headers(), kind, subtype));
     let mut response = if yaml {
-        headers::uncacheable(StatusCode::OK, "application/yaml", api.document.yaml.clone())
+        headers::uncacheable(StatusCode::OK, "application/yaml", YAML.as_bytes())
     } else {
-        headers::uncacheable(StatusCode::OK, "application/json", api.document.json.clone())
+        headers::uncacheable(StatusCode::OK, "application/json", JSON)
     };
     let headers = response.headers_mut();
     headers.insert(header::VARY, HeaderValue::from_static("Accept"));

@@ -7,7 +7,6 @@ use http::StatusCode;
 use kvstore_service::{TokenRecord, TokenSpec};
 use kvstore_types::{Timestamp, json_fault, limits::TTL_SECONDS_MAX};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use crate::{
     operation::TOKENS,
@@ -30,15 +29,17 @@ const NAME_CHARS_MAX: usize = 64;
 const GRANTS_MAX: usize = 16;
 
 /// The list of tokens.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Tokens {
     tokens: Vec<Token>,
 }
 
 /// The properties of a token.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Token {
-    #[schema(example = "metrics")]
+    #[cfg_attr(test, schema(example = "metrics"))]
     name: String,
     /// The permissions of the first grant.
     rights: Vec<String>,
@@ -75,11 +76,12 @@ impl Token {
 }
 
 /// A request to create a token.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(crate) struct TokenBody {
     /// The token's name, which consists of 1 to 64 letters, digits, hyphens and underscores.
-    #[schema(example = "metrics")]
+    #[cfg_attr(test, schema(example = "metrics"))]
     name: String,
     /// The permissions: one or more of `read`, `write`, `admin` and `metrics`. Required unless
     /// `grants` is present.
@@ -93,7 +95,7 @@ pub(crate) struct TokenBody {
     /// The token's lifetime in seconds. If omitted, the token does not expire.
     ttl: Option<u64>,
     /// The token's rate limit, which each node enforces separately.
-    #[schema(minimum = 1, maximum = 1_000_000)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 1_000_000))]
     requests_per_second: Option<u32>,
 }
 
@@ -158,7 +160,7 @@ impl TokenBody {
 }
 
 /// List tokens
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/v1/tokens/",
     tag = "access",
@@ -170,7 +172,7 @@ impl TokenBody {
             },
         ] }))),
     ))),
-)]
+))]
 pub(crate) async fn read_tokens(
     api: &RequestContext<'_>,
     request: Request,
@@ -189,7 +191,7 @@ pub(crate) async fn read_tokens(
 /// Create a token
 ///
 /// The server must have a root token (`KVSTORE_TOKEN`), which has all permissions.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/tokens/",
     tag = "access",
@@ -210,7 +212,7 @@ pub(crate) async fn read_tokens(
             "token": "kvt_0f4c1c0a5be64e0a8f4e2b7d93c1d2a70f4c1c0a5be64e0a8f4e2b7d93c1d2a7",
         }))),
     ))),
-)]
+))]
 pub(crate) async fn create_token(
     api: &RequestContext<'_>,
     request: Request,
@@ -224,13 +226,13 @@ pub(crate) async fn create_token(
 ///
 /// Within five seconds, every node rejects the token and closes the streams that were opened with
 /// it.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/kv-store/v1/tokens/{name}/",
     tag = "access",
     params(("name" = String, Path, description = "The name of the token to revoke", example = "todo-app")),
     responses((status = 204, description = "The token was revoked")),
-)]
+))]
 pub(crate) async fn revoke_token(
     api: &RequestContext<'_>,
     request: Request,

@@ -64,13 +64,16 @@ async fn metrics_count_operations_by_status() {
 }
 
 #[tokio::test]
-async fn openapi_document_matches_the_snapshot() {
+async fn openapi_document_is_served_as_json_and_yaml() {
     let server = ApiTestServer::start().await;
     let response = server.get("/kv-store/schema/").await;
     assert_eq!(response.header("content-type"), Some("application/json"));
     let document = response.json();
     assert_eq!(document["openapi"], "3.1.0");
-    insta::with_settings!({ omit_expression => true }, { insta::assert_snapshot!("openapi", response.text()) });
+    assert!(
+        response.text() == include_str!("../../openapi.json"),
+        "the response differs from openapi.json"
+    );
     for accept in ["application/yaml", "text/yaml", "application/json;q=0.5, application/yaml"] {
         let yaml = server.call("GET", "/kv-store/schema", &[("Accept", accept)], b"").await;
         assert_eq!(yaml.header("content-type"), Some("application/yaml"), "Accept: {accept}");

@@ -27,10 +27,10 @@ fn sources(dir: &str) -> Vec<(String, String)> {
 
 /// Returns the lines of code that contain a substring. Comments and unit tests are exempt.
 fn code_lines<'a>(source: &'a str, part: &'a str) -> impl Iterator<Item = (usize, &'a str)> {
-    let code = source
-        .lines()
-        .enumerate()
-        .take_while(|(_, line)| !matches!(line.trim(), "#[cfg(test)]" | "#![cfg(test)]"));
+    // A single test-only item, such as an import, does not exempt the code that follows it.
+    let tests_start = ["#[cfg(test)]\nmod ", "#![cfg(test)]"].map(|marker| source.find(marker));
+    let end = tests_start.into_iter().flatten().min().unwrap_or(source.len());
+    let code = source.split_at(end).0.lines().enumerate();
     code.filter(move |(_, line)| !line.trim_start().starts_with("//") && line.contains(part))
         .map(|(at, line)| (at + 1, line))
 }
