@@ -79,7 +79,7 @@ impl BackupCommand {
         let mut signals =
             ShutdownSignals::register().context("failed to register signal handlers")?;
         let client = self.server.client()?;
-        // Create the directory before sending the request. The server runs one backup at a time and
+        // Create the directory before sending the request. The server limits concurrent backups and
         // takes a while to notice an abandoned one.
         let partial = PartialBackupDir::create(&self.dir)?;
         let stream = tokio::select! {
