@@ -6,7 +6,7 @@ RELEASE := cargo build --release --locked
 BIN := $(or $(CARGO_TARGET_DIR),target)/release
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test build tools package run test lint fmt docs reference bench bench-redis bench-large bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-spreadsheet models fuzz-api
+.PHONY: help deps deps-test build tools package run test lint fmt docs reference bench bench-redis bench-large bench-capped bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-spreadsheet models fuzz-api
 
 help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -51,10 +51,14 @@ reference: deps ## Regenerate docs/reference and crates/api/openapi.json from th
 bench: tools ## Measure the server against its peers on this machine
 	$(BIN)/kvstore-bench --svg $(BIN)/rates.svg
 
-bench-redis: build deps-test ## Compare the Redis port with a real Redis, using pipelines of 1, 16 and 64
-	scripts/bench-redis.sh $(BIN)/kvstore
+# Valkey (valkey-server) and Kvrocks (kvrocks) are measured if they are on the PATH.
+bench-redis: build deps-test ## Compare twelve Redis workloads with Redis, Valkey and Kvrocks
+	python3 -B scripts/bench/compare.py small $(BIN)/kvstore --output $(BIN)
 
-bench-large: tools ## Measure 16 million entries under a memory cap of 1 GiB
+bench-large: build deps-test ## Compare 7.8 million keys with Kvrocks, over the Redis protocol and HTTP
+	python3 -B scripts/bench/compare.py large $(BIN)/kvstore --output $(BIN)
+
+bench-capped: tools ## Measure 16 million entries under a memory cap of 1 GiB
 	$(BIN)/kvstore-bench large
 
 bench-archive: tools ## Measure a restore of 2 GB and 3.6 million writes, and throughput with archiving enabled

@@ -15,7 +15,7 @@ if [ "$what" != build ]; then
 fi
 if [ "$what" = test ]; then
     packages+=(postgresql pgbouncer patroni python3-etcd haproxy nginx redis-server redis-tools etcd-server etcd-client strace e2fsprogs util-linux procps
-        apt jq prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container debootstrap)
+        apt jq wrk prometheus chromium chromium-driver fonts-dejavu-core systemd systemd-container debootstrap)
     packages+=(php-cli php-redis php-predis php-symfony-cache php-illuminate-cache php-illuminate-redis ruby ruby-redis ruby-activesupport)
 fi
 

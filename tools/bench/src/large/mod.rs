@@ -1,4 +1,4 @@
-//! The larger-than-memory benchmark (`make bench-large`), which measures random reads and durable
+//! The larger-than-memory benchmark (`make bench-capped`), which measures random reads and durable
 //! writes under a cgroup memory limit.
 
 mod bench;

@@ -91,11 +91,13 @@ fn python_client_test_suite_passes() {
 }
 
 #[test]
-fn the_python_client_and_its_examples_pass_lints_and_type_checks() {
+fn python_code_passes_lints_and_type_checks() {
     let environment = python_environment();
     let checks = r#"ruff check --no-cache --config pyproject.toml . ../../examples/python
         ruff format --no-cache --config pyproject.toml --check kvstore_client tests ../../examples/python/*.py
-        mypy --cache-dir "$0/mypy" kvstore_client ../../examples/python/service.py"#;
+        mypy --cache-dir "$0/mypy" kvstore_client ../../examples/python/service.py
+        cd ../../scripts/bench
+        ruff check --no-cache . && ruff format --no-cache --check . && mypy --cache-dir "$0/mypy" ."#;
     let mut command = Command::new("bash");
     command
         .args(["-ec", &format!("PATH=$0/bin:$PATH\n{checks} >&2")])
