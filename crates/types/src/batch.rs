@@ -1,12 +1,11 @@
 //! Defines `WriteBatch`, which represents every write. A single put or delete is a batch with one
 //! item.
 
-use std::collections::{HashMap, HashSet};
-
 use crate::{
     Edit, Expiry, Header, IdempotencyKey, Key, Patch, RequestHash, Revision, Timestamp, Ttl, Value,
     encoding::Writer, limits::BATCH_ITEMS_MAX,
 };
+use foldhash::{HashMap, HashMapExt, HashSet, HashSetExt};
 
 /// A precondition on a key that must be satisfied for the batch to be applied. It is checked
 /// atomically with the write, so no other write can come in between.

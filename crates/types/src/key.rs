@@ -1,13 +1,17 @@
 //! Defines `Key`, a UTF-8 string of 1 to 255 characters that does not contain U+0000.
 
-use std::sync::Arc;
+use smol_str::SmolStr;
 
 use crate::limits::KEY_CHARS_MAX;
 
 /// A validated key that is cheap to clone. Keys are ordered by their UTF-8 bytes, which is the same
 /// as ordering by Unicode scalar values.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Key(Arc<str>);
+pub struct Key(
+    /// A short key is stored inline, which saves an allocation, and a CPU cache miss in every
+    /// comparison. A longer key is reference-counted.
+    SmolStr,
+);
 
 /// The reason why a string is not a valid key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -49,7 +53,7 @@ impl Key {
         if text.as_bytes().contains(&0) {
             return Err(KeyError::Nul);
         }
-        Ok(Self(Arc::from(text)))
+        Ok(Self(SmolStr::new(text)))
     }
 
     /// Validates raw bytes, for example from a file or a URL path, and creates a key.
@@ -73,7 +77,7 @@ impl Key {
     /// empty string, so clients cannot address it and no range contains it.
     #[must_use]
     pub fn of_access_document() -> Self {
-        Self(Arc::from(""))
+        Self(SmolStr::default())
     }
 
     /// Returns whether this is the key of the access document.

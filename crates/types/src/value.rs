@@ -8,7 +8,10 @@ use crate::{json::check_json, limits::MEDIA_TYPE_BYTES_MAX};
 
 /// The media type of a value, as in an HTTP `Content-Type` header. It is cheap to clone.
 #[derive(Clone, PartialEq, Eq)]
-pub struct MediaType(Arc<str>);
+pub struct MediaType(
+    /// `None` means JSON, which is by far the most common type and therefore needs no allocation.
+    Option<Arc<String>>,
+);
 
 /// The error returned when a string is not a valid media type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -38,31 +41,31 @@ impl MediaType {
             return Err(MediaTypeError);
         }
         let essence = text.split(';').next().unwrap_or_default().trim_ascii();
-        Ok(if essence.eq_ignore_ascii_case(Self::JSON) { Self::json() } else { Self(text.into()) })
+        Ok(Self((!essence.eq_ignore_ascii_case(Self::JSON)).then(|| Arc::new(text.into()))))
     }
 
     /// Returns the media type of JSON values.
     #[must_use]
     pub fn json() -> Self {
-        Self(Self::JSON.into())
+        Self(None)
     }
 
     /// Returns whether this is the JSON media type. Responses embed values of this type as JSON.
     #[must_use]
     pub fn is_json(&self) -> bool {
-        &*self.0 == Self::JSON
+        self.0.is_none()
     }
 
     /// Returns the media type as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        &self.0
+        self.0.as_deref().map_or(Self::JSON, String::as_str)
     }
 }
 
 impl fmt::Debug for MediaType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&*self.0, f)
+        fmt::Debug::fmt(self.as_str(), f)
     }
 }
 

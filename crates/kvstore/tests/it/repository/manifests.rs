@@ -55,6 +55,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 const ALLOWED_DEV_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("kvstore-net", &["kvstore-tls"]),
     ("kvstore-objects", &["kvstore-testkit"]),
+    ("kvstore-service", &["kvstore-embedded"]),
     ("kvstore-embedded", &["kvstore-conformance", "kvstore-testkit"]),
     ("kvstore-cluster", &["kvstore-conformance", "kvstore-testkit"]),
     ("kvstore-postgres", &["kvstore-conformance", "kvstore-embedded", "kvstore-testkit"]),
