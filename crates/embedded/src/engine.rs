@@ -171,6 +171,11 @@ pub trait Engine: Send + Sync + 'static {
         Some(0)
     }
 
+    /// Loads keys into the entry cache, if the engine has one. May block.
+    fn warm_cache(&self, _keys: &[Key]) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     /// Reads in advance the data that `apply` needs for this batch.
     fn prefetch(
         &self,

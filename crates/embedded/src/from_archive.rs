@@ -170,7 +170,7 @@ impl<T: StorageEngine> ArchiveReplay<T> {
             } else {
                 None
             };
-            self.batch.add_key(change, Arc::new(CachedKeyState::uncached(entry)));
+            self.batch.add_key(change, Arc::new(CachedKeyState::stored(entry)));
         }
         if self.batch.bytes() >= BATCH_BYTES { self.write_batch() } else { Ok(()) }
     }

@@ -37,6 +37,9 @@ pub(crate) const TRUNCATED_REVISIONS_SKIPPED: u64 = 1_000_000;
 /// The maximum number of entries that one in-memory read may return on an async worker. Larger
 /// reads run on a reader thread.
 pub(crate) const INLINE_READ_ENTRIES_MAX: usize = 128;
+/// The maximum number of keys in one batched lookup, which holds a block in memory for each key.
+/// RocksDB would split a larger batch into groups of this size.
+pub(crate) const LOOKUP_KEYS_MAX: usize = 32;
 /// The number of threads that read single keys from disk.
 pub(crate) const READ_THREADS: usize = 16;
 /// The number of threads that read pages or multiple keys from disk. Each may hold one page in

@@ -20,7 +20,8 @@ use crate::{
     checkpoint,
     engine::{Engine, PrefetchedHeaders, ReadTier},
     limits::{
-        CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, INLINE_READ_ENTRIES_MAX, READ_THREADS, SCAN_THREADS,
+        CHANGES_SEARCH_MS_MAX, CHANGES_THREADS, INLINE_READ_ENTRIES_MAX, LOOKUP_KEYS_MAX,
+        READ_THREADS, SCAN_THREADS,
     },
     log::change_feed::{MatchingRecords, WatcherWakeup},
     memory_hit_rate::MemoryHitRate,
@@ -104,18 +105,23 @@ impl<E: Engine> EngineReader<E> {
         now: Timestamp,
     ) -> Result<Option<Entry>, StoreError> {
         match self.read_from_memory(|tier| self.engine.get(key, projection, now, tier)) {
-            Err(EngineError::WouldBlock) => {
-                let (key, readers) = (
-                    key.clone(),
-                    if key.is_of_access_document() { &self.tokens } else { &self.reads },
-                );
-                self.read_from_disk(readers, value_bytes, move |engine| {
-                    engine.get(&key, projection, now, ReadTier::Disk)
-                })
-                .await
-            }
+            Err(EngineError::WouldBlock) => self.read_key_from_disk(key, projection, now).await,
             from_memory => from_memory.map_err(StoreError::from),
         }
+    }
+
+    async fn read_key_from_disk(
+        &self,
+        key: &Key,
+        projection: Projection,
+        now: Timestamp,
+    ) -> Result<Option<Entry>, StoreError> {
+        let readers = if key.is_of_access_document() { &self.tokens } else { &self.reads };
+        let key = key.clone();
+        self.read_from_disk(readers, value_bytes, move |engine| {
+            engine.get(&key, projection, now, ReadTier::Disk)
+        })
+        .await
     }
 
     /// Passes each key's value to the visitor. `now` is called again after each wait, because an
@@ -126,11 +132,26 @@ impl<E: Engine> EngineReader<E> {
         now: impl Fn() -> Timestamp,
         visit: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Result<(), StoreError> {
+        // The number of keys at the end that no batched lookup has covered.
+        let mut cold = keys.len();
         while let Some(visited) = self.engine.visit_cached(keys, now(), visit) {
-            let Some([key, rest @ ..]) = keys.get(visited..) else { break };
-            let entry = match Key::new(key) {
-                Ok(key) => self.read(&key, Projection::Full, now()).await?,
-                Err(_) => None,
+            let Some(unvisited @ [key, rest @ ..]) = keys.get(visited..) else { break };
+            let Ok(key) = Key::new(key) else {
+                visit(None);
+                break;
+            };
+            let read = |tier| self.engine.get(&key, Projection::Full, now(), tier);
+            let entry = match self.read_from_memory(read) {
+                // Load this key and the following ones with one thread switch and one lookup.
+                Err(EngineError::WouldBlock) if (2..=cold).contains(&unvisited.len()) => {
+                    (keys, cold) = (unvisited, unvisited.len().saturating_sub(LOOKUP_KEYS_MAX));
+                    self.warm_cache(unvisited).await?;
+                    continue;
+                }
+                Err(EngineError::WouldBlock) => {
+                    self.read_key_from_disk(&key, Projection::Full, now()).await?
+                }
+                from_memory => from_memory?,
             };
             if !visit(entry.and_then(|entry| entry.value).as_ref()) || rest.is_empty() {
                 break;
@@ -138,6 +159,18 @@ impl<E: Engine> EngineReader<E> {
             keys = rest;
         }
         Ok(())
+    }
+
+    /// Loads the first keys into the entry cache.
+    async fn warm_cache(&self, keys: &[&str]) -> Result<(), StoreError> {
+        let keys: Vec<Key> =
+            keys.iter().take(LOOKUP_KEYS_MAX).filter_map(|key| Key::new(key).ok()).collect();
+        let warm = move |engine: &E| {
+            // An error may concern any of the keys, so the read of that key reports it instead.
+            let _ = engine.warm_cache(&keys);
+            Ok(())
+        };
+        self.read_from_disk(&self.reads, |()| 0, warm).await
     }
 
     pub async fn read_many(

@@ -12,6 +12,7 @@ mod flush;
 mod idempotency;
 mod read;
 pub(crate) mod read_only;
+mod read_view;
 mod recover;
 mod replica;
 mod startup;
@@ -266,6 +267,10 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         visit: &mut kvstore_storage::ValueVisitor<'_>,
     ) -> Option<usize> {
         self.database.load().visit_cached(keys, now, visit)
+    }
+
+    fn warm_cache(&self, keys: &[Key]) -> Result<(), EngineError> {
+        self.database.load().warm_cache(keys)
     }
 
     fn prefetch(

@@ -1,30 +1,25 @@
 //! The read path of a database: single keys, multiple keys, pages, and the headers that are
 //! prefetched for a write batch.
 
-use std::{
-    ops::ControlFlow,
-    time::{Duration, Instant},
-};
-
 use bytes::Bytes;
 use foldhash::HashMap;
 use kvstore_storage::{
-    Budget, EngineError, ReservedRead, ResponseReservation, ValueReservation,
-    limits::SCAN_TIME_MS_MAX, reserve_for_patch,
+    Budget, EngineError, ReservedRead, ResponseReservation, ValueReservation, reserve_for_patch,
 };
 use kvstore_types::{
-    Entry, Header, Key, Page, Projection, RangeQuery, Timestamp, Value, WriteBatch,
-    limits::{INLINE_VALUE_BYTES_MAX, PAGE_ENTRIES_MAX},
+    Entry, Header, Item, Key, Page, Projection, RangeQuery, Timestamp, Value, WriteBatch,
+    limits::INLINE_VALUE_BYTES_MAX,
 };
 
-use super::database::{DatabaseGeneration, decode_tip};
+use super::{
+    database::{DatabaseGeneration, decode_tip},
+    read_view::{ReadView, decode_live_record, decode_record, entry, for_each_record},
+};
 use crate::{
     engine::{PrefetchedHeaders, ReadTier},
-    limits::SCAN_CACHED_RECORDS_MAX,
-    mapped,
     storage_engine::{
-        ReadMode, ScanRange, StorageEngine, Table,
-        layout::{EntryRecord, POSITION_KEY, key_after, value_key},
+        ReadMode, StorageEngine, Table,
+        layout::{EntryRecord, POSITION_KEY},
     },
     write_back::{
         entry_cache::{CachedEntry, EntryCacheLookup, FillTicket},
@@ -33,19 +28,8 @@ use crate::{
     },
 };
 
-/// How many records a scan examines between deadline checks.
-const RECORDS_PER_DEADLINE_CHECK: usize = 256;
-
-/// Larger values bypass the block cache. One such value would evict hundreds of small ones, and the
-/// allocator would keep its memory tied to the thread that read it.
-const CACHED_VALUE_BYTES_MAX: u64 = 256 << 10;
-
 fn read_mode(tier: ReadTier) -> ReadMode {
     if tier == ReadTier::Disk { ReadMode::Cached } else { ReadMode::MemoryOnly }
-}
-
-fn entry(key: &Key, record: &EntryRecord<'_>, value: Option<Bytes>) -> Entry {
-    Entry { key: key.clone(), header: record.header, media_type: record.media_type(), value }
 }
 
 /// Reads a value directly from the storage engine, whether or not it has expired.
@@ -122,14 +106,14 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             EntryCacheLookup::Miss(ticket) => ticket,
         };
         let stored = self.storage.get(Table::Entries, key.as_bytes(), None, read_mode(tier))?;
-        let Some(record) = decode_live_record(key, stored.as_deref(), now)? else {
+        let record = decode_record(key, stored.as_deref())?;
+        let inline = self.fill_cache(&ticket, key, record.as_ref());
+        let Some(record) = record.filter(|record| record.header.is_live(now)) else {
             return Ok(None);
         };
-        match (projection, record.inline) {
+        match (projection, inline) {
             (Projection::Header, _) => Ok(Some(entry(key, &record, None))),
             (Projection::Full, Some(value)) => {
-                let value = Value::from_stored(Bytes::copy_from_slice(value), record.media_type());
-                self.cache.fill(&ticket, key, record.header, &value);
                 Ok(Some(Entry::new(key.clone(), record.header, value)))
             }
             (Projection::Full, None) => {
@@ -137,6 +121,34 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                 self.get_out_of_line(key, now, tier, ticket, budget)
             }
         }
+    }
+
+    /// Caches the result of a lookup unless the value is stored out of line, and returns an inline
+    /// value. Missing and expired keys are cached too, because a write often follows such a read.
+    fn fill_cache(
+        &self,
+        ticket: &FillTicket,
+        key: &Key,
+        record: Option<&EntryRecord<'_>>,
+    ) -> Option<Value> {
+        let Some(record) = record else {
+            self.cache.fill(ticket, key, None);
+            return None;
+        };
+        let value = Value::from_stored(Bytes::copy_from_slice(record.inline?), record.media_type());
+        self.cache.fill(ticket, key, Some((record.header, &value)));
+        Some(value)
+    }
+
+    /// Loads the keys that are not cached yet with one batched lookup.
+    pub(super) fn warm_cache(&self, keys: &[Key]) -> Result<(), EngineError> {
+        let (keys, tickets): (Vec<&Key>, Vec<FillTicket>) =
+            keys.iter().filter_map(|key| Some((key, self.cache.ticket_if_missing(key)?))).unzip();
+        let mut tickets = tickets.iter();
+        for_each_record(&self.storage, &keys, None, ReadMode::Cached, |key, record| {
+            tickets.next().and_then(|ticket| self.fill_cache(ticket, key, record.as_ref()));
+            Ok(())
+        })
     }
 
     /// Reads an entry whose value is stored out of line. The record and the value must come from
@@ -160,7 +172,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         };
         let reservation = ValueReservation::reserve(budget, key, record.header.value_len)?;
         let value = Value::from_stored(view.value(key, &record)?, record.media_type());
-        self.cache.fill(&ticket, key, record.header, &value);
+        self.cache.fill(&ticket, key, Some((record.header, &value)));
         Ok(Some(entry(key, &record, Some(reservation.attach(value.into_parts().bytes)))))
     }
 
@@ -177,13 +189,37 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             return Err(EngineError::WouldBlock);
         }
         let stored = self.storage.get(Table::Entries, key.as_bytes(), None, read_mode(tier))?;
-        stored
-            .map(|bytes| {
-                EntryRecord::decode(&bytes)
-                    .map(|record| record.header)
-                    .map_err(|error| corrupt_record_error(key, &error))
-            })
-            .transpose()
+        Ok(decode_record(key, stored.as_deref())?.map(|record| record.header))
+    }
+
+    /// Like [`Self::stored_header`] for each item, with batched lookups for the uncached keys.
+    fn stored_headers(
+        &self,
+        items: &[Item],
+        tier: ReadTier,
+    ) -> Result<Vec<Option<Header>>, EngineError> {
+        let (mut headers, mut missing) = (Vec::with_capacity(items.len()), Vec::new());
+        for Item { key, .. } in items {
+            let cached = self.cache.peek_header(key);
+            if cached.is_none() {
+                if tier == ReadTier::Cache {
+                    return Err(EngineError::WouldBlock);
+                }
+                missing.push((key, headers.len()));
+            }
+            headers.push(cached.flatten());
+        }
+        // Neighboring keys share blocks, so they should be in the same lookup.
+        missing.sort_unstable();
+        let (keys, indexes): (Vec<&Key>, Vec<usize>) = missing.into_iter().unzip();
+        let mut indexes = indexes.into_iter();
+        for_each_record(&self.storage, &keys, None, read_mode(tier), |_, record| {
+            if let Some(header) = indexes.next().and_then(|index| headers.get_mut(index)) {
+                *header = record.map(|record| record.header);
+            }
+            Ok(())
+        })?;
+        Ok(headers)
     }
 
     /// Returns the value of an existing key, even if it has expired. The caller must account for
@@ -215,11 +251,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         // Read the position first. The headers may or may not reflect later changes, and the
         // committer checks for those.
         let as_of = self.position().revision;
-        let headers = batch
-            .items()
-            .iter()
-            .map(|item| self.stored_header(&item.key, tier))
-            .collect::<Result<_, _>>()?;
+        let headers = self.stored_headers(batch.items(), tier)?;
         let mut values = HashMap::default();
         for (key, patch) in batch.patches() {
             if let Some(value) = self.stored_value_if_present(key, tier, budget)? {
@@ -258,24 +290,27 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
         let (view, dirty, now) = self.view(now, ReadTier::Disk)?;
         let mut reservation = ResponseReservation::new(budget);
-        let mut entries = Vec::with_capacity(keys.len());
-        for key in keys {
-            if let Some(dirty_entry) = dirty.get(key) {
-                let found = overlay::live_entry(key, dirty_entry, Projection::Full, now);
-                found
-                    .iter()
-                    .try_for_each(|entry| reservation.reserve(key, entry.header.value_len))?;
-                entries.push(found);
-                continue;
-            }
-            let stored = view.stored(key)?;
-            entries.push(match decode_live_record(key, stored.as_deref(), now)? {
+        let clean: Vec<&Key> = keys.iter().filter(|key| !dirty.contains_key(*key)).collect();
+        let mut stored = Vec::with_capacity(clean.len());
+        for_each_record(view.storage, &clean, Some(&view.snapshot), view.mode, |key, record| {
+            stored.push(match record.filter(|record| record.header.is_live(now)) {
                 Some(record) => {
                     reservation.reserve(key, record.header.value_len)?;
                     Some(entry(key, &record, Some(view.value(key, &record)?)))
                 }
                 None => None,
             });
+            Ok(())
+        })?;
+        let (mut entries, mut stored) = (Vec::with_capacity(keys.len()), stored.into_iter());
+        for key in keys {
+            let Some(dirty_entry) = dirty.get(key) else {
+                entries.extend(stored.next());
+                continue;
+            };
+            let found = overlay::live_entry(key, dirty_entry, Projection::Full, now);
+            found.iter().try_for_each(|entry| reservation.reserve(key, entry.header.value_len))?;
+            entries.push(found);
         }
         Ok(reservation.attach(entries))
     }
@@ -324,171 +359,4 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         overlay::merge_into_page(&mut page.value, &dirty, scan, now);
         Ok(page)
     }
-}
-
-/// Why a scan stopped before the end of its range.
-enum ScanStop {
-    PageFull,
-    /// The scan continues without the block cache, so that an export does not evict frequently read
-    /// data.
-    CacheLimit,
-}
-
-/// A storage snapshot and the mode in which to read it.
-struct ReadView<'a, T: StorageEngine> {
-    storage: &'a T,
-    snapshot: T::Snapshot<'a>,
-    mode: ReadMode,
-}
-
-impl<'a, T: StorageEngine> ReadView<'a, T> {
-    fn stored(&self, key: &Key) -> Result<Option<T::Value<'a>>, EngineError> {
-        self.storage.get(Table::Entries, key.as_bytes(), Some(&self.snapshot), self.mode)
-    }
-
-    /// Returns the value of a record, whether it is stored inline or out of line.
-    fn value(
-        &self,
-        key: &Key,
-        EntryRecord { header, inline, .. }: &EntryRecord<'_>,
-    ) -> Result<Bytes, EngineError> {
-        if let Some(value) = inline {
-            return Ok(Bytes::copy_from_slice(value));
-        }
-        let mode = if self.mode == ReadMode::Cached && header.value_len > CACHED_VALUE_BYTES_MAX {
-            ReadMode::Uncached
-        } else {
-            self.mode
-        };
-        let stored = self
-            .storage
-            .get(Table::Values, &value_key(key, header.revision), Some(&self.snapshot), mode)?
-            .ok_or_else(|| {
-                EngineError::Corrupt(format!(
-                    "the value of key {key} at revision {} is missing",
-                    header.revision
-                ))
-            })?;
-        if stored.len() as u64 != header.value_len {
-            return Err(EngineError::Corrupt(format!(
-                "the value of key {key} has {} bytes instead of {}",
-                stored.len(),
-                header.value_len
-            )));
-        }
-        Ok(mapped::copy(&stored))
-    }
-
-    /// Reads a page from the storage snapshot, without the changes that have not been written back.
-    fn page(
-        &self,
-        scan: &RangeQuery,
-        now: Timestamp,
-        budget: &Budget,
-    ) -> Result<ReservedRead<Page>, EngineError> {
-        let (mut page, mut reservation) = (Page::default(), ResponseReservation::new(budget));
-        let limit = scan.limit.clamp(1, PAGE_ENTRIES_MAX);
-        let deadline = Instant::now() + Duration::from_millis(SCAN_TIME_MS_MAX);
-        let (mut examined, mut last) = (0, Vec::new());
-        let (mut span, mut mode) =
-            (remaining_span(scan, scan.after.as_ref().map(Key::as_bytes)), self.mode);
-        loop {
-            let stop = self.storage.scan(
-                Table::Entries,
-                span,
-                Some(&self.snapshot),
-                mode,
-                |stored_key, stored| {
-                    let scan_limit_reached = examined >= scan.records_max()
-                        || (examined % RECORDS_PER_DEADLINE_CHECK
-                            == RECORDS_PER_DEADLINE_CHECK - 1
-                            && Instant::now() >= deadline);
-                    if page.entries.len() >= limit || scan_limit_reached {
-                        return Ok(ControlFlow::Break(ScanStop::PageFull));
-                    }
-                    examined += 1;
-                    // Records of keys that the filter excludes are not decoded.
-                    if scan.filter.is_none()
-                        || std::str::from_utf8(stored_key).is_ok_and(|key| scan.selects(key))
-                    {
-                        let key = decode_stored_key(stored_key)?;
-                        if let Some(record) = decode_live_record(&key, Some(stored), now)? {
-                            let includes_values = scan.projection == Projection::Full;
-                            if !reservation.reserve_for_page(
-                                &key,
-                                if includes_values { record.header.value_len } else { 0 },
-                            )? {
-                                return Ok(ControlFlow::Break(ScanStop::PageFull));
-                            }
-                            let value = if includes_values {
-                                Some(self.value(&key, &record)?)
-                            } else {
-                                None
-                            };
-                            page.entries.push(entry(&key, &record, value));
-                        }
-                    }
-                    last.clear();
-                    last.extend_from_slice(stored_key);
-                    Ok(if examined == SCAN_CACHED_RECORDS_MAX {
-                        ControlFlow::Break(ScanStop::CacheLimit)
-                    } else {
-                        ControlFlow::Continue(())
-                    })
-                },
-            )?;
-            match stop {
-                Some(ScanStop::CacheLimit) if mode == ReadMode::MemoryOnly => {
-                    return Err(EngineError::WouldBlock);
-                }
-                Some(ScanStop::CacheLimit) => {
-                    (span, mode) = (remaining_span(scan, Some(&last)), ReadMode::Uncached)
-                }
-                Some(ScanStop::PageFull) => {
-                    page.next = resume_key(&last)?;
-                    return Ok(reservation.attach(page));
-                }
-                None => return Ok(reservation.attach(page)),
-            }
-        }
-    }
-}
-
-/// Returns the part of a query's range that remains after the key `after`.
-fn remaining_span(scan: &RangeQuery, after: Option<&[u8]>) -> ScanRange {
-    let (mut lower, mut upper) = (scan.range.lower().to_vec(), scan.range.upper());
-    match (after, scan.reverse) {
-        (Some(after), false) => lower = lower.max(key_after(after)),
-        (Some(after), true) => {
-            upper = Some(upper.map_or_else(|| after.to_vec(), |upper| upper.min(after.to_vec())))
-        }
-        (None, _) => {}
-    }
-    ScanRange { lower, upper, reverse: scan.reverse }
-}
-
-fn decode_stored_key(bytes: &[u8]) -> Result<Key, EngineError> {
-    Key::from_stored(bytes).map_err(|error| EngineError::Corrupt(format!("a stored key: {error}")))
-}
-
-/// Returns the key after which the next page starts, or `None` if no key was examined.
-fn resume_key(last: &[u8]) -> Result<Option<Key>, EngineError> {
-    (!last.is_empty()).then(|| decode_stored_key(last)).transpose()
-}
-
-/// Decodes a key's record. Returns `None` if the record is missing or has expired.
-fn decode_live_record<'a>(
-    key: &Key,
-    stored: Option<&'a [u8]>,
-    now: Timestamp,
-) -> Result<Option<EntryRecord<'a>>, EngineError> {
-    let record = stored
-        .map(EntryRecord::decode)
-        .transpose()
-        .map_err(|error| corrupt_record_error(key, &error))?;
-    Ok(record.filter(|record| record.header.is_live(now)))
-}
-
-fn corrupt_record_error(key: &Key, error: &kvstore_types::DecodeError) -> EngineError {
-    EngineError::Corrupt(format!("the record of key {key}: {error}"))
 }

@@ -139,6 +139,26 @@ impl StorageEngine for RocksStorage {
             .map_err(|error| self.read_error(error))
     }
 
+    fn get_many(
+        &self,
+        table: Table,
+        keys: &[&[u8]],
+        snapshot: Option<&Self::Snapshot<'_>>,
+        mode: ReadMode,
+    ) -> Result<Vec<Option<DBPinnableSlice<'_>>>, EngineError> {
+        if keys.len() == 1 || mode == ReadMode::MemoryOnly {
+            // MultiGet costs more for one key, and it would not stop at the first key that needs
+            // the disk.
+            return keys.iter().map(|key| self.get(table, key, snapshot, mode)).collect();
+        }
+        let family = column_family(&self.db, select_for_table(table, COLUMN_FAMILIES))?;
+        self.db
+            .batched_multi_get_cf_opt(family, keys, false, &read_options(snapshot, mode))
+            .into_iter()
+            .map(|result| result.map_err(|error| self.read_error(error)))
+            .collect()
+    }
+
     fn scan<B>(
         &self,
         table: Table,

@@ -97,6 +97,18 @@ pub trait StorageEngine: Sized + Send + Sync + 'static {
         mode: ReadMode,
     ) -> Result<Option<Self::Value<'_>>, EngineError>;
 
+    /// Like [`Self::get`] for several keys, which may be in any order and may repeat. An engine
+    /// overrides this if it can share work between the lookups.
+    fn get_many(
+        &self,
+        table: Table,
+        keys: &[&[u8]],
+        snapshot: Option<&Self::Snapshot<'_>>,
+        mode: ReadMode,
+    ) -> Result<Vec<Option<Self::Value<'_>>>, EngineError> {
+        keys.iter().map(|key| self.get(table, key, snapshot, mode)).collect()
+    }
+
     /// Calls `visit` for each key and value in `span` until it returns `Break`, and returns the
     /// break value.
     fn scan<B>(

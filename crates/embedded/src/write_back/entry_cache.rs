@@ -26,7 +26,7 @@ use foldhash::fast::RandomState;
 use kvstore_storage::EngineError;
 use kvstore_types::{Header, Key, Value};
 use parking_lot::{Mutex, MutexGuard};
-use quick_cache::{Lifecycle, Weighter, sync::Cache};
+use quick_cache::{Lifecycle, OptionsBuilder, Weighter, sync::Cache};
 
 use crate::{engine::ReadTier, mapped};
 
@@ -34,6 +34,9 @@ use crate::{engine::ReadTier, mapped};
 const VALUE_BYTES_MAX: usize = 64 << 10;
 /// The approximate memory overhead of an entry, excluding its key and value.
 const ENTRY_OVERHEAD_BYTES: u64 = 200;
+/// The share of the cache for entries that were used more than once. The rest must be large enough
+/// for the pinned entries, or every eviction would have to skip over all of them.
+const HOT_FRACTION: f64 = 0.75;
 const STRIPES: usize = 1_024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,8 +55,9 @@ pub(crate) struct CachedKeyState {
 }
 
 impl CachedKeyState {
-    /// The state of a key that is written to the storage engine without passing through the cache.
-    pub(crate) fn uncached(entry: Option<(Header, Value)>) -> Self {
+    /// The state of a key that needs no write-back from the cache, because it was read from the
+    /// storage engine or is written to it directly.
+    pub(crate) fn stored(entry: Option<(Header, Value)>) -> Self {
         Self { record: 0, entry: entry.map(|(header, value)| CachedEntry { header, value }) }
     }
 
@@ -115,12 +119,17 @@ impl EntryCache {
     pub(crate) fn new(capacity_bytes: u64, written: Arc<AtomicU64>) -> Self {
         // This estimate only determines the initial size of the hash tables.
         let items = usize::try_from(capacity_bytes / 1_024).unwrap_or(1);
+        let options = OptionsBuilder::new()
+            .estimated_items_capacity(items)
+            .weight_capacity(capacity_bytes)
+            .hot_allocation(HOT_FRACTION)
+            .build()
+            .expect("both capacities are set");
         Self {
             visible: AtomicU64::new(written.load(Ordering::Acquire)),
             started: AtomicU64::new(written.load(Ordering::Acquire)),
-            entries: Cache::with(
-                items,
-                capacity_bytes,
+            entries: Cache::with_options(
+                options,
                 ByteWeighter,
                 RandomState::default(),
                 PinPolicy(written),
@@ -190,16 +199,20 @@ impl EntryCache {
         self.entries.peek(key).map(|state| state.entry.as_ref().map(|cached| cached.header))
     }
 
-    /// Caches a value read from the storage engine, unless the key may have been written since the
-    /// ticket was issued.
-    pub(crate) fn fill(&self, ticket: &FillTicket, key: &Key, header: Header, value: &Value) {
-        if value.len() <= VALUE_BYTES_MAX {
-            let state = CachedKeyState {
-                record: 0,
-                entry: Some(CachedEntry { header, value: value.clone() }),
-            };
+    /// Caches an entry read from the storage engine, or the fact that the key does not exist,
+    /// unless the key may have been written since the ticket was issued.
+    pub(crate) fn fill(&self, ticket: &FillTicket, key: &Key, entry: Option<(Header, &Value)>) {
+        if entry.is_none_or(|(_, value)| value.len() <= VALUE_BYTES_MAX) {
+            let state =
+                CachedKeyState::stored(entry.map(|(header, value)| (header, value.clone())));
             self.gate.fill(ticket, || self.entries.insert(key.clone(), Arc::new(state)));
         }
+    }
+
+    /// Returns a ticket for filling the cache if the key is not cached.
+    pub(crate) fn ticket_if_missing(&self, key: &Key) -> Option<FillTicket> {
+        let ticket = self.gate.ticket(self.stripe(key));
+        (!self.entries.contains_key(key)).then_some(ticket)
     }
 
     /// Starts adding the changes of a record. They become visible together when the returned guard

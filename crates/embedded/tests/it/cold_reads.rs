@@ -1,11 +1,11 @@
-//! Measures how many bytes an uncached read loads from disk.
+//! Tests reads that miss the entry cache, and measures how many bytes they load from disk.
 
-use std::{path::Path, sync::Arc};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use kvstore_conformance::{START, data_dirs::config};
 use kvstore_embedded::{EmbeddedConfig, Engine, ReadTier, open_embedded, open_engine};
-use kvstore_storage::{ManualClock, MemoryPlan};
-use kvstore_types::{Item, Key, Mutation, Projection, WriteBatch};
+use kvstore_storage::{ManualClock, MemoryPlan, Store};
+use kvstore_types::{Consistency, Item, Key, Mutation, Projection, Ttl, WriteBatch};
 use tempfile::TempDir;
 
 const ENTRIES: u32 = 60_000;
@@ -72,7 +72,7 @@ async fn cold_read_does_not_load_the_entire_sst_index() {
         Ok(stat(&*engine, "engine_running_compactions") == 0
             && stat(&*engine, "engine_pending_compaction_bytes") == 0)
     };
-    kvstore_testkit::wait_until("compaction is idle", std::time::Duration::from_secs(30), is_idle)
+    kvstore_testkit::wait_until("compaction is idle", Duration::from_secs(30), is_idle)
         .expect("in time");
 
     let before = stat(&*engine, "engine_last_level_read_bytes_total");
@@ -96,4 +96,80 @@ async fn cold_read_does_not_load_the_entire_sst_index() {
         bytes_per_read <= BYTES_PER_READ_MAX,
         "{bytes_per_read} bytes are read for an entry of {VALUE_BYTES}"
     );
+}
+
+/// Reads the keys through `read_each`, and returns the length of each value.
+async fn lengths(store: &dyn Store, keys: &[Key]) -> Vec<Option<usize>> {
+    let (names, mut found) = (keys.iter().map(Key::as_str).collect::<Vec<_>>(), Vec::new());
+    while found.len() < names.len() {
+        let (_, rest) = names.split_at(found.len());
+        let mut visit = |value: Option<&bytes::Bytes>| {
+            found.push(value.map(|value| value.len()));
+            true
+        };
+        store.read_each(rest, Consistency::Linearizable, &mut visit).await.expect("read");
+    }
+    found
+}
+
+/// Of every four keys, one is missing, one has expired, one has a value that is stored out of line,
+/// and one has a small value. Each step starts with empty caches.
+#[tokio::test(flavor = "multi_thread")]
+async fn batched_lookups_find_every_kind_of_entry() {
+    let (dir, clock) = (TempDir::new().expect("a directory"), Arc::new(ManualClock::at(START)));
+    let open = || open_embedded(&config(dir.path(), None), clock.clone()).expect("the store");
+    let numbers = || (0..100).map(|number| number * 37 % 100);
+    let length = |number: u32| {
+        [None, None, Some(5_000), Some(10)][number as usize % 4]
+            .map(|bytes| bytes + number as usize)
+    };
+    let put = |number, bytes, ttl| Item {
+        key: key(number),
+        mutation: Mutation::Put { value: vec![0; bytes].into(), ttl },
+        condition: None,
+    };
+    let batch = |items| Arc::new(WriteBatch::new(items, None).expect("a batch"));
+    let store = open();
+    let items = numbers().filter(|number| number % 4 > 0).map(|number| match length(number) {
+        Some(bytes) => put(number, bytes, None),
+        None => put(number, 1, Some(Ttl::from_millis(1_000).expect("a TTL"))),
+    });
+    store.write(batch(items.collect())).await.expect("applied");
+    clock.advance(Duration::from_secs(2));
+    store.shutdown().await.expect("flushed");
+    drop(store);
+
+    let keys: Vec<Key> = numbers().flat_map(|number| [key(number), key(number)]).collect();
+    let expected: Vec<_> = numbers().flat_map(|number| [length(number); 2]).collect();
+    for step in 0..2 {
+        let store = open();
+        if step == 0 {
+            let entries =
+                store.read_many(&keys, Consistency::Linearizable).await.expect("read").value;
+            let found: Vec<_> =
+                entries.into_iter().map(|entry| Some(entry?.value?.len())).collect();
+            assert_eq!(found, expected);
+        } else {
+            assert_eq!(lengths(&*store, &keys).await, expected);
+            // The missing and the expired keys are now cached, and writes must replace them.
+            store.write(batch(vec![put(0, 3, None), put(1, 4, None)])).await.expect("applied");
+            assert_eq!(lengths(&*store, &[key(0), key(1), key(4)]).await, [Some(3), Some(4), None]);
+        }
+        store.shutdown().await.expect("flushed");
+    }
+
+    let store = open();
+    store
+        .write(batch(numbers().map(|number| put(number, 1, None)).collect()))
+        .await
+        .expect("applied");
+    for number in numbers() {
+        let entry = store.read(&key(number), Projection::Header, Consistency::Linearizable).await;
+        let existed = number < 2 || length(number).is_some();
+        assert_eq!(
+            entry.expect("read").expect("an entry").header.version,
+            1 + u64::from(existed),
+            "key {number}"
+        );
+    }
 }

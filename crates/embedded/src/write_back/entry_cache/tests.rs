@@ -236,7 +236,7 @@ fn dirty_entries_stay_pinned_beyond_capacity() {
         let Ok(EntryCacheLookup::Miss(ticket)) = cache.find(&key, ReadTier::Disk) else {
             panic!("the key should not be cached")
         };
-        cache.fill(&ticket, &key, header(0), &value);
+        cache.fill(&ticket, &key, Some((header(0), &value)));
     }
     let cached = unwritten
         .iter()
