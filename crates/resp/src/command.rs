@@ -1,9 +1,10 @@
 //! The types that describe a command and the context in which it runs. The commands themselves are
 //! implemented in `commands/`.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use kvstore_service::{ReadRequirement, TransactionView};
 use kvstore_types::Key;
 
@@ -94,7 +95,7 @@ impl CommandSpec {
         matches!(self.kind, CommandKind::Write | CommandKind::Transfer | CommandKind::Flush)
     }
 
-    /// Returns whether the transaction must run on a blocking thread. That is the case if this
+    /// Returns whether the transaction may need a blocking thread. That is the case if this
     /// command, or a later one in the same transaction, may use keys that are not known in advance.
     pub(crate) fn may_block(&self) -> bool {
         matches!(

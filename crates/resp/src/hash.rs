@@ -19,6 +19,8 @@ use crate::{
     escape,
 };
 
+type FieldMap = IndexMap<Bytes, Bytes, foldhash::fast::RandomState>;
+
 /// The memory that the index needs for one field.
 const FIELD_BYTES: usize = 96;
 /// The parser reserves more memory each time it has read this many fields.
@@ -37,7 +39,7 @@ pub(crate) struct RedisHash {
     /// Maps field names to JSON-encoded values. Most of them are slices of the stored document. A
     /// deleted field keeps its position with an empty value, because removing it would shift all
     /// later fields.
-    fields: IndexMap<Bytes, Bytes>,
+    fields: FieldMap,
     deleted: usize,
     /// The total size of the names and values that were set since the hash was parsed.
     added_bytes: usize,
@@ -186,14 +188,14 @@ struct HashParser<'a> {
 }
 
 impl<'de> Visitor<'de> for HashParser<'_> {
-    type Value = IndexMap<Bytes, Bytes>;
+    type Value = FieldMap;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("a JSON object")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let mut fields = IndexMap::new();
+        let mut fields = FieldMap::default();
         while let Some((name, value)) = map.next_entry::<&RawValue, &RawValue>()? {
             let name = match unquote(name.get().as_bytes())
                 .ok_or_else(|| de::Error::custom("invalid field name"))?

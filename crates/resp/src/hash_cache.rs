@@ -5,8 +5,7 @@
 //! value in the view may be older than the cached one. The caller must write the changes back to
 //! the view before any other command uses the value and before the commit.
 
-use std::collections::HashMap;
-
+use foldhash::HashMap;
 use kvstore_service::{
     Budget, Permission, RejectionReason, Reservation, TransactionValue, TransactionView,
 };

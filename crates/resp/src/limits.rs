@@ -74,6 +74,9 @@ pub(crate) const SCRIPTS_BYTES_MAX: usize = 16 << 20;
 /// The heap sizes with which a script is attempted, in order, until it fits. All but the first are
 /// reserved from the memory budget.
 pub(crate) const SCRIPT_HEAPS_BYTES: [usize; 3] = [2 << 20, 16 << 20, 64 << 20];
+/// If a script cannot finish on an async worker, this many of its next runs go directly to a
+/// blocking thread.
+pub(crate) const SCRIPT_RUNS_ON_THREAD: u8 = 32;
 /// The maximum nesting depth of a table that a script returns, encodes or decodes. This is the
 /// default of `cjson` in Redis.
 pub(crate) const TABLE_DEPTH_MAX: usize = 1_000;

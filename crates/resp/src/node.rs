@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU8, AtomicU64},
+    },
     time::Instant,
 };
 
@@ -25,6 +28,9 @@ pub(crate) struct CompiledScript {
     pub(crate) bytecode: Bytes,
     /// Whether the script's shebang line has the `no-writes` flag.
     pub(crate) is_read_only: bool,
+    /// How many more runs go directly to a blocking thread, because a recent run could not finish
+    /// on an async worker.
+    pub(crate) runs_on_thread: Arc<AtomicU8>,
 }
 
 /// The counters reported by `INFO stats`. They count from the node's startup.

@@ -105,7 +105,8 @@ impl RespConnection<'_> {
                 self.get_all(&session, group).await?
             }
             (CommandKind::Write, false)
-                if let Some(result) = Box::pin(self.put_all(&session, group)).await =>
+                if matches!(spec.name, "set" | "setex" | "psetex" | "mset")
+                    && let Some(result) = Box::pin(self.put_all(&session, group)).await =>
             {
                 drop(session);
                 for request in group {

@@ -34,6 +34,9 @@ pub(crate) const TRANSACTION_WAIT_MS_MAX: u64 = 10_000;
 /// The maximum number of declared keys in a group of transactions that commit together. A single
 /// transaction may exceed it.
 pub(crate) const GROUP_KEYS_MAX: usize = 2_000;
+/// The maximum size, in steps or keys, of a group of transactions that share no keys. Such a group
+/// is small enough to run on an async worker if its values are small.
+pub(crate) const COMBINED_STEPS_MAX: usize = 128;
 /// The maximum number of concurrent reads for a group of transactions.
 pub(crate) const TRANSACTION_READS_MAX: usize = 64;
 /// The number of threads for transactions that may block. Listings and heavy writes (see
@@ -44,6 +47,9 @@ pub(crate) const HEAVY_READ_THREADS_MIN: usize = 4;
 /// The time limit for a group of several transactions. Once it has passed, the group postpones
 /// those of its remaining transactions that may block.
 pub(crate) const GROUP_TIME_MS_MAX: u64 = 100;
+/// The time limit for a transaction that may block while it runs on an async worker. Its group
+/// starts no more such transactions once it has run for twice this long.
+pub(crate) const INLINE_TIME_MS_MAX: u64 = 1;
 /// The maximum number of value bytes that commands may parse on an async worker thread.
 pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
 /// A group of transactions runs on an async worker thread only if it processes at most this many

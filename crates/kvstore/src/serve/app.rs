@@ -57,6 +57,8 @@ pub(crate) fn serve(settings: ServerSettings, unknown: &[String]) -> anyhow::Res
     let metrics = telemetry::start_metrics()?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("kvstore")
+        // A script can use almost 2 MiB of stack, which is the default size.
+        .thread_stack_size(4 << 20)
         .enable_all()
         .build()
         .context("failed to start the server threads")?;

@@ -1,5 +1,7 @@
 //! `EVAL` and related commands, and the node's script cache.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 use kvstore_service::Permission;
 
@@ -7,6 +9,7 @@ use super::subcommands::other_subcommand;
 use crate::{
     command::{CommandContext, CommandResult, keyword, parse_integer, split},
     error::CommandError,
+    limits::SCRIPT_RUNS_ON_THREAD,
     lua::{self, ScriptAccess},
     node::CompiledScript,
     reply::Reply,
@@ -37,20 +40,21 @@ fn check_flush_permission(context: &CommandContext<'_>) -> Result<(), CommandErr
 
 /// Compiles a script unless it is cached. Returns its SHA-1 digest and the compiled script.
 fn load(
-    context: &CommandContext<'_>,
+    context: &mut CommandContext<'_>,
     source: &[u8],
 ) -> Result<(String, CompiledScript), CommandError> {
     let sha = lua::sha1_hex(source);
     if let Some(script) = context.node.scripts.lock().get(&sha) {
         return Ok((sha, script));
     }
+    context.view.require_thread()?;
     let script = lua::compile(source)?;
     context.node.scripts.lock().insert(sha.clone(), script.clone(), script.bytecode.len());
     Ok((sha, script))
 }
 
 fn find(
-    context: &CommandContext<'_>,
+    context: &mut CommandContext<'_>,
     sha: &[u8],
 ) -> Result<(String, CompiledScript), CommandError> {
     let sha = String::from_utf8_lossy(sha.get(..41).unwrap_or(sha)).to_ascii_lowercase();
@@ -59,7 +63,7 @@ fn find(
 }
 
 type ScriptLookup =
-    fn(&CommandContext<'_>, &[u8]) -> Result<(String, CompiledScript), CommandError>;
+    fn(&mut CommandContext<'_>, &[u8]) -> Result<(String, CompiledScript), CommandError>;
 
 fn run(
     context: &mut CommandContext<'_>,
@@ -76,11 +80,19 @@ fn run(
         .ok_or(CommandError::text("ERR Number of keys can't be greater than number of args"))?;
     let (sha, script) = lookup(context, script)?;
     let access = if script.is_read_only { ScriptAccess::Read } else { access };
-    lua::run(
-        context,
-        &lua::ScriptInvocation { sha: &sha, bytecode: &script.bytecode, keys, values },
-        access,
-    )
+    let (is_on_thread, runs_on_thread) = (context.view.is_on_thread(), &script.runs_on_thread);
+    if !is_on_thread
+        && runs_on_thread.fetch_update(Relaxed, Relaxed, |runs| runs.checked_sub(1)).is_ok()
+    {
+        context.view.require_thread()?;
+    }
+    let invocation = lua::ScriptInvocation { sha: &sha, bytecode: &script.bytecode, keys, values };
+    let result = lua::run(context, &invocation, access);
+    if !is_on_thread && result.as_ref().is_err_and(|error| !matches!(error, CommandError::Text(_)))
+    {
+        runs_on_thread.store(SCRIPT_RUNS_ON_THREAD, Relaxed);
+    }
+    result
 }
 
 pub(super) fn eval(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -115,6 +127,8 @@ pub(super) fn script(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
             if modes.len() < 2
                 && modes.iter().all(|mode| matches!(keyword(mode).as_str(), "sync" | "async")) =>
         {
+            // This cannot be rolled back, so the transaction must not move to a thread afterward.
+            context.view.require_thread()?;
             context.node.scripts.lock().clear();
             Ok(Reply::OK)
         }

@@ -67,8 +67,13 @@ impl Interpreter {
             LuaOptions::new(),
         )?;
         lua.set_memory_limit(usize::MAX)?;
-        let quota = Rc::new(Cell::new(ScriptQuota { deadline: Instant::now(), heap_bytes: 0 }));
-        let [for_encode, for_decode, for_interrupt] = [(); 3].map(|()| Rc::clone(&quota));
+        let quota = Rc::new(Cell::new(ScriptQuota {
+            deadline: Instant::now(),
+            heap_bytes: 0,
+            is_on_thread: true,
+        }));
+        let [for_encode, for_decode, for_interrupt, for_match] =
+            [(); 4].map(|()| Rc::clone(&quota));
         let natives = (
             lua.create_function(|lua, text: LuaString| ScriptQuota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes()))))?,
             lua.create_function(|_, text: LuaString| {
@@ -87,7 +92,13 @@ impl Interpreter {
         let [interruptible, library] = LIBRARY
             .each_ref()
             .map(|chunk| lua.load(&**chunk).set_mode(ChunkMode::Binary).set_name("=redis"));
-        interruptible.exec()?;
+        let require_thread = lua.create_function(move |lua, ()| {
+            let needs_thread = || mlua::Error::runtime("the script needs a blocking thread");
+            ScriptQuota::suspend(lua, || {
+                for_match.get().is_on_thread.then_some(()).ok_or_else(needs_thread)
+            })
+        })?;
+        interruptible.call::<()>(require_thread)?;
         let (environment, runner) = library.call(natives)?;
         lua.set_interrupt(move |_| for_interrupt.get().check_time().map(|()| VmState::Continue));
         Ok(Self { environment, runner, quota, lua })
@@ -186,6 +197,7 @@ mod tests {
         let quota = ScriptQuota {
             deadline: Instant::now() + Duration::from_secs(600),
             heap_bytes: interpreter.lua.used_memory() + spare_bytes,
+            is_on_thread: true,
         };
         let call = &mut |arguments: &[Bytes]| {
             Ok(Reply::Array(arguments.iter().cloned().map(Reply::Bulk).collect()))

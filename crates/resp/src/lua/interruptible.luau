@@ -1,9 +1,13 @@
 -- Luau checks the deadline only when Lua code calls, returns or loops, and between the steps of a pattern match. Some of its library
 -- functions can run for hours without reaching such a check. This chunk replaces them.
+local require_thread = ...
+
 local find, sort, foreach, foreachi = string.find, table.sort, table.foreach, table.foreachi
 
 -- The most byte comparisons that one step of a pattern match may need.
 local MATCH_STEP_MAX = 2 ^ 31
+-- The same limit for a script that runs on an async worker.
+local SHORT_MATCH_STEP_MAX = 2 ^ 20
 -- A call with more arguments than this is slow enough to need checks.
 local FEW_ARGUMENTS = 8
 
@@ -12,7 +16,11 @@ string.split, table.move = nil, nil
 
 -- One step such as "[abc]*" can compare every byte of the text with every byte of the set.
 local function check_pattern(text, pattern)
-    if type(text) == "string" and type(pattern) == "string" and #text * #pattern > MATCH_STEP_MAX and find(pattern, "[", 1, true) then
+    if type(text) ~= "string" or type(pattern) ~= "string" or #text * #pattern <= SHORT_MATCH_STEP_MAX then
+        return
+    end
+    require_thread()
+    if #text * #pattern > MATCH_STEP_MAX and find(pattern, "[", 1, true) then
         error("the pattern is too long for a string of this size", 3)
     end
 end

@@ -8,7 +8,7 @@ mod json_decode;
 mod json_encode;
 mod quota;
 
-use std::cell::RefCell;
+use std::{cell::RefCell, sync::Arc};
 
 use bytes::Bytes;
 use mlua::chunk::Compiler;
@@ -58,7 +58,11 @@ pub(crate) fn compile(source: &[u8]) -> Result<CompiledScript, CommandError> {
             .ok()
     });
     match compiled.ok_or(CommandError::Limit("cannot start a thread to compile the script"))? {
-        Ok(bytecode) => Ok(CompiledScript { bytecode: bytecode.into(), is_read_only }),
+        Ok(bytecode) => Ok(CompiledScript {
+            bytecode: bytecode.into(),
+            is_read_only,
+            runs_on_thread: Arc::default(),
+        }),
         Err(message) => {
             Err(format!("ERR Error compiling script (new function): user_script:{message}").into())
         }
@@ -105,8 +109,9 @@ thread_local! {
     static INTERPRETER: RefCell<Option<Interpreter>> = const { RefCell::new(None) };
 }
 
-/// Runs a script. Call this on a thread that may block. Most scripts need little memory, so a
-/// script starts with a small heap and is retried with a larger one if it runs out.
+/// Runs a script. Most scripts need little memory, so a script starts with a small heap and is
+/// retried with a larger one if it runs out. Only the small heap is used on an async worker, which
+/// bounds the time between two checks of the deadline.
 pub(crate) fn run(
     context: &mut CommandContext<'_>,
     invocation: &ScriptInvocation<'_>,
@@ -117,13 +122,20 @@ pub(crate) fn run(
     for (attempt, heap_bytes) in SCRIPT_HEAPS_BYTES.into_iter().enumerate() {
         // A heap as large as the budget could never be reserved.
         let heap_bytes = if heap_bytes < budget_bytes { heap_bytes } else { budget_bytes / 2 };
+        if attempt > 0 {
+            context.view.require_thread()?;
+        }
         let _reservation = (attempt > 0).then(|| context.view.reserve(heap_bytes)).transpose()?;
         let interpreter = INTERPRETER
             .take()
             .map_or_else(Interpreter::new, Ok)
             .map_err(|error| format!("ERR {error}"))?;
         let (quota, charged) = (
-            ScriptQuota { deadline: context.deadline.at, heap_bytes },
+            ScriptQuota {
+                deadline: context.deadline.at,
+                heap_bytes,
+                is_on_thread: context.view.is_on_thread(),
+            },
             context.state.meter.bytes(),
         );
         let result = context.atomically(|context| {
@@ -150,6 +162,7 @@ pub(crate) fn run(
             context.settings_mut().database = database;
         }
         match result {
+            // On an async worker, this also occurs before a slow pattern match.
             Err(ScriptInterruption::OutOfMemory) => {}
             Err(ScriptInterruption::Failed(failure)) => return Err(failure),
             Ok(reply) => {

@@ -15,6 +15,8 @@ pub(super) const ELEMENT_BYTES: usize = 16;
 pub(super) struct ScriptQuota {
     pub(super) deadline: Instant,
     pub(super) heap_bytes: usize,
+    /// Whether the script runs on a blocking thread instead of an async worker.
+    pub(super) is_on_thread: bool,
 }
 
 impl ScriptQuota {

@@ -1,53 +1,40 @@
 //! Runs a group of transactions while it holds their key locks.
 //!
 //! The group reads all declared keys once, runs each transaction in order on a shared view, and
-//! commits one batch. After a conflict, it repeats all of these steps.
+//! commits one batch. After a conflict, it repeats all of these steps. If the transactions are only
+//! in one group because they arrived together, a conflict or an error splits the group instead.
 
-use std::{
-    collections::{HashMap, HashSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, task::Poll, time::Duration};
 
-use futures_util::{StreamExt, TryStreamExt, stream};
-use kvstore_storage::{RejectionReason, ReservedRead};
+use foldhash::{HashSet, HashSetExt};
+use futures_util::{future::try_join_all, poll};
+use kvstore_storage::{RejectionReason, ReservedRead, Store, StoreError};
 use kvstore_types::{Consistency, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX};
 use tokio::{runtime::Handle, time::Instant};
 
 use super::{
     job::{GroupAttempt, ReadRequirement, TransactionJob},
     key_locks::{KeyLocks, LockRequest},
-    threads::ThreadPools,
+    threads::{ThreadPool, ThreadPools},
     view::TransactionView,
 };
 use crate::{
     Caller, Service, ServiceError, limits::TRANSACTION_READS_MAX, service::BatchWriteOutcome,
 };
 
-/// The key locks and thread pools that all transactions on a node share. Cloning it is cheap.
-#[derive(Clone)]
-pub struct TransactionManager {
-    service: Service,
-    pub(super) locks: Arc<KeyLocks<TransactionJob>>,
-    pub(super) threads: Arc<ThreadPools>,
+/// The service, key locks and thread pools that all groups on a node share.
+pub(super) struct GroupResources {
+    pub(super) service: Service,
+    pub(super) locks: KeyLocks<TransactionJob>,
+    pub(super) threads: ThreadPools,
 }
 
-impl TransactionManager {
-    /// Creates the transaction manager for a service. A node must have only one, or its
-    /// transactions would conflict instead of waiting for each other.
-    #[must_use]
-    pub fn new(service: Service) -> Self {
-        Self { service, locks: Arc::default(), threads: Arc::default() }
-    }
-
+impl GroupResources {
     /// Runs groups that hold their locks. Each group is a separate task, so a client that
     /// disconnects does not stop the other jobs.
-    pub(super) fn start(&self, groups: impl IntoIterator<Item = Vec<TransactionJob>>) {
+    pub(super) fn start(self: &Arc<Self>, groups: impl IntoIterator<Item = Vec<TransactionJob>>) {
         for jobs in groups {
-            let group = TransactionGroup {
-                transactions: self.clone(),
-                keys: jobs.iter().flat_map(TransactionJob::keys).cloned().collect(),
-            };
+            let group = TransactionGroup::new(self, &jobs, false);
             if let Ok(runtime) = Handle::try_current() {
                 runtime.spawn(group.run(jobs));
             }
@@ -57,26 +44,46 @@ impl TransactionManager {
 
 /// A running group and the locks that it holds. Dropping it, even during a panic, releases the
 /// locks and starts the waiting groups.
-struct TransactionGroup {
-    transactions: TransactionManager,
+pub(super) struct TransactionGroup {
+    resources: Arc<GroupResources>,
+    /// Whether the jobs share no keys, and are only in one group because they arrived together.
+    is_combined: bool,
     keys: Vec<Key>,
 }
 
 impl Drop for TransactionGroup {
     fn drop(&mut self) {
-        self.transactions.start(self.transactions.locks.unlock(&self.keys));
+        self.resources.start(self.resources.locks.unlock(&self.keys));
     }
 }
 
 impl TransactionGroup {
-    async fn run(mut self, mut jobs: Vec<TransactionJob>) {
+    pub(super) fn new(
+        resources: &Arc<GroupResources>,
+        jobs: &[TransactionJob],
+        is_combined: bool,
+    ) -> Self {
+        let keys = jobs.iter().flat_map(TransactionJob::keys).cloned().collect();
+        Self { resources: Arc::clone(resources), is_combined, keys }
+    }
+
+    pub(super) async fn run(mut self, mut jobs: Vec<TransactionJob>) {
         let has_multiple_jobs = jobs.len() > 1;
         let result = self.commit(&mut jobs).await;
-        if has_multiple_jobs
-            && result
-                .as_ref()
-                .is_err_and(|error| error.may_succeed_in_parts() || error.is_too_large_to_read())
+        let is_divisible =
+            |error: &ServiceError| error.may_succeed_in_parts() || error.is_too_large_to_read();
+        if self.is_combined
+            && let Err(error) = &result
         {
+            // A job shares an error only if it would have got that error alone. A store error, such
+            // as corruption, may concern a single key.
+            let is_shared = !is_divisible(error) && !matches!(error, ServiceError::Store(_));
+            let (failed, retried) =
+                jobs.into_iter().partition(|job| is_shared && job.usage.has_written);
+            self.split(retried);
+            return finish(failed, &result);
+        }
+        if has_multiple_jobs && result.as_ref().is_err_and(is_divisible) {
             for job in jobs {
                 let mut single = vec![job];
                 let result = self.commit(&mut single).await;
@@ -99,9 +106,21 @@ impl TransactionGroup {
             };
             let has_multiple_jobs = jobs.len() > 1;
             let GroupAttempt { jobs: ran, postponed, batch, torn, has_reached_limit: is_full } =
-                self.attempt(view, jobs).await?;
+                match self.pool_for(&view, jobs) {
+                    None => GroupAttempt::run(view, std::mem::take(jobs)),
+                    // A small job must not wait for a thread because of the others.
+                    Some(_) if self.is_combined => {
+                        drop(view);
+                        self.split(std::mem::take(jobs));
+                        break;
+                    }
+                    Some(pool) => attempt_on_thread(pool, view, jobs).await?,
+                };
             *jobs = ran;
             self.requeue(postponed);
+            if jobs.is_empty() {
+                break;
+            }
             if has_multiple_jobs && is_full {
                 // The limits apply per transaction, so this error makes `run` commit each job
                 // separately.
@@ -135,13 +154,15 @@ impl TransactionGroup {
             }
             jobs.extract_if(.., |job| job.conflicts > job.transaction.retries)
                 .for_each(|job| job.work.finish(Ok(false)));
+            if self.is_combined {
+                // A key that keeps conflicting must not delay the jobs that do not use it.
+                self.split(std::mem::take(jobs));
+            }
             conflicts += 1;
             if conflicts > 2 {
                 // Back off with jitter, because nodes that retry in lockstep would conflict again.
-                tokio::time::sleep(Duration::from_millis(
-                    (getrandom::u32().unwrap_or_default() % conflicts).into(),
-                ))
-                .await;
+                let delay_ms = getrandom::u32().unwrap_or_default() % conflicts;
+                tokio::time::sleep(Duration::from_millis(delay_ms.into())).await;
             }
         }
         Ok(())
@@ -154,38 +175,19 @@ impl TransactionGroup {
         jobs: &mut [TransactionJob],
         caller: Arc<Caller>,
     ) -> Result<TransactionView, ServiceError> {
-        let service = &self.transactions.service;
-        let reads = stream::iter(read_requirements(jobs)).map(
-            |(key, need): (Key, ReadRequirement)| async move {
-                let projection = if need == ReadRequirement::Value {
-                    Projection::Full
-                } else {
-                    Projection::Header
-                };
-                service
-                    .store
-                    .read(&key, projection, Consistency::Linearizable)
-                    .await
-                    .map(|entry| (key, entry))
-            },
-        );
-        let entries: Result<Vec<_>, _> =
-            reads.buffer_unordered(TRANSACTION_READS_MAX).try_collect().await;
-        match entries {
-            Ok(entries) => {
-                let mut view = TransactionView::new(service, caller);
-                entries.into_iter().for_each(|(key, entry)| view.insert(&key, entry));
-                Ok(view)
-            }
-            Err(error) => {
-                let keys: Vec<Key> = read_requirements(jobs)
-                    .into_iter()
-                    .filter(|(_, need)| *need == ReadRequirement::Value)
-                    .map(|(key, _)| key)
-                    .collect();
-                Err(service.classify_read_error(error.into(), &keys).await)
-            }
-        }
+        let service = &self.resources.service;
+        let keys = declared_reads(jobs);
+        let mut view = TransactionView::new(service, caller, keys.len());
+        let Err(error) = read_into(&mut view, &*service.store, &keys).await else {
+            return Ok(view);
+        };
+        drop(view);
+        let keys: Vec<Key> = keys
+            .into_iter()
+            .filter(|(_, projection)| *projection == Projection::Full)
+            .map(|(key, _)| key.clone())
+            .collect();
+        Err(service.classify_read_error(error.into(), &keys).await)
     }
 
     /// Reads the keys of a read-only batch from one snapshot, which validates the batch without a
@@ -197,9 +199,10 @@ impl TransactionGroup {
         batch: &WriteBatch,
         caller: Arc<Caller>,
     ) -> Result<Option<TransactionView>, ServiceError> {
-        let service = &self.transactions.service;
-        let keys: HashSet<Key> = read_requirements(jobs)
-            .into_keys()
+        let service = &self.resources.service;
+        let keys: HashSet<Key> = declared_reads(jobs)
+            .into_iter()
+            .map(|(key, _)| key.clone())
             .chain(batch.items().iter().map(|item| item.key.clone()))
             .collect();
         if keys.len() > READ_KEYS_MAX || !service.store.capabilities().common_snapshot {
@@ -213,7 +216,7 @@ impl TransactionGroup {
             .map_err(ServiceError::from)
         {
             Ok(ReservedRead { value: entries, reservation }) => {
-                let mut view = TransactionView::new(service, caller);
+                let mut view = TransactionView::new(service, caller, keys.len());
                 keys.iter().zip(entries).for_each(|(key, entry)| view.insert(key, entry));
                 view.reservations.push(reservation);
                 view.snapshot_slot_count = keys.len();
@@ -224,31 +227,22 @@ impl TransactionGroup {
         }
     }
 
-    async fn attempt(
-        &self,
-        mut view: TransactionView,
-        jobs: &mut Vec<TransactionJob>,
-    ) -> Result<GroupAttempt, ServiceError> {
-        let pool = if jobs.iter().any(|job| job.transaction.may_block) {
-            &self.transactions.threads.blocking
-        } else if view.is_heavy(jobs.iter().map(|job| job.transaction.steps).sum()) {
-            &self.transactions.threads.heavy_writes
+    /// Returns the thread pool that the jobs need, or `None` if they can run on an async worker.
+    fn pool_for(&self, view: &TransactionView, jobs: &[TransactionJob]) -> Option<&ThreadPool> {
+        let threads = &self.resources.threads;
+        let is_heavy = view.is_heavy(jobs.iter().map(|job| job.transaction.steps).sum());
+        if jobs.iter().any(|job| job.needs_thread || (is_heavy && job.transaction.may_block)) {
+            Some(&threads.blocking)
         } else {
-            return Ok(GroupAttempt::run(view, std::mem::take(jobs)));
-        };
-        let thread = pool
-            .acquire(jobs.iter().map(|job| job.deadline).max().unwrap_or_else(Instant::now))
-            .await?;
-        view.runtime = Some(Handle::current());
-        let jobs = std::mem::take(jobs);
-        thread.run(move || GroupAttempt::run(view, jobs)).await
+            is_heavy.then_some(&threads.heavy_writes)
+        }
     }
 
     /// Writes the batch and returns the keys whose conditions failed.
     async fn write(&self, batch: WriteBatch) -> Result<HashSet<Key>, ServiceError> {
         let batch = Arc::new(batch);
         let BatchWriteOutcome::ConditionFailed(failed) =
-            self.transactions.service.write(&batch).await?
+            self.resources.service.write(&batch).await?
         else {
             return Ok(HashSet::new());
         };
@@ -271,7 +265,7 @@ impl TransactionGroup {
         let lacks_lock = |job: &mut TransactionJob| {
             let missing: Vec<Key> =
                 job.usage.keys.iter().filter(|key| !held.contains(*key)).cloned().collect();
-            if missing.is_empty() || self.transactions.locks.try_lock(&missing) {
+            if missing.is_empty() || self.resources.locks.try_lock(&missing) {
                 held.extend(missing.iter().cloned());
                 self.keys.extend(missing);
                 return false;
@@ -290,27 +284,75 @@ impl TransactionGroup {
         has_all
     }
 
+    /// Restarts each job in a separate group, which takes over the locks of its declared keys.
+    fn split(&mut self, jobs: Vec<TransactionJob>) {
+        let moved: HashSet<&Key> = jobs.iter().flat_map(TransactionJob::keys).collect();
+        self.keys.retain(|key| !moved.contains(key));
+        self.resources.start(jobs.into_iter().map(|job| vec![job]));
+    }
+
     fn requeue(&self, jobs: Vec<TransactionJob>) {
         if !jobs.is_empty() {
-            self.transactions.start(self.transactions.locks.requeue(jobs));
+            self.resources.start(self.resources.locks.requeue(jobs));
         }
     }
 }
 
-/// Returns the declared keys that must be read, each with the highest requirement of any job.
-fn read_requirements(jobs: &[TransactionJob]) -> HashMap<Key, ReadRequirement> {
-    let mut read_requirements = HashMap::new();
-    for (key, need) in jobs
-        .iter()
-        .flat_map(|job| &job.transaction.keys)
-        .filter(|(_, need)| *need != ReadRequirement::Nothing)
+async fn attempt_on_thread(
+    pool: &ThreadPool,
+    mut view: TransactionView,
+    jobs: &mut Vec<TransactionJob>,
+) -> Result<GroupAttempt, ServiceError> {
+    let deadline = jobs.iter().map(|job| job.deadline).max().unwrap_or_else(Instant::now);
+    let thread = pool.acquire(deadline).await?;
+    view.runtime = Some(Handle::current());
+    let jobs = std::mem::take(jobs);
+    thread.run(move || GroupAttempt::run(view, jobs)).await
+}
+
+/// Returns the distinct declared keys that must be read, each with a projection that satisfies all
+/// jobs.
+fn declared_reads(jobs: &[TransactionJob]) -> Vec<(&Key, Projection)> {
+    let count = jobs.iter().map(|job| job.transaction.keys.len()).sum();
+    let mut reads = Vec::with_capacity(count);
+    let declared = || jobs.iter().flat_map(|job| &job.transaction.keys);
+    let mut seen = HashSet::with_capacity(count);
+    for (requirement, projection) in
+        [(ReadRequirement::Value, Projection::Full), (ReadRequirement::Header, Projection::Header)]
     {
-        read_requirements
-            .entry(key.clone())
-            .and_modify(|current: &mut ReadRequirement| *current = (*current).max(*need))
-            .or_insert(*need);
+        for (key, _) in declared().filter(|(_, need)| *need == requirement) {
+            if seen.insert(key) {
+                reads.push((key, projection));
+            }
+        }
     }
-    read_requirements
+    reads
+}
+
+/// Reads keys concurrently. Most reads finish when they are first polled, so only the others pay
+/// for being joined.
+async fn read_into(
+    view: &mut TransactionView,
+    store: &dyn Store,
+    keys: &[(&Key, Projection)],
+) -> Result<(), StoreError> {
+    for keys in keys.chunks(TRANSACTION_READS_MAX) {
+        let (mut pending_keys, mut pending) = (Vec::new(), Vec::new());
+        for (key, projection) in keys {
+            let mut read = store.read(key, *projection, Consistency::Linearizable);
+            if let Poll::Ready(entry) = poll!(&mut read) {
+                view.insert(key, entry?);
+            } else {
+                pending_keys.push(*key);
+                pending.push(read);
+            }
+        }
+        if !pending.is_empty() {
+            let entries = try_join_all(pending).await?;
+            pending_keys.into_iter().zip(entries).for_each(|(key, entry)| view.insert(key, entry));
+        }
+    }
+    Ok(())
 }
 
 fn finish(jobs: Vec<TransactionJob>, result: &Result<(), ServiceError>) {

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     Caller, ServiceError,
-    limits::{GROUP_TIME_MS_MAX, TRANSACTION_WAIT_MS_MAX},
+    limits::{GROUP_TIME_MS_MAX, INLINE_TIME_MS_MAX, TRANSACTION_WAIT_MS_MAX},
 };
 
 /// How much of an entry must be read before a transaction runs.
@@ -36,8 +36,10 @@ pub struct TransactionSpec {
     pub keys: Vec<(Key, ReadRequirement)>,
     /// An estimate of the work, as a number of small operations. See [`TransactionView::is_heavy`].
     pub steps: usize,
-    /// Whether the transaction may be slow, list keys, or use undeclared keys. If so, it runs on a
-    /// blocking thread and must fail once [`TransactionView::time_limit`] has passed.
+    /// Whether the transaction may be slow, list keys, or use undeclared keys. If so, it must fail
+    /// once [`TransactionView::time_limit`] has passed. Most such transactions are short scripts,
+    /// so each one starts on an async worker. It runs again on a blocking thread if it reaches the
+    /// time limit there or has to read more data.
     pub may_block: bool,
     /// The maximum number of retries after conflicts on keys that the transaction used.
     pub retries: u32,
@@ -62,6 +64,8 @@ pub(super) struct TransactionJob {
     pub(super) conflicts: u32,
     /// Whether the job exceeded a group's time limit. If so, it runs in a group of one from now on.
     is_slow: bool,
+    /// Whether the job could not finish on an async worker.
+    pub(super) needs_thread: bool,
 }
 
 impl TransactionJob {
@@ -79,6 +83,7 @@ impl TransactionJob {
             usage: KeyUsage::default(),
             conflicts: 0,
             is_slow: false,
+            needs_thread: false,
         }
     }
 }
@@ -105,8 +110,8 @@ impl LockRequest for TransactionJob {
 pub(super) struct GroupAttempt {
     /// The jobs whose results depend on the commit.
     pub(super) jobs: Vec<TransactionJob>,
-    /// The jobs that did not finish within the group's time limit. They have no effect on the
-    /// batch.
+    /// The jobs that need a thread or did not finish within the group's time limit. They have no
+    /// effect on the batch.
     pub(super) postponed: Vec<TransactionJob>,
     /// The batch to commit, or `None` if there is nothing to commit or validate.
     pub(super) batch: Option<WriteBatch>,
@@ -117,34 +122,46 @@ pub(super) struct GroupAttempt {
 }
 
 impl GroupAttempt {
-    /// Runs the jobs in order. A job that fails in the store or has waited too long gets its
-    /// response immediately.
+    /// Runs the jobs in order. A job that fails in the store, has waited too long or only reads one
+    /// key gets its response immediately.
     pub(super) fn run(mut view: TransactionView, all: Vec<TransactionJob>) -> Self {
         // The group holds the locks of all its jobs, so one slow job would delay keys that it does
         // not use.
-        let group_deadline =
-            (all.len() > 1).then(|| Instant::now() + Duration::from_millis(GROUP_TIME_MS_MAX));
+        let (is_on_thread, inline_limit) =
+            (view.is_on_thread(), Duration::from_millis(INLINE_TIME_MS_MAX));
+        let group_limit =
+            if is_on_thread { Duration::from_millis(GROUP_TIME_MS_MAX) } else { inline_limit * 2 };
+        let group_deadline = (all.len() > 1).then(|| Instant::now() + group_limit);
         let (mut jobs, mut postponed) = (Vec::with_capacity(all.len()), Vec::new());
-        for mut job in all {
-            let time_limit = group_deadline.filter(|_| job.transaction.may_block);
-            let is_timed_out = || time_limit.is_some_and(|limit| Instant::now() >= limit);
-            if Instant::now() > job.deadline {
+        for (index, mut job) in all.into_iter().enumerate() {
+            let now = Instant::now();
+            if now > job.deadline {
                 job.work.finish(Err(RejectionReason::WriteQueueTimeout.into()));
                 continue;
             }
-            if is_timed_out() && !(jobs.is_empty() && postponed.is_empty()) {
+            let group_deadline = group_deadline.filter(|_| job.transaction.may_block);
+            if index > 0 && group_deadline.is_some_and(|deadline| now >= deadline) {
                 postponed.push(job);
                 continue;
             }
+            let is_trial = job.transaction.may_block && !is_on_thread;
+            let time_limit = if is_trial { Some(now + inline_limit) } else { group_deadline };
+            let is_timed_out = || time_limit.is_some_and(|limit| Instant::now() >= limit);
             view.begin_job(Arc::clone(&job.transaction.caller), time_limit.map(Instant::into_std));
             let result = view.atomically(|view| {
                 (job.work.run(view) && view.failure.is_none()).then_some(()).ok_or(())
             });
             job.usage = std::mem::take(&mut view.usage);
             match view.failure.take() {
+                failure if is_trial && result.is_err() && (failure.is_some() || is_timed_out()) => {
+                    postponed.push(TransactionJob { needs_thread: true, ..job })
+                }
                 Some(error) => job.work.finish(Err(error)),
                 None if result.is_err() && is_timed_out() => {
                     postponed.push(TransactionJob { is_slow: true, ..job })
+                }
+                None if result.is_ok() && view.detach_single_read(&job.usage) => {
+                    job.work.finish(Ok(true))
                 }
                 None => jobs.push(job),
             }

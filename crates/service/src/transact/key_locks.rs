@@ -6,13 +6,14 @@
 //! wait for each other if they share any one of them.
 
 use std::{
-    collections::{HashMap, HashSet, VecDeque},
+    collections::VecDeque,
     sync::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
+use foldhash::{HashMap, HashMapExt, HashSet, HashSetExt};
 use kvstore_types::Key;
 
 use crate::limits::GROUP_KEYS_MAX;

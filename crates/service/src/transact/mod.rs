@@ -8,8 +8,12 @@
 mod group;
 mod job;
 mod key_locks;
+mod manager;
 mod slot;
+#[cfg(test)]
+mod tests;
 mod threads;
+mod undo_log;
 mod view;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
@@ -27,8 +31,8 @@ use tokio::{
 
 use self::job::{TransactionJob, TransactionWork};
 pub use self::{
-    group::TransactionManager,
     job::{ReadRequirement, TransactionSpec},
+    manager::TransactionManager,
     slot::TransactionValue,
     threads::ReadPool,
     view::{TransactionView, ViewError},
@@ -72,12 +76,12 @@ impl Session<'_> {
         });
         let (reply, mut response) = oneshot::channel();
         let job = TransactionJob::new(
-            transactions.locks.next_id(),
+            transactions.resources.locks.next_id(),
             transaction,
             Box::new(ClosureWork { closure, result: None, reply }),
         );
         let (id, mut deadline) = (job.id, job.deadline);
-        transactions.start(transactions.locks.lock(job).map(|job| vec![job]));
+        transactions.submit(job);
         loop {
             if let Ok(result) = timeout_at(deadline, &mut response).await {
                 return Ok(result.unwrap_or_else(|_| {
@@ -86,8 +90,8 @@ impl Session<'_> {
                         .into())
                 })?);
             }
-            if let Some(groups) = transactions.locks.withdraw(id) {
-                transactions.start(groups);
+            if let Some(groups) = transactions.resources.locks.withdraw(id) {
+                transactions.resources.start(groups);
                 return Err(ServiceError::from(RejectionReason::WriteQueueTimeout).into());
             }
             deadline = Instant::now() + OVERDUE_CHECK_INTERVAL;
@@ -106,8 +110,8 @@ impl Session<'_> {
         read: impl FnOnce(TransactionView) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
         let pool = match pool {
-            ReadPool::Heavy => &transactions.threads.heavy_reads,
-            ReadPool::Listing => &transactions.threads.listings,
+            ReadPool::Heavy => &transactions.resources.threads.heavy_reads,
+            ReadPool::Listing => &transactions.resources.threads.listings,
         };
         let thread =
             pool.acquire(Instant::now() + Duration::from_millis(TRANSACTION_WAIT_MS_MAX)).await?;
@@ -153,7 +157,7 @@ impl Session<'_> {
                 && self.caller.check_key(Permission::Write, &item.key).is_ok()
         };
         if !items.iter().all(is_permitted)
-            || transactions.locks.is_any_held(items.iter().map(|item| &item.key))
+            || transactions.resources.locks.is_any_held(items.iter().map(|item| &item.key))
         {
             return Ok(false);
         }
@@ -180,7 +184,7 @@ impl Session<'_> {
             return self.view_key_by_key(caller, keys, consistency).await;
         }
         let (keys, _) = self.readable(keys);
-        let mut view = TransactionView::new(self, Arc::clone(caller));
+        let mut view = TransactionView::new(self, Arc::clone(caller), keys.len());
         for keys in keys.chunks(READ_KEYS_MAX) {
             let ReservedRead { value: entries, reservation } =
                 self.store.read_many(keys, consistency).await?;
@@ -201,8 +205,8 @@ impl Session<'_> {
         keys: Vec<(Key, ReadRequirement)>,
         consistency: Consistency,
     ) -> Result<TransactionView, ServiceError> {
-        let ((keys, projection), mut view) =
-            (self.readable(keys), TransactionView::new(self, Arc::clone(caller)));
+        let (keys, projection) = self.readable(keys);
+        let mut view = TransactionView::new(self, Arc::clone(caller), keys.len());
         for key in &keys {
             match self.store.read(key, projection, consistency).await {
                 Ok(entry) => view.insert(key, entry),

@@ -45,11 +45,20 @@ pub(super) struct KeySlot {
     pub(super) change: Option<BufferedWrite>,
     /// The number of the last job that used the key.
     pub(super) last_job: usize,
+    /// The nesting depth of the innermost savepoint whose undo log covers the slot, or 0 for none.
+    pub(super) saved_at_depth: u32,
 }
 
 impl KeySlot {
     pub(super) const fn new(key: Key, stored: Option<Option<Entry>>) -> Self {
-        Self { key, stored, dependency: ReadDependency::Nothing, change: None, last_job: 0 }
+        Self {
+            key,
+            stored,
+            dependency: ReadDependency::Nothing,
+            change: None,
+            last_job: 0,
+            saved_at_depth: 0,
+        }
     }
 
     pub(super) fn entry(&self) -> Option<&Entry> {

@@ -2,9 +2,10 @@
 //! checks the caller's permissions on every access, and it is finally converted into the batch that
 //! commits the transaction.
 
-use std::{collections::HashMap, sync::Arc, time::Instant};
+use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
+use foldhash::{HashMap, HashMapExt};
 use kvstore_storage::{Budget, RejectionReason, Reservation, ReservedRead, Store, StoreError};
 use kvstore_types::{
     Consistency, Entry, Item, Key, Mutation, Page, Projection, RangeQuery, Revision, Timestamp,
@@ -13,7 +14,10 @@ use kvstore_types::{
 };
 use tokio::runtime::Handle;
 
-use super::slot::{BufferedWrite, KeySlot, ReadDependency, TransactionValue};
+use super::{
+    slot::{BufferedWrite, KeySlot, ReadDependency, TransactionValue},
+    undo_log::UndoLog,
+};
 use crate::{
     Caller, Channel, Permission, Service, ServiceError,
     limits::{INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX},
@@ -41,6 +45,9 @@ pub(super) struct KeyUsage {
     pub(super) keys: Vec<Key>,
     /// Whether the job read any key. A job that only overwrites keys cannot conflict.
     pub(super) has_read: bool,
+    pub(super) has_written: bool,
+    /// Whether the job may have seen the pending writes of an earlier job in its group.
+    may_see_others: bool,
 }
 
 /// The entries that a transaction works on.
@@ -73,13 +80,12 @@ pub struct TransactionView {
     /// feed.
     slots: Vec<KeySlot>,
     slot_indexes: HashMap<Key, usize>,
-    /// The undo log. For each open savepoint, it contains the earlier pending write of every slot
-    /// that has changed since.
-    savepoints: Vec<HashMap<usize, Option<BufferedWrite>>>,
+    undo_log: UndoLog,
 }
 
 impl TransactionView {
-    pub(super) fn new(service: &Service, caller: Arc<Caller>) -> Self {
+    /// Creates an empty view with capacity for this number of keys.
+    pub(super) fn new(service: &Service, caller: Arc<Caller>, keys: usize) -> Self {
         Self {
             store: Arc::clone(&service.store),
             budget: service.budget().clone(),
@@ -100,9 +106,9 @@ impl TransactionView {
             usage: KeyUsage::default(),
             time_limit: None,
             reservations: Vec::new(),
-            slots: Vec::new(),
-            slot_indexes: HashMap::new(),
-            savepoints: Vec::new(),
+            slots: Vec::with_capacity(keys),
+            slot_indexes: HashMap::with_capacity(keys),
+            undo_log: UndoLog::default(),
         }
     }
 
@@ -123,6 +129,21 @@ impl TransactionView {
     #[must_use]
     pub const fn time_limit(&self) -> Option<Instant> {
         self.time_limit
+    }
+
+    /// Returns whether the transaction runs on a thread that may block, instead of an async worker.
+    #[must_use]
+    pub const fn is_on_thread(&self) -> bool {
+        self.runtime.is_some()
+    }
+
+    /// Call this before work that may be slow or may block.
+    ///
+    /// # Errors
+    /// Fails on an async worker. A transaction that [may block](super::TransactionSpec::may_block)
+    /// is then rolled back and runs again on a thread.
+    pub fn require_thread(&mut self) -> Result<(), ServiceError> {
+        self.block_on_read(async { Ok(()) })
     }
 
     /// Returns whether `steps` operations on the values that were read could occupy an async worker
@@ -269,18 +290,13 @@ impl TransactionView {
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<T, E>,
     ) -> Result<T, E> {
-        self.savepoints.push(HashMap::new());
+        let (savepoint, written_bytes) = (self.undo_log.begin(), self.written_bytes);
         let result = step(self);
-        for (index, before) in self.savepoints.pop().unwrap_or_default() {
-            match (&result, self.savepoints.last_mut(), self.slots.get_mut(index)) {
-                (Ok(_), Some(outer), _) => drop(outer.entry(index).or_insert(before)),
-                (Err(_), _, Some(slot)) => {
-                    self.written_bytes = self.written_bytes - bytes_of(slot.change.as_ref())
-                        + bytes_of(before.as_ref());
-                    slot.change = before;
-                }
-                _ => {}
-            }
+        if result.is_ok() {
+            self.undo_log.release(savepoint, &mut self.slots);
+        } else {
+            self.undo_log.roll_back(savepoint, &mut self.slots);
+            self.written_bytes = written_bytes;
         }
         result
     }
@@ -299,6 +315,7 @@ impl TransactionView {
         mut visit: impl FnMut(&Key, &TransactionValue),
     ) -> Result<Option<Key>, ViewError> {
         self.caller.check_range(Permission::Read, &query.range)?;
+        self.usage.may_see_others = true;
         let store = Arc::clone(&self.store);
         let ReservedRead { value: Page { entries, next, .. }, reservation: _reservation } =
             self.block_on_read(read_page(&*store, query, Consistency::Linearizable))?;
@@ -333,6 +350,20 @@ impl TransactionView {
 
     pub(super) fn begin_job(&mut self, caller: Arc<Caller>, time_limit: Option<Instant>) {
         (self.job, self.caller, self.time_limit) = (self.job + 1, caller, time_limit);
+    }
+
+    /// If a job only read one stored entry, removes that read from the commit and returns `true`.
+    /// Such a read is already linearizable, so the job does not have to wait for its group.
+    pub(super) fn detach_single_read(&mut self, usage: &KeyUsage) -> bool {
+        if let [key] = &*usage.keys
+            && !(usage.has_written || usage.may_see_others)
+            && self.torn.is_empty()
+            && let Some(slot) = self.slot_indexes.get(key).and_then(|at| self.slots.get_mut(*at))
+        {
+            (slot.dependency, slot.last_job) = (ReadDependency::Nothing, 0);
+            return true;
+        }
+        false
     }
 
     /// Returns the keys of a batch whose conditions fail for the entries in this view.
@@ -370,9 +401,9 @@ impl TransactionView {
         }
         self.has_reached_limit |= index == self.slots.len();
         let slot = self.slots.get_mut(index).ok_or(ViewError::TooManyKeys)?;
-        if std::mem::replace(&mut slot.last_job, self.job) != self.job
-            && !messages::is_reserved(key.as_str())
-        {
+        let last_job = std::mem::replace(&mut slot.last_job, self.job);
+        if last_job != self.job && !messages::is_reserved(key.as_str()) {
+            self.usage.may_see_others |= last_job != 0;
             self.usage.keys.push(key.clone());
         }
         Ok((index, slot))
@@ -408,11 +439,8 @@ impl TransactionView {
             self.has_reached_limit = true;
             return Err(ViewError::TooManyBytes(limit));
         }
-        let before = slot.change.replace(change);
-        self.written_bytes = written_bytes;
-        if let Some(savepoint) = self.savepoints.last_mut() {
-            savepoint.entry(index).or_insert(before);
-        }
+        (self.written_bytes, self.usage.has_written) = (written_bytes, true);
+        self.undo_log.replace(&mut self.slots, index, change);
         Ok(())
     }
 
@@ -450,9 +478,7 @@ impl TransactionView {
     ) -> Result<T, ServiceError> {
         let result = match &self.runtime {
             Some(runtime) => runtime.block_on(read),
-            None => Err(StoreError::NotSupported(
-                "a transaction that may not block used an undeclared key",
-            )),
+            None => Err(StoreError::NotSupported("a transaction tried to block an async worker")),
         };
         result.map_err(|error| self.failure.insert(error.into()).clone())
     }

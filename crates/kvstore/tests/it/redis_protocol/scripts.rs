@@ -218,3 +218,32 @@ fn a_script_in_use_is_not_evicted_by_other_scripts() {
         );
     }
 }
+
+/// A script starts on an async worker, and runs again on a thread if it turns out to be slow or to
+/// need more data. The script must not be able to notice that, even with `pcall`.
+#[test]
+fn script_that_moves_to_a_thread_writes_only_once() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    assert_eq!(wire.query("SET undeclared 7"), "+OK");
+    let mut count = 0;
+    for (step, result) in [
+        ("local n = 0 for i = 1, 1e6 do n = n + 1 end return n", ":1000000"),
+        ("return redis.pcall('GET', 'undeclared')", "7"),
+        ("return redis.call('DBSIZE')", ":2"),
+        ("return #string.rep('x', 5e6)", ":5000000"),
+        ("return #string.rep('a', 1e4):match('[' .. string.rep('ab', 100) .. ']*')", ":10000"),
+    ] {
+        let source =
+            format!("return {{redis.call('INCR', KEYS[1]), pcall(function() {step} end)}}");
+        // The first run compiles the script, and the third one goes directly to a thread.
+        for _ in 0..3 {
+            count += 1;
+            wire.send(&encode(&[script(&source, &["count"])])).expect("sent");
+            assert_eq!(wire.next(), format!("[:{count} :1 {result}]"), "{step}");
+        }
+    }
+    let sha = wire.query("SCRIPT LOAD return(1)");
+    let replies = wire.query(&format!("MULTI; EVALSHA {sha} 0; SCRIPT FLUSH; DBSIZE; EXEC"));
+    assert!(replies.ends_with("[:1 +OK :2]"), "{replies}");
+}

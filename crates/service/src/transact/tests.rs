@@ -1,0 +1,167 @@
+//! Tests transactions that arrive at the same time. The runtime has one thread, so all futures of a
+//! `join!` are submitted before any of them starts.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures_util::FutureExt;
+use kvstore_storage::{Budget, Store, SystemClock};
+use kvstore_types::{Entry, KeyRange, RangeQuery, Revision};
+
+use super::*;
+use crate::{ResourceDemand, Service, ServiceLimits};
+
+struct TransactionFixture {
+    service: Service,
+    transactions: TransactionManager,
+}
+
+fn key(name: &str) -> Key {
+    Key::new(name).unwrap()
+}
+
+/// Appends `x` to a value, and returns the new length.
+fn append(view: &mut TransactionView, name: &str) -> Result<usize, ViewError> {
+    let old = view.get(&key(name), Projection::Full)?.unwrap_or_default();
+    let bytes = [&old.bytes[..], b"x"].concat();
+    let length = bytes.len();
+    view.put(&key(name), TransactionValue { bytes: bytes.into(), ..old }).map(|()| length)
+}
+
+/// Queues a write of five bytes that bypasses the key locks, like an HTTP request.
+fn overwrite(store: &Arc<dyn Store>, name: &str) {
+    let mutation = Mutation::Put { value: "other".into(), ttl: None };
+    let batch = WriteBatch::one(Item { key: key(name), mutation, condition: None }, None);
+    let store = Arc::clone(store);
+    let mut write = Box::pin(async move { store.write(Arc::new(batch)).await });
+    if (&mut write).now_or_never().is_none() {
+        tokio::spawn(write);
+    }
+}
+
+impl TransactionFixture {
+    fn new() -> Self {
+        let store = kvstore_embedded::open_memory(Arc::new(SystemClock::default()), None).unwrap();
+        let service = Service::new(store, Budget::default(), ServiceLimits::default());
+        Self { transactions: TransactionManager::new(service.clone()), service }
+    }
+
+    /// Runs a transaction that declares the key `name`.
+    async fn run<T: Send + 'static>(
+        &self,
+        name: &str,
+        may_block: bool,
+        body: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
+    ) -> Option<Result<T, ViewError>> {
+        let caller = Caller::unrestricted();
+        let session = self.service.enter(caller, ResourceDemand::Control).unwrap();
+        let keys = vec![(key(name), ReadRequirement::Value)];
+        let spec =
+            TransactionSpec { caller: Arc::clone(caller), keys, steps: 1, may_block, retries: 3 };
+        session.transact(&self.transactions, spec, body).await.unwrap()
+    }
+
+    async fn append(&self, name: &'static str) -> usize {
+        self.run(name, false, move |view| append(view, name)).await.unwrap().unwrap()
+    }
+
+    async fn entry(&self, name: &str) -> Option<Entry> {
+        self.service
+            .store
+            .read(&key(name), Projection::Full, Consistency::Linearizable)
+            .await
+            .unwrap()
+    }
+}
+
+#[tokio::test]
+async fn unrelated_transactions_share_a_commit_but_not_a_failure() {
+    let fixture = TransactionFixture::new();
+    let failing =
+        |view: &mut TransactionView| append(view, "b").and(Err::<(), _>(ViewError::TooManyKeys));
+    let (a, b, c) =
+        tokio::join!(fixture.append("a"), fixture.run("b", false, failing), fixture.append("c"));
+    assert!(matches!((a, b, c), (1, Some(Err(ViewError::TooManyKeys)), 1)));
+    for name in ["a", "c"] {
+        assert_eq!(fixture.entry(name).await.unwrap().header.revision, Revision(1), "{name}");
+    }
+    assert_eq!(fixture.entry("b").await, None);
+}
+
+#[tokio::test]
+async fn key_that_keeps_conflicting_costs_other_transactions_only_one_retry() {
+    let fixture = TransactionFixture::new();
+    let store = Arc::clone(&fixture.service.store);
+    let conflicting = move |view: &mut TransactionView| {
+        overwrite(&store, "hot");
+        append(view, "hot")
+    };
+    let runs = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&runs);
+    let quiet = move |view: &mut TransactionView| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        append(view, "quiet")
+    };
+    let (hot, quiet) =
+        tokio::join!(fixture.run("hot", false, conflicting), fixture.run("quiet", false, quiet));
+    assert!(matches!((hot, quiet), (None, Some(Ok(1)))));
+    assert_eq!(runs.load(Ordering::Relaxed), 2);
+    assert_eq!((fixture.append("quiet").await, fixture.append("hot").await), (2, 6));
+}
+
+#[tokio::test]
+async fn read_of_a_pending_write_waits_for_its_commit() {
+    let fixture = TransactionFixture::new();
+    let read = |view: &mut TransactionView| {
+        Ok(view.get(&key("a"), Projection::Full)?.map(|value| value.bytes.len()))
+    };
+    let mut store = Some(Arc::clone(&fixture.service.store));
+    let conflicts_once = move |view: &mut TransactionView| {
+        store.take().inspect(|store| overwrite(store, "a"));
+        append(view, "a")
+    };
+    // The first transaction holds the lock, so the other three run as the next group.
+    let (_, before, written, after) = tokio::join!(
+        fixture.append("a"),
+        fixture.run("a", false, read),
+        fixture.run("a", false, conflicts_once),
+        fixture.run("a", false, read),
+    );
+    assert!(matches!((&before, written), (Some(Ok(Some(1))), Some(Ok(6)))), "{before:?}");
+    assert!(matches!(after, Some(Ok(Some(6)))), "the write of two bytes was never committed");
+}
+
+#[tokio::test]
+async fn transaction_that_may_block_moves_to_a_thread_only_if_it_has_to() {
+    let fixture = TransactionFixture::new();
+    let short = |view: &mut TransactionView| append(view, "a").map(|_| view.is_on_thread());
+    assert!(matches!(fixture.run("a", true, short).await, Some(Ok(false))));
+    // Ignoring the error must not let the first attempt commit.
+    let undeclared = |view: &mut TransactionView| {
+        Ok((append(view, "a")?, append(view, "b").ok(), view.is_on_thread()))
+    };
+    assert!(matches!(fixture.run("a", true, undeclared).await, Some(Ok((2, Some(1), true)))));
+    let slow = |view: &mut TransactionView| {
+        let length = append(view, "a")?;
+        let Some(limit) = view.time_limit() else { return Ok((length, view.is_on_thread())) };
+        while std::time::Instant::now() < limit {}
+        Err(ViewError::TooManyKeys)
+    };
+    assert!(matches!(fixture.run("a", true, slow).await, Some(Ok((3, true)))));
+}
+
+#[tokio::test]
+async fn listing_of_a_pending_write_waits_for_its_commit() {
+    let fixture = TransactionFixture::new();
+    let (committed, write_b) = (Revision(2), |view: &mut TransactionView| append(view, "b"));
+    let list = |view: &mut TransactionView| {
+        view.get(&key("a"), Projection::Header)?;
+        let mut keys = 0;
+        view.list(&RangeQuery::of(KeyRange::all()), |_, _| keys += 1).map(|_| keys)
+    };
+    // The first transaction holds the lock, so the other two run in the same groups.
+    let (_, _, listed) =
+        tokio::join!(fixture.append("a"), fixture.run("a", true, write_b), async {
+            (fixture.run("a", true, list).await, fixture.service.applied_revision())
+        });
+    assert!(matches!(listed, (Some(Ok(2)), revision) if revision == committed), "{listed:?}");
+}

@@ -1,0 +1,101 @@
+//! The undo log that implements the nested savepoints of a transaction. It has at most one record
+//! per key and open savepoint, however often the transaction overwrites the key.
+
+use super::slot::{BufferedWrite, KeySlot};
+
+#[derive(Default)]
+pub(super) struct UndoLog {
+    records: Vec<UndoRecord>,
+    /// The number of open savepoints.
+    depth: u32,
+}
+
+/// The state of a slot before its first change under a savepoint.
+struct UndoRecord {
+    slot: usize,
+    change: Option<BufferedWrite>,
+    saved_at_depth: u32,
+}
+
+/// An open savepoint, which is the index of its first record.
+pub(super) struct Savepoint(usize);
+
+impl UndoLog {
+    pub(super) const fn begin(&mut self) -> Savepoint {
+        self.depth += 1;
+        Savepoint(self.records.len())
+    }
+
+    /// Replaces the pending write of a slot.
+    pub(super) fn replace(&mut self, slots: &mut [KeySlot], index: usize, change: BufferedWrite) {
+        let Some(slot) = slots.get_mut(index) else { return };
+        let change = slot.change.replace(change);
+        let saved_at_depth = std::mem::replace(&mut slot.saved_at_depth, self.depth);
+        if saved_at_depth != self.depth {
+            self.records.push(UndoRecord { slot: index, change, saved_at_depth });
+        }
+    }
+
+    /// Keeps the changes since the innermost savepoint. The enclosing savepoint inherits the
+    /// records of the slots that it has not saved yet.
+    pub(super) fn release(&mut self, Savepoint(start): Savepoint, slots: &mut [KeySlot]) {
+        self.depth -= 1;
+        let is_redundant = |record: &mut UndoRecord| {
+            if let Some(slot) = slots.get_mut(record.slot) {
+                slot.saved_at_depth = self.depth;
+            }
+            record.saved_at_depth == self.depth
+        };
+        self.records.extract_if(start.., is_redundant).for_each(drop);
+    }
+
+    /// Undoes the changes since the innermost savepoint.
+    pub(super) fn roll_back(&mut self, Savepoint(start): Savepoint, slots: &mut [KeySlot]) {
+        self.depth -= 1;
+        for UndoRecord { slot, change, saved_at_depth } in self.records.drain(start..) {
+            if let Some(slot) = slots.get_mut(slot) {
+                (slot.change, slot.saved_at_depth) = (change, saved_at_depth);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore_types::Key;
+
+    use super::*;
+    use crate::TransactionValue;
+
+    /// Compares every sequence of eight steps with a model that copies all slots at each savepoint.
+    #[test]
+    fn nested_savepoints_match_full_copies() {
+        for sequence in 0..5_u32.pow(8) {
+            let mut slots = ["a", "b"].map(|name| KeySlot::new(Key::new(name).unwrap(), None));
+            let (mut log, mut open, mut expected) = (UndoLog::default(), Vec::new(), [None; 2]);
+            for step in 0..8_u8 {
+                match sequence / 5_u32.pow(step.into()) % 5 {
+                    index @ (0 | 1) => {
+                        let bytes = vec![step].into();
+                        let value = TransactionValue { bytes, ..TransactionValue::default() };
+                        log.replace(&mut slots, index as usize, Some(value));
+                        expected[index as usize] = Some(step);
+                    }
+                    2 => open.push((log.begin(), expected)),
+                    3 if let Some((savepoint, _)) = open.pop() => {
+                        log.release(savepoint, &mut slots)
+                    }
+                    4 if let Some((savepoint, before)) = open.pop() => {
+                        log.roll_back(savepoint, &mut slots);
+                        expected = before;
+                    }
+                    _ => {}
+                }
+                let found =
+                    slots.each_ref().map(|slot| Some(slot.change.as_ref()?.as_ref()?.bytes[0]));
+                assert_eq!(found, expected, "sequence {sequence}, step {step}");
+                assert!(log.records.len() <= slots.len() * open.len(), "sequence {sequence}");
+            }
+        }
+    }
+}
