@@ -64,7 +64,7 @@ steps_beside() {
         --only hot-get --only put --only batch --only pages --only mixed --only latency --only transfers --only changes --only postgres --only cluster
     for data_set in small large; do
         step "short comparison of the $data_set data set" python3 -B scripts/bench/compare.py "$data_set" "$built/kvstore" \
-            --keys 2000 --rounds 1 --seconds 1
+            --keys 20000 --rounds 1 --seconds 1
     done
 }
 

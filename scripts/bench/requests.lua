@@ -15,13 +15,17 @@ function request()
     if kind == "get" then
         return wrk.format("GET", "/kv-store/v1/kv/key:" .. random() .. "/?raw=true")
     end
-    local items = {}
-    for index = 1, 100 do
-        local value = ""
+    local items, used = {}, {}
+    while #items < 100 do
+        local key, value = random(), ""
         for _ = 1, 8 do
             value = value .. random()
         end
-        items[index] = '{"key":"key:' .. random() .. '","value":"' .. value .. '"}'
+        -- Unlike MSET, a batch must not contain a key twice.
+        if not used[key] then
+            used[key] = true
+            items[#items + 1] = '{"key":"key:' .. key .. '","value":"' .. value .. '"}'
+        end
     end
     local headers = { ["Content-Type"] = "application/json", Prefer = "return=minimal" }
     local body = '{"items":[' .. table.concat(items, ",") .. "]}"
