@@ -7,7 +7,7 @@
 use std::{sync::Arc, task::Poll, time::Duration};
 
 use foldhash::{HashSet, HashSetExt};
-use futures_util::{future::try_join_all, poll};
+use futures_util::{FutureExt, future::join_all, poll};
 use kvstore_storage::{RejectionReason, ReservedRead, Store, StoreError};
 use kvstore_types::{Consistency, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX};
 use tokio::{runtime::Handle, time::Instant};
@@ -337,20 +337,22 @@ async fn read_into(
     keys: &[(&Key, Projection)],
 ) -> Result<(), StoreError> {
     for keys in keys.chunks(TRANSACTION_READS_MAX) {
-        let (mut pending_keys, mut pending) = (Vec::new(), Vec::new());
+        let (mut pending, mut result) = (Vec::new(), Ok(()));
         for (key, projection) in keys {
             let mut read = store.read(key, *projection, Consistency::Linearizable);
-            if let Poll::Ready(entry) = poll!(&mut read) {
-                view.insert(key, entry?);
-            } else {
-                pending_keys.push(*key);
-                pending.push(read);
+            match poll!(&mut read) {
+                Poll::Ready(entry) => {
+                    result = result.and(entry.map(|entry| view.insert(key, entry)))
+                }
+                Poll::Pending => pending.push(read.map(move |entry| (key, entry))),
             }
         }
-        if !pending.is_empty() {
-            let entries = try_join_all(pending).await?;
-            pending_keys.into_iter().zip(entries).for_each(|(key, entry)| view.insert(key, entry));
+        // Wait for all reads even after an error. An abandoned read would still hold its memory when
+        // the jobs are retried separately.
+        for (key, entry) in join_all(pending).await {
+            result = result.and(entry.map(|entry| view.insert(key, entry)));
         }
+        result?;
     }
     Ok(())
 }
