@@ -10,7 +10,7 @@ use std::path::Path;
 use kvstore_storage::MemoryPlan;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, Env,
-    LogLevel, Options, WriteBufferManager, WriteOptions, statistics::StatsLevel,
+    LogLevel, LruCacheOptions, Options, WriteBufferManager, WriteOptions, statistics::StatsLevel,
 };
 use rustix::fs::{Mode, OFlags};
 
@@ -77,8 +77,7 @@ impl SharedResources {
         // Run compaction at the lowest CPU priority, so that requests come first. Flushes keep
         // their priority, because writes wait for them once the buffers are full.
         env.lower_thread_pool_cpu_priority();
-        // Lookups in a HyperClockCache take no lock. The 0 makes it adapt to any mix of block sizes.
-        let cache = Cache::new_hyper_clock_cache(bytes(plan.block_cache), 0);
+        let cache = block_cache(plan.block_cache);
         // Disable the manager's own write stalls (see `backpressure.rs`).
         let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
             bytes(plan.write_buffers),
@@ -168,9 +167,8 @@ impl SharedResources {
         if name != ENTRIES {
             options.set_bottommost_compression_type(DBCompressionType::Zstd);
         }
-        // Two write buffers of the main column family fill the write buffer budget. Smaller buffers
-        // would create more level 0 files, and a lookup checks the filter of each one.
-        let buffer = (self.plan.write_buffers / 2).clamp(4 << 20, 64 << 20);
+        // Four write buffers of the main column family fill the write buffer budget.
+        let buffer = (self.plan.write_buffers / 4).clamp(4 << 20, 64 << 20);
         options.set_write_buffer_size(bytes(if name == ENTRIES {
             buffer
         } else {
@@ -210,6 +208,20 @@ pub(crate) fn without_wal() -> WriteOptions {
     let mut options = WriteOptions::default();
     options.disable_wal(true);
     options
+}
+
+/// Creates a block cache with large shards, because each shard evicts independently even if others
+/// are empty. By default, RocksDB creates shards as small as half a megabyte. The write buffer
+/// manager charges its memory to the cache with placeholder entries, and just two of them fill such
+/// a shard.
+fn block_cache(capacity: u64) -> Cache {
+    const SHARD_BYTES_MIN: u64 = 8 << 20;
+    const SHARD_BITS_MAX: u32 = 6;
+    let shards = (capacity / SHARD_BYTES_MIN).clamp(1, 1 << SHARD_BITS_MAX);
+    let mut options = LruCacheOptions::default();
+    options.set_capacity(bytes(capacity));
+    options.set_num_shard_bits(shards.ilog2().cast_signed());
+    Cache::new_lru_cache_opts(&options)
 }
 
 fn bytes(count: u64) -> usize {
