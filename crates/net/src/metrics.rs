@@ -17,7 +17,7 @@ impl ConnectionMetrics {
         describe_gauge!("kvstore_connections", "Open client connections.");
         describe_counter!(
             "kvstore_connections_evicted_total",
-            "Idle or stalled connections that the server closed to make room for a new \
+            "Idle or stalled connections that the server closed to free a slot for a new \
              connection at the connection limit."
         );
         describe_counter!(

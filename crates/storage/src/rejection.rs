@@ -58,7 +58,7 @@ reasons! {
     TooManyRequests     "too_many_requests"    Overloaded  "too many requests are in flight"
     /// The server is at its connection limit. A new connection gets this error if there is no idle
     /// connection for it to replace. An existing connection gets it if the client stopped sending
-    /// the request body and the server closed the connection to make room for a new one.
+    /// the request body and the server closed the connection to free a slot for a new one.
     ///
     /// Shrink client connection pools, or raise `--max-connections` and `--memory-mb`.
     TooManyConnections  "too_many_connections" Overloaded  "too many connections are open"

@@ -162,7 +162,7 @@ pub(crate) fn run(
             context.settings_mut().database = database;
         }
         match result {
-            // On an async worker, this also occurs before a slow pattern match.
+            // On an async worker, a slow pattern match also ends the attempt this way.
             Err(ScriptInterruption::OutOfMemory) => {}
             Err(ScriptInterruption::Failed(failure)) => return Err(failure),
             Ok(reply) => {

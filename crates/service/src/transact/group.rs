@@ -75,8 +75,8 @@ impl TransactionGroup {
         if self.is_combined
             && let Err(error) = &result
         {
-            // A job shares an error only if it would have got that error alone. A store error, such
-            // as corruption, may concern a single key.
+            // A job shares an error only if it would also get it in a group of one. A store
+            // error, such as corruption, may concern a single key.
             let is_shared = !is_divisible(error) && !matches!(error, ServiceError::Store(_));
             let (failed, retried) =
                 jobs.into_iter().partition(|job| is_shared && job.usage.has_written);
@@ -347,8 +347,8 @@ async fn read_into(
                 Poll::Pending => pending.push(read.map(move |entry| (key, entry))),
             }
         }
-        // Wait for all reads even after an error. An abandoned read would still hold its memory when
-        // the jobs are retried separately.
+        // Wait for all reads even after an error. An abandoned read would still hold its memory
+        // when the jobs are retried separately.
         for (key, entry) in join_all(pending).await {
             result = result.and(entry.map(|entry| view.insert(key, entry)));
         }
