@@ -22,7 +22,8 @@ pub enum Lines {
     /// As puts, which get new versions, revisions and timestamps. An expiry time is converted to a
     /// TTL relative to this time.
     Puts(Timestamp),
-    /// As complete entries, which are restored with all their metadata.
+    /// As complete entries, which are restored with all their metadata. An entry without a
+    /// revision gets its version as its revision.
     Entries,
 }
 
@@ -141,13 +142,16 @@ impl<'a> ImportLine<'a> {
                 Err(line_error("it has a ttl, but a restored entry must use expires_at".into()))
             }
             Lines::Entries => {
-                check_metadata(&parsed)?;
+                // Other programs have no revisions. The version depends only on the line, so a
+                // resumed or repeated import restores the same entry.
+                let entry = WireEntry { revision: parsed.revision.or(parsed.version), ..parsed };
+                check_metadata(&entry)?;
                 Ok(Self {
                     key,
                     has_expired: false,
                     expires_earlier: false,
                     has_later_members,
-                    contents: LineContents::Entry(parsed),
+                    contents: LineContents::Entry(entry),
                 })
             }
         }
@@ -187,8 +191,12 @@ impl<'a> ImportLine<'a> {
 }
 
 fn check_metadata(entry: &WireEntry<'_>) -> Result<(), ImportLineError> {
-    let missing =
-        |name: &str| line_error(format!("it has no {name}; was it exported with --with-metadata?"));
+    let missing = |name: &str| {
+        line_error(format!(
+            "it has no {name}, but --with-metadata needs version, created_at and updated_at; \
+             export the entries with these fields, or import them without --with-metadata"
+        ))
+    };
     for (name, raw) in [("version", entry.version), ("revision", entry.revision)] {
         let text = raw.ok_or_else(|| missing(name))?.get();
         // The field is sent unchanged, so it must be a plain integer.
@@ -345,7 +353,7 @@ mod tests {
         assert_eq!(out, complete.as_bytes());
         for (part, replacement) in [
             ("\"version\":1,", ""),
-            ("\"revision\":2,", ""),
+            ("\"revision\":2,", "\"revision\":2.5,"),
             ("created_at", "createdat"),
             ("2026-11-22T21:00:00.000001Z", "y"),
         ] {

@@ -69,6 +69,9 @@ pub(super) struct ImportCommand {
 
     /// Restore the metadata from `export --with-metadata` into an empty store
     ///
+    /// Each entry needs `version`, `created_at` and `updated_at`. An entry without a `revision`,
+    /// such as a row from another database, gets its version as its revision.
+    ///
     /// If the export comes from a newer version and contains unknown fields, the import ignores
     /// those fields and reports how many entries had them.
     #[arg(long, help_heading = "Input options")]

@@ -371,7 +371,7 @@ fn recipe_examples_work() {
 
 #[test]
 fn import_and_export_examples_work() {
-    assert_examples_work("docs/guides/import-export.md", true, 5, 0);
+    assert_examples_work("docs/guides/import-export.md", true, 5, 1);
 }
 
 #[test]

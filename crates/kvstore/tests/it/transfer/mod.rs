@@ -1,6 +1,7 @@
 //! `kvstore import` and `kvstore export`.
 
 mod csv_files;
+mod django;
 mod export;
 mod import;
 mod import_ambiguity;
@@ -8,6 +9,7 @@ mod import_errors;
 pub(crate) mod import_foreign;
 mod import_formats;
 mod import_losses;
+mod import_metadata;
 mod import_resume;
 mod interrupted;
 mod spreadsheet;
