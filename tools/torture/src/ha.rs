@@ -1,6 +1,7 @@
 //! Tests failover of a PostgreSQL cluster that Patroni manages. The primary is killed repeatedly
-//! under load. No acknowledged write may be lost, and writes must resume within a time limit. The
-//! test runs the deployment in `examples/patroni`, so it also tests that example.
+//! under load. No acknowledged write may be lost, and writes must resume within a time limit. A
+//! watcher on each node must receive every change, unless the feed responds to its cursor with 410.
+//! The test runs the deployment in `examples/patroni`, so it also tests that example.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -12,11 +13,13 @@ use kvstore_client::{Client, Retries};
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
+use crate::feed::NodeWatchers;
 use crate::histories::{self, Coverage, FaultSpan, HistoryStats, Recording};
 use crate::journal::longest_write_outage;
 use crate::round::RoundRunner;
 use crate::setup::TortureSetup;
 use crate::summary::{TestReport, print_line};
+use crate::watcher::LostCursor;
 
 /// Options for the `ha` subcommand.
 #[derive(Debug, Args)]
@@ -48,10 +51,12 @@ pub(crate) async fn run(
 ) -> anyhow::Result<TestReport> {
     let deployment = PatroniDeployment::start(setup, &options.script)?;
     let clients = deployment.clients()?;
+    let mut rounds = RoundRunner::default();
+    rounds.node_watchers = Some(NodeWatchers::start(&clients, LostCursor::Resyncs).await?);
     let mut test = FailoverTest {
         deployment,
         clients,
-        rounds: RoundRunner::default(),
+        rounds,
         history_stats: HistoryStats::default(),
         longest_outage: Duration::ZERO,
     };
@@ -61,6 +66,7 @@ pub(crate) async fn run(
             break;
         }
     }
+    test.rounds.finish_node_watchers().await;
     let summary = format!(
         "{} failovers, writes resumed within {:.1?}; {}; {}",
         options.failovers,

@@ -6,9 +6,11 @@
 //! load, the archive, PostgreSQL and Redis failures, and failover.
 //!
 //! Client requests are recorded in a journal, which `verify` compares with the contents of the
-//! store. A watcher rebuilds the same contents from the change feed. `linear` checks single-key
-//! histories, and `transactions` checks multi-key histories. The server is treated as a black box,
-//! so the tests interact only with its process and its protocols.
+//! store. A watcher rebuilds the same contents from the change feed, and `feed` compares the
+//! changes themselves with the journal. `linear` checks single-key histories, and `transactions`
+//! checks multi-key histories. The server is treated as a black box, so the tests interact only
+//! with its process and its protocols. The exception is the test of the change feed on PostgreSQL,
+//! which delays and counts commits in the database.
 //!
 //! All processes, mounts and files are removed at the end, except that logs and data are kept if a
 //! test fails.
@@ -17,6 +19,7 @@ mod archive;
 mod cli;
 mod cluster;
 mod disk_pressure;
+mod feed;
 mod filler;
 mod full_disk;
 mod ha;
@@ -41,6 +44,7 @@ mod sync_order;
 mod transactions;
 mod value;
 mod verify;
+mod wait;
 mod watcher;
 mod workload;
 

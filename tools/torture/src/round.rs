@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use kvstore_client::Client;
 use tokio::time::Instant;
 
+use crate::feed::NodeWatchers;
 use crate::journal::{Journal, JournalOperation};
 use crate::verify::{Baseline, StoreContents, verify};
 use crate::watcher::FeedWatcher;
@@ -22,6 +23,10 @@ pub(crate) struct RoundRunner {
     baseline: Baseline,
     /// Reads the change feed during the load, if the store has a change feed.
     watcher: Option<FeedWatcher>,
+    /// Read the change feed of several nodes that share a database.
+    pub(crate) node_watchers: Option<NodeWatchers>,
+    /// The counts from the final check of `node_watchers`.
+    feed_summary: Option<String>,
     load_config: LoadConfig,
     pub(crate) violations: Vec<String>,
     /// The acknowledged requests of all cycles.
@@ -158,12 +163,15 @@ impl RoundRunner {
         let violations = verify(&self.baseline, ops, &scan.contents, scan.interval);
         self.violations
             .extend(violations.iter().map(|violation| format!("crash {round}: {violation}")));
+        let mut differences = Vec::new();
         if let Some(watcher) = &self.watcher {
-            let differences = watcher.compare(&scan.contents).await;
-            self.violations.extend(
-                differences.iter().map(|difference| format!("crash {round}: {difference}")),
-            );
+            differences.extend(watcher.compare(&scan.contents).await);
         }
+        if let Some(watchers) = &mut self.node_watchers {
+            differences.extend(watchers.compare(ops, &scan.contents).await);
+        }
+        self.violations
+            .extend(differences.iter().map(|difference| format!("crash {round}: {difference}")));
         self.baseline = self.baseline.after(ops, &scan.contents);
         Ok(scan.contents)
     }
@@ -178,12 +186,22 @@ impl RoundRunner {
         self.check(client, round, &retried).await
     }
 
+    /// Compares everything that the nodes' watchers received with the journal. Call this after the
+    /// last round.
+    pub(crate) async fn finish_node_watchers(&mut self) {
+        if let Some(watchers) = self.node_watchers.take() {
+            let report = watchers.finish().await;
+            self.violations.extend(report.violations);
+            self.feed_summary = Some(report.summary);
+        }
+    }
+
     /// Formats the counts for the report.
     pub(crate) fn summary(&self) -> String {
-        let watcher = self
-            .watcher
-            .as_ref()
-            .map_or_else(String::new, |watcher| format!("; {}", watcher.summary()));
+        let watcher = self.watcher.as_ref().map(FeedWatcher::summary);
+        let watcher = watcher
+            .or_else(|| self.feed_summary.clone())
+            .map_or_else(String::new, |summary| format!("; {summary}"));
         format!(
             "{} acknowledged ({}); {} without a response; retried after a crash: {} acknowledged \
              and {} unacknowledged{watcher}",

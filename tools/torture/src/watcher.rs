@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::feed::Transcript;
 use crate::value;
 use crate::verify::{ReadEntry, StoreContents};
 use crate::workload::PREFIX;
@@ -24,6 +25,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const ERROR_BACKOFF: Duration = Duration::from_millis(50);
+
+/// How long a watcher reads from another node before it tries its own node again.
+const RETURN_AFTER: Duration = Duration::from_millis(500);
 
 /// Follows the change feed and keeps the state rebuilt from it.
 #[derive(Default)]
@@ -44,10 +48,36 @@ struct RebuiltState {
     /// again.
     may_resync: bool,
     resyncs: u64,
-    /// The received puts. They are recorded only if `may_resync` is set.
+    /// The received puts. They are recorded only if `may_resync` is set and there is no transcript.
     stream: PutStream,
+    transcript: Option<Transcript>,
+    progress: WatcherProgress,
+    /// The node that sent the last page. The watcher's own node is 0.
+    last_node: usize,
     /// A description of the invalid response or fatal error that the watcher received, if any.
     violation: Option<String>,
+}
+
+/// The reaction of a watcher to a 410 response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LostCursor {
+    Fails,
+    Resyncs,
+}
+
+/// How many changes a watcher has received, and from where.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct WatcherProgress {
+    pub(crate) from_own: u64,
+    pub(crate) from_others: u64,
+    /// How often a node has continued from a cursor that another node had returned.
+    pub(crate) moves: u64,
+}
+
+impl WatcherProgress {
+    pub(crate) const fn changes(self) -> u64 {
+        self.from_own + self.from_others
+    }
 }
 
 /// The puts that a watcher received, in order.
@@ -80,6 +110,45 @@ impl FeedWatcher {
         }
     }
 
+    /// Creates a watcher that keeps a transcript of all changes.
+    pub(crate) fn recording(lost_cursor: LostCursor) -> Self {
+        let rebuilt = RebuiltState {
+            may_resync: lost_cursor == LostCursor::Resyncs,
+            transcript: Some(Transcript::default()),
+            ..RebuiltState::default()
+        };
+        Self { rebuilt: Arc::new(Mutex::new(rebuilt)), reader: JoinSet::new() }
+    }
+
+    /// Removes and returns the transcript so far.
+    pub(crate) fn take_transcript(&self) -> Transcript {
+        self.rebuilt.lock().transcript.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Returns the watcher's progress, or the violation that it has found.
+    pub(crate) fn progress(&self) -> anyhow::Result<WatcherProgress> {
+        let rebuilt = self.rebuilt.lock();
+        match &rebuilt.violation {
+            Some(violation) => anyhow::bail!("{violation}"),
+            None => Ok(rebuilt.progress),
+        }
+    }
+
+    /// Returns whether the rebuilt state contains a key.
+    pub(crate) fn contains(&self, key: &str) -> bool {
+        self.rebuilt.lock().entries.contains_key(key)
+    }
+
+    /// Returns a key of the rebuilt state whose entry expires no later than `time`.
+    pub(crate) fn key_expiring_by(&self, time: Timestamp) -> Option<String> {
+        let rebuilt = self.rebuilt.lock();
+        rebuilt
+            .entries
+            .iter()
+            .find(|(_, entry)| expires_by(entry, time))
+            .map(|(key, _)| key.clone())
+    }
+
     /// Returns the recorded puts that have not been discarded.
     pub(crate) fn stream(&self) -> PutStream {
         self.rebuilt.lock().stream.clone()
@@ -99,15 +168,21 @@ impl FeedWatcher {
 
     /// Starts or resumes reading from the given server. On the first call, the store must be empty.
     pub(crate) async fn watch(&mut self, client: &Client) -> anyhow::Result<()> {
+        self.watch_any(std::slice::from_ref(client)).await
+    }
+
+    /// Like `watch`, but continues on the other nodes while the first node fails.
+    pub(crate) async fn watch_any(&mut self, nodes: &[Client]) -> anyhow::Result<()> {
         self.pause().await;
+        let client = nodes.first().context("no nodes")?;
         let from = self.rebuilt.lock().cursor.clone();
         let mut changes = client.changes(Some(PREFIX.to_owned()), false, from.clone());
         if from.is_none() {
             changes.next().await.context("getting the initial cursor")?;
             self.rebuilt.lock().cursor = changes.cursor().map(str::to_owned);
         }
-        let (client, rebuilt) = (client.clone(), Arc::clone(&self.rebuilt));
-        self.reader.spawn(async move { follow(&client, changes, &rebuilt).await });
+        let (nodes, rebuilt) = (nodes.to_vec(), Arc::clone(&self.rebuilt));
+        self.reader.spawn(async move { follow(&nodes, changes, &rebuilt).await });
         Ok(())
     }
 
@@ -145,27 +220,39 @@ impl FeedWatcher {
     }
 }
 
-async fn follow(client: &Client, mut changes: Changes, rebuilt: &Mutex<RebuiltState>) {
+async fn follow(nodes: &[Client], mut changes: Changes, rebuilt: &Mutex<RebuiltState>) {
     let may_resync = rebuilt.lock().may_resync;
-    loop {
+    let may_be_corrupt = may_resync && rebuilt.lock().transcript.is_none();
+    let (mut node, mut moved_at) = (0, Instant::now());
+    while let Some(client) = nodes.get(node) {
+        let mut next_node = node;
         match changes.next().await {
             Ok(page) => {
-                let mut rebuilt = rebuilt.lock();
-                page.into_iter().for_each(|change| rebuilt.apply(change));
-                rebuilt.cursor = changes.cursor().map(str::to_owned);
+                rebuilt.lock().apply_page(page, changes.cursor(), node);
+                if moved_at.elapsed() >= RETURN_AFTER {
+                    next_node = 0;
+                }
             }
             Err(error) if may_resync && error.status() == Some(410) => {
                 changes = resync(client, rebuilt).await
             }
             // A corrupt node returns 500 until it is replaced.
-            Err(error) if may_resync && error.status() == Some(500) => {
+            Err(error) if may_be_corrupt && error.status() == Some(500) => {
                 tokio::time::sleep(ERROR_BACKOFF).await
             }
-            Err(error) if error.is_retryable() => tokio::time::sleep(ERROR_BACKOFF).await,
+            Err(error) if error.is_retryable() => {
+                tokio::time::sleep(ERROR_BACKOFF).await;
+                next_node = (node + 1) % nodes.len();
+            }
             Err(error) => {
                 rebuilt.lock().violation = Some(format!("the change feed failed: {error}"));
                 return;
             }
+        }
+        if let Some(next) = nodes.get(next_node).filter(|_| next_node != node) {
+            let cursor = changes.cursor().map(str::to_owned);
+            changes = next.changes(Some(PREFIX.to_owned()), false, cursor);
+            (node, moved_at) = (next_node, Instant::now());
         }
     }
 }
@@ -193,17 +280,31 @@ async fn resync(client: &Client, rebuilt: &Mutex<RebuiltState>) -> Changes {
     rebuilt.entries = entries;
     rebuilt.cursor = changes.cursor().map(str::to_owned);
     rebuilt.resyncs += 1;
+    if let Some(transcript) = &mut rebuilt.transcript {
+        transcript.add_gap();
+    }
     rebuilt.stream = PutStream { puts: Vec::new(), follows_gap: true };
     client.changes(Some(PREFIX.to_owned()), false, rebuilt.cursor.clone())
 }
 
 impl RebuiltState {
+    fn apply_page(&mut self, page: Vec<Change>, cursor: Option<&str>, node: usize) {
+        if let Some(transcript) = &mut self.transcript {
+            transcript.add_page(&page);
+        }
+        let WatcherProgress { from_own, from_others, moves } = &mut self.progress;
+        *(if node == 0 { from_own } else { from_others }) += page.len() as u64;
+        *moves += u64::from(node != self.last_node);
+        (self.cursor, self.last_node) = (cursor.map(str::to_owned), node);
+        page.into_iter().for_each(|change| self.apply(change));
+    }
+
     fn apply(&mut self, change: Change) {
         let [puts, deletes, expired] = &mut self.counts;
         match change {
             Change::Put(entry) => {
                 *puts += 1;
-                if self.may_resync {
+                if self.may_resync && self.transcript.is_none() {
                     let op = entry.value.as_deref().and_then(value::author).map(|(op, _)| op);
                     self.stream.puts.push(ReceivedPut {
                         revision: entry.revision.0,
@@ -223,7 +324,9 @@ impl RebuiltState {
                 // A resync does not return entries that have already expired, so their removal may
                 // refer to an unknown key.
                 let was_hidden = removed.is_none() && self.resyncs > 0;
-                if removed.as_ref().map(|entry| entry.revision) != Some(revision) && !was_hidden {
+                let is_valid = removed.as_ref().map(|entry| entry.revision) == Some(revision);
+                // The expirations in a transcript are checked later, with the rest of it.
+                if !is_valid && !was_hidden && self.transcript.is_none() {
                     self.violation = Some(format!(
                         "{key} expired at revision {revision}, but the feed had reported \
                          {removed:?}"
@@ -267,7 +370,11 @@ fn to_read_entry(entry: &Entry) -> ReadEntry {
 
 /// Returns whether an entry has expired. The store hides such an entry until it is removed.
 fn is_expired(entry: &Entry) -> bool {
+    expires_by(entry, Timestamp::now())
+}
+
+fn expires_by(entry: &Entry, time: Timestamp) -> bool {
     let expiry: Option<Timestamp> =
         entry.expires_at.as_ref().and_then(|expiry| expiry.parse().ok());
-    expiry.is_some_and(|expiry| expiry <= Timestamp::now())
+    expiry.is_some_and(|expiry| expiry <= time)
 }

@@ -11,7 +11,7 @@ use rand::rngs::SmallRng;
 use rand::{RngCore as _, SeedableRng as _};
 
 use super::deployment::ClusterDeployment;
-use super::retry::eventually;
+use crate::wait::eventually;
 use crate::workload::request;
 
 const BALLAST_MIB: usize = 4;

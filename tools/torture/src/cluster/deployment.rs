@@ -12,9 +12,9 @@ use tokio::time::Instant;
 use super::fault::ClusterFault;
 use super::limits::PeakUsage;
 use super::node::ClusterNode;
-use super::retry::eventually;
 use crate::setup::TortureSetup;
 use crate::shim::Shim;
+use crate::wait::eventually;
 use crate::workload::request;
 
 /// A running cluster. Dropping it stops the nodes.

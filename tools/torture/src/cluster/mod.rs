@@ -16,7 +16,6 @@ mod node;
 mod operator;
 mod plan;
 mod rate;
-mod retry;
 mod rounds;
 mod watchers;
 

@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 use super::deployment::ClusterDeployment;
 use super::node::ClusterNode;
-use super::retry::{WAIT_TIMEOUT, eventually};
+use crate::wait::{WAIT_TIMEOUT, eventually};
 
 /// A membership change.
 #[derive(Debug, Clone)]

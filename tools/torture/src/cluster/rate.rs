@@ -15,7 +15,8 @@ pub(super) struct RequestRate(pub(super) u32);
 
 impl RequestRate {
     pub(super) fn load(self) -> workload::LoadConfig {
-        workload::LoadConfig { keys: KEYS, pause_max: self.pause_max(workload::TASKS, 0.4) }
+        let pause_max = self.pause_max(workload::TASKS, 0.4);
+        workload::LoadConfig { keys: KEYS, pause_max, ..workload::LoadConfig::default() }
     }
 
     pub(super) fn histories(self, plan: RecordingPlan) -> RecordingPlan {

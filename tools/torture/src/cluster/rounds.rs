@@ -14,7 +14,6 @@ use super::fault::ClusterFault;
 use super::inject::inject;
 use super::plan::FaultStep;
 use super::rate::RequestRate;
-use super::retry::{WAIT_TIMEOUT, eventually};
 use super::watchers::ClusterWatchers;
 use super::{limits, operator};
 use crate::histories::{self, Coverage, FaultSpan, HistoryStats, Recording};
@@ -24,6 +23,7 @@ use crate::round::RoundRunner;
 use crate::summary::{TestReport, print_line};
 use crate::transactions::{TransactionCounts, TransactionRecording};
 use crate::verify::StoreContents;
+use crate::wait::{WAIT_TIMEOUT, eventually};
 
 const STEPS_PER_ROUND: usize = 2;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use kvstore_client::Client;
 
-use super::retry::eventually;
 use crate::journal::{JournalKeyChange, JournalOperation, ObservedOutcome};
 use crate::verify::StoreContents;
+use crate::wait::eventually;
 use crate::watcher::{FeedWatcher, PutStream};
 
 pub(super) struct ClusterWatchers {

@@ -21,6 +21,8 @@ pub(crate) enum CacheMode {
 /// A running deployment. Dropping it stops all processes.
 pub(crate) struct PostgresDeployment {
     pub(crate) database: DatabaseUnderTest,
+    /// The URL of the managed database, which bypasses the proxies.
+    managed_url: Option<String>,
     pub(crate) redis: RedisServer,
     pub(super) nodes: Vec<PostgresNode>,
 }
@@ -68,7 +70,12 @@ impl PostgresDeployment {
             }
         };
         let redis = block_in_place(|| RedisServer::start(&[]))?;
-        let mut deployment = PostgresDeployment { database, redis, nodes: Vec::new() };
+        let mut deployment = PostgresDeployment {
+            database,
+            managed_url: managed_url.clone(),
+            redis,
+            nodes: Vec::new(),
+        };
         for number in 1..=NODES {
             let (postgres_proxy, url) = match (&deployment.database, &managed_url, external_url) {
                 (DatabaseUnderTest::Managed(postgres), Some(url), _) => {
@@ -107,6 +114,26 @@ impl PostgresDeployment {
     /// Returns one client per node.
     pub(crate) fn clients(&self) -> Vec<Client> {
         self.nodes.iter().map(|node| node.client.clone()).collect()
+    }
+
+    /// Returns the server and the URL of the database, unless the database is external.
+    pub(super) fn managed_database(&self) -> Option<(&PostgresServer, &str)> {
+        match &self.database {
+            DatabaseUnderTest::Managed(postgres) => Some((postgres, self.managed_url.as_deref()?)),
+            DatabaseUnderTest::External => None,
+        }
+    }
+
+    /// Returns the server's explanation if an external database has no change feed. A managed
+    /// database must have one.
+    pub(super) async fn missing_feed(&self) -> anyhow::Result<Option<String>> {
+        let client = &self.nodes.first().context("no nodes")?.client;
+        match (client.changes(None, true, None).next().await, &self.database) {
+            (Err(error), DatabaseUnderTest::External) if error.status() == Some(501) => {
+                Ok(Some(format!("the external database has no change feed: {error}")))
+            }
+            (page, _) => page.map(|_| None).context("reading the change feed"),
+        }
     }
 
     pub(super) fn node(&mut self, index: usize) -> anyhow::Result<&mut PostgresNode> {

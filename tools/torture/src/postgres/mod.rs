@@ -1,10 +1,12 @@
 //! Injects faults into kvstore running on PostgreSQL. Two nodes share one database and one Redis
-//! cache, and processes and network connections fail under load. If the user supplies an external
-//! database, no faults are injected into it.
+//! cache, and processes and network connections fail under load while watchers read the change
+//! feed. If the user supplies an external database, no faults are injected into it.
 
+mod changes;
 mod deployment;
 mod histories;
 mod injected_fault;
+mod overtaking;
 mod restarts;
 
 use clap::Args;
@@ -24,6 +26,10 @@ pub(crate) struct PostgresTortureCommand {
     /// `--cache`.
     #[arg(long, default_value_t = 50)]
     histories: u32,
+    /// Number of changes to check in the change feed while commits overtake each other, a foreign
+    /// transaction stays open and nodes are killed.
+    #[arg(long, default_value_t = 100_000)]
+    changes: u64,
     /// Whether the nodes use Redis as a cache. You can repeat this option.
     #[arg(long, default_values = ["on"])]
     cache: Vec<CacheMode>,
@@ -46,15 +52,19 @@ pub(crate) async fn run(
         };
         if options.restarts > 0 {
             let restarts = if is_external { restarts.1 } else { restarts.0 };
-            summary.add(restarts, run_restarts(setup, options, *cache).await);
+            let report = run_restarts(setup, options, *cache, summary).await;
+            summary.add(restarts, report);
         }
         if options.histories > 0 {
             summary.add(histories, run_histories(setup, options, *cache).await);
         }
     }
+    if options.changes > 0 {
+        summary.add("change feed", run_changes(setup, options).await);
+    }
     if is_external {
         let reason = "an external database was used, so no faults were injected into it or its \
-            connections";
+            connections, no commits were delayed, and no foreign transaction was kept open";
         summary.add("PostgreSQL failures", Ok(TestReport::NotRun(reason.to_owned())));
     }
 }
@@ -63,6 +73,7 @@ async fn run_restarts(
     setup: &TortureSetup,
     options: &PostgresTortureCommand,
     cache: CacheMode,
+    summary: &mut TortureSummary,
 ) -> anyhow::Result<TestReport> {
     let mut deployment = PostgresDeployment::start(
         setup,
@@ -73,7 +84,12 @@ async fn run_restarts(
     .await?;
     // The restarts are divided among the values of `--cache`.
     let restarts_per_mode = options.restarts.div_ceil(u32::try_from(options.cache.len().max(1))?);
-    let report = restarts::run(&mut deployment, restarts_per_mode).await?;
+    let missing_feed = deployment.missing_feed().await?;
+    let has_feed = missing_feed.is_none();
+    if let Some(reason) = missing_feed {
+        summary.add("watchers during the cycles", Ok(TestReport::NotRun(reason)));
+    }
+    let report = restarts::run(&mut deployment, restarts_per_mode, has_feed).await?;
     finish(deployment, report).await
 }
 
@@ -90,6 +106,20 @@ async fn run_histories(
     )
     .await?;
     let report = histories::run(&mut deployment, cache, options.histories, &setup.scratch).await?;
+    finish(deployment, report).await
+}
+
+async fn run_changes(
+    setup: &TortureSetup,
+    options: &PostgresTortureCommand,
+) -> anyhow::Result<TestReport> {
+    // The feed is read from the database, so a cache would only slow this test down.
+    let url = options.database_url.as_deref();
+    let mut deployment = PostgresDeployment::start(setup, "changes", CacheMode::Off, url).await?;
+    let report = match deployment.missing_feed().await? {
+        Some(reason) => TestReport::NotRun(reason),
+        None => changes::run(&mut deployment, options.changes).await?,
+    };
     finish(deployment, report).await
 }
 

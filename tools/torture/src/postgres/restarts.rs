@@ -1,6 +1,7 @@
 //! Tests durability across PostgreSQL crashes. In each cycle, the database is killed or restarted
 //! under load, and a node, a network connection or Redis also fails. After recovery, the data is
-//! compared with the journal of acknowledged writes.
+//! compared with the journal of acknowledged writes. A watcher on each node must receive every
+//! change, and its cursor must stay valid.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,8 +11,10 @@ use tokio::time::Instant;
 
 use super::deployment::{DatabaseUnderTest, PostgresDeployment};
 use super::injected_fault::InjectedFault;
+use crate::feed::NodeWatchers;
 use crate::round::{ALL_KINDS_TIMEOUT, RoundRunner};
 use crate::summary::{TestReport, print_line};
+use crate::watcher::LostCursor;
 use crate::workload::RunningLoad;
 use crate::{histories, observe};
 
@@ -20,6 +23,9 @@ const LOAD_MS: std::ops::Range<u64> = 200..1_200;
 
 /// The duration of a fault.
 const FAULT_MS: std::ops::Range<u64> = 100..1_500;
+
+/// The number of cycles between two network partitions that separate a node from PostgreSQL.
+const PARTITION_EVERY: u32 = 3;
 
 /// The number of cycles between two progress messages.
 const PROGRESS_EVERY: u32 = 10;
@@ -38,10 +44,15 @@ struct RestartCycles {
 pub(super) async fn run(
     deployment: &mut PostgresDeployment,
     restarts: u32,
+    has_feed: bool,
 ) -> anyhow::Result<TestReport> {
     let mut cycles = RestartCycles::default();
     if let Some(client) = deployment.clients().first() {
         observe::clear(client).await?;
+    }
+    if has_feed {
+        let watchers = NodeWatchers::start(&deployment.clients(), LostCursor::Fails).await?;
+        cycles.rounds.node_watchers = Some(watchers);
     }
     for cycle in 1..=restarts {
         cycles.cycle(deployment, cycle).await?;
@@ -55,6 +66,7 @@ pub(super) async fn run(
             ));
         }
     }
+    cycles.rounds.finish_node_watchers().await;
     cycles.report(deployment, restarts)
 }
 
@@ -79,6 +91,9 @@ impl RestartCycles {
         self.during_faults += load.shared.counts.total() - before;
         tokio::time::sleep(histories::random_duration(LOAD_MS)).await;
         if matches!(deployment.database, DatabaseUnderTest::Managed(_)) {
+            if cycle.is_multiple_of(PARTITION_EVERY) {
+                self.inject(deployment, InjectedFault::PostgresPartitioned).await?;
+            }
             self.inject(
                 deployment,
                 if cycle % 4 < 2 {

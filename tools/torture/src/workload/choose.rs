@@ -23,6 +23,7 @@ pub(crate) struct PlannedRequest {
 pub(crate) struct RequestGenerator {
     rng: SmallRng,
     keys: u32,
+    value_bytes_max: usize,
     /// The latest revision of each key that this task has seen in a response.
     revisions: HashMap<String, u64>,
 }
@@ -34,14 +35,19 @@ pub(crate) const PREFIX: &str = "torture/";
 const BATCH_MAX: u32 = 24;
 
 /// A TTL that expires during a cycle.
-const SHORT_TTL: Duration = Duration::from_secs(1);
+pub(crate) const SHORT_TTL: Duration = Duration::from_secs(1);
 
 /// A TTL that outlasts a cycle.
 const LONG_TTL: Duration = Duration::from_secs(3_600);
 
 impl RequestGenerator {
-    pub(crate) fn new(keys: u32) -> RequestGenerator {
-        RequestGenerator { rng: SmallRng::from_os_rng(), keys, revisions: HashMap::new() }
+    pub(crate) fn new(keys: u32, value_bytes_max: usize) -> RequestGenerator {
+        RequestGenerator {
+            rng: SmallRng::from_os_rng(),
+            keys,
+            value_bytes_max,
+            revisions: HashMap::new(),
+        }
     }
 
     pub(crate) fn choose(&mut self) -> PlannedRequest {
@@ -83,7 +89,7 @@ impl RequestGenerator {
         lengths: std::ops::Range<usize>,
         ttl: Option<Duration>,
     ) -> PlannedRequest {
-        let length = self.rng.random_range(lengths);
+        let length = self.length(lengths);
         let writes =
             vec![KeyWrite { key: self.key(), change: JournalKeyChange::Put { length, ttl } }];
         PlannedRequest { kind, writes, if_match: None, idempotency_key: None }
@@ -110,7 +116,7 @@ impl RequestGenerator {
         let keys: BTreeSet<String> = (0..count).map(|_| self.key()).collect();
         let mut put = |key| KeyWrite {
             key,
-            change: JournalKeyChange::Put { length: self.rng.random_range(20..6_000), ttl: None },
+            change: JournalKeyChange::Put { length: self.length(20..6_000), ttl: None },
         };
         let writes = keys.into_iter().map(&mut put).collect();
         PlannedRequest { kind: WorkloadRequestKind::Batch, writes, if_match: None, idempotency_key }
@@ -126,6 +132,10 @@ impl RequestGenerator {
         planned.kind = WorkloadRequestKind::Idempotent;
         planned.idempotency_key = name;
         planned
+    }
+
+    fn length(&mut self, lengths: std::ops::Range<usize>) -> usize {
+        self.rng.random_range(lengths).min(self.value_bytes_max)
     }
 
     fn key(&mut self) -> String {

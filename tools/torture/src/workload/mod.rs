@@ -17,8 +17,8 @@ use rand::Rng as _;
 use tokio::task::JoinSet;
 
 use crate::journal::{Journal, JournalKeyChange, JournalOperation, ObservedOutcome};
-pub(crate) use choose::PREFIX;
 use choose::RequestGenerator;
+pub(crate) use choose::{PREFIX, SHORT_TTL};
 pub(crate) use counts::{AckCounts, WorkloadRequestKind};
 
 /// The number of concurrent tasks.
@@ -31,17 +31,18 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// The backoff after a transient error, so that a failing server is not flooded.
 const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
-/// The number of keys and the pacing of a load.
+/// The number of keys, the size of the values and the pacing of a load.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LoadConfig {
     pub(crate) keys: u32,
+    pub(crate) value_bytes_max: usize,
     /// The maximum pause between two requests of one task.
     pub(crate) pause_max: Duration,
 }
 
 impl Default for LoadConfig {
     fn default() -> Self {
-        Self { keys: 400, pause_max: Duration::ZERO }
+        Self { keys: 400, value_bytes_max: usize::MAX, pause_max: Duration::ZERO }
     }
 }
 
@@ -115,7 +116,7 @@ impl LoadState {
 }
 
 async fn write_until_stopped(shared: &LoadState) {
-    let mut generator = RequestGenerator::new(shared.config.keys);
+    let mut generator = RequestGenerator::new(shared.config.keys, shared.config.value_bytes_max);
     while !shared.stopped.load(Ordering::Relaxed) {
         if !shared.config.pause_max.is_zero() {
             tokio::time::sleep(shared.config.pause_max.mul_f64(rand::random())).await;

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::transient::LATENCY;
 use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::plan::FaultParams;
-use crate::cluster::retry::eventually;
+use crate::wait::eventually;
 use crate::workload::request;
 
 const LEASE: &str = "clock-lease";

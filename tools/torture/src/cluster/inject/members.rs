@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::operator::{self, OperatorAction};
 use crate::cluster::plan::FaultParams;
-use crate::cluster::retry::eventually;
+use crate::wait::eventually;
 
 pub(super) async fn transfer_leadership(
     deployment: &ClusterDeployment,

@@ -7,8 +7,8 @@ use kvstore_client::PutOptions;
 use kvstore_types::Key;
 
 use crate::cluster::deployment::ClusterDeployment;
-use crate::cluster::retry::eventually;
 use crate::cluster::{ballast, operator};
+use crate::wait::eventually;
 
 /// The key for the writes that these faults are expected to lose.
 const LOST_KEY: &str = "lost";

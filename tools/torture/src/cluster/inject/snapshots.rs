@@ -14,7 +14,7 @@ use crate::cluster::ballast;
 use crate::cluster::deployment::ClusterDeployment;
 use crate::cluster::operator::{self, OperatorAction};
 use crate::cluster::plan::FaultParams;
-use crate::cluster::retry::{WAIT_TIMEOUT, eventually};
+use crate::wait::{WAIT_TIMEOUT, eventually};
 
 /// The delay per 16 KiB. Transferring the cold values takes several seconds with `SLOW_LINK` and
 /// almost a minute with `VERY_SLOW_LINK`.
