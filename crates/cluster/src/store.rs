@@ -295,14 +295,18 @@ impl<E: Replica> Store for ClusterStore<E> {
         self.member.change_members(&change).await
     }
 
-    fn changes_end(&self) -> Result<FeedCursor, StoreError> {
+    fn check_change_feed(&self) -> Result<(), StoreError> {
         let end = self.member.log.feed.end();
         // Until the cluster is bootstrapped, there is no history that a cursor could refer to.
         self.member
             .exclusion
             .rejection_reason()
             .or((end.store == 0).then_some(RejectionReason::NoLeader))
-            .map_or(Ok(end), |reason| Err(reason.into()))
+            .map_or(Ok(()), |reason| Err(reason.into()))
+    }
+
+    async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
+        self.check_change_feed().map(|()| self.member.log.feed.end())
     }
 
     async fn read_changes(

@@ -100,7 +100,11 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         self.writer.restore(batch).await
     }
 
-    fn changes_end(&self) -> Result<FeedCursor, StoreError> {
+    fn check_change_feed(&self) -> Result<(), StoreError> {
+        self.engine.change_feed().map(drop).ok_or(NO_CHANGE_FEED)
+    }
+
+    async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
         self.engine.change_feed().map(|changes| changes.end()).ok_or(NO_CHANGE_FEED)
     }
 

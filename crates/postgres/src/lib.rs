@@ -18,6 +18,6 @@ pub use database::{
 };
 pub use open::{
     distribute_postgres, examine_postgres, examine_redis, migrate_postgres, open_cached,
-    open_postgres, open_postgres_with_clock,
+    open_postgres, open_postgres_with_clock, switch_postgres_feed,
 };
 pub use redis_cache::{CacheConfig, CacheTimes, RedisFacts};

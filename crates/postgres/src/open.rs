@@ -68,6 +68,18 @@ pub fn distribute_postgres(
     Box::pin(database::distribute(config))
 }
 
+/// Turns the change feed of a migrated database on or off. A change invalidates all cursors.
+///
+/// # Errors
+/// Fails in the same cases as [`migrate_postgres`], and if the feed is turned on for a table that
+/// Citus has sharded.
+pub fn switch_postgres_feed(
+    config: PostgresConfig,
+    is_on: bool,
+) -> BoxFuture<'static, Result<(), OpenError>> {
+    Box::pin(database::switch_feed(config, is_on))
+}
+
 /// Collects diagnostics from a database without changing anything.
 ///
 /// # Errors

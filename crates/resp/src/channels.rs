@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_service::{Budget, Caller, Channel, Reservation, ServiceError, Session, Watcher};
-use kvstore_types::{Entry, Revision};
+use kvstore_types::Entry;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
@@ -58,8 +58,6 @@ pub(crate) struct Subscription {
     mailbox: Arc<Mailbox>,
     caller: Arc<Caller>,
     pattern: Option<Bytes>,
-    /// Messages up to this revision were published before the subscription started.
-    since: Revision,
     /// Tracks the unfinished transactions that have counted this subscription as a receiver. Once
     /// the tracker is closed, `PUBLISH` no longer counts the subscription.
     pub(crate) publishers: TaskTracker,
@@ -71,13 +69,21 @@ pub(crate) struct Subscription {
 #[derive(Default)]
 pub(crate) struct CountedReceivers(HashMap<u64, TaskTrackerToken>);
 
+/// Keeps the delivery task running for a connection that is about to subscribe.
+pub(crate) struct PendingSubscriber {
+    /// The messages up to this log record were published before the connection asked to subscribe.
+    pub(crate) record: u64,
+    _token: TaskTrackerToken,
+}
+
 /// The subscribers of a node.
 pub(crate) struct Channels {
     registry: Mutex<SubscriptionRegistry>,
     budget: Budget,
     last_id: AtomicU64,
     /// The number of the last log record whose messages have been put in the mailboxes. `awaited`
-    /// is the highest record number that any connection is waiting for `delivered` to reach.
+    /// is the highest record number that any connection is waiting for `delivered` to reach. While
+    /// no delivery task is running, `delivered` is `u64::MAX`, so that no connection waits.
     delivered: watch::Sender<u64>,
     awaited: watch::Sender<u64>,
 }
@@ -89,6 +95,7 @@ type Subscribers = HashMap<Bytes, HashMap<u64, Arc<Subscription>>>;
 struct SubscriptionRegistry {
     channels: Subscribers,
     patterns: Subscribers,
+    pending: TaskTracker,
     is_delivering: bool,
 }
 
@@ -107,40 +114,61 @@ impl SubscriptionRegistry {
 
 impl Channels {
     pub(crate) fn new(budget: Budget) -> Self {
-        let [delivered, awaited] = [0; 2].map(watch::Sender::new);
+        let [delivered, awaited] = [u64::MAX, 0].map(watch::Sender::new);
         Self { registry: Mutex::default(), budget, last_id: AtomicU64::new(0), delivered, awaited }
     }
 
-    /// Adds a subscription, so that every message published from now on reaches the mailbox. A
-    /// store without a change feed delivers no messages.
-    pub(crate) fn subscribe(
+    /// Starts the delivery task unless it is running. Returns `None` if the store has no change
+    /// feed, in which case subscribers receive no messages.
+    pub(crate) async fn start_delivery(
         self: &Arc<Self>,
-        (session, caller): (&Session<'_>, &Arc<Caller>),
+        session: &Session<'_>,
+    ) -> Result<Option<PendingSubscriber>, ServiceError> {
+        if !session.has_change_feed() {
+            return Ok(None);
+        }
+        let watcher = session.watch_messages().await?;
+        let record = watcher.cursor().feed.record;
+        let mut registry = self.registry.lock();
+        if !registry.is_delivering {
+            registry.is_delivering = true;
+            // Record numbers start again if the change feed has been reset.
+            self.awaited.send_replace(0);
+            self.delivered.send_replace(record);
+            tokio::spawn(Arc::clone(self).run_delivery(watcher));
+        }
+        Ok(Some(PendingSubscriber { record, _token: registry.pending.token() }))
+    }
+
+    /// Adds a subscription, so that every message delivered from now on reaches the mailbox. To
+    /// exclude older messages, first wait until the pending subscriber's record is delivered.
+    pub(crate) fn subscribe(
+        &self,
+        (pending, caller): (Option<&PendingSubscriber>, &Arc<Caller>),
         (kind, name): (SubscriptionKind, Bytes),
         (connection, mailbox): (u64, &Arc<Mailbox>),
-    ) -> Result<Arc<Subscription>, ServiceError> {
+    ) -> Arc<Subscription> {
         let mut registry = self.registry.lock();
-        if !registry.is_delivering && session.has_change_feed() {
-            tokio::spawn(Arc::clone(self).run_delivery(session.watch_messages()?));
-            registry.is_delivering = true;
+        if pending.is_some() && !registry.is_delivering {
+            // The delivery task failed while the connection was waiting.
+            mailbox.fail();
         }
         let subscription = Subscription {
             id: self.last_id.fetch_add(1, Ordering::Relaxed),
             mailbox: Arc::clone(mailbox),
             caller: Arc::clone(caller),
             pattern: (kind == SubscriptionKind::Pattern).then(|| name.clone()),
-            since: session.applied_revision(),
             publishers: TaskTracker::new(),
             is_cancelled: AtomicBool::new(false),
         };
-        Ok(Arc::clone(
+        Arc::clone(
             registry
                 .subscribers_mut(kind)
                 .entry(name)
                 .or_default()
                 .entry(connection)
                 .or_insert_with(|| Arc::new(subscription)),
-        ))
+        )
     }
 
     /// Removes a subscription. After this call, it adds no more messages to its mailbox.
@@ -264,9 +292,10 @@ impl Channels {
                 Ok(None) | Err(_) => false,
             };
             let mut registry = self.registry.lock();
-            if !can_continue || registry.all().next().is_none() {
+            if !can_continue || (registry.all().next().is_none() && registry.pending.is_empty()) {
                 registry.all().for_each(|(_, subscription)| subscription.mailbox.fail());
                 registry.is_delivering = false;
+                self.delivered.send_replace(u64::MAX);
                 return;
             }
         }
@@ -277,8 +306,7 @@ impl Channels {
             Bytes::from(escape::to_bytes(channel.name())),
             entry.value.as_deref().unwrap_or_default(),
         );
-        let mut receivers = self.receivers(&name, channel, None).unwrap_or_default();
-        receivers.retain(|subscription| entry.header.revision > subscription.since);
+        let receivers = self.receivers(&name, channel, None).unwrap_or_default();
         if receivers.is_empty() {
             return;
         }

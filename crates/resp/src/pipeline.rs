@@ -274,6 +274,7 @@ impl RespConnection<'_> {
             "subscribe" | "psubscribe" => {
                 return self
                     .subscribe(session, caller, command_and_kind, &arguments)
+                    .await
                     .map(CommandResults::new);
             }
             "multi" => self.multi(),

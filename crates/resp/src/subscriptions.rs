@@ -27,7 +27,7 @@ impl RespConnection<'_> {
 
     /// Subscribes to each name and returns the confirmations. A pattern only receives messages from
     /// channels that the caller may read.
-    pub(crate) fn subscribe(
+    pub(crate) async fn subscribe(
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
@@ -49,6 +49,17 @@ impl RespConnection<'_> {
                 SubscriptionKind::Pattern => drop(Glob::new(name)?),
             }
         }
+        let channels = &self.node.channels;
+        let skip_earlier_messages = async {
+            let pending = channels.start_delivery(session).await?;
+            if let Some(pending) = &pending {
+                channels.wait_until_delivered(pending.record).await;
+            }
+            Ok::<_, CommandError>(pending)
+        };
+        let pending = self.deliver_until(skip_earlier_messages).await.map_err(|_| {
+            CommandError::text("TRYAGAIN the server could not deliver the earlier messages")
+        })??;
         let mailbox = self
             .mailbox()
             .unwrap_or_else(|| Arc::new(Mailbox::new(self.node.reply_budget.clone())));
@@ -57,11 +68,11 @@ impl RespConnection<'_> {
             let name = session
                 .reserve(name.len() as u64 + SUBSCRIPTION_BYTES)?
                 .attach(Bytes::copy_from_slice(name));
-            let subscription = self.node.channels.subscribe(
-                (session, caller),
+            let subscription = channels.subscribe(
+                (pending.as_ref(), caller),
                 (subscription_kind, name.clone()),
                 (self.client.id, &mailbox),
-            )?;
+            );
             let empty = || {
                 Box::new(Subscriptions {
                     caller: Arc::clone(caller),
@@ -132,8 +143,13 @@ impl RespConnection<'_> {
     /// overtake them.
     pub(crate) async fn deliver_committed(&mut self) -> io::Result<()> {
         let node = self.node;
-        if let (Some(_), Ok(record)) = (&self.subscriptions, node.service.last_record()) {
-            self.deliver_until(node.channels.wait_until_delivered(record)).await?;
+        if self.subscriptions.is_some() {
+            self.deliver_until(async {
+                if let Ok(record) = node.service.last_record().await {
+                    node.channels.wait_until_delivered(record).await;
+                }
+            })
+            .await?;
             self.deliver_queued().await?;
         }
         Ok(())
@@ -152,13 +168,16 @@ impl RespConnection<'_> {
 
     /// Waits for `event` and keeps sending messages, because otherwise the connection would count
     /// as a slow subscriber.
-    async fn deliver_until(&mut self, event: impl Future<Output = ()>) -> io::Result<()> {
-        let Some(mailbox) = self.mailbox() else { return Ok(()) };
-        let mut event = pin!(tokio::time::timeout(DELIVERY_WAIT_MAX, event));
+    async fn deliver_until<T>(&mut self, event: impl Future<Output = T>) -> io::Result<T> {
+        let mut event = pin!(async {
+            let result = tokio::time::timeout(DELIVERY_WAIT_MAX, event).await;
+            result.map_err(|_| io::ErrorKind::TimedOut.into())
+        });
+        let Some(mailbox) = self.mailbox() else { return event.await };
         loop {
             tokio::select! {
                 biased;
-                result = &mut event => return result.map_err(|_| io::ErrorKind::TimedOut.into()),
+                result = &mut event => return result,
                 () = mailbox.wakeup.notified() => self.deliver().await?,
             }
         }

@@ -116,17 +116,18 @@ impl Session<'_> {
     /// # Errors
     /// Fails if `waits` is set and too many watchers are already waiting, or if the store has no
     /// change feed.
-    pub fn watch(&self, query: ChangesQuery, waits: bool) -> Result<Watcher, ServiceError> {
+    pub async fn watch(&self, query: ChangesQuery, waits: bool) -> Result<Watcher, ServiceError> {
         let range = KeyRange::prefix(&query.prefix);
         self.caller.check_range(Permission::Read, &range)?;
         let permit =
             waits.then(|| Arc::clone(&self.watcher_permits).try_acquire_owned()).transpose();
         let permit = permit.map_err(|_| RejectionReason::TooManyListeners)?;
-        // Call this even if there is a cursor, so that a store without a change feed fails
-        // immediately.
-        let feed = self.store.changes_end()?;
+        self.store.check_change_feed()?;
         let known = if query.from_beginning { KnownKeys::None } else { KnownKeys::All };
-        let cursor = query.after.clone().unwrap_or(ChangesCursor { feed, known });
+        let cursor = match query.after.clone() {
+            Some(cursor) => cursor,
+            None => ChangesCursor { feed: self.store.changes_end().await?, known },
+        };
         let (store, stopping, revocation) =
             (Arc::clone(&self.store), self.stopping.clone(), self.caller.revocation());
         Ok(Watcher {
@@ -148,7 +149,7 @@ impl Session<'_> {
     ///
     /// # Errors
     /// Fails if the store has no change feed.
-    pub fn watch_messages(&self) -> Result<Watcher, ServiceError> {
+    pub async fn watch_messages(&self) -> Result<Watcher, ServiceError> {
         let prefix = messages::PREFIX.into();
         let query = ChangesQuery {
             after: None,
@@ -157,10 +158,8 @@ impl Session<'_> {
             limit: 1_000,
             projection: Projection::Full,
         };
-        Ok(Watcher {
-            is_internal: true,
-            ..self.enter(Caller::unrestricted(), ResourceDemand::Control)?.watch(query, false)?
-        })
+        let session = self.enter(Caller::unrestricted(), ResourceDemand::Control)?;
+        Ok(Watcher { is_internal: true, ..session.watch(query, false).await? })
     }
 }
 
@@ -168,7 +167,15 @@ impl Service {
     /// Returns whether the store has a change feed.
     #[must_use]
     pub fn has_change_feed(&self) -> bool {
-        !matches!(self.store.changes_end(), Err(StoreError::NotSupported(_)))
+        !matches!(self.store.check_change_feed(), Err(StoreError::NotSupported(_)))
+    }
+
+    /// Checks that the store's change feed is available.
+    ///
+    /// # Errors
+    /// Fails with the cause if it is not.
+    pub fn check_change_feed(&self) -> Result<(), ServiceError> {
+        Ok(self.store.check_change_feed()?)
     }
 
     /// Returns the number of the last log record that this node has applied. A watcher has seen
@@ -176,8 +183,8 @@ impl Service {
     ///
     /// # Errors
     /// Fails if the store has no change feed.
-    pub fn last_record(&self) -> Result<u64, ServiceError> {
-        Ok(self.store.changes_end()?.record)
+    pub async fn last_record(&self) -> Result<u64, ServiceError> {
+        Ok(self.store.changes_end().await?.record)
     }
 
     /// Ends all waiting watchers during shutdown.
@@ -212,7 +219,7 @@ impl Watcher {
         let mut page = match page {
             Err(ServiceError::Store(StoreError::Purged)) if self.query.from_beginning => {
                 let restart =
-                    ChangesCursor { feed: self.store.changes_end()?, known: KnownKeys::None };
+                    ChangesCursor { feed: self.store.changes_end().await?, known: KnownKeys::None };
                 ChangesPage { is_reset: true, ..self.page_after(&restart, deadline).await? }
             }
             page => page?,
@@ -243,7 +250,17 @@ impl Watcher {
             page.next.known = entries.next.map_or(KnownKeys::All, KnownKeys::UpTo);
             page.reservations.push(reservation);
         }
-        let end = self.store.changes_end()?;
+        self.store.check_change_feed()?;
+        // Finding the end costs a database query on PostgreSQL, so skip it if this page cannot make
+        // the client current.
+        let may_be_current =
+            page.next.known == KnownKeys::All && (is_listing || self.query.from_beginning);
+        let end = if may_be_current { Some(self.store.changes_end().await) } else { None };
+        let end = match end.transpose().map_err(ServiceError::from) {
+            // A client that waits for changes also waits for the store to recover.
+            Err(error) if error.is_retryable() && !is_listing && Instant::now() < deadline => None,
+            end => end?,
+        };
         let ReservedRead { value: changes, reservation } = match self
             .changes_after(cursor, if is_listing { Instant::now() } else { deadline })
             .await
@@ -257,8 +274,7 @@ impl Watcher {
         );
         page.next.feed = changes.next;
         page.reservations.push(reservation);
-        let is_caught_up = page.next.known == KnownKeys::All && changes.next.record >= end.record;
-        page.is_current = is_caught_up && (is_listing || self.query.from_beginning);
+        page.is_current = end.is_some_and(|end| changes.next.record >= end.record);
         Ok(page)
     }
 
@@ -289,7 +305,10 @@ impl Watcher {
                 }
                 page => page?,
             };
-            let events = std::mem::take(&mut page.value.events);
+            let mut events = std::mem::take(&mut page.value.events);
+            if !self.store.capabilities().store_wide_order {
+                messages::sort_within_batches(&mut events);
+            }
             if self.is_internal || events.is_empty() {
                 page.value.events = events;
                 return Ok(page);

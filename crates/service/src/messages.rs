@@ -90,6 +90,26 @@ pub(crate) fn is_reserved(key: &str) -> bool {
     key.starts_with(PREFIX) && key.ends_with(RESERVED_SUFFIX)
 }
 
+/// Puts the messages of each batch into the order in which they were published. This is for stores
+/// that report the changes of a batch in key order.
+pub(crate) fn sort_within_batches(events: &mut [ChangeEvent]) {
+    let revision = |event: &ChangeEvent| match event {
+        ChangeEvent::Put(entry) => Some(entry.header.revision),
+        ChangeEvent::Deleted { revision, .. } => Some(*revision),
+        ChangeEvent::Expired { .. } => None,
+    };
+    let number = |event: &ChangeEvent| -> Option<usize> {
+        let name = event.key().as_str().strip_prefix(PREFIX)?.strip_suffix(RESERVED_SUFFIX)?;
+        name.rsplit_once(':')?.1.parse().ok()
+    };
+    let is_same_batch = |left: &ChangeEvent, right: &ChangeEvent| {
+        revision(left).is_some() && revision(left) == revision(right)
+    };
+    for batch in events.chunk_by_mut(is_same_batch) {
+        batch.sort_by_key(number);
+    }
+}
+
 /// Returns the key of the silence marker if a write to `key` would otherwise publish a message.
 pub(crate) fn silence_marker_for(key: &Key) -> Option<Key> {
     Channel::from_key(key).and_then(|_| Key::new(SILENCE_MARKER).ok())

@@ -114,8 +114,8 @@ impl Service {
         self.clock.wall()
     }
 
-    /// Returns the store clock, which determines when entries expire. With PostgreSQL, this node's
-    /// clock approximates the database's clock.
+    /// Returns the store clock, which determines when entries expire. This node's clock stands in
+    /// for it until the store has read its own.
     #[must_use]
     pub fn store_clock(&self) -> Timestamp {
         self.store.time().unwrap_or_else(|| self.now())

@@ -89,7 +89,10 @@
 //!   in commit order and in complete batches. It never sees a change that is not yet visible to
 //!   reads or that a crash could undo. A cursor stays valid across restarts and advances even if no
 //!   change matches. A cursor is rejected if its changes are no longer retained or if it belongs to
-//!   a different history. A store without a change feed returns `NotSupported`.
+//!   a different history. A store without a change feed returns `NotSupported`. Without a store-wide
+//!   order of revisions, commit order means that all nodes report the same order, that this order
+//!   follows the history of each key, and that a write comes before any write that began after it
+//!   was acknowledged.
 //!
 //! **Patches**
 //! - C31. A patch is applied to the value that is current when its batch is applied, so no update

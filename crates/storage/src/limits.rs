@@ -17,7 +17,7 @@ pub const QUEUE_WAIT_MS_MAX: u64 = 5_000;
 /// How long the commit of a dequeued batch may take before its outcome is reported as unknown.
 pub const COMMIT_WAIT_MS_MAX: u64 = 30_000;
 /// The maximum number of idempotency records that one reclaim batch deletes. In PostgreSQL, the
-/// same limit applies to the number of expired entries that a batch deletes.
+/// same limit applies to the number of expired rows that one statement handles.
 pub const RECLAIM_ITEMS_MAX: usize = 1_000;
 /// The maximum number of reads queued for a blocking thread.
 pub const READ_QUEUE_MAX: usize = 4_096;

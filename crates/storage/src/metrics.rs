@@ -103,6 +103,11 @@ pub fn describe_metrics() {
     );
     describe_counter!("kvstore_reclaimed_entries_total", "Expired entries removed from storage.");
     describe_gauge!(
+        "kvstore_reclaim_lag_seconds",
+        "On PostgreSQL, how long the oldest expired row has been waiting for cleanup. If this \
+         value keeps growing, `expire` events are late and the table grows."
+    );
+    describe_gauge!(
         "kvstore_clock_ahead_seconds",
         "How far the store clock, which timestamps writes and expires entries, is ahead of the \
          system clock. The value is negative if the store clock is behind."
@@ -118,7 +123,11 @@ pub fn describe_metrics() {
         "Size of the records that the store keeps to recognize retried writes by their \
          idempotency key. When they reach 1 GiB, the oldest records are evicted."
     );
-    describe_gauge!("kvstore_applied_revision", "Revision of the last applied write.");
+    describe_gauge!(
+        "kvstore_applied_revision",
+        "Revision of the last applied write. On PostgreSQL, this is the last revision that any node has \
+         allocated, even if its write was rejected."
+    );
     describe_gauge!(
         "kvstore_disk_free_bytes",
         "Free space on the file system of the data directory."

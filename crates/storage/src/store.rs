@@ -15,11 +15,8 @@ use crate::{
     budget::ReservedRead, error::StoreError,
 };
 
-/// The error for change feed requests to a store whose data is kept in an external database.
-pub const NO_CHANGE_FEED: StoreError = StoreError::NotSupported(
-    "only the embedded store has a change feed; with PostgreSQL, use LISTEN or logical \
-     replication",
-);
+/// The error for change feed requests to a store that keeps no log.
+pub const NO_CHANGE_FEED: StoreError = StoreError::NotSupported("this store has no change feed");
 
 /// A callback that receives the value of a key, or `None` if the key is missing, and returns
 /// whether to continue with the next key.
@@ -82,7 +79,8 @@ pub trait Store: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns the store clock, which determines expiry, if this process maintains it.
+    /// Returns the store clock, which determines expiry, or an estimate if another machine
+    /// maintains it. Returns `None` if the clock has not been read yet.
     fn time(&self) -> Option<Timestamp> {
         None
     }
@@ -120,11 +118,19 @@ pub trait Store: Send + Sync + 'static {
     /// See [`Store::write`].
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError>;
 
+    /// Checks that the change feed is available. This is cheap and never waits.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::NotSupported`] with the cause if the store has no change feed.
+    fn check_change_feed(&self) -> Result<(), StoreError> {
+        Err(NO_CHANGE_FEED)
+    }
+
     /// Returns the change feed cursor that follows all changes currently visible to reads.
     ///
     /// # Errors
     /// Returns [`StoreError::NotSupported`] if the store has no change feed.
-    fn changes_end(&self) -> Result<FeedCursor, StoreError> {
+    async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
         Err(NO_CHANGE_FEED)
     }
 
@@ -212,7 +218,7 @@ pub struct StoreStatus {
     pub applied: Revision,
     /// The free space on the data disk, if the store uses a local disk.
     pub disk_free_bytes: Option<u64>,
-    /// The size of the data on disk, if the store uses a local disk.
+    /// The size of the data on disk, if it is known.
     pub disk_used_bytes: Option<u64>,
     /// The status of the cache in front of the store, if there is one.
     pub cache: Option<CacheStatus>,

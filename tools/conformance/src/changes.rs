@@ -3,7 +3,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use kvstore_types::{ChangeEvent, Entry, FeedCursor, FeedPage, FeedQuery, Key, Projection};
+use kvstore_types::{
+    ChangeEvent, Entry, FeedCursor, FeedPage, FeedQuery, Item, Key, Mutation, Projection,
+};
 
 use super::{
     CaseError,
@@ -16,11 +18,12 @@ cases! {
     change_feed_rebuilds_the_store_across_restarts_and_a_crash: ["C30"],
     change_pages_keep_batches_intact_and_advance_without_matches: ["C30"],
     expiry_is_reported_even_if_the_key_is_rewritten: ["C30", "C4"],
+    only_real_changes_are_reported: ["C30"],
     long_poll_returns_on_matching_change_timeout_or_shutdown: ["C30"],
 }
 
-fn feed_end(harness: &TestStore) -> Result<FeedCursor, CaseError> {
-    match harness.store.changes_end() {
+async fn feed_end(harness: &TestStore) -> Result<FeedCursor, CaseError> {
+    match harness.store.changes_end().await {
         Err(StoreError::NotSupported(_)) => Err(CaseError::Skipped("the store has no change feed")),
         end => Ok(end?),
     }
@@ -58,7 +61,7 @@ fn apply_events(
 async fn change_feed_rebuilds_the_store_across_restarts_and_a_crash(
     mut harness: TestStore,
 ) -> Result<(), CaseError> {
-    let (mut cursor, mut rebuilt) = (feed_end(&harness)?, BTreeMap::new());
+    let (mut cursor, mut rebuilt) = (feed_end(&harness).await?, BTreeMap::new());
     for round in 0..60_usize {
         let key = |number: usize| format!("k{:02}", (round * 7 + number) % 23);
         let large = pattern(if round % 10 == 3 { 300_000 } else { 50 });
@@ -82,7 +85,7 @@ async fn change_feed_rebuilds_the_store_across_restarts_and_a_crash(
     }
     harness = harness.crash().await?;
     harness.advance(10);
-    while cursor != feed_end(&harness)? {
+    while cursor != feed_end(&harness).await? {
         let page = read(&harness, start_after(cursor)).await?;
         cursor = page.next;
         apply_events(&mut rebuilt, page.events)?;
@@ -98,7 +101,7 @@ async fn change_feed_rebuilds_the_store_across_restarts_and_a_crash(
 async fn change_pages_keep_batches_intact_and_advance_without_matches(
     harness: TestStore,
 ) -> Result<(), CaseError> {
-    let start = feed_end(&harness)?;
+    let start = feed_end(&harness).await?;
     for batch in 0..3 {
         harness.apply((0..4).map(|item| put(&format!("{batch}/{item}"), "v")).collect()).await?;
     }
@@ -140,7 +143,7 @@ async fn change_pages_keep_batches_intact_and_advance_without_matches(
 async fn expiry_is_reported_even_if_the_key_is_rewritten(
     harness: TestStore,
 ) -> Result<(), CaseError> {
-    let start = feed_end(&harness)?;
+    let start = feed_end(&harness).await?;
     harness.apply(vec![put_ttl("lease", "first", 1)]).await?;
     harness.advance(2);
     ensure_eq!(harness.value("lease").await?, None, "the expired entry");
@@ -155,11 +158,42 @@ async fn expiry_is_reported_even_if_the_key_is_rewritten(
     Ok(())
 }
 
+async fn only_real_changes_are_reported(harness: TestStore) -> Result<(), CaseError> {
+    let start = feed_end(&harness).await?;
+    let check = |name: &str| Item { mutation: Mutation::Check, ..delete(name) };
+    let expiring = ["checked", "deleted", "read", "rewritten"];
+    harness.apply(expiring.map(|name| put_ttl(name, "v", 5)).into()).await?;
+    harness.apply(vec![put("old", "v"), check("checked"), check("missing")]).await?;
+    harness.apply(vec![delete("old"), put("new", "v"), delete("missing")]).await?;
+    harness.apply(vec![put("old", "again"), check("new"), check("missing")]).await?;
+    harness.apply(vec![put_ttl("rewritten", "v", 5), delete("new")]).await?;
+    harness.advance(10);
+    ensure_eq!(harness.value("read").await?, None, "the expired entry");
+    harness.apply(vec![check("checked"), delete("deleted"), check("new"), put("old", "3")]).await?;
+    harness.apply(expiring.map(|name| put(name, "v")).into()).await?;
+
+    let mut histories = BTreeMap::<String, String>::new();
+    for event in read(&harness, start_after(start)).await?.events {
+        histories.entry(event.key().to_string()).or_default().push(match event {
+            ChangeEvent::Put(_) => 'p',
+            ChangeEvent::Deleted { .. } => 'd',
+            ChangeEvent::Expired { .. } => 'e',
+        });
+    }
+    let histories: Vec<_> = histories.iter().map(|(key, kinds)| format!("{key} {kinds}")).collect();
+    ensure_eq!(
+        histories,
+        ["checked pep", "deleted pep", "new pd", "old pdpp", "read pep", "rewritten ppep"],
+        "the puts, deletes and expiries of each key"
+    );
+    Ok(())
+}
+
 async fn long_poll_returns_on_matching_change_timeout_or_shutdown(
     harness: TestStore,
 ) -> Result<(), CaseError> {
     const LONG: Duration = Duration::from_secs(3_600);
-    let query = FeedQuery { prefix: "wanted".into(), ..start_after(feed_end(&harness)?) };
+    let query = FeedQuery { prefix: "wanted".into(), ..start_after(feed_end(&harness).await?) };
     let wait = |query: FeedQuery, wait| {
         let store = std::sync::Arc::clone(&harness.store);
         tokio::spawn(async move { store.read_changes(query, wait).await.map(|page| page.value) })
@@ -178,7 +212,7 @@ async fn long_poll_returns_on_matching_change_timeout_or_shutdown(
         wait(FeedQuery { after: page.next, ..query.clone() }, Duration::from_millis(20)).await??;
     ensure_eq!(
         (none.events, none.next),
-        (Vec::new(), feed_end(&harness)?),
+        (Vec::new(), feed_end(&harness).await?),
         "the page after the timeout"
     );
     // Shutdown does not wait for long polls.

@@ -139,7 +139,7 @@ const fn type_meaning(kind: ProblemKind) -> &'static str {
              `request_id`."
         }
         ProblemKind::NotSupported => {
-            "The operation is not available in this deployment, such as the change feed on \
+            "The operation is not available in this deployment, such as a backup on \
              PostgreSQL."
         }
         ProblemKind::Overloaded => {

@@ -91,7 +91,7 @@ pub(crate) async fn changes(
         limit: query.get("limit").map_or(Ok(CHANGES_DEFAULT), parse_limit)?,
         projection: if query.flag("keys_only")? { Projection::Header } else { Projection::Full },
     };
-    let mut watcher = api.session.watch(query, is_stream || !wait.is_zero())?;
+    let mut watcher = api.session.watch(query, is_stream || !wait.is_zero()).await?;
     if is_stream {
         // Read the first page before responding, so that an unusable cursor results in an error
         // status.
@@ -194,12 +194,18 @@ fn events(
     pages.flatten()
 }
 
+/// Keeps a stream from spinning while the store fails immediately.
+const STREAM_RETRY_DELAY: Duration = Duration::from_millis(200);
+
 /// Waits for the next page. A retryable error, such as an exhausted memory budget, produces an
 /// empty page instead of ending the stream. Otherwise, the client could get a 503 when it
 /// reconnects, and browsers do not try again after a 503.
 async fn next_page(watcher: &mut Watcher) -> Option<ChangesPage> {
     match watcher.next(Duration::from_secs(EVENTS_IDLE_SECONDS_MAX)).await {
-        Err(error) if error.is_retryable() => Some(ChangesPage::empty(watcher.cursor().clone())),
+        Err(error) if error.is_retryable() => {
+            tokio::time::sleep(STREAM_RETRY_DELAY).await;
+            Some(ChangesPage::empty(watcher.cursor().clone()))
+        }
         page => page
             .inspect_err(|error| tracing::warn!(%error, "change stream closed after an error"))
             .ok()?,

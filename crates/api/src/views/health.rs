@@ -55,8 +55,8 @@ struct Cluster {
     can_accept_writes: bool,
     /// Whether the other nodes continue to serve requests if one node fails.
     automatic_failover_enabled: bool,
-    /// The URL of the node that orders writes. Null if a cluster currently has no leader, or if
-    /// several nodes write independently to one PostgreSQL database.
+    /// The URL of the node that orders writes. Null if a cluster currently has no leader, and
+    /// always null with PostgreSQL, where all nodes write independently.
     leader: Option<String>,
     /// This node's role: `leader`, `follower`, `learner` (receiving data but not yet a voter), or
     /// `alone` (a single node). Omitted if several nodes share a PostgreSQL database.
@@ -101,7 +101,9 @@ impl Cluster {
             has_quorum: healthy > 0,
             can_accept_writes: health.can_accept_writes(),
             automatic_failover_enabled: !is_single_node,
-            leader: is_single_node.then(|| node_url.to_owned()),
+            // Unlisted nodes may share a PostgreSQL database, so no node leads there.
+            leader: (is_single_node && health.status.backend != "postgres")
+                .then(|| node_url.to_owned()),
             role: is_single_node.then_some("alone"),
             id: None,
             term: None,

@@ -97,7 +97,7 @@ async fn log_is_retained_during_snapshot_transfer() {
         !received_snapshot_dirs(&harness).is_empty()
     })
     .await;
-    let cursor = harness.node(0).changes_end().expect("a cursor");
+    let cursor = harness.node(0).changes_end().await.expect("a cursor");
     write_log(&harness, 0, FILE_MIB + 24).await;
     // No event confirms that the log is retained, so wait for three retention rounds.
     let purged = tokio::time::timeout(

@@ -93,7 +93,7 @@ async fn watcher_gets_purged_error_when_its_node_installs_snapshot() {
     harness.write(2, "first", "1").await;
     valve.set(ValveFlow::Cut);
     let (watcher, cursor) =
-        (Arc::clone(harness.node(2)), harness.node(2).changes_end().expect("a cursor"));
+        (Arc::clone(harness.node(2)), harness.node(2).changes_end().await.expect("a cursor"));
     let waiting = tokio::spawn(async move {
         watcher.read_changes(changes_after(cursor), Duration::from_secs(300)).await
     });
@@ -105,7 +105,7 @@ async fn watcher_gets_purged_error_when_its_node_installs_snapshot() {
     .await;
     valve.set(ValveFlow::Open);
     assert_eq!(harness.read(2, "watched/missed").await.as_deref(), Some("1"));
-    let after_snapshot = harness.node(2).changes_end().expect("a cursor");
+    let after_snapshot = harness.node(2).changes_end().await.expect("a cursor");
     harness.write(0, "watched/next", "1").await;
     let result = waiting.await.expect("no panic").map(|page| page.value.events);
     assert!(matches!(result, Err(StoreError::Purged)), "{result:?}");
@@ -125,7 +125,7 @@ async fn retained_changes_survive_idle_period() {
     bootstrap_with(&harness, [("first".into(), "1".into())].into_iter()).await;
     harness.start_with(0, single_node).await;
     write_log(&harness, 0, FILE_MIB + 8).await;
-    let cursor = harness.node(0).changes_end().expect("a cursor");
+    let cursor = harness.node(0).changes_end().await.expect("a cursor");
     write_log(&harness, 0, FILE_MIB).await;
     harness.stop(0).await;
     let keep_less = |launch: &mut NodeOptions| {
@@ -161,7 +161,7 @@ async fn startup_error_with_older_database(
     retry_while_in_use(|| identify(&harness.data(0))).await.expect("the node should have stopped");
     copy_dir(&database, &older).expect("copied");
     harness.start_with(0, &change).await;
-    let cursor = harness.node(0).changes_end().expect("a cursor");
+    let cursor = harness.node(0).changes_end().await.expect("a cursor");
     harness.write(0, "key", "new").await;
     // Shutting down flushes the write to SST files, and starting up closes its log file.
     harness.stop(0).await;
@@ -225,7 +225,7 @@ async fn sole_node_is_not_advised_to_empty_its_directory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_low_on_disk_space_purges_retained_changes() {
     let mut harness = ClusterHarness::with_three_nodes().await;
-    let cursor = harness.node(2).changes_end().expect("a cursor");
+    let cursor = harness.node(2).changes_end().await.expect("a cursor");
     harness.write(2, "key", "1").await;
     harness.stop(2).await;
     harness.start_with(2, |launch| launch.config.min_free_space_bytes = u64::MAX).await;

@@ -37,7 +37,7 @@ async fn cluster_with_old_image(image: &Path) -> ClusterHarness {
                 .parse::<u64>()
                 .ok()
         };
-        let applied = harness.node(0).changes_end().expect("a cursor").record;
+        let applied = harness.node(0).changes_end().await.expect("a cursor").record;
         [index(0), index(1)] == [Some(applied - 1); 2]
     })
     .await;
@@ -150,7 +150,7 @@ async fn fork_is_detected_after_leader_has_purged_its_log() {
     let mut harness = cluster_with_old_image(&image).await;
     fork(&mut harness, &image).await;
     raise_term(&harness, [1, 2], 3).await;
-    let cursor = harness.node(1).changes_end().expect("a cursor");
+    let cursor = harness.node(1).changes_end().await.expect("a cursor");
     write_log(&harness, 1, FILE_MIB + 16).await;
     until("both nodes have purged their logs", async || {
         is_purged(harness.node(1), cursor).await && is_purged(harness.node(2), cursor).await

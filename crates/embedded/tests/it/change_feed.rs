@@ -39,17 +39,18 @@ async fn purged_foreign_or_future_cursor_is_rejected() {
     let retention = ChangeRetention { bytes: 0, ..ChangeRetention::default() };
     let config = EmbeddedConfig { change_retention: retention, ..config(dir.path(), None) };
     let store = open_embedded(&config, Arc::new(ManualClock::at(START))).expect("a store");
-    let start = store.changes_end().expect("a feed");
+    let start = store.changes_end().await.expect("a feed");
     // An active watcher causes the record to be cached in memory too.
     assert_eq!(count(&*store, start).await, 0);
     put(&*store).await;
-    let end = store.changes_end().expect("a feed");
+    let end = store.changes_end().await.expect("a feed");
     let foreign = open_embedded(
         &self::config(other.path(), EAGER_RECLAIM_INTERVAL),
         Arc::new(ManualClock::at(START)),
     )
     .expect("a store")
     .changes_end()
+    .await
     .expect("a feed");
     for cursor in [
         foreign,
@@ -81,7 +82,7 @@ async fn purged_foreign_or_future_cursor_is_rejected() {
     ));
     assert_eq!(count(&*store, end).await, 0);
     let memory = open_memory(Arc::new(ManualClock::at(START)), None).expect("a store");
-    assert!(matches!(memory.changes_end(), Err(StoreError::NotSupported(_))));
+    assert!(matches!(memory.changes_end().await, Err(StoreError::NotSupported(_))));
 }
 
 /// Wakeups are staggered, and each watcher then learns which of the new records match its prefix.
@@ -91,7 +92,7 @@ async fn rate_limited_watchers_get_every_change_exactly_once() {
     let dir = TempDir::new().expect("a directory");
     let store = open_embedded(&config(dir.path(), None), Arc::new(ManualClock::at(START)))
         .expect("a store");
-    let start = store.changes_end().expect("a feed");
+    let start = store.changes_end().await.expect("a feed");
     let watchers: Vec<_> = (0..200)
         .map(|number| {
             let (store, prefix) = (Arc::clone(&store), format!("{:02}/", number % 20));

@@ -225,8 +225,8 @@ const fn hint_for_status(status: u16) -> &'static str {
         422 => "use a different --idempotency-key for each distinct write",
         408 | 429 | 503 => "try again in a moment",
         501 => {
-            "use a server with a different storage backend, or use the equivalent feature of its \
-             database"
+            "enable the feature if the message explains how, or use a server with a different \
+             storage backend"
         }
         507 => "free up disk space on the server, or delete keys",
         500.. => "look for the request in the server's log",

@@ -1,7 +1,7 @@
 //! `kvstore migrate`: creates or upgrades the PostgreSQL schema for
 //! `kvstore serve --storage postgres`.
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use kvstore_postgres::DistributeOutcome;
 
 use crate::{
@@ -22,9 +22,24 @@ pub(super) struct MigrateCommand {
 
     /// Shard the entries table by key across Citus workers
     ///
-    /// The database settings must point to the Citus coordinator.
+    /// The database settings must point to the Citus coordinator. A distributed table has no change
+    /// feed.
     #[arg(long)]
     distribute: bool,
+
+    /// Turn the change feed on or off
+    ///
+    /// The feed is on by default. Without it, writes are cheaper, but watching keys and the Redis
+    /// command PUBLISH are unavailable. Turning the feed off deletes the retained changes and
+    /// invalidates all cursors. After turning it on, restart the nodes before you rely on it.
+    #[arg(long, value_name = "STATE", conflicts_with = "distribute")]
+    changes: Option<FeedState>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum FeedState {
+    On,
+    Off,
 }
 
 impl MigrateCommand {
@@ -55,6 +70,13 @@ impl MigrateCommand {
             Some(DistributeOutcome::AlreadySharded) => "the table was distributed before\n",
         };
         output::print((summary + distribution_note).as_bytes())?;
+        if let Some(state) = self.changes {
+            database::switch_feed(&settings, state == FeedState::On)?;
+            output::print(match state {
+                FeedState::On => b"the change feed is on\n",
+                FeedState::Off => b"the change feed is off\n",
+            })?;
+        }
         Ok(Exit::Ok)
     }
 }

@@ -1,11 +1,12 @@
 //! Opens, migrates and inspects the PostgreSQL database that the settings specify.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use kvstore_postgres::{
     CacheConfig, DatabaseFacts, DatabaseParts, DistributeOutcome, MigrationPolicy, PostgresConfig,
     distribute_postgres, examine_postgres, migrate_postgres, open_cached, open_postgres,
+    switch_postgres_feed,
 };
 use kvstore_storage::{Budget, OpenError, Store};
 
@@ -22,6 +23,10 @@ pub(crate) async fn open(
 ) -> anyhow::Result<Arc<dyn Store>> {
     let mut config = config(settings)?;
     config.budget = budget.clone();
+    config.keep_changes(
+        settings.changes_kept_mb << 20,
+        Duration::from_secs(settings.changes_kept_hours * 3_600),
+    );
     let store = open_postgres(config).await.map_err(|error| open_error(settings, &error))?;
     let cache = CacheConfig {
         budget: budget.clone(),
@@ -32,24 +37,28 @@ pub(crate) async fn open(
 
 /// Creates or upgrades the schema. Returns the number of migrations that ran.
 pub(crate) fn migrate(settings: &ServerSettings) -> anyhow::Result<usize> {
-    let config = config(settings)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("failed to start the async runtime")?;
-    Ok(runtime.block_on(migrate_postgres(config)).map_err(|error| open_error(settings, &error))?)
+    run_blocking(settings, migrate_postgres(config(settings)?))
 }
 
 /// Like [`migrate`], but also shards the entries table.
 pub(crate) fn distribute(settings: &ServerSettings) -> anyhow::Result<(usize, DistributeOutcome)> {
-    let config = config(settings)?;
+    run_blocking(settings, distribute_postgres(config(settings)?))
+}
+
+/// Turns the change feed of a migrated database on or off.
+pub(crate) fn switch_feed(settings: &ServerSettings, is_on: bool) -> anyhow::Result<()> {
+    run_blocking(settings, switch_postgres_feed(config(settings)?, is_on))
+}
+
+fn run_blocking<T>(
+    settings: &ServerSettings,
+    operation: impl Future<Output = Result<T, OpenError>>,
+) -> anyhow::Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("failed to start the async runtime")?;
-    Ok(runtime
-        .block_on(distribute_postgres(config))
-        .map_err(|error| open_error(settings, &error))?)
+    Ok(runtime.block_on(operation).map_err(|error| open_error(settings, &error))?)
 }
 
 /// Returns the address of the database and the facts that `kvstore doctor` checks.
@@ -95,5 +104,8 @@ fn open_error(settings: &ServerSettings, error: &OpenError) -> FatalError {
              POSTGRES_SSLROOTCERT"
         }
     };
+    // The message may end with an SQL statement.
+    let message = error.to_string();
+    let error = message.trim_end_matches(';');
     FatalError::new(Exit::Error, format!("{error}; the database is configured by {setting_names}"))
 }

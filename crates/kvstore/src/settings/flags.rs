@@ -247,6 +247,8 @@ pub(crate) struct ServerSettings {
 
     /// Amount of log to retain for the change feed, in MiB
     ///
+    /// With PostgreSQL, every node trims the shared log, so the lowest value of any node applies.
+    ///
     /// A cluster leader retains extra log for a lagging follower that still accepts entries at
     /// least every 5 seconds, and for a node that is catching up from a Raft snapshot. For a
     /// lagging follower, this extra log is limited to the size of the stored data or 128 MiB,
@@ -260,8 +262,8 @@ pub(crate) struct ServerSettings {
 
     /// How long to retain changes for the change feed, in hours
     ///
-    /// Older changes are deleted as new ones are written. After a restart, the age of the retained
-    /// changes is counted from the restart.
+    /// Older changes are deleted as new ones are written. With embedded storage, a restart resets
+    /// the age of the retained changes to zero.
     #[arg(long, env = "KVSTORE_CHANGES_KEPT_HOURS", value_name = "HOURS", default_value_t = limits::CHANGES_KEPT_HOURS_DEFAULT)]
     #[arg(help_heading = LIMITS)]
     pub(crate) changes_kept_hours: u64,

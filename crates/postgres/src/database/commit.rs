@@ -6,7 +6,7 @@
 //! response. A group that needs only one upsert is instead written by a single autocommit
 //! statement.
 
-use std::{borrow::Cow, collections::HashMap, time::Duration};
+use std::{collections::HashMap, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
 use kvstore_storage::{RejectionReason, StoreError, limits::COMMIT_WAIT_MS_MAX};
@@ -15,16 +15,15 @@ use tokio::time::{error::Elapsed, timeout};
 use tokio_postgres::{Error, Row, error::SqlState, types::ToSql};
 
 use super::{
-    connection::with_response_timeout,
+    connection::{DatabaseConnection, with_response_timeout},
     error::{AttemptFailure, QueryError, conflict, describe_error, is_broken, is_conflict},
-    limits::DATABASE_STATEMENT_ROWS_MAX,
-    plan::{CommitPlan, DatabaseSnapshot, FinalRecord, FinalRow},
+    parameters::{RecordArrays, RowArrays},
+    plan::{CommitPlan, DatabaseSnapshot},
     pool::{PooledConnection, roll_back},
     pooling::{PoolingMode, TransactionKind},
     rows::{self, bigint, micros},
     shared::{PostgresState, RevisionSource},
 };
-use crate::json_tag::tagged_media_type;
 
 /// The locks that a group acquires before it reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,12 +65,10 @@ impl PostgresState {
                 if lock_mode == LockMode::Optimistic {
                     return Ok(());
                 }
-                // Lock in key order, like every other writer, to avoid deadlocks.
-                let rows =
-                    try_join_all(keys.iter().map(|key| async {
-                        connection.execute(&statements.lock_row, &[key]).await
-                    }));
-                tokio::try_join!(biased; connection.begin_transaction(TransactionKind::Write), rows)
+                let begin = connection.begin_transaction(TransactionKind::Write);
+                // If an operator lets sessions cache revisions, this session's may be too low.
+                let discard_cache = connection.client.batch_execute("DISCARD SEQUENCES");
+                tokio::try_join!(biased; begin, discard_cache, lock_rows(connection, &keys))
                     .map(drop)
             };
             let records = async {
@@ -108,9 +105,9 @@ impl PostgresState {
             } else {
                 drop(lease);
             }
-            // Advance the revision sequence and retry. If connections cache ranges of the sequence,
-            // the sequence itself may already be ahead of the rows' revisions. In that case, the
-            // retries use up the connection's cached range and then get a new range.
+            // Advance the revision sequence and retry. If sessions cache revisions, the sequence
+            // may already be ahead of the rows. The attempt that takes row locks then succeeds,
+            // because it discards the cache.
             self.advance_revisions(greatest.unwrap_or_default()).await?;
             return Err(conflict());
         }
@@ -176,12 +173,12 @@ impl PostgresState {
         snapshot: &DatabaseSnapshot,
     ) -> Result<(), AttemptFailure> {
         let (rows, records) = (plan.rows(), plan.records());
-        let chunks: Vec<_> = rows
-            .chunks(DATABASE_STATEMENT_ROWS_MAX)
-            .map(|rows| RowArrays::build(rows, snapshot.latest_arrival))
-            .collect();
+        let hidden = if self.pool.is_feed_on() { plan.hidden_changes() } else { Vec::new() };
+        let chunks = RowArrays::in_chunks(&rows, snapshot.latest_arrival);
+        let hidden = RowArrays::in_chunks(&hidden, snapshot.latest_arrival);
         let records = RecordArrays::build(&records);
         if let [chunk] = &chunks[..]
+            && hidden.is_empty()
             && records.keys.is_empty()
             && plan.deadline.is_none()
             && !lease.in_transaction()
@@ -207,6 +204,10 @@ impl PostgresState {
             let upserts = join_all(chunks.iter().map(|chunk| async {
                 connection.query_one(&statements.upsert, &chunk.parameters()).await
             }));
+            // These come after the upserts, so that they draw their steps under the row locks.
+            let logged = join_all(hidden.iter().map(|chunk| async {
+                connection.execute(&statements.feed_insert, &chunk.parameters()).await
+            }));
             let records_written = async {
                 if records.keys.is_empty() {
                     Ok(0)
@@ -221,8 +222,8 @@ impl PostgresState {
                     Ok(None)
                 }
             };
-            let (begin_result, upserts, records_written, clock) =
-                tokio::join!(biased; begin, upserts, records_written, clock);
+            let (begin_result, upserts, logged, records_written, clock) =
+                tokio::join!(biased; begin, upserts, logged, records_written, clock);
             // If only BEGIN failed, the statements after it were committed individually.
             let has_written = upserts.iter().any(Result::is_ok)
                 || (!records.keys.is_empty() && records_written.is_ok());
@@ -234,6 +235,7 @@ impl PostgresState {
             for upsert in upserts {
                 written += upsert?.try_get::<_, i64>(0)?.unsigned_abs();
             }
+            logged.into_iter().try_for_each(|logged| logged.map(drop))?;
             Ok(Some((written + records_written?, clock?)))
         });
         let result = result.await;
@@ -311,6 +313,18 @@ impl PostgresState {
     }
 }
 
+/// Locks rows in key order, like every other writer, to avoid deadlocks.
+async fn lock_rows(connection: &DatabaseConnection, keys: &[&str]) -> Result<(), Error> {
+    let statements = &connection.statements;
+    if !connection.is_distributed {
+        return connection.execute(&statements.lock_rows, &[&keys]).await.map(drop);
+    }
+    // One statement can only lock rows in a single shard.
+    let locks =
+        keys.iter().map(|key| async { connection.execute(&statements.lock_row, &[key]).await });
+    try_join_all(locks).await.map(drop)
+}
+
 /// Rolls back the transaction if only a statement failed, so that the connection can be reused, and
 /// converts the error.
 async fn roll_back_after_error(lease: PooledConnection, error: QueryError) -> AttemptFailure {
@@ -373,84 +387,5 @@ fn record_commit_error(lease: &mut PooledConnection, error: &Error) {
             error = describe_error(error),
             "the database returned an error for a commit"
         );
-    }
-}
-
-/// Rows in columnar form, with one array per statement parameter.
-pub(super) struct RowArrays<'a> {
-    keys: Vec<&'a str>,
-    values: Vec<Option<&'a [u8]>>,
-    integer_columns: [Vec<i64>; 6],
-    expires: Vec<Option<i64>>,
-    media_types: Vec<Option<Cow<'a, str>>>,
-    latest_arrival: i64,
-}
-
-impl<'a> RowArrays<'a> {
-    pub(super) fn build(rows: &'a [FinalRow<'a>], latest_arrival: i64) -> Self {
-        let numbers = |build: fn(&FinalRow<'_>) -> i64| rows.iter().map(build).collect::<Vec<_>>();
-        Self {
-            keys: rows.iter().map(|row| row.key.as_str()).collect(),
-            values: rows.iter().map(|row| row.value.map(|value| &value.bytes[..])).collect(),
-            integer_columns: [
-                numbers(|row| bigint(row.header.value_len)),
-                numbers(|row| bigint(row.header.version)),
-                numbers(|row| bigint(row.header.revision.0)),
-                numbers(|row| bigint(row.prior.0)),
-                numbers(|row| row.header.created_at.as_micros()),
-                numbers(|row| row.header.updated_at.as_micros()),
-            ],
-            expires: rows
-                .iter()
-                .map(|row| row.header.expires_at.map(|at| at.as_micros()))
-                .collect(),
-            media_types: rows
-                .iter()
-                .map(|row| {
-                    Some(tagged_media_type(row.value?.media_type.as_ref()?, row.header.revision))
-                })
-                .collect(),
-            latest_arrival,
-        }
-    }
-
-    pub(super) fn parameters(&self) -> [&(dyn ToSql + Sync); 11] {
-        let [value_len, version, revision, prior, created, updated] = &self.integer_columns;
-        [
-            &self.keys,
-            &self.values,
-            value_len,
-            version,
-            revision,
-            prior,
-            created,
-            updated,
-            &self.expires,
-            &self.media_types,
-            &self.latest_arrival,
-        ]
-    }
-}
-
-/// Idempotency records in columnar form, with one array per statement parameter.
-struct RecordArrays<'a> {
-    keys: Vec<&'a str>,
-    records: Vec<Vec<u8>>,
-    stamps: Vec<i64>,
-    prior_stamps: Vec<i64>,
-}
-
-impl<'a> RecordArrays<'a> {
-    fn build(records: &[&'a FinalRecord<'a>]) -> Self {
-        Self {
-            keys: records.iter().map(|record| record.key.as_str()).collect(),
-            records: records.iter().map(|record| record.record.encode()).collect(),
-            stamps: records.iter().map(|record| record.record.stamp.as_micros()).collect(),
-            prior_stamps: records.iter().map(|record| record.prior.as_micros()).collect(),
-        }
-    }
-
-    fn parameters(&self) -> [&(dyn ToSql + Sync); 4] {
-        [&self.keys, &self.records, &self.stamps, &self.prior_stamps]
     }
 }

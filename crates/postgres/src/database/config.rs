@@ -6,7 +6,9 @@ use kvstore_storage::{
     Budget, OpenError,
     limits::{IDEMPOTENCY_BYTES_MAX, RECLAIM_INTERVAL_MS},
 };
-use kvstore_types::limits::DATABASE_CONNECTIONS_MAX_DEFAULT;
+use kvstore_types::limits::{
+    CHANGES_KEPT_BYTES_DEFAULT, CHANGES_KEPT_HOURS_DEFAULT, DATABASE_CONNECTIONS_MAX_DEFAULT,
+};
 use tokio_postgres::Config;
 
 use super::{
@@ -26,10 +28,18 @@ pub enum MigrationPolicy {
     Check,
 }
 
+/// How much of the change log is kept.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ChangeRetention {
+    pub(super) bytes: u64,
+    pub(super) age: Duration,
+}
+
 /// The database address and the settings for using it.
 #[derive(Debug, Clone)]
 pub struct PostgresConfig {
     pub(super) target: ConnectTarget,
+    pub(super) changes_kept: ChangeRetention,
     /// The maximum number of connections that this node opens.
     pub connections: usize,
     /// The mode of the connection pooler in front of the database, if there is one.
@@ -37,7 +47,7 @@ pub struct PostgresConfig {
     pub migrate: MigrationPolicy,
     /// The memory budget for in-flight requests, from which reads reserve memory.
     pub budget: Budget,
-    /// The interval between scans for expired entries, or `None` to disable them.
+    /// The interval between scans for expired entries and old changes, or `None` to disable them.
     pub reclaim_every: Option<Duration>,
     /// The maximum total size of the retained idempotency records. The oldest are removed first.
     pub idempotency_bytes: u64,
@@ -98,6 +108,12 @@ impl PostgresConfig {
         Self::new(database, None, parts.sslmode.as_deref(), parts.sslrootcert.as_deref())
     }
 
+    /// Sets how much of the change feed is retained. A change is deleted once it exceeds either
+    /// limit.
+    pub const fn keep_changes(&mut self, bytes: u64, age: Duration) {
+        self.changes_kept = ChangeRetention { bytes, age };
+    }
+
     /// Returns the database address for display, without the role or password.
     #[must_use]
     pub fn display_address(&self) -> String {
@@ -131,6 +147,10 @@ impl PostgresConfig {
         Ok(Self {
             target: ConnectTarget::new(database, ports, mode, sslrootcert)
                 .map_err(OpenError::Database)?,
+            changes_kept: ChangeRetention {
+                bytes: CHANGES_KEPT_BYTES_DEFAULT,
+                age: Duration::from_secs(CHANGES_KEPT_HOURS_DEFAULT * 3_600),
+            },
             connections: DATABASE_CONNECTIONS_MAX_DEFAULT,
             pooling: PoolingMode::Session,
             migrate: MigrationPolicy::Run,

@@ -52,11 +52,61 @@ impl DatabaseConnection {
         if self.pooling == PoolingMode::Session {
             return statement.await;
         }
-        let (begin_result, result, commit_result) = tokio::join!(biased; self.begin_transaction(TransactionKind::Write), statement, self.client.batch_execute("COMMIT"));
-        begin_result?;
-        let result = result?;
-        commit_result?;
-        Ok(result)
+        self.in_one_transaction(TransactionKind::Write, statement, "COMMIT").await
+    }
+
+    /// Runs a statement only to wait for row locks. The transaction is rolled back, because a commit
+    /// would wait for the disk and for any synchronous standby.
+    pub(super) async fn without_commit<T>(
+        &self,
+        statement: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.in_one_transaction(TransactionKind::Write, statement, "ROLLBACK").await
+    }
+
+    /// Runs statements in one transaction in which the planner avoids sequential scans. The size of
+    /// their tables can change much faster than the statistics, so a plan that was cached for an
+    /// empty table would otherwise be used for a large one.
+    pub(super) async fn with_index_scans<T>(
+        &self,
+        kind: TransactionKind,
+        statements: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let settings = "SET LOCAL enable_seqscan = off; SET LOCAL enable_sort = off; SET LOCAL \
+            enable_bitmapscan = off; SET LOCAL jit = off";
+        self.with_settings(kind, settings, statements).await
+    }
+
+    /// Runs statements in one transaction, after the SET LOCAL commands in `settings`.
+    pub(super) async fn with_settings<T>(
+        &self,
+        kind: TransactionKind,
+        settings: &str,
+        statements: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let both = async {
+            let (set, result) =
+                tokio::join!(biased; self.client.batch_execute(settings), statements);
+            set.and(result)
+        };
+        self.in_one_transaction(kind, both, "COMMIT").await
+    }
+
+    /// Sends BEGIN, the statements and `end` in one round trip.
+    async fn in_one_transaction<T>(
+        &self,
+        kind: TransactionKind,
+        statements: impl Future<Output = Result<T, Error>>,
+        end: &str,
+    ) -> Result<T, Error> {
+        let (begun, result, ended) = tokio::join!(
+            biased;
+            self.begin_transaction(kind),
+            statements,
+            self.client.batch_execute(end)
+        );
+        let result = begun.and(result)?;
+        ended.map(|()| result)
     }
 
     pub(super) fn warnings(&self) -> usize {

@@ -16,7 +16,8 @@ use super::{
     config::{MigrationPolicy, PostgresConfig},
     error::{SchemaError, describe_error},
     limits::DATABASE_MIGRATION_WAIT_MS_MAX,
-    schema,
+    qualifier::SchemaQualifier,
+    schema::{self, DISABLE_CHANGE_FEED},
     table_lock::{SET_VACUUM_LOCK_TIMEOUT, begin_with_schema_lock},
     target::EstablishedConnection,
 };
@@ -42,16 +43,23 @@ pub enum DistributeOutcome {
 
 /// Returns whether the table is sharded across machines, in which case reads do not share a
 /// snapshot.
-pub(super) async fn is_distributed(client: &Client) -> Result<bool, Error> {
+pub(super) async fn is_distributed(
+    client: &Client,
+    schema: &SchemaQualifier,
+) -> Result<bool, Error> {
     if !client.query_typed_one(HAS_EXTENSION, &[]).await?.try_get(0)? {
         return Ok(false);
     }
-    client.query_typed_one(IS_DISTRIBUTED, &[]).await?.try_get(0)
+    client.query_typed_one(&schema.qualify(IS_DISTRIBUTED), &[]).await?.try_get(0)
 }
 
 /// Groups keys by shard, because one statement can only lock rows in a single shard.
-pub(super) async fn by_shard(client: &Client, keys: &[&str]) -> Result<Vec<Vec<String>>, Error> {
-    let rows = client.query_typed(BY_SHARD, &[(&keys, Type::TEXT_ARRAY)]).await?;
+pub(super) async fn by_shard(
+    client: &Client,
+    schema: &SchemaQualifier,
+    keys: &[&str],
+) -> Result<Vec<Vec<String>>, Error> {
+    let rows = client.query_typed(&schema.qualify(BY_SHARD), &[(&keys, Type::TEXT_ARRAY)]).await?;
     rows.iter().map(|row| row.try_get(0)).collect()
 }
 
@@ -89,11 +97,13 @@ async fn try_distribute(client: &Client) -> Result<(usize, DistributeOutcome), O
         schema::ensure(client, MigrationPolicy::Run, wait).await.map_err(schema_failed)?;
     begin_with_schema_lock(client, Instant::now() + wait).await.map_err(schema_failed)?;
     // After a failure, closing the connection rolls back the transaction and releases the lock.
-    let outcome = if is_distributed(client).await.map_err(failed)? {
+    let outcome = if is_distributed(client, &SchemaQualifier::default()).await.map_err(failed)? {
         DistributeOutcome::AlreadySharded
     } else {
         client
-            .batch_execute(&format!("{SET_VACUUM_LOCK_TIMEOUT}; {DISTRIBUTE}"))
+            .batch_execute(&format!(
+                "{SET_VACUUM_LOCK_TIMEOUT}; {DISABLE_CHANGE_FEED}; {DISTRIBUTE}"
+            ))
             .await
             .map_err(failed)?;
         DistributeOutcome::Sharded

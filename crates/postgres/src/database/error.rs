@@ -168,6 +168,10 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
     }
 }
 
+pub(super) fn response_timeout_error() -> StoreError {
+    RejectionReason::DatabaseUnavailable.caused_by("the database did not respond in time")
+}
+
 pub(super) fn pool_error(error: PoolError<ConnectError>) -> StoreError {
     match error {
         PoolError::Timeout(TimeoutType::Wait) => RejectionReason::DatabaseBusy.into(),

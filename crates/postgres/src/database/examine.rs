@@ -55,6 +55,26 @@ pub struct DatabaseFacts {
     pub schema_supported: i32,
 }
 
+impl DatabaseFacts {
+    /// Returns the SQL that grants the missing privileges to the role.
+    #[must_use]
+    pub fn grant_statements(&self) -> String {
+        grant_statements(&self.role, &self.missing_privileges)
+    }
+}
+
+/// Returns one GRANT for each table or sequence, given privileges such as `INSERT on kv` in which
+/// those of one object are adjacent.
+pub(super) fn grant_statements(role: &str, missing: &[String]) -> String {
+    let missing: Vec<_> = missing.iter().filter_map(|text| text.split_once(" on ")).collect();
+    let statements = missing.chunk_by(|left, right| left.1 == right.1).map(|of_object| {
+        let (privileges, objects): (Vec<_>, Vec<_>) = of_object.iter().copied().unzip();
+        let (object, role) = (objects.first().unwrap_or(&""), role.replace('"', "\"\""));
+        format!("GRANT {} ON {object} TO \"{role}\";", privileges.join(", "))
+    });
+    statements.collect::<Vec<_>>().join(" ")
+}
+
 /// Connects to the database and collects the diagnostics.
 ///
 /// # Errors

@@ -75,5 +75,37 @@ pub(crate) const DATABASE_CLOSE_MS_MAX: u64 = 5_000;
 /// How long the row of a deleted key is kept. This is longer than any transaction that read the key
 /// before the delete can last.
 pub(crate) const TOMBSTONE_SECONDS: u64 = 600;
+/// How long the row of an expired entry is kept after it was swept. This is shorter than
+/// `TOMBSTONE_SECONDS`, because a cache leaves such a row for every key. It is still twice as long
+/// as a write can take from reading a key to locking its row: `DATABASE_RESPONSE_MS_MAX`,
+/// `DATABASE_ARRIVAL_MS_MAX` and `DATABASE_STATEMENT_MS_MAX` together.
+pub(crate) const EXPIRED_TOMBSTONE_SECONDS: u64 = 120;
+/// If a row has been due for longer than this, the sweeper runs several statements at once.
+pub(crate) const RECLAIM_LAG_MS_MAX: u64 = 3_000;
+/// How many sweep intervals pass between two samples of the database's statistics.
+pub(crate) const STATISTICS_INTERVAL_SWEEPS: u32 = 10;
 /// The maximum number of recently expired entries that one statement confirms as unchanged.
 pub(crate) const CONFIRMATIONS_MAX: usize = 1_000;
+/// How often a node with waiting watchers polls the change log.
+pub(crate) const FEED_POLL_MS: u64 = 25;
+/// How long polling continues after the last watcher has stopped waiting.
+pub(crate) const FEED_LINGER_MS: u64 = 1_000;
+/// The minimum time between the starts of two calls that number commits, because each call may have
+/// to sync the database's log.
+pub(crate) const FEED_CALL_INTERVAL_MS_MIN: u64 = 5;
+/// The maximum size of the recent changes that a node keeps in memory.
+pub(crate) const FEED_RECENT_BYTES_MAX: u64 = 4 << 20;
+/// If one poll finds more changes than this, the node does not keep them in memory.
+pub(crate) const FEED_POLL_CHANGES_MAX: usize = 20_000;
+/// The longest timeout for numbering a backlog of commits.
+pub(crate) const FEED_ADVANCE_SECONDS_MAX: u64 = 3_600;
+/// The maximum number of polls whose changes a node keeps in memory.
+pub(crate) const FEED_RECENT_SEGMENTS_MAX: usize = 256;
+/// The maximum number of watchers that query the change log at the same time.
+pub(crate) const FEED_QUERIES_MAX: usize = 2;
+/// How long a watcher that is behind searches for matching changes before it gets an empty page.
+pub(crate) const FEED_SEARCH_MS_MAX: u64 = 3_000;
+/// The maximum number of commits that one statement reads from the change log or deletes from it.
+pub(crate) const FEED_STATEMENT_COMMITS_MAX: u64 = 1_000;
+/// The approximate maximum size of the changes that one statement deletes.
+pub(crate) const FEED_TRIM_BYTES_MAX: u64 = 16 << 20;

@@ -2,8 +2,9 @@
 //! can share one database. Labels such as C13 refer to the clauses of the storage contract
 //! (`crates/storage/src/contract.rs`).
 //!
-//! The store uses only portable SQL. No statement locks rows in several shards, and the expressions
-//! in an upsert depend only on column values, parameters and `statement_timestamp()`.
+//! The store also works if Citus shards the table, except for the change feed (`feed/`). In that
+//! case, no SELECT locks rows in several shards. The expressions in an upsert depend only on column
+//! values, parameters and `statement_timestamp()`.
 //!
 //! # Tombstones
 //!
@@ -24,7 +25,7 @@
 //!
 //! If fewer rows are written than were sent, another writer committed first and the group is
 //! evaluated again. If a batch is the only one in its group and still conflicts several times, it
-//! locks its rows before it reads them, with one statement per row.
+//! locks its rows before it reads them.
 //!
 //! # Late writes
 //!
@@ -95,21 +96,27 @@
 
 mod address;
 mod availability;
+mod background;
 mod cancel;
 mod capacity;
 mod clock_watch;
 mod commit;
 mod config;
 mod connection;
+mod connection_manager;
 mod distribute;
 mod error;
 mod examine;
+mod feed;
+mod feed_switch;
 mod fence;
 mod limits;
+mod parameters;
 mod patched_values;
 mod plan;
 mod pool;
 mod pooling;
+mod qualifier;
 mod read;
 mod read_batches;
 mod read_queue;
@@ -120,6 +127,7 @@ mod rows;
 mod schema;
 mod shared;
 mod statements;
+mod statistics;
 mod store;
 mod sweep;
 mod table_lock;
@@ -137,6 +145,6 @@ pub use self::{
     pooling::{PoolingError, PoolingMode},
 };
 pub(crate) use self::{
-    distribute::distribute, examine::examine, schema::migrate, store::PostgresStore,
-    time::TimeSource,
+    distribute::distribute, examine::examine, feed_switch::switch_feed, schema::migrate,
+    store::PostgresStore, time::TimeSource,
 };

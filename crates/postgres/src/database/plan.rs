@@ -13,6 +13,9 @@
 //!   time is valid, so the batch is deferred to the next group.
 //! - A recently expired key is missing only if no writer still treats it as live, so it is also
 //!   written if an outcome depends on it.
+//!
+//! Only the final state of each key is written, so the plan also lists the changes that the change
+//! feed's triggers cannot see.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -89,6 +92,18 @@ impl PlannedKeyState {
             must_write: false,
         }
     }
+
+    /// Returns the header of the key's entry, or that of its tombstone.
+    fn header(&self, now: ClockReading) -> Header {
+        self.current.unwrap_or_else(|| Header {
+            version: 0,
+            revision: self.revision,
+            created_at: Timestamp::ZERO,
+            updated_at: self.stamp,
+            expires_at: Some(now.at.max(self.stamp).plus_seconds(TOMBSTONE_SECONDS)),
+            value_len: 0,
+        })
+    }
 }
 
 /// The error for a value that is not in the snapshot.
@@ -97,6 +112,8 @@ struct ValueNotLoaded;
 pub(super) struct CommitPlan<'a> {
     states: BTreeMap<&'a Key, PlannedKeyState>,
     records: HashMap<&'a IdempotencyKey, FinalRecord<'a>>,
+    /// The changes that a later batch of the group has overwritten.
+    overwritten: Vec<(&'a Key, Header, Option<Value>)>,
     now: ClockReading,
     /// The outcome of each batch, or `None` if the batch is deferred to the next group.
     pub(super) outcomes: Vec<Option<Outcome>>,
@@ -115,6 +132,7 @@ impl<'a> CommitPlan<'a> {
         let mut plan = Self {
             states: BTreeMap::new(),
             records: HashMap::new(),
+            overwritten: Vec::new(),
             now: snapshot.now,
             outcomes: Vec::with_capacity(snapshot.revisions.len()),
             deadline: None,
@@ -178,6 +196,13 @@ impl<'a> CommitPlan<'a> {
         }
         for change in changes {
             let Some(state) = self.states.get_mut(&change.item.key) else { continue };
+            if state.is_changed {
+                self.overwritten.push((
+                    &change.item.key,
+                    state.header(self.now),
+                    state.value.take(),
+                ));
+            }
             (state.current, state.value) = change.after.unzip();
             (state.revision, state.stamp, state.is_changed) = (revision, stamp, true);
         }
@@ -257,21 +282,27 @@ impl<'a> CommitPlan<'a> {
         written.map(|(key, state)| self.final_row(key, state)).collect()
     }
 
+    /// Returns the changes that the triggers cannot see: those that the group has overwritten, and
+    /// the deletion of a key that had no row, whose tombstone looks like that of a checked key.
+    pub(super) fn hidden_changes(&self) -> Vec<FinalRow<'_>> {
+        let overwritten = self.overwritten.iter().map(|(key, header, value)| FinalRow {
+            key,
+            value: value.as_ref(),
+            header: *header,
+            prior: Revision(0),
+        });
+        let deleted = self.states.iter().filter(|(_, state)| {
+            state.is_changed && state.stored.is_none() && state.current.is_none()
+        });
+        overwritten.chain(deleted.map(|(key, state)| self.final_row(key, state))).collect()
+    }
+
     fn final_row<'b>(&self, key: &'b Key, state: &'b PlannedKeyState) -> FinalRow<'b> {
-        let prior = state.stored.map_or(Revision(0), |stored| stored.header.revision);
-        let tombstone = Header {
-            version: 0,
-            revision: state.revision,
-            created_at: Timestamp::ZERO,
-            updated_at: state.stamp,
-            expires_at: Some(self.now.at.max(state.stamp).plus_seconds(TOMBSTONE_SECONDS)),
-            value_len: 0,
-        };
         FinalRow {
             key,
             value: state.value.as_ref().filter(|_| state.current.is_some()),
-            header: state.current.unwrap_or(tombstone),
-            prior,
+            header: state.header(self.now),
+            prior: state.stored.map_or(Revision(0), |stored| stored.header.revision),
         }
     }
 

@@ -1,241 +1,34 @@
-//! The connection pool. Each connection has a task that counts the server's warnings, because a
-//! warning during a commit means that the outcome is unknown. Aborting that task closes the socket
-//! immediately.
+//! The connection pool, and the connections that requests borrow from it.
 
 use std::{
-    future::poll_fn,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
-    },
-    time::{Duration, Instant},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use deadpool::{
     Runtime,
-    managed::{self, Metrics, Object, QueueMode, RecycleError, RecycleResult},
+    managed::{self, Object, QueueMode},
 };
-use kvstore_storage::{RejectionReason, StoreError};
-use parking_lot::Mutex;
+use kvstore_storage::StoreError;
 use tokio::time::error::Elapsed;
-use tokio_postgres::{AsyncMessage, Client, Error, error::Severity, types::Type};
+use tokio_postgres::Error;
 
 use super::{
     availability::DatabaseAvailability,
-    cancel::{CancelOnDrop, cancel_and_close},
+    cancel::cancel_and_close,
     capacity::{ConnectionLimiter, DatabasePermit},
-    config::{MigrationPolicy, PostgresConfig},
+    config::PostgresConfig,
     connection::{DatabaseConnection, with_response_timeout},
-    distribute::is_distributed,
+    connection_manager::ConnectionManager,
     error::{
-        ConnectError, QueryError, invalidates_pool, is_broken, is_conflict, is_read_only,
-        pool_error,
+        ConnectError, QueryError, invalidates_pool, is_broken, is_read_only, pool_error,
+        response_timeout_error,
     },
     limits::{
-        DATABASE_CONNECTION_SECONDS_MAX, DATABASE_IDLE_IN_TRANSACTION_MS_MAX, DATABASE_LOCK_MS_MAX,
-        DATABASE_POOL_WAIT_MS_MAX, DATABASE_READ_ONLY_RECHECK_MS, DATABASE_START_WAIT_MS_MAX,
-        DATABASE_STATEMENT_MS_MAX, DATABASE_UNUSED_SECONDS_MAX,
+        DATABASE_POOL_WAIT_MS_MAX, DATABASE_READ_ONLY_RECHECK_MS, DATABASE_UNUSED_SECONDS_MAX,
     },
-    pooling::PoolingMode,
-    schema,
-    statements::Statements,
-    target::{ConnectTarget, ConnectionDriver, EstablishedConnection},
     time::PostgresStoreClock,
 };
-
-/// Opens connections and decides which ones can be reused.
-pub(super) struct ConnectionManager {
-    target: ConnectTarget,
-    pooling: PoolingMode,
-    /// Unprepared statements that all connections share in transaction pooling mode.
-    shared_statements: Mutex<Option<Arc<Statements>>>,
-    migrate: MigrationPolicy,
-    time: Arc<PostgresStoreClock>,
-    is_migrated: AtomicBool,
-    availability: DatabaseAvailability,
-    is_distributed: AtomicBool,
-    /// Incremented to invalidate all existing connections when they may be connected to the wrong
-    /// server.
-    generation: AtomicU64,
-    /// The server incarnations seen so far, identified by their start times in microseconds.
-    servers: Mutex<Vec<i64>>,
-}
-
-impl ConnectionManager {
-    async fn connect(&self) -> Result<DatabaseConnection, ConnectError> {
-        let generation = self.generation.load(Ordering::Acquire);
-        let EstablishedConnection { client, driver, is_read_only } = self.target.connect().await?;
-        let warnings = Arc::new(AtomicUsize::new(0));
-        let task = tokio::spawn(drive(driver, Arc::clone(&warnings))).abort_handle();
-        let mut cancel_guard = CancelOnDrop {
-            session: Some((client.cancel_token(), task.clone())),
-            target: &self.target,
-        };
-        let prepared = self.prepare(&client).await;
-        cancel_guard.session = None;
-        let PreparedSession { server, is_distributed, statements } = prepared?;
-        let generation = self.invalidate_if_new_server(server).unwrap_or(generation);
-        self.availability.record_writable(!is_read_only);
-        let (pooling, opened_at) = (self.pooling, Instant::now());
-        Ok(DatabaseConnection {
-            client,
-            statements,
-            pooling,
-            is_distributed,
-            is_read_only,
-            warnings,
-            task,
-            opened_at,
-            generation,
-        })
-    }
-
-    /// Migrates the schema if necessary and configures the session.
-    async fn prepare(&self, client: &Client) -> Result<PreparedSession, ConnectError> {
-        if !self.is_migrated.load(Ordering::Acquire) {
-            let ran = schema::ensure(
-                client,
-                self.migrate,
-                Duration::from_millis(DATABASE_START_WAIT_MS_MAX),
-            )
-            .await?;
-            if ran > 0 {
-                tracing::info!(migrations = ran, "the database schema was created or migrated");
-            }
-            self.is_migrated.store(true, Ordering::Release);
-        }
-        let server = self.configure_session(client).await?;
-        let is_distributed = is_distributed(client).await?;
-        if is_distributed && !self.is_distributed.swap(is_distributed, Ordering::AcqRel) {
-            tracing::info!("the table is distributed, so multi-key reads do not share a snapshot");
-        }
-        Ok(PreparedSession { server, is_distributed, statements: self.statements(client).await? })
-    }
-
-    async fn statements(&self, client: &Client) -> Result<Arc<Statements>, Error> {
-        if self.pooling == PoolingMode::Session {
-            return Statements::prepare(client).await.map(Arc::new);
-        }
-        if let Some(shared_statements) = &*self.shared_statements.lock() {
-            return Ok(Arc::clone(shared_statements));
-        }
-        let described = Statements::describe(client).await?;
-        Ok(Arc::clone(self.shared_statements.lock().get_or_insert(described)))
-    }
-
-    /// Invalidates existing connections if `server` has not been seen before, and returns the new
-    /// generation. An unseen incarnation is a new primary or a restarted server, and the old
-    /// primary may still respond if it was not shut down. If several servers accept writes, each
-    /// one triggers this only once.
-    fn invalidate_if_new_server(&self, server: i64) -> Option<u64> {
-        let mut servers = self.servers.lock();
-        if servers.contains(&server) {
-            return None;
-        }
-        servers.push(server);
-        (servers.len() > 1).then(|| self.generation.fetch_add(1, Ordering::AcqRel) + 1)
-    }
-
-    /// Sets the session's timeouts and makes its commits synchronous, except with transaction
-    /// pooling, where each transaction applies these settings itself. Also reads the saved time,
-    /// and returns the server incarnation.
-    async fn configure_session(&self, client: &Client) -> Result<i64, Error> {
-        let limits =
-            [DATABASE_STATEMENT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_IDLE_IN_TRANSACTION_MS_MAX]
-                .map(|ms| format!("{ms}ms"));
-        let [statement, lock, idle] = limits.each_ref().map(|limit| (limit as _, Type::TEXT));
-        let row = match self.pooling {
-            PoolingMode::Session => {
-                client
-                    .query_typed_one(
-                        include_str!("sql/begin_connection.sql"),
-                        &[statement, lock, idle],
-                    )
-                    .await?
-            }
-            PoolingMode::Transaction => {
-                client.query_typed_one(include_str!("sql/begin_pooled.sql"), &[]).await?
-            }
-        };
-        self.time.observe_saved(row.try_get("store_time")?);
-        if row.try_get::<_, &str>("fsync")? == "off" {
-            report_fsync_off();
-        }
-        row.try_get("server")
-    }
-
-    /// Invalidates all existing connections. Each one is closed once it is no longer in use.
-    fn invalidate_all(&self) {
-        self.generation.fetch_add(1, Ordering::AcqRel);
-    }
-}
-
-/// The properties and statements of a newly configured session.
-struct PreparedSession {
-    /// The server incarnation.
-    server: i64,
-    is_distributed: bool,
-    statements: Arc<Statements>,
-}
-
-fn report_fsync_off() {
-    static REPORTED: std::sync::Once = std::sync::Once::new();
-    REPORTED.call_once(|| {
-        tracing::warn!(
-            "the database runs with fsync off, so a crash of its machine can lose acknowledged \
-             writes or all data"
-        );
-    });
-}
-
-/// Drives the connection's I/O until the socket or the client is closed.
-async fn drive(mut connection: ConnectionDriver, warnings: Arc<AtomicUsize>) {
-    // An error closes the connection, and any pending query receives the error too.
-    while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
-        if let AsyncMessage::Notice(notice) = message
-            && notice.parsed_severity() == Some(Severity::Warning)
-        {
-            tracing::debug!(message = notice.message(), "the database issued a warning");
-            warnings.fetch_add(1, Ordering::AcqRel);
-        }
-    }
-}
-
-impl managed::Manager for ConnectionManager {
-    type Type = DatabaseConnection;
-    type Error = ConnectError;
-
-    async fn create(&self) -> Result<DatabaseConnection, ConnectError> {
-        // Box the future, because otherwise every query's future would reserve space for three
-        // copies of it.
-        let result = Box::pin(self.connect()).await;
-        match &result {
-            Ok(_) => self.availability.record_response(),
-            // The tables are locked, so the database is reachable.
-            Err(ConnectError::Database(error)) if is_conflict(error) => {}
-            // Other connections may still be open.
-            Err(error) if error.is_too_many_connections() => {}
-            Err(error) => self.availability.record_connect_failure(error),
-        }
-        result
-    }
-
-    async fn recycle(
-        &self,
-        connection: &mut DatabaseConnection,
-        _: &Metrics,
-    ) -> RecycleResult<ConnectError> {
-        let is_old =
-            connection.opened_at.elapsed() > Duration::from_secs(DATABASE_CONNECTION_SECONDS_MAX);
-        if connection.client.is_closed()
-            || is_old
-            || connection.generation != self.generation.load(Ordering::Acquire)
-        {
-            return Err(RecycleError::message("the connection is closed or has expired"));
-        }
-        Ok(())
-    }
-}
 
 #[derive(Clone)]
 pub(super) struct ConnectionPool {
@@ -249,20 +42,10 @@ impl ConnectionPool {
         time: Arc<PostgresStoreClock>,
     ) -> Result<Self, String> {
         let connect = config.target.connect_timeout_total();
-        let manager = ConnectionManager {
-            target: config.target,
-            pooling: config.pooling,
-            shared_statements: Mutex::new(None),
-            migrate: config.migrate,
-            time,
-            is_migrated: AtomicBool::new(false),
-            availability: DatabaseAvailability::default(),
-            is_distributed: AtomicBool::new(false),
-            generation: AtomicU64::new(0),
-            servers: Mutex::default(),
-        };
+        let connections_max = config.connections;
+        let manager = ConnectionManager::new(config, time);
         let built = managed::Pool::builder(manager)
-            .max_size(config.connections)
+            .max_size(connections_max)
             // Reuse the most recently used connection first, so that surplus connections stay idle
             // and can be closed.
             .queue_mode(QueueMode::Lifo)
@@ -272,7 +55,7 @@ impl ConnectionPool {
             .recycle_timeout(Some(connect))
             .build();
         let connections = built.map_err(|error| error.to_string())?;
-        Ok(Self { connections, limiter: ConnectionLimiter::new(config.connections) })
+        Ok(Self { connections, limiter: ConnectionLimiter::new(connections_max) })
     }
 
     pub(super) async fn get(&self) -> Result<PooledConnection, StoreError> {
@@ -334,6 +117,14 @@ impl ConnectionPool {
     /// Returns whether any connection has found the table to be sharded.
     pub(super) fn is_distributed(&self) -> bool {
         self.connections.manager().is_distributed.load(Ordering::Acquire)
+    }
+
+    pub(super) fn is_feed_on(&self) -> bool {
+        self.connections.manager().is_feed_on.load(Ordering::Acquire)
+    }
+
+    pub(super) fn record_feed_on(&self, is_on: bool) {
+        self.connections.manager().is_feed_on.store(is_on, Ordering::Release);
     }
 
     pub(super) fn availability(&self) -> &DatabaseAvailability {
@@ -403,10 +194,7 @@ impl PooledConnection {
                 // Close the connection, so that no other request queues behind the stalled
                 // statement.
                 self.must_close = true;
-                Err(QueryError::Store(
-                    RejectionReason::DatabaseUnavailable
-                        .caused_by("the database did not respond in time"),
-                ))
+                Err(QueryError::Store(response_timeout_error()))
             }
         }
     }

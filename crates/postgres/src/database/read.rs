@@ -106,7 +106,7 @@ impl PostgresState {
         projection: Projection,
     ) -> Result<Option<Entry>, StoreError> {
         self.save_expiry(expired.header.expires_at.unwrap_or_default()).await?;
-        let row = retried!(self, lease => lease.with_timeouts(lease.query_opt(&lease.statements.read_shared, &[&key.as_str()])))?;
+        let row = retried!(self, lease => lease.without_commit(lease.query_opt(&lease.statements.read_shared, &[&key.as_str()])))?;
         let Some(row) = row else { return Ok(None) };
         let stored = rows::stored(&row)?;
         match visibility_of(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
@@ -219,7 +219,7 @@ impl PostgresState {
                 rows => rows.map_err(QueryError::into_store_error)?,
             }
         } else {
-            retried!(self, lease => lease.with_timeouts(lease.query(&lease.statements.confirm, &[&names])))?
+            retried!(self, lease => lease.without_commit(lease.query(&lease.statements.confirm, &[&names])))?
         };
         let mut revisions = HashMap::with_capacity(rows.len());
         for row in &rows {
@@ -239,7 +239,7 @@ impl PostgresState {
         let mut lease = self.pool.get().await?;
         lease.mark_in_transaction();
         let result = with_response_timeout(async {
-            let shards = by_shard(&lease.client, names).await?;
+            let shards = by_shard(&lease.client, &lease.statements.schema, names).await?;
             let (lease, statement) = (&lease, &lease.statements.confirm);
             let rows = try_join_all(
                 shards.iter().map(|names| async move { lease.query(statement, &[names]).await }),

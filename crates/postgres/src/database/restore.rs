@@ -5,18 +5,22 @@
 //! rejected write therefore counts as a concurrent write, which errs on the safe side. The table is
 //! locked during the restore, so a write that allocated its revision before the table was locked is
 //! detected by the check of the last revision, and any other write is ordered after the restore.
+//!
+//! The exception is a store that has never held a row. It accepts a restore that expects a new
+//! store, because no client has seen any of the revisions that rejected writes have used up.
 
 use std::sync::LazyLock;
 
 use kvstore_storage::{CacheWriteGuard, RejectionReason, StoreError};
 use kvstore_types::{Key, RestoreBatch, RestoreOutcome, Revision, evaluate_restore};
-use tokio_postgres::types::ToSql;
+use tokio_postgres::{Error, types::ToSql};
 
 use super::{
-    commit::{RowArrays, commit_transaction},
-    connection::with_response_timeout,
+    commit::commit_transaction,
+    connection::{DatabaseConnection, with_response_timeout},
     error::{AttemptFailure, QueryError},
-    limits::{DATABASE_LOCK_MS_MAX, DATABASE_STATEMENT_ROWS_MAX},
+    limits::DATABASE_LOCK_MS_MAX,
+    parameters::RowArrays,
     plan::FinalRow,
     pool::PooledConnection,
     pooling::TransactionKind,
@@ -67,15 +71,16 @@ impl PostgresState {
         let result = with_response_timeout(async {
             let (connection, statements) = (&*lease, &*lease.statements);
             connection.begin_transaction(TransactionKind::Write).await?;
-            connection.client.batch_execute(&LOCK_TABLE).await?;
+            connection.client.batch_execute(&statements.schema.qualify(&LOCK_TABLE)).await?;
             tokio::try_join!(
                 connection.query(&statements.headers, &key_params),
                 connection.query_one(&statements.last_revision, &[]),
                 connection.query_one(&statements.clock, &[]),
+                async { Ok(batch.expected() == Revision(0) && is_unused(connection).await?) },
             )
         });
         let result = result.await;
-        let (found, last, clock) = lease.check_result(result)?;
+        let (found, last, clock, is_unused) = lease.check_result(result)?;
         let server = rows::number(&clock, 2).map_err(AttemptFailure::Final)?;
         if until < BootInstant::now() || guard.is_some_and(|guard| !guard.is_valid_for(server)) {
             return Err(AttemptFailure::Final(RejectionReason::DatabaseBusy.into()));
@@ -92,7 +97,12 @@ impl PostgresState {
             .iter()
             .map(|item| stored.get(&item.key).and_then(StoredRow::entry))
             .collect();
-        let evaluation = evaluate_restore(batch, &current, last, now, now);
+        let last_used = if is_unused { Revision(0) } else { last };
+        let mut evaluation = evaluate_restore(batch, &current, last_used, now, now);
+        if let RestoreOutcome::Restored { applied } = &mut evaluation.outcome {
+            // The next batch must expect the position of the sequence, which never moves back.
+            *applied = last.max(*applied);
+        }
         let prior =
             |key: &Key| stored.get(key).map_or(Revision(0), |stored| stored.header.revision);
         let mut rows: Vec<_> = evaluation
@@ -115,6 +125,21 @@ impl PostgresState {
     }
 }
 
+/// Returns whether the table has never held a row. This needs two statements, because the tables may
+/// be stored on different machines.
+async fn is_unused(connection: &DatabaseConnection) -> Result<bool, Error> {
+    for sql in [
+        "SELECT EXISTS (SELECT 1 FROM kv)",
+        "SELECT EXISTS (SELECT 1 FROM kv_meta WHERE name = 'has_reclaimed')",
+    ] {
+        let sql = connection.statements.schema.qualify(sql);
+        if connection.client.query_typed_one(&sql, &[]).await?.try_get(0)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 async fn write_rows(
     lease: &mut PooledConnection,
     rows: &[FinalRow<'_>],
@@ -126,13 +151,8 @@ async fn write_rows(
     }
     let result = with_response_timeout(async {
         let mut written = 0;
-        for chunk in rows.chunks(DATABASE_STATEMENT_ROWS_MAX) {
-            let count_row = lease
-                .query_one(
-                    &lease.statements.upsert,
-                    &RowArrays::build(chunk, latest_arrival).parameters(),
-                )
-                .await?;
+        for chunk in RowArrays::in_chunks(rows, latest_arrival) {
+            let count_row = lease.query_one(&lease.statements.upsert, &chunk.parameters()).await?;
             written += count_row.try_get::<_, i64>(0)?.unsigned_abs();
         }
         lease.query_opt(&lease.statements.advance_revision, &[&bigint(highest_revision.0)]).await?;

@@ -44,7 +44,10 @@ impl PostgresState {
             let has_entries = is_new_incarnation
                 && lease
                     .client
-                    .query_typed_one("SELECT EXISTS (SELECT 1 FROM kv)", &[])
+                    .query_typed_one(
+                        &lease.statements.schema.qualify("SELECT EXISTS (SELECT 1 FROM kv)"),
+                        &[],
+                    )
                     .await?
                     .try_get(0)?;
             let moved = lease

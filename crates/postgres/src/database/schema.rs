@@ -27,7 +27,17 @@ const MIGRATIONS: &[(&str, &str)] = &[
     ("V1__entries", include_str!("migrations/V1__entries.sql")),
     ("V2__fence", include_str!("migrations/V2__fence.sql")),
     ("V3__media_types", include_str!("migrations/V3__media_types.sql")),
+    ("V4__change_feed", include_str!("migrations/V4__change_feed.sql")),
 ];
+
+/// PostgreSQL 13 added the 64-bit transaction IDs that the change feed needs.
+const SERVER_VERSION_MIN: i32 = 130_000;
+
+/// Drops the change feed's triggers and empties its tables, which invalidates all cursors. It first
+/// takes the lock of `kv_advance()`, which uses the tables in a different order than writers do.
+pub(super) const DISABLE_CHANGE_FEED: &str = "SELECT pg_advisory_xact_lock(1802920804, \
+    'kv_commits'::regclass::oid::int); DROP TRIGGER IF EXISTS kv_inserted ON kv; DROP TRIGGER IF \
+    EXISTS kv_updated ON kv; TRUNCATE kv_changes, kv_commits";
 
 fn runner() -> Result<Runner, SchemaError> {
     let migrations = MIGRATIONS
@@ -90,23 +100,53 @@ pub(super) async fn ensure(
         }
         _ => {}
     }
-    let deadline = Instant::now() + wait;
-    begin_with_schema_lock(client, deadline).await?;
-    let ran = run(client, &runner, deadline).await;
-    let end = if ran.is_ok() { "COMMIT" } else { "ROLLBACK" };
-    let end_result = client.batch_execute(end).await.map_err(|error| schema_error(&error));
-    let ran = ran?;
-    end_result.map(|()| ran)
+    check_server_version(client).await?;
+    change_schema(client, wait, || run_migrations(client, &runner)).await
 }
 
-/// Runs the migrations once the tables are not locked. Reads queue behind a migration that is
-/// waiting for a lock, so each attempt waits only briefly and then lets them proceed. The advisory
-/// lock is held throughout, because otherwise the nodes would take turns blocking reads.
-async fn run(client: &Client, runner: &Runner, deadline: Instant) -> Result<usize, SchemaError> {
+async fn check_server_version(client: &Client) -> Result<(), SchemaError> {
+    let sql = "SELECT current_setting('server_version_num')::int";
+    let version = client.query_typed_one(sql, &[]).await.and_then(|row| row.try_get::<_, i32>(0));
+    if version.map_err(|error| schema_error(&error))? >= SERVER_VERSION_MIN {
+        return Ok(());
+    }
+    Err(SchemaError::Failed(
+        "this version of kvstore needs PostgreSQL 13 or later; upgrade the database first".into(),
+    ))
+}
+
+/// Runs `change` in one transaction that holds the advisory lock. Waits for about `wait` for other
+/// sessions that are migrating or using the tables.
+pub(super) async fn change_schema<T, F: Future<Output = Result<T, SchemaError>>>(
+    client: &Client,
+    wait: Duration,
+    change: impl Fn() -> F,
+) -> Result<T, SchemaError> {
+    let deadline = Instant::now() + wait;
+    begin_with_schema_lock(client, deadline).await?;
+    let changed = retry_while_locked(client, deadline, change).await;
+    let end = if changed.is_ok() { "COMMIT" } else { "ROLLBACK" };
+    let end_result = client.batch_execute(end).await.map_err(|error| schema_error(&error));
+    let changed = changed?;
+    end_result.map(|()| changed)
+}
+
+/// Runs `change` once the tables are not locked. Reads queue behind a change that is waiting for a
+/// lock, so each attempt waits only briefly and then lets them proceed. The advisory lock is held
+/// throughout, because otherwise the nodes would take turns blocking reads.
+async fn retry_while_locked<T, F: Future<Output = Result<T, SchemaError>>>(
+    client: &Client,
+    deadline: Instant,
+    change: impl Fn() -> F,
+) -> Result<T, SchemaError> {
     let failed = |error: Error| schema_error(&error);
     client.batch_execute("SAVEPOINT unchanged").await.map_err(failed)?;
     loop {
-        let error = match try_run(client, runner).await {
+        let attempt = async {
+            limit_lock_waits(client).await.map_err(failed)?;
+            change().await
+        };
+        let error = match attempt.await {
             Err(SchemaError::Locked(error)) if Instant::now() < deadline => error,
             result => return result,
         };
@@ -116,15 +156,16 @@ async fn run(client: &Client, runner: &Runner, deadline: Instant) -> Result<usiz
     }
 }
 
-async fn try_run(client: &Client, runner: &Runner) -> Result<usize, SchemaError> {
-    let has_tables = has_tables(client).await.map_err(|error| schema_error(&error))?;
-    let limit = format!("SET LOCAL lock_timeout = {DATABASE_MIGRATION_LOCK_MS_MAX}");
-    let setup_sql = if has_tables {
-        format!("{SET_VACUUM_LOCK_TIMEOUT}; {LOCK_OUT_VACUUM}; {limit}")
-    } else {
-        limit
-    };
-    client.batch_execute(&setup_sql).await.map_err(|error| schema_error(&error))?;
+async fn limit_lock_waits(client: &Client) -> Result<(), Error> {
+    if has_tables(client).await? {
+        client.batch_execute(&format!("{SET_VACUUM_LOCK_TIMEOUT}; {LOCK_OUT_VACUUM}")).await?;
+    }
+    client
+        .batch_execute(&format!("SET LOCAL lock_timeout = {DATABASE_MIGRATION_LOCK_MS_MAX}"))
+        .await
+}
+
+async fn run_migrations(client: &Client, runner: &Runner) -> Result<usize, SchemaError> {
     let run = runner.run_async(&mut InTransaction(client)).await;
     let report = run.map_err(|error| match error.kind() {
         Kind::Connection(_, cause) => match cause.downcast_ref::<Error>() {

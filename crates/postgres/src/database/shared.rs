@@ -11,14 +11,18 @@ use std::{
 use kvstore_storage::{Budget, StoreError};
 use kvstore_types::{Revision, Timestamp};
 use parking_lot::Mutex;
+use tokio::time::timeout;
 use tokio_postgres::Row;
 
 use super::{
+    error::response_timeout_error,
+    limits::DATABASE_RESPONSE_MS_MAX,
     pool::{ConnectionPool, retried},
     read_queue::ReadQueue,
     rows,
     time::PostgresStoreClock,
 };
+use crate::boot_instant::BootInstant;
 
 /// How long after a conflict further conflicts are considered likely.
 const CONTENTION_WINDOW: Duration = Duration::from_secs(1);
@@ -46,6 +50,10 @@ pub(crate) struct PostgresState {
     /// The maximum time between reading a write's snapshot and the write's arrival at the database.
     pub(super) arrival_max: Duration,
     pub(super) applied: AtomicU64,
+    /// The last revision that any node had allocated when this node last checked.
+    pub(super) last_allocated: AtomicU64,
+    /// The size of kvstore's tables and indexes, once it has been sampled.
+    pub(super) table_bytes: Mutex<Option<u64>>,
     /// The incarnation of the server that responded last, which is its start time in microseconds.
     pub(super) server: AtomicU64,
     /// The sources that have been verified never to reissue a revision.
@@ -81,25 +89,37 @@ impl PostgresState {
         self.applied.fetch_max(revision.0, Ordering::AcqRel);
     }
 
-    /// Records whether the database accepts writes, according to a row from `clock.sql`.
-    pub(super) fn record_writable(&self, clock: &Row) -> Result<(), StoreError> {
-        self.pool.record_writable(rows::column(clock, 4)?);
-        Ok(())
+    /// Runs `clock.sql` and returns its row. Also updates the estimate of the database's clock, and
+    /// records whether the database accepts writes.
+    pub(super) async fn read_clock(&self) -> Result<Row, StoreError> {
+        let sent_at = BootInstant::now();
+        let clock = retried!(self, lease => lease.query_one(&lease.statements.clock, &[]))?;
+        self.time.observe_clock(rows::column(&clock, 0)?, sent_at);
+        self.pool.record_writable(rows::column(&clock, 4)?);
+        Ok(clock)
     }
 
     /// Saves the time `at`, which must be in the past, so that entries that expired by then stay
     /// expired. A writer that treats such an entry as live has either locked its row already or
     /// reads the saved time before it commits.
+    ///
+    /// Callers that are waiting share the next statement. The timeout includes that wait, because a
+    /// commit does not return while a synchronous standby is unavailable.
     pub(super) async fn save_expiry(&self, at: Timestamp) -> Result<(), StoreError> {
         if at <= self.time.saved() {
             return Ok(());
         }
-        let _guard = self.time.saving.lock().await;
-        if at > self.time.saved() {
-            let micros = at.as_micros();
-            retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.save_time, &[&micros])))?;
-            self.time.observe_saved(micros);
-        }
-        Ok(())
+        self.time.requested.fetch_max(at.as_micros(), Ordering::AcqRel);
+        let save = async {
+            let _guard = self.time.saving.lock().await;
+            if at > self.time.saved() {
+                let micros = self.time.requested.swap(0, Ordering::AcqRel).max(at.as_micros());
+                retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.save_time, &[&micros])))?;
+                self.time.observe_saved(micros);
+            }
+            Ok(())
+        };
+        let saved = timeout(Duration::from_millis(DATABASE_RESPONSE_MS_MAX), save).await;
+        saved.unwrap_or_else(|_| Err(response_timeout_error()))
     }
 }

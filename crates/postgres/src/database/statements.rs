@@ -3,20 +3,24 @@
 //! A connection that keeps its server session prepares its statements once. Behind a pooler in
 //! transaction mode, the next statement may reach a server process that has not prepared them. Each
 //! statement is then sent in full with its parameter types, which still takes only one round trip.
-//! The types are queried once.
+//! The types are queried once. Table names are qualified with their schema in this mode, because
+//! another client such as `pg_dump` may have left a different `search_path` on the server process.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use tokio_postgres::{Client, Error, Statement, types::Type};
 
+use super::qualifier::SchemaQualifier;
+
 pub(super) enum SqlQuery {
     Prepared(Statement),
-    Unprepared(&'static str, Vec<Type>),
+    Unprepared(Cow<'static, str>, Vec<Type>),
 }
 
 macro_rules! statements {
     ($($name:ident),+ $(,)?) => {
         pub(super) struct Statements {
+            pub(super) schema: SchemaQualifier,
             $(pub(super) $name: SqlQuery),+
         }
 
@@ -27,12 +31,12 @@ macro_rules! statements {
                 let ($($name),+) = tokio::try_join!(
                     $(Box::pin(client.prepare(include_str!(concat!("sql/", stringify!($name), ".sql"))))),+
                 )?;
-                Ok(Self { $($name: SqlQuery::Prepared($name)),+ })
+                Ok(Self { schema: SchemaQualifier::default(), $($name: SqlQuery::Prepared($name)),+ })
             }
 
             /// Converts the statements into a form that is sent in full each time.
-            fn to_unprepared(&self) -> Self {
-                Self { $($name: self.$name.to_unprepared(include_str!(concat!("sql/", stringify!($name), ".sql")))),+ }
+            fn to_unprepared(&self, schema: SchemaQualifier) -> Self {
+                Self { $($name: self.$name.to_unprepared(schema.qualify(include_str!(concat!("sql/", stringify!($name), ".sql"))))),+, schema }
             }
         }
     };
@@ -41,11 +45,13 @@ macro_rules! statements {
 statements! {
     read, read_small, read_header, read_shared, page_ascending, page_descending, page_values,
     page_values_at, confirm,
-    headers, lock_row, read_idempotency, allocate_revisions, clock, upsert, upsert_autocommit,
-    upsert_idempotency,
+    headers, lock_row, lock_rows, read_idempotency, allocate_revisions, clock, upsert,
+    upsert_autocommit, upsert_idempotency,
+    feed_advance, feed_commits, feed_changes, feed_values, feed_insert, feed_trim, feed_age,
     fence_lock, fence_read, fence_nodes, fence_heartbeat, fence_close, fence_open, fence_remove,
     fence_leave,
-    expired_rows, write_tombstones, remove, remove_idempotency, idempotency_cutoff, save_time,
+    first_expiry, mark_reclaimed, reclaim, expired_rows, write_tombstones, remove,
+    remove_idempotency, idempotency_cutoff, save_time, table_bytes,
     last_revision, advance_revision, record_incarnation, skip_revisions,
 }
 
@@ -55,7 +61,7 @@ impl Statements {
     pub(super) async fn describe(client: &Client) -> Result<Arc<Self>, Error> {
         client.batch_execute("BEGIN").await?;
         let prepared = Self::prepare(client).await?;
-        let unprepared = prepared.to_unprepared();
+        let unprepared = prepared.to_unprepared(SchemaQualifier::find(client).await?);
         // Dropping the statements closes them before the transaction ends.
         drop(prepared);
         client.batch_execute("COMMIT").await?;
@@ -64,10 +70,10 @@ impl Statements {
 }
 
 impl SqlQuery {
-    fn to_unprepared(&self, sql: &'static str) -> Self {
+    fn to_unprepared(&self, sql: Cow<'static, str>) -> Self {
         match self {
             Self::Prepared(statement) => Self::Unprepared(sql, statement.params().to_vec()),
-            Self::Unprepared(sql, types) => Self::Unprepared(sql, types.clone()),
+            Self::Unprepared(_, types) => Self::Unprepared(sql, types.clone()),
         }
     }
 }

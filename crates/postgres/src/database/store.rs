@@ -1,7 +1,10 @@
 //! Defines `PostgresStore`, the implementation of `Store` for PostgreSQL.
 
 use std::{
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -12,19 +15,24 @@ use kvstore_storage::{
     RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError, StoreState, StoreStatus,
 };
 use kvstore_types::{
-    Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
-    Revision, WriteBatch,
+    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
+    RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
 use parking_lot::Mutex;
 
 use super::{
+    background::BackgroundTask,
     config::PostgresConfig,
     error::{ConnectError, SchemaError, describe_error},
-    pool::{ConnectionPool, PooledConnection, retried},
+    examine::grant_statements,
+    feed::{ChangeFeed, FeedTrimmer},
+    limits::STATISTICS_INTERVAL_SWEEPS,
+    pool::{ConnectionPool, PooledConnection},
     read_batches,
     read_queue::ReadQueue,
     shared::PostgresState,
-    sweep::{ExpirySweepTask, SweepState},
+    statistics::StatisticsSampler,
+    sweep::Sweeper,
     time::{PostgresStoreClock, TimeSource},
     tls::describe_tls_failure,
     write_queue::WriteQueue,
@@ -39,7 +47,8 @@ const READ_ONLY: &str = "the database is read-only (default_transaction_read_onl
 pub(crate) struct PostgresStore {
     shared: Arc<PostgresState>,
     queue: WriteQueue,
-    sweeper: ExpirySweepTask,
+    feed: ChangeFeed,
+    maintenance: Vec<BackgroundTask>,
 }
 
 impl PostgresStore {
@@ -52,12 +61,13 @@ impl PostgresStore {
         let time = Arc::new(PostgresStoreClock::new(source));
         let (reclaim_every, idempotency_bytes, write_max) =
             (config.reclaim_every, config.idempotency_bytes, config.write_max);
-        let (arrival_max, budget) = (config.arrival_max, config.budget.clone());
+        let (arrival_max, budget, changes_kept) =
+            (config.arrival_max, config.budget.clone(), config.changes_kept);
         let pool = ConnectionPool::new(config, Arc::clone(&time)).map_err(OpenError::Database)?;
         let mut is_connected = false;
         match pool.try_get().await {
             Ok(lease) => {
-                check_privileges_and_encoding(&lease).await?;
+                check_database(&lease).await?;
                 is_connected = true;
             }
             Err(PoolError::Backend(error)) => {
@@ -75,6 +85,8 @@ impl PostgresStore {
             budget,
             arrival_max,
             applied: AtomicU64::new(0),
+            last_allocated: AtomicU64::new(0),
+            table_bytes: Mutex::default(),
             server: AtomicU64::new(0),
             sources: Mutex::default(),
             last_conflict_at: Mutex::new(None),
@@ -84,10 +96,22 @@ impl PostgresStore {
         if is_connected && shared.advance_revisions(Revision(0)).await.is_err() {
             tracing::debug!("the database does not accept writes yet");
         }
+        if is_connected && let Err(error) = shared.read_clock().await {
+            tracing::debug!(%error, "failed to read the database's clock");
+        }
         let queue = WriteQueue::start(Arc::clone(&shared), write_max);
-        let sweeper =
-            ExpirySweepTask::start(&shared, reclaim_every, SweepState::new(idempotency_bytes));
-        Ok(Arc::new(Self { shared, queue, sweeper }))
+        let feed = ChangeFeed::start(&shared);
+        let maintenance = reclaim_every.map_or_else(Vec::new, |every| {
+            vec![
+                BackgroundTask::repeat(every, Sweeper::new(&shared, idempotency_bytes)),
+                BackgroundTask::repeat(every, FeedTrimmer::new(&shared, &feed, changes_kept)),
+                BackgroundTask::repeat(
+                    every * STATISTICS_INTERVAL_SWEEPS,
+                    StatisticsSampler(Arc::clone(&shared)),
+                ),
+            ]
+        });
+        Ok(Arc::new(Self { shared, queue, feed, maintenance }))
     }
 
     async fn restore_in_task(
@@ -112,10 +136,10 @@ impl PostgresStore {
     }
 }
 
-/// Rejects a role that lacks privileges and a database with an unsuitable encoding. Otherwise the
-/// node would report itself as ready but reject every write, or fail on keys that the encoding
-/// cannot represent.
-async fn check_privileges_and_encoding(lease: &PooledConnection) -> Result<(), OpenError> {
+/// Rejects a role that lacks privileges, an unsuitable encoding and a cached sequence. Otherwise the
+/// node would report itself as ready but reject every write, fail on keys that the encoding cannot
+/// represent, or give a recreated key a lower revision than it had before.
+async fn check_database(lease: &PooledConnection) -> Result<(), OpenError> {
     // If this query fails, the database is becoming unavailable, which requests will report.
     let Ok(row) = lease.client.query_typed_one(include_str!("sql/examine.sql"), &[]).await else {
         return Ok(());
@@ -131,12 +155,18 @@ async fn check_privileges_and_encoding(lease: &PooledConnection) -> Result<(), O
             "the database has the encoding {encoding}; create a database with ENCODING 'UTF8'"
         )));
     }
+    if let Some(name) = row.try_get::<_, Option<&str>>("cached_sequence").map_err(to_open_error)? {
+        return Err(OpenError::Database(format!(
+            "sessions cache the values of the sequence {name}, so writes could be numbered out of \
+             order. Run this as its owner: ALTER SEQUENCE {name} CACHE 1;"
+        )));
+    }
     if missing.is_empty() {
         return Ok(());
     }
     Err(OpenError::Database(format!(
-        "the role {role} lacks privileges on the tables: GRANT it {}",
-        missing.join(", ")
+        "the role {role} lacks privileges on the tables. Run this as their owner: {}",
+        grant_statements(&role, &missing)
     )))
 }
 
@@ -237,6 +267,26 @@ impl Store for PostgresStore {
         self.restore_in_task(batch, None).await
     }
 
+    fn time(&self) -> Option<Timestamp> {
+        self.shared.time.estimate()
+    }
+
+    fn check_change_feed(&self) -> Result<(), StoreError> {
+        self.feed.check()
+    }
+
+    async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
+        self.feed.end().await
+    }
+
+    async fn read_changes(
+        &self,
+        query: FeedQuery,
+        wait: Duration,
+    ) -> Result<ReservedRead<FeedPage>, StoreError> {
+        self.feed.read(query, wait).await
+    }
+
     fn applied_revision(&self) -> Revision {
         self.shared.applied()
     }
@@ -258,9 +308,11 @@ impl Store for PostgresStore {
         StoreStatus {
             backend: "postgres",
             state,
-            applied: self.applied_revision(),
+            applied: self
+                .applied_revision()
+                .max(Revision(self.shared.last_allocated.load(Ordering::Acquire))),
             disk_free_bytes: None,
-            disk_used_bytes: None,
+            disk_used_bytes: *self.shared.table_bytes.lock(),
             cache: None,
             cluster: None,
             problem,
@@ -269,14 +321,15 @@ impl Store for PostgresStore {
 
     async fn probe(&self) -> Result<Duration, StoreError> {
         let start = Instant::now();
-        let result = retried!(self.shared, lease => lease.query_one(&lease.statements.clock, &[]));
+        self.shared.read_clock().await?;
         let latency = start.elapsed();
-        self.shared.record_writable(&result?)?;
+        self.shared.sample_last_revision().await?;
         Ok(latency)
     }
 
     async fn shutdown(&self) -> Result<(), StoreError> {
-        self.sweeper.stop();
+        self.maintenance.iter().for_each(BackgroundTask::stop);
+        self.feed.stop();
         self.queue.stop().await;
         Ok(())
     }

@@ -1,100 +1,182 @@
 //! The expiry sweeper. It turns expired entries into tombstones, and removes old tombstones and
-//! idempotency records.
+//! idempotency records. It continues without a pause while there is a backlog, because it must keep
+//! up with the fastest writer.
 //!
-//! Every node may sweep. Each change is conditional on the revision that was read, so a row that is
-//! written concurrently is left unchanged. The sweeper also monitors the database's clock, which it
-//! reads in every round anyway.
+//! Every node may sweep, and a row that is written concurrently is left unchanged. The sweeper also
+//! monitors the database's clock, which it reads in every round anyway.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use kvstore_storage::{StoreError, limits::RECLAIM_ITEMS_MAX, metrics};
+use futures_util::future::join_all;
+use kvstore_storage::{
+    StoreError,
+    limits::{RECLAIM_INTERVAL_MS, RECLAIM_ITEMS_MAX},
+    metrics,
+};
 use kvstore_types::{Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
-use tokio::task::JoinHandle;
+use tokio_postgres::types::ToSql;
 
 use super::{
-    clock_watch::ClockMonitor, limits::TOMBSTONE_SECONDS, pool::retried, rows,
+    background::PeriodicJob,
+    clock_watch::ClockMonitor,
+    limits::{DATABASE_GROUPS_MAX, EXPIRED_TOMBSTONE_SECONDS, RECLAIM_LAG_MS_MAX},
+    pool::retried,
+    pooling::TransactionKind,
+    rows::{self, bigint},
     shared::PostgresState,
 };
 
 /// Computing the total size of the idempotency records reads all of them, so it is done only once
 /// in this many rounds, which is every ten minutes.
 const ROUNDS_PER_SIZE_CHECK: u32 = 600;
+/// The sweeper searches the whole expiry index once in this many rounds. That finds the rows that
+/// were committed long after they had expired.
+const ROUNDS_PER_FULL_SEARCH: u32 = 10;
+/// How far before the previous first row the next search starts, because a row may expire before it
+/// is committed.
+const SEARCH_OVERLAP_MICROS: i64 = 500_000;
 
-/// The state that is kept between sweeps.
-pub(super) struct SweepState {
+pub(super) struct Sweeper {
+    shared: Arc<PostgresState>,
     clock: ClockMonitor,
     idempotency_bytes: u64,
     rounds_until_size_check: u32,
+    /// The expiry time at which the next search starts. This skips the index entries of reclaimed
+    /// rows, which a long transaction such as `pg_dump` keeps alive.
+    search_from: i64,
     /// Idempotency records with this timestamp or an earlier one must be removed to stay within the
     /// size limit.
     size_cutoff: i64,
 }
 
-impl SweepState {
-    pub(super) fn new(idempotency_bytes: u64) -> Self {
+/// The result of one statement that reclaims rows.
+struct Reclaimed {
+    /// The number of rows that were due, including tombstones.
+    rows: usize,
+    entries: usize,
+}
+
+impl PeriodicJob for Sweeper {
+    const NAME: &str = "reclaim expired entries";
+
+    async fn run_round(&mut self) -> Result<(), StoreError> {
+        let mut started_at = self.begin_round();
+        while self.sweep().await? {
+            if started_at.elapsed() >= Duration::from_millis(RECLAIM_INTERVAL_MS) {
+                started_at = self.begin_round();
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Sweeper {
+    pub(super) fn new(shared: &Arc<PostgresState>, idempotency_bytes: u64) -> Self {
         Self {
+            shared: Arc::clone(shared),
             clock: ClockMonitor::default(),
             idempotency_bytes,
             rounds_until_size_check: 0,
+            search_from: i64::MIN,
             size_cutoff: i64::MIN,
         }
     }
-}
 
-/// A handle to the sweeper task. Dropping it stops the task.
-pub(super) struct ExpirySweepTask(Option<JoinHandle<()>>);
-
-impl ExpirySweepTask {
-    pub(super) fn start(
-        shared: &Arc<PostgresState>,
-        every: Option<Duration>,
-        mut state: SweepState,
-    ) -> Self {
-        let shared = Arc::downgrade(shared);
-        Self(every.map(|every| {
-            tokio::spawn(async move {
-                let mut ticks = tokio::time::interval(every);
-                ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-                loop {
-                    ticks.tick().await;
-                    let Some(shared) = shared.upgrade() else { return };
-                    match shared.sweep(&mut state).await {
-                        Ok(reclaimed) => metrics::record_reclaimed(reclaimed),
-                        // The next round tries again. Requests already report an unavailable
-                        // database.
-                        Err(error) => tracing::debug!(%error, "failed to reclaim expired entries"),
-                    }
-                }
-            })
-        }))
-    }
-
-    pub(super) fn stop(&self) {
-        if let Some(task) = &self.0 {
-            task.abort();
+    /// Does the work that is due once a second, and returns the current instant.
+    fn begin_round(&mut self) -> Instant {
+        self.shared.pool.trim();
+        self.rounds_until_size_check = self.rounds_until_size_check.saturating_sub(1);
+        if self.rounds_until_size_check.is_multiple_of(ROUNDS_PER_FULL_SEARCH) {
+            self.search_from = i64::MIN;
         }
+        Instant::now()
     }
-}
 
-impl Drop for ExpirySweepTask {
-    fn drop(&mut self) {
-        self.stop();
+    /// Does a bounded amount of work, and returns whether more is due.
+    async fn sweep(&mut self) -> Result<bool, StoreError> {
+        let clock = self.shared.read_clock().await?;
+        let now = self.shared.time.read(&clock, 0)?;
+        self.clock.observe(rows::column(&clock, 0)?, now.saved);
+        let row = retried!(self.shared, lease => lease.query_one(&lease.statements.first_expiry, &[&self.search_from]))?;
+        let first_due = rows::column::<Option<i64>>(&row, 0)?.map(Timestamp::from_micros);
+        let first_due = first_due.filter(|at| *at <= now.at);
+        let first = first_due.unwrap_or(now.at).as_micros();
+        self.search_from = first.saturating_sub(SEARCH_OVERLAP_MICROS);
+        let lag = Duration::from_micros(now.at.as_micros().abs_diff(first));
+        metrics::publish(vec![("reclaim_lag_seconds", lag.as_secs_f64())]);
+        if self.shared.pool.availability().is_read_only() {
+            return Ok(false);
+        }
+        let has_more_rows =
+            first_due.is_some() && self.shared.reclaim_rows(first, now.at, lag).await?;
+        Ok(self.prune_idempotency_records(now.at).await? || has_more_rows)
+    }
+
+    /// Removes idempotency records that have expired or exceed the size limit, and returns whether
+    /// there may be more.
+    #[expect(clippy::cast_precision_loss, reason = "the size is far below 2^53")]
+    async fn prune_idempotency_records(&mut self, now: Timestamp) -> Result<bool, StoreError> {
+        if self.rounds_until_size_check == 0 {
+            // Reset the counter first, so that a failing query is not repeated in every round.
+            self.rounds_until_size_check = ROUNDS_PER_SIZE_CHECK;
+            let size_limit = bigint(self.idempotency_bytes);
+            let row = retried!(self.shared, lease => lease.query_one(&lease.statements.idempotency_cutoff, &[&size_limit]))?;
+            self.size_cutoff = rows::column::<Option<i64>>(&row, 0)?.unwrap_or(i64::MIN);
+            metrics::publish(vec![("idempotency_bytes", rows::number(&row, 1)? as f64)]);
+        }
+        let cutoff = now
+            .as_micros()
+            .saturating_sub(bigint(IDEMPOTENCY_KEPT_SECONDS * 1_000_000))
+            .max(self.size_cutoff);
+        let limit = bigint(RECLAIM_ITEMS_MAX as u64);
+        let removed = retried!(self.shared, lease => lease.with_timeouts(lease.execute(&lease.statements.remove_idempotency, &[&cutoff, &limit])))?;
+        Ok(bigint(removed) == limit)
     }
 }
 
 impl PostgresState {
-    /// Runs one bounded sweep and returns the number of reclaimed entries.
-    async fn sweep(&self, state: &mut SweepState) -> Result<usize, StoreError> {
-        self.pool.trim();
-        let clock = retried!(self, lease => lease.query_one(&lease.statements.clock, &[]))?;
-        let now = self.time.read(&clock, 0)?;
-        state.clock.observe(rows::column(&clock, 0)?, now.saved);
-        let now = now.at;
-        self.record_writable(&clock)?;
-        if self.pool.availability().is_read_only() {
-            return Ok(0);
-        }
-        let limit = rows::bigint(RECLAIM_ITEMS_MAX as u64);
+    /// Reclaims some of the rows that expired from `first` to `now`, and returns whether there may
+    /// be more.
+    async fn reclaim_rows(
+        &self,
+        first: i64,
+        now: Timestamp,
+        lag: Duration,
+    ) -> Result<bool, StoreError> {
+        // A restore must be able to tell an emptied store from a new one.
+        retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.mark_reclaimed, &[])))?;
+        let results = if self.pool.is_distributed() {
+            vec![self.reclaim_distributed(now).await]
+        } else {
+            // A sweeper that lags uses as many connections as the writers that it competes with.
+            let is_lagging = lag > Duration::from_millis(RECLAIM_LAG_MS_MAX);
+            let statements = if is_lagging { DATABASE_GROUPS_MAX } else { 1 };
+            join_all((0..statements).map(|_| self.reclaim_unlocked(first, now))).await
+        };
+        metrics::record_reclaimed(results.iter().flatten().map(|result| result.entries).sum());
+        results
+            .into_iter()
+            .try_fold(false, |has_more, result| Ok(result?.rows == RECLAIM_ITEMS_MAX || has_more))
+    }
+
+    async fn reclaim_unlocked(&self, first: i64, now: Timestamp) -> Result<Reclaimed, StoreError> {
+        let (limit, until) = (bigint(RECLAIM_ITEMS_MAX as u64), tombstone_expiry(now));
+        let parameters: [&(dyn ToSql + Sync); 4] = [&now.as_micros(), &limit, &until, &first];
+        let row = retried!(self, lease => lease.with_index_scans(
+            TransactionKind::Write,
+            lease.query_one(&lease.statements.reclaim, &parameters),
+        ))?;
+        let count = |column| rows::number(&row, column).map(|count| count.try_into().unwrap_or(0));
+        Ok(Reclaimed { rows: count(0)?, entries: count(1)? })
+    }
+
+    /// Citus cannot lock rows in several shards with a SELECT. The rows are therefore read without
+    /// locks, and each change is conditional on the revision that was read.
+    async fn reclaim_distributed(&self, now: Timestamp) -> Result<Reclaimed, StoreError> {
+        let limit = bigint(RECLAIM_ITEMS_MAX as u64);
         let due = retried!(self, lease => lease.query(&lease.statements.expired_rows, &[&now.as_micros(), &limit]))?;
         let (mut expired, mut tombstones) = (Vec::new(), Vec::new());
         for row in &due {
@@ -110,36 +192,17 @@ impl PostgresState {
         tombstones.sort_unstable();
         if !expired.is_empty() {
             let (keys, revisions): (Vec<_>, Vec<_>) = expired.iter().copied().unzip();
-            let until = now.plus_seconds(TOMBSTONE_SECONDS).as_micros();
+            let until = tombstone_expiry(now);
             retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.write_tombstones, &[&keys, &revisions, &until])))?;
         }
         if !tombstones.is_empty() {
             let (keys, revisions): (Vec<_>, Vec<_>) = tombstones.into_iter().unzip();
             retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.remove, &[&keys, &revisions, &now.as_micros()])))?;
         }
-        self.prune_idempotency_records(now, state).await?;
-        Ok(expired.len())
+        Ok(Reclaimed { rows: due.len(), entries: expired.len() })
     }
+}
 
-    /// Removes idempotency records that have expired or exceed the size limit.
-    async fn prune_idempotency_records(
-        &self,
-        now: Timestamp,
-        state: &mut SweepState,
-    ) -> Result<(), StoreError> {
-        if state.rounds_until_size_check == 0 {
-            // Reset the counter first, so that a failing query is not repeated in every round.
-            state.rounds_until_size_check = ROUNDS_PER_SIZE_CHECK;
-            let size_limit = rows::bigint(state.idempotency_bytes);
-            let row = retried!(self, lease => lease.query_one(&lease.statements.idempotency_cutoff, &[&size_limit]))?;
-            state.size_cutoff = rows::column::<Option<i64>>(&row, 0)?.unwrap_or(i64::MIN);
-        }
-        state.rounds_until_size_check -= 1;
-        let cutoff = now
-            .as_micros()
-            .saturating_sub(rows::bigint(IDEMPOTENCY_KEPT_SECONDS * 1_000_000))
-            .max(state.size_cutoff);
-        let limit = rows::bigint(RECLAIM_ITEMS_MAX as u64);
-        retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.remove_idempotency, &[&cutoff, &limit]))).map(drop)
-    }
+fn tombstone_expiry(now: Timestamp) -> i64 {
+    now.plus_seconds(EXPIRED_TOMBSTONE_SECONDS).as_micros()
 }

@@ -6,6 +6,10 @@
 //! node. A node therefore cannot rely on the highest time that it has seen itself. Instead, it
 //! saves an expiry time before it reports the expiry (`PostgresState::save_expiry`), and statements
 //! used for writes read the saved time together with the clock.
+//!
+//! The Redis protocol needs the time without a query, for example to compute a remaining TTL. For
+//! that purpose, a node estimates the database's clock from its last reading and the time that has
+//! passed since, without using its own wall clock.
 
 use std::sync::{
     Arc,
@@ -14,9 +18,11 @@ use std::sync::{
 
 use kvstore_storage::{Clock, StoreError};
 use kvstore_types::Timestamp;
+use parking_lot::Mutex;
 use tokio_postgres::Row;
 
 use super::rows;
+use crate::boot_instant::BootInstant;
 
 #[derive(Clone)]
 pub(crate) enum TimeSource {
@@ -38,12 +44,22 @@ pub(super) struct ClockReading {
 pub(super) struct PostgresStoreClock {
     source: TimeSource,
     saved: AtomicI64,
+    /// The latest time that a reader is waiting to have saved.
+    pub(super) requested: AtomicI64,
     pub(super) saving: tokio::sync::Mutex<()>,
+    /// The estimate of the database's clock at one instant, in microseconds.
+    estimate: Mutex<Option<(BootInstant, i64)>>,
 }
 
 impl PostgresStoreClock {
     pub(super) fn new(source: TimeSource) -> Self {
-        Self { source, saved: AtomicI64::new(0), saving: tokio::sync::Mutex::default() }
+        Self {
+            source,
+            saved: AtomicI64::new(0),
+            requested: AtomicI64::new(0),
+            saving: tokio::sync::Mutex::default(),
+            estimate: Mutex::default(),
+        }
     }
 
     /// Returns the store clock for a statement, given the reading of the database's clock that it
@@ -62,6 +78,23 @@ impl PostgresStoreClock {
     pub(super) fn read(&self, row: &Row, column: usize) -> Result<ClockReading, StoreError> {
         self.observe_saved(rows::column(row, column + 1)?);
         Ok(self.at(rows::column(row, column)?))
+    }
+
+    /// Estimates the current store clock. Returns `None` before the first reading.
+    pub(super) fn estimate(&self) -> Option<Timestamp> {
+        let (at, micros) = (*self.estimate.lock())?;
+        Some(self.at(micros.saturating_add(rows::micros(at.elapsed()))).at)
+    }
+
+    /// Corrects the estimate with a reading from a query that was sent at `sent_at`. The clock is
+    /// now between the reading and the reading plus the query's duration, so a slow query does not
+    /// disturb a good estimate.
+    pub(super) fn observe_clock(&self, reading: i64, sent_at: BootInstant) {
+        let (now, mut estimate) = (BootInstant::now(), self.estimate.lock());
+        let expected = estimate
+            .map_or(reading, |(at, micros)| micros.saturating_add(rows::micros(at.until(now))));
+        let latest = reading.saturating_add(rows::micros(sent_at.until(now)));
+        *estimate = Some((now, expected.clamp(reading, latest)));
     }
 
     /// Records a saved time.

@@ -12,9 +12,7 @@ use tokio::sync::oneshot;
 use super::{
     commit::LockMode,
     error::AttemptFailure,
-    limits::{
-        DATABASE_ATTEMPTS_MAX, DATABASE_SINGLE_BATCH_ATTEMPTS_MAX, DATABASE_SMALL_BATCH_ITEMS_MAX,
-    },
+    limits::{DATABASE_ATTEMPTS_MAX, DATABASE_SINGLE_BATCH_ATTEMPTS_MAX},
     plan::CommitPlan,
     pool::roll_back,
     shared::PostgresState,
@@ -142,14 +140,10 @@ fn fail_all(group: Vec<GroupedBatch>, error: &StoreError) {
 /// Chooses row locks for a batch that has conflicted several times. Without them, it could lose
 /// forever to a node with a shorter round-trip time.
 fn lock_mode(group: &[GroupedBatch], attempt_number: u32) -> LockMode {
-    match group {
-        [single]
-            if attempt_number >= DATABASE_ATTEMPTS_MAX
-                && single.batch.items().len() <= DATABASE_SMALL_BATCH_ITEMS_MAX =>
-        {
-            LockMode::Rows
-        }
-        _ => LockMode::Optimistic,
+    if group.len() == 1 && attempt_number >= DATABASE_ATTEMPTS_MAX {
+        LockMode::Rows
+    } else {
+        LockMode::Optimistic
     }
 }
 

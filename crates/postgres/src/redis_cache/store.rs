@@ -12,8 +12,8 @@ use kvstore_storage::{
     StoreCapabilities, StoreError, StoreStatus, reserve_for_entry,
 };
 use kvstore_types::{
-    Consistency, Entry, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
-    Revision, WriteBatch,
+    Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
+    RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
 use tokio::task::AbortHandle;
 
@@ -254,6 +254,26 @@ impl Store for CachedStore {
     async fn restore(&self, batch: Arc<RestoreBatch>) -> Result<RestoreOutcome, StoreError> {
         let protection = self.protect_write(batch.items().iter().map(|item| &item.key)).await?;
         self.backing_store().restore_guarded(batch, protection).await
+    }
+
+    fn time(&self) -> Option<Timestamp> {
+        self.backing_store().time()
+    }
+
+    fn check_change_feed(&self) -> Result<(), StoreError> {
+        self.backing_store().check_change_feed()
+    }
+
+    async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
+        self.backing_store().changes_end().await
+    }
+
+    async fn read_changes(
+        &self,
+        query: FeedQuery,
+        wait: Duration,
+    ) -> Result<ReservedRead<FeedPage>, StoreError> {
+        self.backing_store().read_changes(query, wait).await
     }
 
     fn applied_revision(&self) -> Revision {

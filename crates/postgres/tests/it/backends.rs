@@ -7,8 +7,10 @@ use crate::{
     postgres::{PostgresFixture, is_external},
 };
 
-/// The clauses for checkpoints and the change feed, which are left to PostgreSQL's own tools.
-const UNSUPPORTED_CLAUSES: [&str; 2] = ["C26", "C30"];
+/// The clause for checkpoints, which are left to PostgreSQL's own tools.
+const UNSUPPORTED_CLAUSES: [&str; 1] = ["C26"];
+/// A distributed table has no change feed either.
+const UNSUPPORTED_WHEN_DISTRIBUTED: [&str; 2] = ["C26", "C30"];
 
 #[test]
 fn memory_behind_a_cache_conforms() {
@@ -23,10 +25,11 @@ fn memory_behind_a_cache_conforms() {
 #[test]
 fn postgres_conforms() {
     let report = run_suite(&PostgresFixture::fixture);
-    assert_eq!(
-        unproven_store_clauses(&report),
-        UNSUPPORTED_CLAUSES,
-        "clauses that no passing case covers"
+    let unproven = unproven_store_clauses(&report);
+    assert!(
+        unproven == UNSUPPORTED_CLAUSES
+            || (is_external() && unproven == UNSUPPORTED_WHEN_DISTRIBUTED),
+        "clauses that no passing case covers: {unproven:?}"
     );
     if !is_external() {
         assert_eq!(
@@ -79,7 +82,7 @@ fn distributed_postgres_conforms_with_eager_reclamation() {
     );
     assert_eq!(
         unproven_store_clauses(&report),
-        UNSUPPORTED_CLAUSES,
+        UNSUPPORTED_WHEN_DISTRIBUTED,
         "clauses that no passing case covers"
     );
 }

@@ -3,7 +3,10 @@
 
 mod backends;
 mod cache;
+mod database;
+mod feed;
 mod postgres;
+mod postgres_availability;
 mod postgres_clock;
 mod postgres_failures;
 mod postgres_late;
@@ -13,5 +16,6 @@ mod postgres_plans;
 mod postgres_races;
 mod postgres_requests;
 mod postgres_revisions;
+mod postgres_sweeper;
 mod postgres_tls;
 mod postgres_upgrade;

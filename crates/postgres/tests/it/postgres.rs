@@ -30,13 +30,14 @@ use crate::cache::{
 const DATABASE_URL_VAR: &str = "KVSTORE_TEST_DATABASE_URL";
 /// Drops everything that kvstore creates in a database.
 const DROP_TABLES: &str = "DROP TABLE IF EXISTS kv, kv_requests, kv_meta, kv_fence, \
-    kv_fence_nodes, refinery_schema_history; DROP SEQUENCE IF EXISTS kv_revision";
+    kv_fence_nodes, kv_changes, kv_commits, refinery_schema_history; DROP SEQUENCE IF EXISTS \
+    kv_revision, kv_change_steps; DROP FUNCTION IF EXISTS kv_capture, kv_advance";
 
 /// Empties a test database for reuse, because creating a database and its tables takes longer than
 /// most cases.
-const EMPTY_TABLES: &str = "TRUNCATE kv, kv_requests, kv_meta, kv_fence_nodes; ALTER SEQUENCE \
-    kv_revision RESTART; UPDATE kv_fence SET store = store + 1, epoch = 1, is_open = false, \
-    instance = ''";
+const EMPTY_TABLES: &str = "TRUNCATE kv, kv_requests, kv_meta, kv_fence_nodes, kv_commits, \
+    kv_changes; ALTER SEQUENCE kv_revision RESTART; UPDATE kv_fence SET store = store + 1, epoch \
+    = 1, is_open = false, instance = ''";
 
 /// Checks for Citus. If it is installed, the fixture distributes the table.
 const HAS_CITUS: &str = "SELECT count(*) FROM pg_extension WHERE extname = 'citus'";
@@ -48,7 +49,7 @@ pub(crate) const FAKE_CITUS_CATALOG: &str = "INSERT INTO pg_extension (oid, extn
     pg_namespace WHERE nspname = 'public'; CREATE TABLE pg_dist_partition AS SELECT \
     'kv'::regclass AS logicalrelid, 'h'::\"char\" AS partmethod; CREATE FUNCTION \
     get_shard_id_for_distribution_column(regclass, text) RETURNS bigint LANGUAGE sql AS 'SELECT \
-    hashtext($2)::bigint & 3'";
+    hashtext($2)::bigint & 3'; DROP TRIGGER kv_inserted ON kv; DROP TRIGGER kv_updated ON kv";
 
 /// Returns whether the tests use an external database, which may be any PostgreSQL-compatible
 /// system.

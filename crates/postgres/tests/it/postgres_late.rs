@@ -256,7 +256,7 @@ fn role_without_permissions_is_rejected_at_startup() {
             .expect("the role is dropped");
         let Some(OpenError::Database(reason)) = error else { panic!("{error:?}") };
         assert!(
-            reason.contains(&role) && reason.contains("INSERT on kv") && reason.contains("GRANT"),
+            reason.contains(&format!("GRANT INSERT, UPDATE, DELETE ON kv TO \"{role}\";")),
             "{reason}"
         );
     });

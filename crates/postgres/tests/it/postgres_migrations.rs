@@ -31,9 +31,10 @@ async fn wait_until_nonzero(what: &str, session: &Client, sql: &str) {
     assert!(waited.await.is_ok(), "timed out after {DEADLINE:?} waiting until {what}");
 }
 
-/// Reverts the schema to its state before the last migration.
-const REVERT_LAST_MIGRATION: &str = "ALTER TABLE kv DROP COLUMN media_type; DELETE FROM \
-    refinery_schema_history WHERE version = 3";
+/// Reverts the schema to version 2, because migration 3 needs a lock that conflicts with a dump.
+const REVERT_TO_SCHEMA_2: &str = "DROP FUNCTION kv_capture, kv_advance CASCADE; DROP TABLE \
+    kv_changes, kv_commits; DROP SEQUENCE kv_change_steps; ALTER TABLE kv DROP COLUMN media_type; \
+    DELETE FROM refinery_schema_history WHERE version > 2";
 const KVSTORE_SESSIONS: &str = "FROM pg_stat_activity WHERE datname = current_database() AND \
     application_name = 'kvstore'";
 
@@ -45,7 +46,7 @@ fn reads_continue_while_a_migration_waits_for_a_dump() {
         let url = postgres.create_database().expect("a database");
         open(&url).await.shutdown().await.expect("the first open creates the tables");
         let (dump, reader) = (session(&url).await, session(&url).await);
-        reader.batch_execute(REVERT_LAST_MIGRATION).await.expect("the previous schema");
+        reader.batch_execute(REVERT_TO_SCHEMA_2).await.expect("the previous schema");
         dump.batch_execute("BEGIN; SELECT count(*) FROM kv").await.expect("a dump");
         let mut config = PostgresConfig::from_url(&url).expect("a URL");
         (config.connections, config.reclaim_every) = (4, None);

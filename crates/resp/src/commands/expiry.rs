@@ -143,8 +143,8 @@ pub(super) fn ttl(
         return Ok(Reply::Integer(-2));
     };
     let Some(ttl) = content.ttl else { return Ok(Reply::Integer(-1)) };
-    // Clamp to zero, because a node's clock may be ahead of PostgreSQL's clock, and a negative
-    // reply means that the key is missing or never expires.
+    // Clamp to zero, because a node can only estimate PostgreSQL's clock, and a negative reply
+    // means that the key is missing or never expires.
     let millis =
         (expires_ms(context, ttl) - if unit.is_absolute { 0 } else { context.now_ms() }).max(0);
     Ok(Reply::Integer((millis + unit.millis / 2) / unit.millis))

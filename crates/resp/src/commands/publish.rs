@@ -6,7 +6,6 @@ use super::subcommands::other_subcommand;
 use crate::{
     channels::{SubscriptionKind, parse_channel},
     command::{CommandContext, CommandResult, keyword, split},
-    error::CommandError,
     glob::Glob,
     reply::Reply,
 };
@@ -14,10 +13,7 @@ use crate::{
 pub(super) fn publish(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, message], _) = split(arguments)?;
     if !context.node.service.has_change_feed() {
-        return Err(CommandError::text(
-            "ERR PUBLISH requires the embedded store or a cluster, because the PostgreSQL backend \
-             has no change feed",
-        ));
+        context.node.service.check_change_feed()?;
     }
     let channel = parse_channel(name)?;
     context.view.publish(&channel, message.clone())?;

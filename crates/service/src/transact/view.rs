@@ -411,7 +411,8 @@ impl TransactionView {
 
     /// Writes an ordinary key, and makes sure that the write publishes no message.
     fn store_key(&mut self, key: &Key, content: TransactionValue) -> Result<(), ViewError> {
-        let has_feed = || !matches!(self.store.changes_end(), Err(StoreError::NotSupported(_)));
+        let has_feed =
+            || !matches!(self.store.check_change_feed(), Err(StoreError::NotSupported(_)));
         if let Some(marker) = messages::silence_marker_for(key).filter(|_| has_feed()) {
             self.change(
                 &marker,

@@ -147,7 +147,10 @@ fn permissions(facts: &DatabaseFacts) -> Diagnosis {
     Diagnosis::problem(
         PERMISSIONS,
         format!("the role {} lacks {missing}", facts.role),
-        "GRANT them to it, or make it the owner of the tables",
+        format!(
+            "GRANT them to it, or make it the owner of the tables: {}",
+            facts.grant_statements()
+        ),
     )
 }
 

@@ -15,6 +15,8 @@ SELECT
     coalesce(current_setting('fsync', true), 'on') AS fsync,
     coalesce(current_setting('full_page_writes', true), 'on') AS full_page_writes,
     coalesce(has_schema_privilege(current_schema(), 'CREATE'), false) AS may_create,
+    (SELECT min(seqrelid::regclass::text) FROM pg_sequence
+        WHERE seqcache > 1 AND seqrelid IN (to_regclass('kv_revision'), to_regclass('kv_change_steps'))) AS cached_sequence,
     ARRAY(
         SELECT needed.privilege || ' on ' || needed.name
         FROM (VALUES
@@ -23,11 +25,13 @@ SELECT
             ('kv_meta', 'SELECT'), ('kv_meta', 'INSERT'), ('kv_meta', 'UPDATE'),
             ('kv_fence', 'SELECT'), ('kv_fence', 'UPDATE'),
             ('kv_fence_nodes', 'SELECT'), ('kv_fence_nodes', 'INSERT'), ('kv_fence_nodes', 'UPDATE'), ('kv_fence_nodes', 'DELETE'),
+            ('kv_changes', 'SELECT'), ('kv_changes', 'INSERT'), ('kv_changes', 'DELETE'),
+            ('kv_commits', 'SELECT'), ('kv_commits', 'INSERT'), ('kv_commits', 'DELETE'),
             ('refinery_schema_history', 'SELECT')
         ) AS needed (name, privilege)
         WHERE CASE WHEN to_regclass(needed.name) IS NULL THEN false ELSE NOT has_table_privilege(needed.name, needed.privilege) END
         UNION ALL
-        SELECT needed.privilege || ' on kv_revision'
-        FROM (VALUES ('USAGE'), ('SELECT'), ('UPDATE')) AS needed (privilege)
-        WHERE CASE WHEN to_regclass('kv_revision') IS NULL THEN false ELSE NOT has_sequence_privilege('kv_revision', needed.privilege) END
+        SELECT needed.privilege || ' on ' || needed.name
+        FROM (VALUES ('kv_revision', 'USAGE'), ('kv_revision', 'SELECT'), ('kv_revision', 'UPDATE'), ('kv_change_steps', 'USAGE')) AS needed (name, privilege)
+        WHERE CASE WHEN to_regclass(needed.name) IS NULL THEN false ELSE NOT has_sequence_privilege(needed.name, needed.privilege) END
     ) AS missing

@@ -1,0 +1,189 @@
+//! The statements that number and read the commits of the change log.
+
+use std::{collections::HashMap, time::Duration};
+
+use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_types::{ChangeEvent, Entry, FeedCursor, FeedQuery, Projection, Revision};
+use tokio::time::timeout;
+use tokio_postgres::{Row, types::ToSql};
+
+use super::segment::{Commit, CommitId, LoggedChange, Segment};
+use crate::database::{
+    error::QueryError,
+    pool::retried,
+    pooling::TransactionKind,
+    rows::{self, AFTER_HEADER, bigint},
+    shared::PostgresState,
+};
+
+/// The columns that `feed_changes.sql` returns after the header.
+const IS_EXPIRY: usize = AFTER_HEADER;
+const POSITION: usize = AFTER_HEADER + 1;
+const STEP: usize = AFTER_HEADER + 2;
+const VALUE: usize = AFTER_HEADER + 3;
+
+/// The last commit of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LogEnd {
+    pub(super) id: CommitId,
+    /// The approximate size of all changes since the history began.
+    pub(super) total_bytes: u64,
+}
+
+/// A put whose value has not been read yet.
+pub(super) struct MissingValue<'a> {
+    pub(super) commit: CommitId,
+    pub(super) step: i64,
+    pub(super) entry: &'a mut Entry,
+}
+
+impl PostgresState {
+    /// Fails with the cause if the database had no change feed when this node last checked.
+    pub(super) fn check_feed(&self) -> Result<(), StoreError> {
+        if self.pool.is_feed_on() { Ok(()) } else { Err(self.no_feed_error()) }
+    }
+
+    fn no_feed_error(&self) -> StoreError {
+        StoreError::NotSupported(if self.pool.is_distributed() {
+            "the database has no change feed, because Citus does not allow triggers on a \
+             distributed table"
+        } else {
+            "the database's change feed is off; turn it on with `kvstore migrate --changes on`"
+        })
+    }
+
+    /// Numbers the transactions that have committed, and returns the end of the log. A read-only
+    /// database returns the last commit that was numbered before.
+    ///
+    /// A backlog can only be numbered in one statement, so the caller may allow more time than
+    /// other statements get.
+    pub(super) async fn advance_log(
+        &self,
+        extended: Option<Duration>,
+    ) -> Result<LogEnd, StoreError> {
+        let row = match extended {
+            None => {
+                retried!(self, lease => lease.with_timeouts(lease.query_one(&lease.statements.feed_advance, &[])))?
+            }
+            Some(limit) => {
+                let mut lease = self.pool.get().await?;
+                lease.mark_in_transaction();
+                let settings = format!("SET LOCAL statement_timeout = {}", limit.as_millis());
+                let advance = lease.query_one(&lease.statements.feed_advance, &[]);
+                let advance = lease.with_settings(TransactionKind::Write, &settings, advance);
+                let result = timeout(limit, advance).await;
+                lease.mark_finished();
+                lease.check_result(result).map_err(QueryError::into_store_error)?
+            }
+        };
+        let is_on = rows::column(&row, 0)?;
+        self.pool.record_feed_on(is_on);
+        if !is_on {
+            return Err(self.no_feed_error());
+        }
+        if rows::column::<Option<i64>>(&row, 1)?.is_none() {
+            return Err(RejectionReason::DatabaseReadOnly.into());
+        }
+        Ok(LogEnd { id: commit_id(&row, 1)?, total_bytes: rows::number(&row, 3)? })
+    }
+
+    /// Reads the commits after the query's cursor, up to position `until`, with their matching
+    /// changes. It stops after the commit in which the query's limit is reached.
+    pub(super) async fn read_segment(
+        &self,
+        query: &FeedQuery,
+        until: u64,
+    ) -> Result<Segment, StoreError> {
+        let FeedCursor { record, changes: revision, .. } = query.after;
+        let (after, until, revision) = (bigint(record), bigint(until), bigint(revision));
+        // PostgreSQL rejects NUL in a string. No key contains it, so pass null, which matches none.
+        let prefix = Some(&*query.prefix).filter(|prefix| !prefix.contains('\0'));
+        let (limit, with_values) =
+            (bigint(query.limit as u64), query.projection == Projection::Full);
+        let range: [&(dyn ToSql + Sync); 2] = [&after, &until];
+        let filter: [&(dyn ToSql + Sync); 6] =
+            [&after, &until, &prefix, &revision, &limit, &with_values];
+        let (commit_rows, change_rows) = retried!(self, lease => lease.with_index_scans(TransactionKind::Snapshot, async {
+            let commits = lease.query(&lease.statements.feed_commits, &range);
+            let changes = lease.query(&lease.statements.feed_changes, &filter);
+            let (commits, changes) = tokio::join!(biased; commits, changes);
+            Ok((commits?, changes?))
+        }))?;
+        let mut segment = empty_segment(&commit_rows, record)?;
+        let mut used = 0;
+        for row in &change_rows {
+            let index = rows::number(row, POSITION)?.saturating_sub(record + 1);
+            used = usize::try_from(index).unwrap_or(usize::MAX);
+            let commit = segment.commits.get_mut(used).ok_or(StoreError::Purged)?;
+            commit.changes.push(logged_change(row)?);
+        }
+        if change_rows.len() >= query.limit {
+            segment.commits.truncate(used + 1);
+        }
+        for commit in &mut segment.commits {
+            commit.changes.sort_unstable_by(|left, right| left.order().cmp(&right.order()));
+        }
+        Ok(segment)
+    }
+
+    /// Reads the values of puts, which must be in commit order.
+    pub(super) async fn read_logged_values(
+        &self,
+        missing: Vec<MissingValue<'_>>,
+    ) -> Result<(), StoreError> {
+        let mut commits: Vec<_> = missing.iter().map(|put| put.commit).collect();
+        commits.dedup();
+        let (positions, stamps): (Vec<_>, Vec<_>) =
+            commits.iter().map(|id| (bigint(id.position), bigint(id.stamp))).unzip();
+        let mut entries: HashMap<_, _> =
+            missing.into_iter().map(|put| (put.step, put.entry)).collect();
+        let steps: Vec<_> = entries.keys().copied().collect();
+        let parameters: [&(dyn ToSql + Sync); 3] = [&positions, &stamps, &steps];
+        let rows = retried!(self, lease => lease.with_index_scans(
+            TransactionKind::Snapshot,
+            lease.query(&lease.statements.feed_values, &parameters),
+        ))?;
+        for row in rows {
+            if let Some(entry) = entries.remove(&rows::column::<i64>(&row, 0)?) {
+                rows::add_value(entry, &row)?;
+            }
+        }
+        // A missing row was trimmed or lost after its header had been read.
+        if entries.is_empty() { Ok(()) } else { Err(StoreError::Purged) }
+    }
+}
+
+fn commit_id(row: &Row, column: usize) -> Result<CommitId, StoreError> {
+    Ok(CommitId { position: rows::number(row, column)?, stamp: rows::number(row, column + 1)? })
+}
+
+/// Builds a segment without changes from the rows of `feed_commits.sql`, which must be consecutive
+/// and begin at position `start`.
+fn empty_segment(rows: &[Row], start: u64) -> Result<Segment, StoreError> {
+    let mut ids = rows.iter().zip(0..).map(|(row, offset)| {
+        let id = commit_id(row, 0)?;
+        if id.position - offset == start { Ok(id) } else { Err(StoreError::Purged) }
+    });
+    let start = ids.next().ok_or(StoreError::Purged)??;
+    let commits = ids.map(|id| id.map(|id| Commit { id, changes: Vec::new() }));
+    Ok(Segment { start, commits: commits.collect::<Result<_, _>>()? })
+}
+
+fn logged_change(row: &Row) -> Result<LoggedChange, StoreError> {
+    let (key, step) = (rows::key(row)?, rows::column(row, STEP)?);
+    let is_removal = rows::column(row, 1)?;
+    if is_removal {
+        let revision = Revision(rows::number(row, 3)?);
+        let event = if rows::column(row, IS_EXPIRY)? {
+            ChangeEvent::Expired { key, revision }
+        } else {
+            ChangeEvent::Deleted { key, revision }
+        };
+        return Ok(LoggedChange { step, event, is_type_unverified: false });
+    }
+    let header = rows::stored(row)?.header;
+    let value = rows::value_if_read(row, VALUE, &header)?;
+    let is_type_unverified = value.is_none() && rows::needs_value(row, &header)?;
+    let event = ChangeEvent::Put(rows::entry(row, key, header, value)?);
+    Ok(LoggedChange { step, event, is_type_unverified })
+}

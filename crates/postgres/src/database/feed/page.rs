@@ -1,0 +1,114 @@
+//! Builds a page of changes from commits, and reserves memory for it.
+
+use kvstore_storage::{Budget, RejectionReason, Reservation, ReservedRead, StoreError};
+use kvstore_types::{
+    ChangeEvent, Entry, FeedCursor, FeedPage, FeedQuery, Projection,
+    limits::{ITEM_OVERHEAD_BYTES, PAGE_BYTES_MAX},
+};
+
+use super::{
+    log::MissingValue,
+    segment::{Commit, CommitId, LoggedChange},
+};
+
+pub(super) struct PageBuilder<'a> {
+    query: &'a FeedQuery,
+    budget_bytes: u64,
+    changes: Vec<(CommitId, LoggedChange)>,
+    reservation: Reservation,
+    /// The cursor after the changes that have been examined.
+    pub(super) next: FeedCursor,
+}
+
+impl<'a> PageBuilder<'a> {
+    pub(super) fn new(query: &'a FeedQuery, budget: &Budget) -> Self {
+        Self {
+            query,
+            budget_bytes: budget.limit(),
+            changes: Vec::new(),
+            reservation: budget.empty_reservation(),
+            next: query.after,
+        }
+    }
+
+    /// Adds the matching changes of commits that directly follow `next`. Returns `false` if the
+    /// page filled up before the last of them.
+    pub(super) fn add(&mut self, commits: &[Commit]) -> Result<bool, StoreError> {
+        let prefix = &*self.query.prefix;
+        for commit in commits {
+            // The changes of a batch share a revision.
+            for batch in commit.changes.chunk_by(|left, right| left.revision() == right.revision())
+            {
+                let read_up_to = self.next.changes;
+                let matching = batch.iter().filter(|change| {
+                    change.revision().0 > read_up_to
+                        && change.event.key().as_str().starts_with(prefix)
+                });
+                let Some(first) = matching.clone().next() else { continue };
+                if self.is_full() || !self.reserve(matching.clone()) {
+                    if self.changes.is_empty() {
+                        return Err(RejectionReason::MemoryFull.into());
+                    }
+                    return Ok(false);
+                }
+                self.next = commit.id.within(&self.next, first.revision());
+                self.changes.extend(matching.map(|change| (commit.id, change.clone())));
+            }
+            self.next = commit.id.end();
+        }
+        Ok(true)
+    }
+
+    /// Returns the puts whose values must be read before the page is finished.
+    pub(super) fn missing_values(&mut self) -> Vec<MissingValue<'_>> {
+        let query = self.query;
+        let missing = self.changes.iter_mut().filter(|(_, change)| needs_value(query, change));
+        missing
+            .filter_map(|(commit, LoggedChange { step, event, .. })| match event {
+                ChangeEvent::Put(entry) if entry.value.is_none() => {
+                    Some(MissingValue { commit: *commit, step: *step, entry })
+                }
+                _ => None,
+            })
+            .collect()
+    }
+
+    pub(super) fn finish(self) -> ReservedRead<FeedPage> {
+        let projection = self.query.projection;
+        let events = self.changes.into_iter().map(|(_, change)| match change.event {
+            ChangeEvent::Put(entry) if projection == Projection::Header => {
+                ChangeEvent::Put(Entry { value: None, ..entry })
+            }
+            event => event,
+        });
+        let value = FeedPage { events: events.collect(), next: self.next };
+        ReservedRead { value, reservation: self.reservation }
+    }
+
+    fn is_full(&self) -> bool {
+        let bytes_max = (PAGE_BYTES_MAX as u64).min(self.budget_bytes / 8);
+        !self.changes.is_empty()
+            && (self.changes.len() >= self.query.limit || self.reservation.bytes() >= bytes_max)
+    }
+
+    /// Reserves memory for changes. The reservation is capped at three quarters of the budget, so
+    /// that even a very large batch can be read while some of the budget is in use.
+    fn reserve<'c>(&mut self, changes: impl Iterator<Item = &'c LoggedChange>) -> bool {
+        let size = |change: &LoggedChange| {
+            let value_bytes = match &change.event {
+                ChangeEvent::Put(entry) if needs_value(self.query, change) => {
+                    entry.header.value_len
+                }
+                _ => 0,
+            };
+            value_bytes + (change.event.key().as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64
+        };
+        let available = (self.budget_bytes / 4 * 3).saturating_sub(self.reservation.bytes());
+        let bytes = changes.map(size).sum::<u64>().min(available);
+        self.reservation.grow(bytes)
+    }
+}
+
+fn needs_value(query: &FeedQuery, change: &LoggedChange) -> bool {
+    query.projection == Projection::Full || change.is_type_unverified
+}

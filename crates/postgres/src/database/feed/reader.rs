@@ -1,0 +1,163 @@
+//! Defines `ChangeFeed`, which serves pages of changes from memory or from the tables, and waits for
+//! new ones.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_storage::{RejectionReason, ReservedRead, StoreError};
+use kvstore_types::{FeedCursor, FeedPage, FeedQuery, Projection};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::{Instant, timeout, timeout_at},
+};
+
+use super::{
+    page::PageBuilder,
+    tail::{FeedTail, RecentSegment},
+};
+use crate::database::{
+    background::BackgroundTask,
+    limits::{
+        DATABASE_LOCK_MS_MAX, DATABASE_POOL_WAIT_MS_MAX, FEED_QUERIES_MAX, FEED_SEARCH_MS_MAX,
+        FEED_STATEMENT_COMMITS_MAX,
+    },
+    shared::PostgresState,
+};
+
+pub(in crate::database) struct ChangeFeed {
+    shared: Arc<PostgresState>,
+    pub(super) tail: Arc<FeedTail>,
+    task: BackgroundTask,
+    /// Limits the readers that query the tables, so that they cannot occupy the whole pool.
+    queries: Semaphore,
+}
+
+/// A page, and whether the log has more commits to examine. The flag is only meaningful for a page
+/// without events.
+struct PageRead {
+    page: ReservedRead<FeedPage>,
+    has_more: bool,
+}
+
+impl ChangeFeed {
+    pub(in crate::database) fn start(shared: &Arc<PostgresState>) -> Self {
+        let tail = Arc::new(FeedTail::new());
+        let task = BackgroundTask::spawn({
+            let (tail, shared) = (Arc::clone(&tail), Arc::clone(shared));
+            async move { tail.run(&shared).await }
+        });
+        Self { shared: Arc::clone(shared), tail, task, queries: Semaphore::new(FEED_QUERIES_MAX) }
+    }
+
+    pub(in crate::database) fn stop(&self) {
+        self.task.stop();
+        self.tail.stop();
+    }
+
+    pub(in crate::database) fn check(&self) -> Result<(), StoreError> {
+        self.shared.check_feed()
+    }
+
+    pub(in crate::database) async fn end(&self) -> Result<FeedCursor, StoreError> {
+        Ok(self.tail.end(self.tail.next_call()).await?.id.end())
+    }
+
+    /// Reads the changes after a cursor. A read that does not wait sees every write that was
+    /// acknowledged before it began. A read that waits returns as soon as it has any change.
+    pub(in crate::database) async fn read(
+        &self,
+        mut query: FeedQuery,
+        wait: Duration,
+    ) -> Result<ReservedRead<FeedPage>, StoreError> {
+        let (started_at, call) = (Instant::now(), self.tail.next_call());
+        let _follower = (!wait.is_zero()).then(|| self.tail.follow());
+        // If numbering fails, the commits that were numbered before can still be served.
+        let mut numbered =
+            if wait.is_zero() { Some(self.tail.end(call).await.map(drop)) } else { None };
+        let mut recent = self.tail.recent.subscribe();
+        loop {
+            let is_stopped = recent.borrow_and_update().is_stopped;
+            let PageRead { page, has_more } = self.read_page(&query).await?;
+            query.after = page.value.next;
+            // A reader that is far behind gets an empty page that advances its cursor.
+            let is_search_over =
+                has_more && started_at.elapsed() > Duration::from_millis(FEED_SEARCH_MS_MAX);
+            if !page.value.events.is_empty() || is_stopped || is_search_over {
+                return Ok(page);
+            }
+            if has_more {
+                continue;
+            }
+            if let Some(numbered) = numbered {
+                return numbered.map(|()| page);
+            }
+            let deadline = started_at + wait;
+            if Instant::now() >= deadline || timeout_at(deadline, recent.changed()).await.is_err() {
+                // After a very short wait, the call may not have finished yet.
+                let end = timeout(Duration::from_millis(DATABASE_LOCK_MS_MAX), self.tail.end(call));
+                numbered = Some(end.await.map_or(Ok(()), |end| end.map(drop)));
+            }
+        }
+    }
+
+    /// Selects the changes first, and reads any missing values once memory has been reserved.
+    async fn read_page(&self, query: &FeedQuery) -> Result<PageRead, StoreError> {
+        self.check()?;
+        let (mut page, has_more) = match self.select_from_memory(query)? {
+            Some(page) => (page, false),
+            None => Box::pin(self.select_from_tables(query)).await?,
+        };
+        let missing = page.missing_values();
+        if !missing.is_empty() {
+            let _permit = self.query_permit().await?;
+            Box::pin(self.shared.read_logged_values(missing)).await?;
+        }
+        Ok(PageRead { page: page.finish(), has_more })
+    }
+
+    /// Returns `None` if the cursor does not point into the recent commits. Only the tables can
+    /// tell whether such a cursor is valid.
+    fn select_from_memory<'a>(
+        &self,
+        query: &'a FeedQuery,
+    ) -> Result<Option<PageBuilder<'a>>, StoreError> {
+        let segments: Vec<Arc<RecentSegment>> = {
+            let segments = &self.tail.recent.borrow().segments;
+            let started =
+                |recent: &Arc<RecentSegment>| recent.segment.start.position <= query.after.record;
+            let Some(first) = segments.partition_point(started).checked_sub(1) else {
+                return Ok(None);
+            };
+            segments.range(first..).cloned().collect()
+        };
+        let mut page = PageBuilder::new(query, &self.shared.budget);
+        for recent in &segments {
+            let Some(commits) = recent.segment.after(&page.next) else { return Ok(None) };
+            if !recent.has_prefix(&query.prefix) {
+                page.next = recent.segment.end().end();
+            } else if !page.add(commits)? {
+                break;
+            }
+        }
+        Ok(Some(page))
+    }
+
+    /// Also returns whether the log continues after the commits that were examined.
+    async fn select_from_tables<'a>(
+        &self,
+        query: &'a FeedQuery,
+    ) -> Result<(PageBuilder<'a>, bool), StoreError> {
+        let _permit = self.query_permit().await?;
+        let until = query.after.record.saturating_add(FEED_STATEMENT_COMMITS_MAX);
+        let headers = FeedQuery { projection: Projection::Header, ..query.clone() };
+        let segment = self.shared.read_segment(&headers, until).await?;
+        let mut page = PageBuilder::new(query, &self.shared.budget);
+        page.add(segment.after(&query.after).ok_or(StoreError::Purged)?)?;
+        Ok((page, segment.end().position == until))
+    }
+
+    async fn query_permit(&self) -> Result<SemaphorePermit<'_>, RejectionReason> {
+        let wait = Duration::from_millis(DATABASE_POOL_WAIT_MS_MAX);
+        let permit = timeout(wait, self.queries.acquire()).await;
+        permit.ok().and_then(Result::ok).ok_or(RejectionReason::DatabaseBusy)
+    }
+}

@@ -1,0 +1,89 @@
+//! Defines `Segment`, a run of consecutive commits from the change log, and the cursors that point
+//! into the log.
+
+use kvstore_types::{ChangeEvent, FeedCursor, Key, Revision};
+
+/// Identifies a commit. Two histories can contain the same position, but their stamps differ.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct CommitId {
+    pub(super) position: u64,
+    pub(super) stamp: u64,
+}
+
+impl CommitId {
+    /// Returns the last commit that the cursor has read completely.
+    pub(super) const fn before(cursor: &FeedCursor) -> Self {
+        Self { position: cursor.record, stamp: cursor.run }
+    }
+
+    /// Returns the cursor that follows this commit.
+    pub(super) fn end(self) -> FeedCursor {
+        FeedCursor { record: self.position, run: self.stamp, ..FeedCursor::default() }
+    }
+
+    /// Returns the cursor that follows the changes of this commit up to `revision`, given a cursor
+    /// that has read the previous commit. It includes this commit's stamp, because a failover can
+    /// lose this commit and keep the previous one.
+    pub(super) const fn within(self, previous: &FeedCursor, revision: Revision) -> FeedCursor {
+        FeedCursor { changes: revision.0, place: (self.stamp, 0), ..*previous }
+    }
+
+    /// Returns whether this commit can be the next one for a cursor that has read the previous one.
+    pub(super) const fn continues(self, cursor: &FeedCursor) -> bool {
+        cursor.changes == 0 || cursor.place.0 == self.stamp
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct LoggedChange {
+    /// The change's number from the step sequence, which identifies its row.
+    pub(super) step: i64,
+    pub(super) event: ChangeEvent,
+    /// Whether the media type is only certain once the value has been read (`json_tag.rs`).
+    pub(super) is_type_unverified: bool,
+}
+
+impl LoggedChange {
+    pub(super) const fn revision(&self) -> Revision {
+        match &self.event {
+            ChangeEvent::Put(entry) => entry.header.revision,
+            ChangeEvent::Deleted { revision, .. } | ChangeEvent::Expired { revision, .. } => {
+                *revision
+            }
+        }
+    }
+
+    /// Returns the key by which the changes of a commit are ordered. An expiry has the revision of
+    /// the expired entry, so it precedes any later change of that key.
+    pub(super) const fn order(&self) -> (Revision, bool, &Key) {
+        (self.revision(), matches!(self.event, ChangeEvent::Expired { .. }), self.event.key())
+    }
+}
+
+pub(super) struct Commit {
+    pub(super) id: CommitId,
+    pub(super) changes: Vec<LoggedChange>,
+}
+
+pub(super) struct Segment {
+    /// The commit that precedes the first one.
+    pub(super) start: CommitId,
+    pub(super) commits: Vec<Commit>,
+}
+
+impl Segment {
+    pub(super) fn end(&self) -> CommitId {
+        self.commits.last().map_or(self.start, |commit| commit.id)
+    }
+
+    /// Returns the commits that the cursor has not read completely, or `None` if the cursor does
+    /// not point into this segment.
+    pub(super) fn after(&self, cursor: &FeedCursor) -> Option<&[Commit]> {
+        let read = usize::try_from(cursor.record.checked_sub(self.start.position)?).ok()?;
+        let (read, unread) = self.commits.split_at_checked(read)?;
+        let is_same_history = read.last().map_or(self.start, |commit| commit.id)
+            == CommitId::before(cursor)
+            && unread.first().map_or(cursor.changes == 0, |next| next.id.continues(cursor));
+        is_same_history.then_some(unread)
+    }
+}

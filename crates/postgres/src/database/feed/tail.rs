@@ -1,0 +1,254 @@
+//! Defines `FeedTail`, the task that finds the end of the change log for all readers of a node.
+//!
+//! The task numbers new commits on request, and concurrent requests share one call. While readers
+//! are waiting for changes, it also polls the log and keeps the recent commits in memory, so that
+//! the load on the database does not grow with the number of readers.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use kvstore_storage::{RejectionReason, StoreError};
+use kvstore_types::{ChangeEvent, FeedQuery, Key, Projection};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep_until, timeout, timeout_at},
+};
+
+use super::{
+    log::LogEnd,
+    segment::{LoggedChange, Segment},
+};
+use crate::database::{
+    error::response_timeout_error,
+    limits::{
+        DATABASE_RESPONSE_MS_MAX, FEED_ADVANCE_SECONDS_MAX, FEED_CALL_INTERVAL_MS_MIN,
+        FEED_LINGER_MS, FEED_POLL_CHANGES_MAX, FEED_POLL_MS, FEED_RECENT_BYTES_MAX,
+        FEED_RECENT_SEGMENTS_MAX,
+    },
+    shared::PostgresState,
+};
+
+/// The commits that one poll found, with all their changes. Large polls lack the values.
+pub(super) struct RecentSegment {
+    pub(super) segment: Segment,
+    sorted_keys: Vec<Key>,
+    bytes: u64,
+}
+
+impl RecentSegment {
+    fn new(segment: Segment) -> Self {
+        let changes = segment.commits.iter().flat_map(|commit| &commit.changes);
+        let size = |change: &LoggedChange| {
+            let value =
+                if let ChangeEvent::Put(entry) = &change.event { &entry.value } else { &None };
+            let value_bytes = value.as_ref().map_or(0, |value| value.len());
+            (size_of::<LoggedChange>() + change.event.key().as_bytes().len() + value_bytes) as u64
+        };
+        let bytes = changes.clone().map(size).sum();
+        let mut sorted_keys: Vec<_> = changes.map(|change| change.event.key().clone()).collect();
+        sorted_keys.sort_unstable();
+        Self { segment, sorted_keys, bytes }
+    }
+
+    pub(super) fn has_prefix(&self, prefix: &str) -> bool {
+        let first = self.sorted_keys.partition_point(|key| key.as_str() < prefix);
+        self.sorted_keys.get(first).is_some_and(|key| key.as_str().starts_with(prefix))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct RecentCommits {
+    /// Consecutive segments, oldest first.
+    pub(super) segments: VecDeque<Arc<RecentSegment>>,
+    pub(super) is_stopped: bool,
+}
+
+/// The readers that are waiting for changes.
+#[derive(Default)]
+struct Followers {
+    count: usize,
+    last_left_at: Option<Instant>,
+}
+
+impl Followers {
+    /// A watcher stops waiting while it sends a page, so polling continues for a short time after
+    /// the last reader has left.
+    fn needs_polling(&self) -> bool {
+        let linger = Duration::from_millis(FEED_LINGER_MS);
+        self.count > 0 || self.last_left_at.is_some_and(|at| at.elapsed() < linger)
+    }
+}
+
+/// Keeps the task polling until it is dropped.
+pub(super) struct FollowerGuard<'a>(&'a Mutex<Followers>);
+
+impl Drop for FollowerGuard<'_> {
+    fn drop(&mut self) {
+        let mut followers = self.0.lock();
+        followers.count -= 1;
+        followers.last_left_at = Some(Instant::now());
+    }
+}
+
+/// The number of a call of `kv_advance()`. Calls are numbered from 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CallNumber(u64);
+
+pub(super) struct FeedTail {
+    started_calls: AtomicU64,
+    last_call: watch::Sender<(CallNumber, Result<LogEnd, StoreError>)>,
+    call_requested: Notify,
+    followers: Mutex<Followers>,
+    /// Subscribers are notified whenever the end of the log moves or cursors become invalid.
+    pub(super) recent: watch::Sender<RecentCommits>,
+}
+
+impl FeedTail {
+    pub(super) fn new() -> Self {
+        Self {
+            started_calls: AtomicU64::new(0),
+            last_call: watch::Sender::new((CallNumber(0), Err(response_timeout_error()))),
+            call_requested: Notify::new(),
+            followers: Mutex::default(),
+            recent: watch::Sender::default(),
+        }
+    }
+
+    /// Returns the first call that is certain to see all writes that have been acknowledged.
+    pub(super) fn next_call(&self) -> CallNumber {
+        CallNumber(self.started_calls.load(Ordering::SeqCst) + 1)
+    }
+
+    /// Returns the end of the log according to `call` or a later call.
+    pub(super) async fn end(&self, call: CallNumber) -> Result<LogEnd, StoreError> {
+        if self.next_call() <= call {
+            self.call_requested.notify_one();
+        }
+        let mut last_call = self.last_call.subscribe();
+        let finished = last_call.wait_for(|(number, _)| *number >= call);
+        match timeout(Duration::from_millis(DATABASE_RESPONSE_MS_MAX), finished).await {
+            Ok(Ok(finished)) => finished.1.clone(),
+            Ok(Err(_)) | Err(_) => Err(response_timeout_error()),
+        }
+    }
+
+    pub(super) fn follow(&self) -> FollowerGuard<'_> {
+        let mut followers = self.followers.lock();
+        if !followers.needs_polling() {
+            self.call_requested.notify_one();
+        }
+        followers.count += 1;
+        FollowerGuard(&self.followers)
+    }
+
+    /// Ends all current and future waits.
+    pub(super) fn stop(&self) {
+        let result = Err(RejectionReason::ShuttingDown.into());
+        self.last_call.send_modify(|last| *last = (CallNumber(u64::MAX), result));
+        self.recent.send_modify(|recent| recent.is_stopped = true);
+    }
+
+    pub(super) async fn run(&self, shared: &PostgresState) {
+        // The end of the last segment in memory, if there is one.
+        let mut loaded = None;
+        let mut extended_timeout = None;
+        self.call_requested.notified().await;
+        loop {
+            let started_at = Instant::now();
+            let call = CallNumber(self.started_calls.fetch_add(1, Ordering::SeqCst) + 1);
+            let result = shared.advance_log(extended_timeout).await;
+            extended_timeout = next_timeout(extended_timeout, started_at.elapsed(), &result);
+            let is_polling = self.followers.lock().needs_polling();
+            match result {
+                Ok(end) if is_polling => {
+                    if loaded != Some(end) {
+                        self.load(shared, loaded, end).await;
+                    }
+                    loaded = Some(end);
+                }
+                // The recent commits stay valid while the database is unavailable.
+                Err(StoreError::Rejected(_)) if is_polling => {}
+                _ => {
+                    loaded = None;
+                    self.recent.send_modify(|recent| recent.segments.clear());
+                }
+            }
+            self.last_call.send_if_modified(|last| {
+                let is_newer = call > last.0;
+                if is_newer {
+                    *last = (call, result);
+                }
+                is_newer
+            });
+            let requested = self.call_requested.notified();
+            if is_polling {
+                let _ =
+                    timeout_at(started_at + Duration::from_millis(FEED_POLL_MS), requested).await;
+            } else {
+                requested.await;
+            }
+            sleep_until(started_at + Duration::from_millis(FEED_CALL_INTERVAL_MS_MIN)).await;
+        }
+    }
+
+    /// Adds the commits from `from` to `end` to the recent ones. If that is not possible, the recent
+    /// commits start again at `end`, and readers that are behind it query the tables.
+    async fn load(&self, shared: &PostgresState, from: Option<LogEnd>, end: LogEnd) {
+        let segment = match from {
+            Some(from) => read_recent(shared, from, end).await,
+            None => None,
+        };
+        self.recent.send_modify(|RecentCommits { segments, .. }| {
+            let segment = segment.unwrap_or_else(|| {
+                segments.clear();
+                RecentSegment::new(Segment { start: end.id, commits: Vec::new() })
+            });
+            segments.push_back(Arc::new(segment));
+            let mut bytes: u64 = segments.iter().map(|recent| recent.bytes).sum();
+            while (bytes > FEED_RECENT_BYTES_MAX || segments.len() > FEED_RECENT_SEGMENTS_MAX)
+                && segments.len() > 1
+                && let Some(oldest) = segments.pop_front()
+            {
+                bytes -= oldest.bytes;
+            }
+        });
+    }
+}
+
+/// Doubles the timeout after a call that ran out of time. Otherwise a backlog that is too large for
+/// one call, for example after hours in which only nodes of an earlier version ran, would stop the
+/// feed forever.
+fn next_timeout<T>(
+    extended: Option<Duration>,
+    elapsed: Duration,
+    result: &Result<T, StoreError>,
+) -> Option<Duration> {
+    let limit = extended.unwrap_or(Duration::from_millis(DATABASE_RESPONSE_MS_MAX));
+    let error = result.as_ref().err().filter(|_| elapsed >= limit)?;
+    tracing::warn!(%error, "the database did not process the change log in time, so the change \
+        feed is delayed; trying again with a longer timeout");
+    Some((limit * 2).min(Duration::from_secs(FEED_ADVANCE_SECONDS_MAX)))
+}
+
+/// Reads the commits from `from` to `end`, with their values if those are small enough. Returns
+/// `None` if there are too many changes, if they cannot be read, or if `from` and `end` belong to
+/// different histories.
+async fn read_recent(shared: &PostgresState, from: LogEnd, end: LogEnd) -> Option<RecentSegment> {
+    let is_small = end.total_bytes.checked_sub(from.total_bytes)? <= FEED_RECENT_BYTES_MAX;
+    let query = FeedQuery {
+        after: from.id.end(),
+        prefix: "".into(),
+        limit: FEED_POLL_CHANGES_MAX,
+        projection: if is_small { Projection::Full } else { Projection::Header },
+    };
+    let until = end.id.position.min(from.id.position + FEED_POLL_CHANGES_MAX as u64);
+    let segment = shared.read_segment(&query, until).await.ok()?;
+    (segment.start == from.id && segment.end() == end.id).then(|| RecentSegment::new(segment))
+}

@@ -1,0 +1,93 @@
+//! Deletes the commits that exceed the retention limits. Every node trims the log, and also numbers
+//! new commits for that purpose, so that no backlog builds up while there are no readers.
+
+use std::{sync::Arc, time::Duration};
+
+use kvstore_storage::{StoreError, metrics};
+use tokio_postgres::types::ToSql;
+
+use super::{reader::ChangeFeed, tail::FeedTail};
+use crate::database::{
+    background::PeriodicJob,
+    config::ChangeRetention,
+    limits::{FEED_STATEMENT_COMMITS_MAX, FEED_TRIM_BYTES_MAX},
+    pool::retried,
+    pooling::TransactionKind,
+    rows::{self, bigint, micros},
+    shared::PostgresState,
+};
+
+/// A log that does not grow is trimmed once in this many rounds, because its commits still age.
+const ROUNDS_PER_FULL_CHECK: u32 = 15;
+
+pub(in crate::database) struct FeedTrimmer {
+    shared: Arc<PostgresState>,
+    tail: Arc<FeedTail>,
+    retention: ChangeRetention,
+    rounds: u32,
+    /// The last position when the log was last trimmed.
+    trimmed_end: u64,
+    /// The first position that was kept. Starting there skips the index entries of deleted rows,
+    /// which a long transaction keeps alive.
+    first_kept: i64,
+}
+
+impl FeedTrimmer {
+    pub(in crate::database) fn new(
+        shared: &Arc<PostgresState>,
+        feed: &ChangeFeed,
+        retention: ChangeRetention,
+    ) -> Self {
+        let (shared, tail) = (Arc::clone(shared), Arc::clone(&feed.tail));
+        Self { shared, tail, retention, rounds: 0, trimmed_end: 0, first_kept: 0 }
+    }
+
+    /// Deletes some of the oldest commits, and returns whether more must be deleted.
+    async fn trim(&mut self) -> Result<bool, StoreError> {
+        let (age, bytes) = (micros(self.retention.age), bigint(self.retention.bytes));
+        let (commits_max, bytes_max) =
+            (bigint(FEED_STATEMENT_COMMITS_MAX), bigint(FEED_TRIM_BYTES_MAX));
+        let parameters: [&(dyn ToSql + Sync); 5] =
+            [&self.first_kept, &age, &bytes, &commits_max, &bytes_max];
+        let row = retried!(self.shared, lease => lease.with_index_scans(
+            TransactionKind::Write,
+            lease.query_opt(&lease.statements.feed_trim, &parameters),
+        ))?;
+        let Some(row) = row else { return Ok(false) };
+        self.first_kept = rows::column(&row, 0)?;
+        rows::column(&row, 1)
+    }
+
+    async fn publish_age(&self) -> Result<(), StoreError> {
+        let row = retried!(self.shared, lease => lease.query_opt(&lease.statements.feed_age, &[]))?;
+        let micros: i64 = row.map_or(Ok(0), |row| rows::column(&row, 0))?;
+        let age = Duration::from_micros(micros.max(0).unsigned_abs());
+        metrics::publish(vec![("changes_kept_seconds", age.as_secs_f64())]);
+        Ok(())
+    }
+}
+
+impl PeriodicJob for FeedTrimmer {
+    const NAME: &str = "trim the change log";
+
+    async fn run_round(&mut self) -> Result<(), StoreError> {
+        let end = match self.tail.end(self.tail.next_call()).await {
+            Err(StoreError::NotSupported(_)) => return Ok(()),
+            end => end?.id.position,
+        };
+        let is_full_check = self.rounds.is_multiple_of(ROUNDS_PER_FULL_CHECK);
+        self.rounds = self.rounds.wrapping_add(1);
+        if is_full_check {
+            // A failover or a new history may have brought back lower positions.
+            self.first_kept = 0;
+            self.publish_age().await?;
+        }
+        if (is_full_check || end != self.trimmed_end)
+            && !self.shared.pool.availability().is_read_only()
+        {
+            while self.trim().await? {}
+            self.trimmed_end = end;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,62 @@
+//! Turns the change feed on or off by creating or dropping its triggers.
+
+use std::time::Duration;
+
+use kvstore_storage::OpenError;
+use tokio_postgres::{Client, Error};
+
+use super::{
+    config::PostgresConfig,
+    distribute::is_distributed,
+    error::{SchemaError, schema_error},
+    limits::{DATABASE_MIGRATION_LOCK_MS_MAX, DATABASE_MIGRATION_WAIT_MS_MAX},
+    qualifier::SchemaQualifier,
+    schema::{DISABLE_CHANGE_FEED, change_schema},
+    table_lock::SET_VACUUM_LOCK_TIMEOUT,
+    target::EstablishedConnection,
+};
+
+/// Locks autovacuum out of the feed's tables. Requests continue while this lock waits.
+const LOCK_OUT_FEED_VACUUM: &str =
+    "LOCK TABLE kv_changes, kv_commits IN SHARE UPDATE EXCLUSIVE MODE";
+
+/// Connects and turns the feed on or off. The schema must be current.
+pub(crate) async fn switch_feed(config: PostgresConfig, is_on: bool) -> Result<(), OpenError> {
+    let EstablishedConnection { client, driver, .. } =
+        config.target.connect().await.map_err(|error| OpenError::Database(error.to_string()))?;
+    let driver_task = tokio::spawn(driver);
+    let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
+    let switched = change_schema(&client, wait, || switch(&client, is_on)).await;
+    driver_task.abort();
+    switched.map_err(|error| OpenError::Database(error.to_string()))
+}
+
+/// Returns whether the triggers exist.
+pub(super) async fn has_triggers(client: &Client, schema: &SchemaQualifier) -> Result<bool, Error> {
+    let sql = schema.qualify(include_str!("sql/feed_is_on.sql"));
+    client.query_typed_one(&sql, &[]).await?.try_get(0)
+}
+
+async fn switch(client: &Client, is_on: bool) -> Result<(), SchemaError> {
+    let (schema, failed) = (SchemaQualifier::default(), |error: Error| schema_error(&error));
+    if has_triggers(client, &schema).await.map_err(failed)? == is_on {
+        return Ok(());
+    }
+    if is_on && is_distributed(client, &schema).await.map_err(failed)? {
+        return Err(SchemaError::Failed(
+            "the change feed needs triggers, which Citus does not allow on a distributed table"
+                .into(),
+        ));
+    }
+    let lock = format!(
+        "{SET_VACUUM_LOCK_TIMEOUT}; {LOCK_OUT_FEED_VACUUM}; SET LOCAL lock_timeout = {DATABASE_MIGRATION_LOCK_MS_MAX}"
+    );
+    client.batch_execute(&lock).await.map_err(failed)?;
+    // This also runs when the feed is turned on, because a node may have logged a few changes
+    // before it noticed that the feed was off.
+    client.batch_execute(DISABLE_CHANGE_FEED).await.map_err(failed)?;
+    if is_on {
+        client.batch_execute(include_str!("sql/feed_triggers.sql")).await.map_err(failed)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,98 @@
+//! Converts rows and idempotency records into the array parameters of the statements that write
+//! them.
+
+use std::borrow::Cow;
+
+use tokio_postgres::types::ToSql;
+
+use super::{
+    limits::DATABASE_STATEMENT_ROWS_MAX,
+    plan::{FinalRecord, FinalRow},
+    rows::bigint,
+};
+use crate::json_tag::tagged_media_type;
+
+/// Rows in columnar form, with one array per statement parameter.
+pub(super) struct RowArrays<'a> {
+    pub(super) keys: Vec<&'a str>,
+    values: Vec<Option<&'a [u8]>>,
+    integer_columns: [Vec<i64>; 6],
+    expires: Vec<Option<i64>>,
+    media_types: Vec<Option<Cow<'a, str>>>,
+    latest_arrival: i64,
+}
+
+impl<'a> RowArrays<'a> {
+    /// Splits rows into as many statements as they need.
+    pub(super) fn in_chunks(rows: &'a [FinalRow<'a>], latest_arrival: i64) -> Vec<Self> {
+        let chunks = rows.chunks(DATABASE_STATEMENT_ROWS_MAX);
+        chunks.map(|rows| Self::build(rows, latest_arrival)).collect()
+    }
+
+    fn build(rows: &'a [FinalRow<'a>], latest_arrival: i64) -> Self {
+        let numbers = |build: fn(&FinalRow<'_>) -> i64| rows.iter().map(build).collect::<Vec<_>>();
+        Self {
+            keys: rows.iter().map(|row| row.key.as_str()).collect(),
+            values: rows.iter().map(|row| row.value.map(|value| &value.bytes[..])).collect(),
+            integer_columns: [
+                numbers(|row| bigint(row.header.value_len)),
+                numbers(|row| bigint(row.header.version)),
+                numbers(|row| bigint(row.header.revision.0)),
+                numbers(|row| bigint(row.prior.0)),
+                numbers(|row| row.header.created_at.as_micros()),
+                numbers(|row| row.header.updated_at.as_micros()),
+            ],
+            expires: rows
+                .iter()
+                .map(|row| row.header.expires_at.map(|at| at.as_micros()))
+                .collect(),
+            media_types: rows
+                .iter()
+                .map(|row| {
+                    Some(tagged_media_type(row.value?.media_type.as_ref()?, row.header.revision))
+                })
+                .collect(),
+            latest_arrival,
+        }
+    }
+
+    pub(super) fn parameters(&self) -> [&(dyn ToSql + Sync); 11] {
+        let [value_len, version, revision, prior, created, updated] = &self.integer_columns;
+        [
+            &self.keys,
+            &self.values,
+            value_len,
+            version,
+            revision,
+            prior,
+            created,
+            updated,
+            &self.expires,
+            &self.media_types,
+            &self.latest_arrival,
+        ]
+    }
+}
+
+/// Idempotency records in columnar form, with one array per statement parameter.
+pub(super) struct RecordArrays<'a> {
+    pub(super) keys: Vec<&'a str>,
+    records: Vec<Vec<u8>>,
+    stamps: Vec<i64>,
+    prior_stamps: Vec<i64>,
+}
+
+impl<'a> RecordArrays<'a> {
+    pub(super) fn build(records: &[&'a FinalRecord<'a>]) -> Self {
+        Self {
+            keys: records.iter().map(|record| record.key.as_str()).collect(),
+            records: records.iter().map(|record| record.record.encode()).collect(),
+            stamps: records.iter().map(|record| record.record.stamp.as_micros()).collect(),
+            prior_stamps: records.iter().map(|record| record.prior.as_micros()).collect(),
+        }
+    }
+
+    pub(super) fn parameters(&self) -> [&(dyn ToSql + Sync); 4] {
+        [&self.keys, &self.records, &self.stamps, &self.prior_stamps]
+    }
+}

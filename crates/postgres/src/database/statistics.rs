@@ -1,0 +1,37 @@
+//! Samples the figures that health responses and metrics report about the whole database.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use kvstore_storage::{StoreError, metrics};
+
+use super::{background::PeriodicJob, pool::retried, rows, shared::PostgresState};
+
+pub(super) struct StatisticsSampler(pub(super) Arc<PostgresState>);
+
+impl PeriodicJob for StatisticsSampler {
+    const NAME: &str = "read the database's statistics";
+
+    async fn run_round(&mut self) -> Result<(), StoreError> {
+        let Self(shared) = self;
+        shared.sample_last_revision().await?;
+        // The coordinator of a distributed table does not know its size.
+        if !shared.pool.is_distributed() {
+            let row =
+                retried!(shared, lease => lease.query_one(&lease.statements.table_bytes, &[]))?;
+            *shared.table_bytes.lock() = Some(rows::number(&row, 0)?);
+        }
+        Ok(())
+    }
+}
+
+impl PostgresState {
+    /// Reads the last revision that any node has allocated.
+    #[expect(clippy::cast_precision_loss, reason = "revisions stay below 2^53")]
+    pub(super) async fn sample_last_revision(&self) -> Result<(), StoreError> {
+        let row = retried!(self, lease => lease.query_one(&lease.statements.last_revision, &[]))?;
+        let revision = rows::number(&row, 0)?;
+        self.last_allocated.store(revision, Ordering::Release);
+        metrics::publish(vec![("applied_revision", revision as f64)]);
+        Ok(())
+    }
+}
