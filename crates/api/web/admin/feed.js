@@ -10,7 +10,7 @@ export const news = new Shared([]);
 export const announce = (changes) => news.set(changes.map((change) => ({ ...change, isOwn: true })));
 /** Has all read again. */
 export const reloadAll = () => news.publish(null);
-/** Whether this server has a feed; over PostgreSQL there is none. */
+/** Whether this server has a feed. On PostgreSQL the feed can be turned off, and a table that Citus distributes has none. */
 export const isLive = new Shared(true);
 
 /** The place in the feed, whatever is followed. */
@@ -72,7 +72,8 @@ export async function follow(prefix, signal) {
         cursor = null;
         await begin(prefix).catch(() => {});
         reloadAll();
-      } else if (error.status === 403) return;
+      } else if (error.status === 501) isLive.set(false);
+      else if (error.status === 403) return;
       else if (error.name !== "AbortError") await pause(2000);
     } finally {
       request.abort();
