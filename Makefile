@@ -6,7 +6,7 @@ RELEASE := cargo build --release --locked
 BIN := $(or $(CARGO_TARGET_DIR),target)/release
 
 .DEFAULT_GOAL := help
-.PHONY: help deps deps-test build tools package run test lint fmt docs reference bench bench-redis bench-large bench-capped bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-spreadsheet models fuzz-api
+.PHONY: help deps deps-test build tools package run test lint fmt docs reference bench bench-redis bench-large bench-postgres bench-capped bench-archive torture torture-cluster torture-postgres test-upgrade test-ha test-spreadsheet models fuzz-api
 
 help: ## List the available targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -58,6 +58,9 @@ bench-redis: build deps-test ## Compare twelve Redis workloads with Redis, Valke
 bench-large: build deps-test ## Compare 7.8 million keys with Kvrocks, over the Redis protocol and HTTP
 	python3 -B scripts/bench/compare.py large $(BIN)/kvstore --output $(BIN)
 
+bench-postgres: build deps-test ## Measure the change feed, expiry and large batches on PostgreSQL
+	python3 -B scripts/bench/postgres_feed.py $(BIN)/kvstore
+
 bench-capped: tools ## Measure 16 million entries under a memory cap of 1 GiB
 	$(BIN)/kvstore-bench large
 
@@ -70,7 +73,7 @@ torture: tools ## Test one node with 200 kill -9 cycles, power loss, disk faults
 
 # KVSTORE_TEST_DATABASE_URL names a database of your own, WHOSE ENTRIES ARE DELETED. It is not broken, only nodes and Redis are, so make
 # says "Error 3".
-torture-postgres: tools ## Test 50 PostgreSQL restarts, and failures of Redis, nodes and connections
+torture-postgres: tools ## Test 50 PostgreSQL restarts, failures of Redis, nodes and connections, and 100,000 changes in the feed
 	$(BIN)/kvstore-torture postgres
 
 torture-cluster: tools ## Inject faults into clusters of three and five nodes, and check that deliberate bugs are caught
@@ -81,12 +84,12 @@ torture-cluster: tools ## Inject faults into clusters of three and five nodes, a
 
 # FROM names the commit to upgrade from; the default is the last release.
 FROM ?= 3701b02
-test-upgrade: deps-test ## Test a rolling upgrade from an earlier commit under write load
+test-upgrade: deps-test ## Test upgrades of a cluster and of PostgreSQL nodes from an earlier commit under write load
 	rm -rf $(BIN)/../earlier/tree && mkdir -p $(BIN)/../earlier/tree && git archive $(FROM) | tar -x -C $(BIN)/../earlier/tree
 	cd $(BIN)/../earlier/tree && CARGO_TARGET_DIR=../target $(MAKE) build
-	KVSTORE_TEST_EARLIER_BINARY=$(abspath $(BIN)/../earlier/target/release/kvstore) cargo test --locked -p kvstore --test it cluster::upgrade -- --ignored --nocapture
+	KVSTORE_TEST_EARLIER_BINARY=$(abspath $(BIN)/../earlier/target/release/kvstore) cargo test --locked -p kvstore --test it -- cluster::upgrade postgres::upgrade --ignored --nocapture --test-threads 1
 
-test-ha: tools ## Test 10 PostgreSQL failovers under Patroni
+test-ha: tools ## Test 10 PostgreSQL failovers under Patroni, with watchers of the change feed
 	$(BIN)/kvstore-torture ha --failovers 10
 
 test-spreadsheet: deps ## Regenerate the CSV fixtures by opening and saving exports in LibreOffice

@@ -1,6 +1,7 @@
 /** Servers for tests: kvstore itself, a proxy that cuts answers, and one that says what it is told to. */
 
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
+import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { createServer, request } from "node:http";
@@ -9,13 +10,23 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 
 const BINARY = process.env.KVSTORE ?? new URL("../../../target/debug/kvstore", import.meta.url).pathname;
+/** If this is the URL of a PostgreSQL database, each server stores its data in a new database next to that one. */
+const POSTGRES = process.env.KVSTORE_TEST_POSTGRES;
 export const DEADLINE_MS = 60_000;
 
-/** A server whose data lie in a folder of its own. It can be restarted, and has the same URL then. */
+/** Creates a database and returns the flags that select it. */
+function createDatabase() {
+  const name = `js_${randomUUID().replaceAll("-", "")}`;
+  execFileSync("psql", ["-X", "-q", "-d", POSTGRES, "-c", `CREATE DATABASE ${name}`]);
+  return ["--storage", "postgres", "--database-url", new URL(name, POSTGRES).href];
+}
+
+/** A server with its own directory or database. It keeps its URL when it is restarted. */
 export class Server {
   #folder = mkdtempSync(join(tmpdir(), "kvstore-js-"));
   #child;
   data = join(this.#folder, "data");
+  #storage = POSTGRES ? createDatabase() : ["--data-dir", this.data];
   url;
 
   static async start(environment = {}, flags = []) {
@@ -28,7 +39,7 @@ export class Server {
     const listen = this.url?.split("//")[1] ?? "127.0.0.1:0";
     const environment = { PATH: process.env.PATH, ...this.environment };
     const options = { env: environment, stdio: ["ignore", "ignore", "pipe"] };
-    this.#child = spawn(BINARY, ["serve", "--listen", listen, "--data-dir", this.data, ...this.flags], options);
+    this.#child = spawn(BINARY, ["serve", "--listen", listen, ...this.#storage, ...this.flags], options);
     for await (const line of createInterface(this.#child.stderr)) {
       this.url ??= /API +(https?:\/\/[^/]+)/.exec(line)?.[1];
       if (line.includes("Ctrl-C")) {

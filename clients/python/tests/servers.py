@@ -11,6 +11,7 @@ import tempfile
 import threading
 import time
 import unittest
+import uuid
 from collections.abc import Mapping
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -21,16 +22,26 @@ from urllib.parse import urlsplit
 from kvstore_client import AsyncKvStore, KvStore
 
 BINARY = os.environ.get("KVSTORE", str(Path(__file__).parents[3] / "target/debug/kvstore"))
+#: If this is the URL of a PostgreSQL database, each server stores its data in a new database next to that one.
+POSTGRES = os.environ.get("KVSTORE_TEST_POSTGRES")
 DEADLINE = 60
 TOKEN = "a-token-of-20-letters"
 
 
+def create_database(existing: str) -> list[str]:
+    """Creates a database and returns the flags that select it."""
+    name = f"python_{uuid.uuid4().hex}"
+    subprocess.run(["psql", "-X", "-q", "-d", existing, "-c", f"CREATE DATABASE {name}"], check=True)
+    return ["--storage", "postgres", "--database-url", urlsplit(existing)._replace(path=f"/{name}").geturl()]
+
+
 class Server:
-    """A server whose data lie in a folder of its own. It can be restarted, and has the same URL then."""
+    """A server with its own directory or database. It keeps its URL when it is restarted."""
 
     def __init__(self, environment: Mapping[str, str] = {}, *flags: str) -> None:
         self._folder = tempfile.TemporaryDirectory(prefix="kvstore-python-")
         self.data = Path(self._folder.name, "data")
+        self._storage = create_database(POSTGRES) if POSTGRES else ["--data-dir", str(self.data)]
         self._flags = flags
         self._environment = {"PATH": os.environ["PATH"], **environment}
         self.url = ""
@@ -38,7 +49,7 @@ class Server:
 
     def start(self) -> None:
         listen = urlsplit(self.url).netloc or "127.0.0.1:0"
-        command = [BINARY, "serve", "--listen", listen, "--data-dir", str(self.data), *self._flags]
+        command = [BINARY, "serve", "--listen", listen, *self._storage, *self._flags]
         self._process = subprocess.Popen(command, env=self._environment, stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True)
         assert self._process.stderr is not None
         for line in self._process.stderr:

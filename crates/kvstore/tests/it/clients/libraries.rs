@@ -25,6 +25,7 @@ use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
 use crate::support::{
+    backend::TestDatabase,
     chromium::Browser,
     running::{ServerProcess, eventually, expect_exit, run},
 };
@@ -82,12 +83,37 @@ fn javascript_client_test_suite_passes() {
     expect_exit(&run(command, b""), 0);
 }
 
+/// Repeats the tests whose names show that they use the change feed.
+#[test]
+fn javascript_client_follows_the_change_feed_on_postgres() {
+    let mut command = Command::new("node");
+    command.args(["--test", "--test-reporter=tap", "--test-name-pattern=watch|live list|links"]);
+    command.args(["kvstore", "outages", "patterns"].map(|name| format!("test/{name}.test.js")));
+    command.current_dir(client_path("js")).env("KVSTORE", env!("CARGO_BIN_EXE_kvstore"));
+    command.env("KVSTORE_TEST_POSTGRES", TestDatabase::create().url);
+    let report = expect_exit(&run(command, b""), 0);
+    assert!(!report.contains("\n# pass 0\n"), "no test was selected: {report}");
+}
+
 #[test]
 fn python_client_test_suite_passes() {
     let mut command = Command::new(python_environment().join("bin/python"));
     command.args(["-m", "unittest"]).current_dir(client_path("python"));
     command.env("KVSTORE", env!("CARGO_BIN_EXE_kvstore")).env("PYTHONDONTWRITEBYTECODE", "1");
     expect_exit(&run(command, b""), 0);
+}
+
+/// Repeats the tests whose names show that they use the change feed.
+#[test]
+fn python_client_follows_the_change_feed_on_postgres() {
+    let mut command = Command::new(python_environment().join("bin/python"));
+    command.args(["-m", "unittest", "-k", "watch", "-k", "live_list", "-k", "links"]);
+    command.current_dir(client_path("python"));
+    command.env("KVSTORE", env!("CARGO_BIN_EXE_kvstore")).env("PYTHONDONTWRITEBYTECODE", "1");
+    command.env("KVSTORE_TEST_POSTGRES", TestDatabase::create().url);
+    let output = run(command, b"");
+    expect_exit(&output, 0);
+    assert!(!String::from_utf8_lossy(&output.stderr).contains("Ran 0 "), "no test was selected");
 }
 
 #[test]

@@ -9,8 +9,9 @@ use tempfile::TempDir;
 use crate::{
     clients::libraries::{BackgroundProcess, client_path, python_environment},
     support::{
+        backend::TestDatabase,
         chromium::Browser,
-        running::{ServerProcess, eventually, expect_exit, run},
+        running::{ServerProcess, eventually, expect_exit, kvstore, run},
     },
 };
 
@@ -116,6 +117,25 @@ fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
     );
     browser.open(&url);
     browser.wait("the current value", "document.querySelector('h1').innerText === 'of now'");
+    exercise_todo_board(&browser, &server);
+    browser.screenshot("next-todos");
+
+    // The build contains the server's address, so the PostgreSQL node takes over that address.
+    let (database, address) = (TestDatabase::create(), server.address().to_owned());
+    browser.open("about:blank");
+    server.stop();
+    let mut serve = kvstore(&["serve", "--listen", &address]);
+    serve.args(database.flags()).env("KVSTORE_TOKEN", TOKEN);
+    let server = ServerProcess::start_command(serve);
+    browser.open(&url);
+    exercise_todo_board(&browser, &server);
+    drop(browser);
+    server.stop();
+}
+
+/// Signs in to the open page of `examples/next-todos`, and checks that its list shows the changes
+/// of the page and of another client.
+fn exercise_todo_board(browser: &Browser, server: &ServerProcess) {
     browser.wait(
         "hydration",
         "Object.keys(document.forms[0]).some((name) => name.startsWith('__react'))",
@@ -130,14 +150,11 @@ fn javascript_client_type_checks_and_nextjs_page_shows_current_value() {
     );
     browser.click("#add");
     browser.wait("the picture", "document.querySelector('li img')?.naturalWidth === 7");
-    run_script(
-        r#""$KVSTORE" put todo/bob/1 '{"title": "from elsewhere", "done": false}' --content-type application/json"#,
-    );
+    let todo = r#"{"title": "from elsewhere", "done": false}"#;
+    let put = ["put", "todo/bob/1", todo, "--content-type", "application/json", "--token", TOKEN];
+    expect_exit(&server.client(&put, b""), 0);
     browser.click("li input");
     let shown = "[...document.querySelectorAll('li')].map((item) => [item.innerText.trim(), \
         item.querySelector('input').checked]).join()";
     browser.wait("both changes", &format!("{shown} === 'from the page,true,from elsewhere,false'"));
-    browser.screenshot("next-todos");
-    drop(browser);
-    server.stop();
 }

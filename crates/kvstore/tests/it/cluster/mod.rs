@@ -5,7 +5,7 @@ mod feed;
 mod growth;
 mod members;
 mod runbook;
-mod stalls;
+pub(crate) mod stalls;
 mod status;
 mod tls_examples;
 mod upgrade;

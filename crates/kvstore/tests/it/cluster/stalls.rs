@@ -6,13 +6,13 @@ use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
     path::{Path, PathBuf},
-    process::Command,
     time::Duration,
 };
 
 use crate::support::{
     cluster_nodes::ClusterLayout,
-    running::{ServerProcess, eventually, expect_exit, run},
+    preload::compile_preload_library,
+    running::{ServerProcess, eventually},
 };
 
 const NODES: [usize; 3] = [0, 1, 2];
@@ -42,18 +42,6 @@ pub(crate) fn log_mib(data: &Path) -> u64 {
     files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>() >> 20
 }
 
-/// Compiles the torture tool's preload library and returns its path.
-pub(crate) fn compile_preload_library(nodes: &ClusterLayout) -> PathBuf {
-    let (source, library) = (
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/torture/shim/fail.c"),
-        nodes.data(0).with_extension("so"),
-    );
-    let mut compile = Command::new("cc");
-    compile.args(["-shared", "-fPIC", "-o"]).args([&library, &source]);
-    expect_exit(&run(compile, b""), 0);
-    library
-}
-
 struct StallTestCluster {
     running: Vec<ServerProcess>,
     nodes: ClusterLayout,
@@ -62,7 +50,7 @@ struct StallTestCluster {
 impl StallTestCluster {
     fn start() -> Self {
         let nodes = ClusterLayout::new(3);
-        let library = compile_preload_library(&nodes);
+        let library = compile_preload_library(nodes.dir());
         let start = |node: usize| {
             let mut command = nodes.command(node, &NODES);
             command.args(["--memory-mb", &MEMORY_MIB.to_string(), "--changes-kept-mb", "0"]);

@@ -3,20 +3,20 @@
 use std::{net::TcpStream, path::Path, process::Command};
 
 use kvstore_testkit::free_port;
-use tempfile::TempDir;
 
 use crate::{
     clients::libraries::BackgroundProcess,
     support::{
+        backend::{Backend, test_each_backend},
         chromium::Browser,
-        running::{ServerProcess, eventually, expect_exit, text},
+        running::{eventually, expect_exit, text},
     },
 };
 
-#[test]
-fn example_app_supports_login_live_updates_and_picture_jobs() {
-    let dir = TempDir::new().expect("a directory");
-    let server = ServerProcess::start(&dir.path().join("data"), &[]);
+test_each_backend!(example_app_supports_login_live_updates_and_picture_jobs);
+
+fn example_app_supports_login_live_updates_and_picture_jobs(backend: Backend) {
+    let (server, _storage) = backend.start(&[]);
     let port = free_port().expect("a port");
     let example_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/application");
     let _programs = ["server.js", "worker.js"].map(|name| {

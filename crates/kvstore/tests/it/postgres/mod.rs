@@ -1,8 +1,10 @@
 //! Servers that store their data in PostgreSQL, with and without the Redis cache.
 
 mod cache;
+mod changes;
 mod doctor;
 mod nodes;
 mod pooler;
 mod serve;
 mod tls;
+mod upgrade;

@@ -7,7 +7,10 @@ use kvstore_testkit::{PostgresServer, free_port};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, run, text};
+use crate::support::{
+    backend::TestDatabase,
+    running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
+};
 
 fn serve(database: &str, port: u16, others: &str) -> ServerProcess {
     let mut command =
@@ -16,10 +19,12 @@ fn serve(database: &str, port: u16, others: &str) -> ServerProcess {
     ServerProcess::start_command(command)
 }
 
+fn health(server: &ServerProcess) -> Value {
+    serde_json::from_str(&expect_exit(&server.client(&["health"], b""), 0)).expect("JSON")
+}
+
 fn cluster(server: &ServerProcess) -> Value {
-    let health: Value =
-        serde_json::from_str(&expect_exit(&server.client(&["health"], b""), 0)).expect("JSON");
-    health.get("cluster").expect("the cluster field").clone()
+    health(server).get("cluster").expect("the cluster field").clone()
 }
 
 /// Returns the state of each node, starting with this one.
@@ -109,6 +114,21 @@ fn health_reports_the_state_of_other_nodes() {
     let log = one.stop();
     assert_eq!(log.matches("another node is ready").count(), 2, "{log}");
     assert!(log.contains("another node is not ready"), "{log}");
+}
+
+#[test]
+fn health_names_no_leader_and_describes_the_shared_database() {
+    let database = TestDatabase::create();
+    let (writer, idle) = (database.start_node(&[]), database.start_node(&[]));
+    assert_eq!(cluster(&idle).get("leader"), Some(&Value::Null));
+    let written = expect_exit(&writer.client(&["put", "k", "v", "-o", "json"], b""), 0);
+    let written: Value = serde_json::from_str(&written).expect("JSON");
+    let revision = written["revision"].as_u64().expect("a revision");
+    eventually("health reports the other node's write and the size of the tables", || {
+        let storage = &health(&idle)["storage"];
+        storage["applied_revision"].as_u64() >= Some(revision)
+            && storage["disk_used_bytes"].as_u64() > Some(0)
+    });
 }
 
 #[test]

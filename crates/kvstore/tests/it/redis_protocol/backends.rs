@@ -11,7 +11,7 @@ use kvstore_testkit::{PostgresOptions, PostgresServer};
 use super::{
     differential::compare,
     durability::transfer,
-    wire::{LISTEN, RespClient, WireReply, assert_starts_with, port, split_command},
+    wire::{LISTEN, RespClient, WireReply, assert_starts_with, port},
 };
 use crate::support::{
     cluster_nodes::ClusterLayout,
@@ -222,25 +222,13 @@ fn a_read_only_database_serves_transactions_that_only_read() {
 }
 
 #[test]
-fn postgres_nodes_support_everything_except_publish() {
+fn every_postgres_node_serves_commands() {
     let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let url = postgres.create_database().expect("a database");
     let servers = [serve_postgres(&url), serve_postgres(&url)];
     nodes_share_keys(&servers);
     pipelined_commands_do_not_conflict(&servers);
     read_only_transactions_see_one_snapshot(&servers);
-    let [first, _] = &servers;
-    assert_starts_with(
-        &RespClient::connect(first).query("PUBLISH news x"),
-        "-ERR PUBLISH requires the embedded store",
-    );
-    assert_eq!(
-        RespClient::connect(first)
-            .pipeline(&[split_command("SUBSCRIBE news")])
-            .expect("a reply")
-            .remove(0)
-            .to_string(),
-        "[subscribe news :1]"
-    );
-    super::differential::compare_without(port(first), "2", 20, 2_000, Some("PUBLISH"));
+    messages_reach_all_nodes(&servers);
+    compare(port(&servers[0]), "2", 20, 2_000);
 }

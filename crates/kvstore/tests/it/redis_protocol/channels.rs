@@ -2,11 +2,19 @@
 
 use std::thread;
 
-use super::wire::{RespClient, TIMEOUT_ERROR, encode, script, split_command, start};
+use super::wire::{LISTEN, RespClient, TIMEOUT_ERROR, encode, script, split_command, start};
+use crate::support::backend::{Backend, test_each_backend};
 
-#[test]
-fn subscribers_receive_later_messages_in_order() {
-    let (server, _dir) = start(&[]);
+test_each_backend!(
+    subscribers_receive_later_messages_in_order,
+    stalled_subscriber_is_disconnected_and_others_miss_nothing,
+    published_message_arrives_before_ping_or_unsubscribe_reply,
+    a_subscriber_receives_every_message_that_counted_it,
+    a_large_batch_of_messages_reaches_a_subscriber_that_reads,
+);
+
+fn subscribers_receive_later_messages_in_order(backend: Backend) {
+    let (server, _storage) = backend.start(&LISTEN);
     let (mut publisher, mut by_name, mut by_pattern) =
         (RespClient::connect(&server), RespClient::connect(&server), RespClient::connect(&server));
     assert_eq!(publisher.query("PUBLISH a:b early"), ":0");
@@ -37,9 +45,8 @@ fn subscribers_receive_later_messages_in_order() {
     server.stop();
 }
 
-#[test]
-fn stalled_subscriber_is_disconnected_and_others_miss_nothing() {
-    let (server, _dir) = start(&[]);
+fn stalled_subscriber_is_disconnected_and_others_miss_nothing(backend: Backend) {
+    let (server, _storage) = backend.start(&LISTEN);
     let (mut publisher, mut reading, mut stalled) =
         (RespClient::connect(&server), RespClient::connect(&server), RespClient::connect(&server));
     reading.query("SUBSCRIBE c");
@@ -52,9 +59,8 @@ fn stalled_subscriber_is_disconnected_and_others_miss_nothing() {
     assert!(stalled.read_to_end().len() < 40 << 20);
 }
 
-#[test]
-fn published_message_arrives_before_ping_or_unsubscribe_reply() {
-    let (server, _dir) = start(&[]);
+fn published_message_arrives_before_ping_or_unsubscribe_reply(backend: Backend) {
+    let (server, _storage) = backend.start(&LISTEN);
     let (mut publisher, mut subscriber) =
         (RespClient::connect(&server), RespClient::connect(&server));
     for round in 0..200 {
@@ -69,9 +75,8 @@ fn published_message_arrives_before_ping_or_unsubscribe_reply() {
 
 /// `PUBLISH` counts the subscribers before its message is committed, so an `UNSUBSCRIBE` can arrive
 /// in between.
-#[test]
-fn a_subscriber_receives_every_message_that_counted_it() {
-    let (server, _dir) = start(&[]);
+fn a_subscriber_receives_every_message_that_counted_it(backend: Backend) {
+    let (server, _storage) = backend.start(&LISTEN);
     let (mut publisher, mut subscriber) =
         (RespClient::connect(&server), RespClient::connect(&server));
     let mut received = Vec::new();
@@ -107,9 +112,8 @@ fn a_subscriber_receives_every_message_that_counted_it() {
     );
 }
 
-#[test]
-fn a_large_batch_of_messages_reaches_a_subscriber_that_reads() {
-    let (server, _dir) = start(&[]);
+fn a_large_batch_of_messages_reaches_a_subscriber_that_reads(backend: Backend) {
+    let (server, _storage) = backend.start(&LISTEN);
     let (mut publisher, mut subscriber) =
         (RespClient::connect(&server), RespClient::connect(&server));
     subscriber.query("SUBSCRIBE c");

@@ -62,17 +62,6 @@ fn is_same(name: &str, ours: &WireReply, theirs: &WireReply) -> bool {
 /// Sends `commands` random commands in pipelines of varying lengths, and asserts that every reply
 /// matches Redis's reply.
 pub(super) fn compare(our_port: u16, version: &str, seed: u64, commands: usize) {
-    compare_without(our_port, version, seed, commands, None);
-}
-
-/// Like `compare`, but skips a command that the backend does not support.
-pub(super) fn compare_without(
-    our_port: u16,
-    version: &str,
-    seed: u64,
-    commands: usize,
-    unsupported: Option<&str>,
-) {
     // Redis keeps the fields of a hash in insertion order only in its compact (listpack) encoding,
     // so raise the value size limit of that encoding.
     let redis = RedisServer::start(&["--hash-max-listpack-value", "1024"]).expect("Redis");
@@ -91,10 +80,7 @@ pub(super) fn compare_without(
         if std::mem::take(&mut is_diverged) {
             let _ = (ours.query(&reset), theirs.query(&reset));
         }
-        let pipeline: Vec<CommandArgs> = (0..=round % 60)
-            .flat_map(|_| generator.step())
-            .filter(|command| Some(&*command_name(command)) != unsupported)
-            .collect();
+        let pipeline: Vec<CommandArgs> = (0..=round % 60).flat_map(|_| generator.step()).collect();
         let replies = ours
             .pipeline(&pipeline)
             .expect("our replies")

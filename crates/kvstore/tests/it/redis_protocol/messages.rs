@@ -2,14 +2,22 @@
 
 use serde_json::{Value, json};
 
-use super::wire::{RespClient, assert_starts_with, start};
+use super::wire::{LISTEN, RespClient, assert_starts_with};
 use crate::{
     support::{
+        backend::{Backend, test_each_backend},
         chromium::Browser,
         running::{ServerProcess, expect_exit, text},
     },
     web::data_browser::wait_for,
 };
+
+test_each_backend!(
+    a_key_under_the_prefix_is_an_ordinary_key,
+    messages_are_not_in_listings_exports_or_the_unfiltered_feed,
+    http_clients_receive_and_publish_messages,
+    the_data_browser_shows_keys_under_the_prefix_but_no_messages,
+);
 
 fn get(server: &ServerProcess, path: &str) -> Value {
     let response = server.http_get(&format!("/kv-store/v1/{path}"));
@@ -34,9 +42,8 @@ fn cursor(server: &ServerProcess) -> String {
     get(server, "changes/").get("next_cursor").and_then(Value::as_str).expect("a cursor").to_owned()
 }
 
-#[test]
-fn a_key_under_the_prefix_is_an_ordinary_key() {
-    let (server, _dir) = start(&[]);
+fn a_key_under_the_prefix_is_an_ordinary_key(backend: Backend) {
+    let (server, _storage) = backend.start(&LISTEN);
     let (mut wire, mut subscriber) = (RespClient::connect(&server), RespClient::connect(&server));
     subscriber.query("PSUBSCRIBE *");
     assert_eq!(wire.query("SET pubsub:orders:0 precious"), "+OK");
@@ -62,9 +69,8 @@ fn a_key_under_the_prefix_is_an_ordinary_key() {
     }
 }
 
-#[test]
-fn messages_are_not_in_listings_exports_or_the_unfiltered_feed() {
-    let (server, _dir) = start(&[]);
+fn messages_are_not_in_listings_exports_or_the_unfiltered_feed(backend: Backend) {
+    let (server, _storage) = backend.start(&LISTEN);
     let (mut wire, start) = (RespClient::connect(&server), cursor(&server));
     assert_eq!(wire.query("MSET a 1 z 2"), "+OK");
     // A message exists for only one second, so publish new ones before each check.
@@ -99,9 +105,8 @@ fn messages_are_not_in_listings_exports_or_the_unfiltered_feed() {
     );
 }
 
-#[test]
-fn http_clients_receive_and_publish_messages() {
-    let (server, _dir) = start(&[]);
+fn http_clients_receive_and_publish_messages(backend: Backend) {
+    let (server, _storage) = backend.start(&LISTEN);
     let (mut wire, mut subscriber, start) =
         (RespClient::connect(&server), RespClient::connect(&server), cursor(&server));
     subscriber.query("SUBSCRIBE news");
@@ -120,9 +125,8 @@ fn http_clients_receive_and_publish_messages() {
     );
 }
 
-#[test]
-fn the_data_browser_shows_keys_under_the_prefix_but_no_messages() {
-    let (server, _dir) = start(&[]);
+fn the_data_browser_shows_keys_under_the_prefix_but_no_messages(backend: Backend) {
+    let (server, _storage) = backend.start(&LISTEN);
     let (mut wire, browser) = (RespClient::connect(&server), Browser::start());
     assert_eq!(wire.query("SET pubsub:first 1"), "+OK");
     browser.open(&format!("{}/kv-store/admin/#p=pubsub:", server.url));

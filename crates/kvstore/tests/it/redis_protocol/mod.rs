@@ -15,6 +15,8 @@ mod idle;
 mod listings;
 mod messages;
 mod monitoring;
+mod postgres_channels;
+mod postgres_clock;
 mod programs;
 mod script_library;
 mod scripts;

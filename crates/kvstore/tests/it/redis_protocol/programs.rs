@@ -3,8 +3,11 @@
 
 use std::{path::Path, process::Command};
 
-use super::wire::{RespClient, port, start};
-use crate::support::running::{ServerProcess, expect_exit, run};
+use super::wire::{LISTEN, RespClient, port, start};
+use crate::support::{
+    backend::Backend,
+    running::{ServerProcess, expect_exit, run},
+};
 
 /// Runs a shell script in a persistent directory, so that installed packages are reused. `$0` is
 /// the directory that contains the programs' tests.
@@ -32,6 +35,12 @@ fn programs_from_pypi_run_unchanged() {
         venv/bin/python "$0/test_programs.py""#;
     run_script("redis-programs-python", &server, script);
     server.stop();
+
+    // Celery waits for its results with `SUBSCRIBE`, which depends on the backend's change feed.
+    let (server, _storage) = Backend::Postgres.start(&LISTEN);
+    let script = r#"venv/bin/python "$0/test_programs.py" Programs.test_celery_results"#;
+    run_script("redis-programs-python", &server, script);
+    server.stop();
 }
 
 #[test]
@@ -45,6 +54,12 @@ fn programs_from_npm_run_unchanged() {
         server.http_get("/kv-store/v1/kv/?prefix=db1:sess:").contains("visits"),
         "the Express session should be visible over HTTP"
     );
+    server.stop();
+
+    // These tests publish and subscribe, which depends on the backend's change feed.
+    let (server, _storage) = Backend::Postgres.start(&LISTEN);
+    let script = "node --test --test-name-pattern 'node-redis with RESP' programs.test.mjs";
+    run_script("redis-programs-js", &server, script);
     server.stop();
 }
 

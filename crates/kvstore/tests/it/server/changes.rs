@@ -1,6 +1,12 @@
 //! Tests the change feed from a client's point of view: pagination, long polling, server-sent
 //! events, and `kvstore watch` across a server restart.
 
+#![expect(
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "the tests are plain functions that `test_each_backend!` calls"
+)]
+
 use std::{
     io::{BufRead, BufReader, Read, Write},
     net::TcpStream,
@@ -10,12 +16,25 @@ use std::{
 };
 
 use kvstore_testkit::wait_until;
-use tempfile::TempDir;
 
-use crate::support::running::{DEADLINE, ServerProcess, expect_exit, kvstore};
+use crate::support::{
+    backend::{Backend, test_each_backend},
+    running::{DEADLINE, ServerProcess, expect_exit, kvstore},
+};
+
+test_each_backend!(
+    change_feed_supports_pagination_and_long_polling,
+    expiry_is_reported_without_a_read_of_the_key,
+    head_does_not_wait_for_changes,
+    events_stream_live_resume_by_id_and_end_at_shutdown,
+    stalled_watchers_block_neither_writes_nor_shutdown,
+    memory_for_large_changes_is_released_after_sending,
+    non_blocking_reads_succeed_at_the_watcher_limit,
+    watch_misses_no_changes_across_a_server_restart,
+);
 
 /// Parses the body of a raw HTTP response as JSON.
-fn json_body(text: &str) -> serde_json::Value {
+pub(crate) fn json_body(text: &str) -> serde_json::Value {
     let (_, body) = text.split_once("\r\n\r\n").expect("headers and a body");
     serde_json::from_str(body).expect("JSON")
 }
@@ -28,10 +47,8 @@ pub(crate) fn cursor(page: &serde_json::Value) -> String {
     page["next_cursor"].as_str().expect("every page has a cursor").to_owned()
 }
 
-#[test]
-fn change_feed_supports_pagination_and_long_polling() {
-    let dir = TempDir::new().expect("a directory");
-    let server = ServerProcess::start(&dir.path().join("data"), &[]);
+fn change_feed_supports_pagination_and_long_polling(backend: Backend) {
+    let (server, _storage) = backend.start(&[]);
     let start_cursor = cursor(&changes(&server, ""));
     expect_exit(&server.client(&["put", "user:1", "Ada"], b""), 0);
     expect_exit(&server.client(&["put", "other", "x"], b""), 0);
@@ -72,10 +89,26 @@ fn change_feed_supports_pagination_and_long_polling() {
     server.stop();
 }
 
-#[test]
-fn head_does_not_wait_for_changes() {
-    let dir = TempDir::new().expect("a directory");
-    let server = ServerProcess::start(&dir.path().join("data"), &[]);
+fn expiry_is_reported_without_a_read_of_the_key(backend: Backend) {
+    let (server, _storage) = backend.start(&[]);
+    let mut stream = open_event_stream(&server, "");
+    expect_exit(&server.client(&["put", "lease", "v", "--ttl", "1"], b""), 0);
+    let mut received = Vec::new();
+    while received.len() < 2 {
+        let (_, page) = next_event(&mut stream);
+        received.extend_from_slice(page["changes"].as_array().expect("a list"));
+    }
+    let [put, expire] = &received[..] else { panic!("{received:?}") };
+    assert_eq!(put["type"], "put", "{put}");
+    assert_eq!(
+        expire,
+        &serde_json::json!({ "type": "expire", "key": "lease", "revision": put["revision"] })
+    );
+    server.stop();
+}
+
+fn head_does_not_wait_for_changes(backend: Backend) {
+    let (server, _storage) = backend.start(&[]);
     let position = cursor(&changes(&server, ""));
     let started = Instant::now();
     let mut stream = server.connect();
@@ -138,8 +171,7 @@ pub(crate) fn open_event_stream_with_query(
 
 #[test]
 fn event_stream_sets_no_transform_for_compressing_proxies() {
-    let dir = TempDir::new().expect("a directory");
-    let server = ServerProcess::start(&dir.path().join("data"), &[]);
+    let (server, _storage) = Backend::Embedded.start(&[]);
     let mut stream = server.connect();
     write!(
         stream,
@@ -159,10 +191,8 @@ fn event_stream_sets_no_transform_for_compressing_proxies() {
     server.stop();
 }
 
-#[test]
-fn events_stream_live_resume_by_id_and_end_at_shutdown() {
-    let dir = TempDir::new().expect("a directory");
-    let server = ServerProcess::start(&dir.path().join("data"), &["--drain-ms", "600000"]);
+fn events_stream_live_resume_by_id_and_end_at_shutdown(backend: Backend) {
+    let (server, _storage) = backend.start(&["--drain-ms", "600000"]);
     let mut stream = open_event_stream(&server, "");
     // A JSON document can contain line breaks, but an event's `data` line cannot.
     let document = "{\"name\":\n\r\n  \"Ada\\n\"}";
@@ -187,13 +217,8 @@ fn events_stream_live_resume_by_id_and_end_at_shutdown() {
 
 /// Unsent events must not use up the memory that request bodies need, and shutdown must not wait
 /// for them until the drain timeout.
-#[test]
-fn stalled_watchers_block_neither_writes_nor_shutdown() {
-    let dir = TempDir::new().expect("a directory");
-    let server = ServerProcess::start(
-        &dir.path().join("data"),
-        &["--memory-mb", "64", "--drain-ms", "600000"],
-    );
+fn stalled_watchers_block_neither_writes_nor_shutdown(backend: Backend) {
+    let (server, _storage) = backend.start(&["--memory-mb", "64", "--drain-ms", "600000"]);
     let stalled: Vec<_> = (0..100).map(|_| open_event_stream(&server, "")).collect();
     // Write more data than the kernel's socket buffers can hold for these watchers.
     let value = vec![b'x'; 1 << 20];
@@ -201,13 +226,13 @@ fn stalled_watchers_block_neither_writes_nor_shutdown() {
         let mut writer = server.connect();
         let headers = format!(
             "PUT /kv-store/v1/kv/{number}/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\
-             \r\n",
+             Connection: close\r\nPrefer: return=minimal\r\n\r\n",
             value.len()
         );
         writer.write_all(&[headers.as_bytes(), &value].concat()).expect("sent");
-        let mut status = [0; 12];
-        writer.read_exact(&mut status).expect("a status");
-        assert_eq!(&status, b"HTTP/1.1 201", "PUT {number}");
+        let mut response = String::new();
+        writer.read_to_string(&mut response).expect("a response");
+        assert!(response.starts_with("HTTP/1.1 201 "), "PUT {number}: {response}");
     }
     let started = Instant::now();
     server.stop();
@@ -217,11 +242,9 @@ fn stalled_watchers_block_neither_writes_nor_shutdown() {
 
 /// The allocator must not keep each reader thread's buffers, because that would exceed the memory
 /// budget.
-#[test]
-fn memory_for_large_changes_is_released_after_sending() {
+fn memory_for_large_changes_is_released_after_sending(backend: Backend) {
     const VALUE_BYTES: u64 = 5_000_000;
-    let dir = TempDir::new().expect("a directory");
-    let server = ServerProcess::start(&dir.path().join("data"), &["--memory-mb", "64"]);
+    let (server, _storage) = backend.start(&["--memory-mb", "64"]);
     let start_cursor = cursor(&changes(&server, ""));
     for number in 0..4 {
         expect_exit(
@@ -247,11 +270,9 @@ fn memory_for_large_changes_is_released_after_sending() {
     server.stop();
 }
 
-#[test]
-fn non_blocking_reads_succeed_at_the_watcher_limit() {
-    let dir = TempDir::new().expect("a directory");
+fn non_blocking_reads_succeed_at_the_watcher_limit(backend: Backend) {
     // Watchers can use half of the connections.
-    let server = ServerProcess::start(&dir.path().join("data"), &["--max-connections", "4"]);
+    let (server, _storage) = backend.start(&["--max-connections", "4"]);
     let _waiting = [open_event_stream(&server, ""), open_event_stream(&server, "")];
     let position = cursor(&changes(&server, ""));
     expect_exit(&server.client(&["put", "a", "x"], b""), 0);
@@ -265,12 +286,9 @@ fn non_blocking_reads_succeed_at_the_watcher_limit() {
     server.stop();
 }
 
-#[test]
-fn watch_misses_no_changes_across_a_server_restart() {
-    let dir = TempDir::new().expect("a directory");
-    let data = dir.path().join("data");
-    let mut server = ServerProcess::start(&data, &[]);
-    let address = server.url.trim_start_matches("http://").to_owned();
+fn watch_misses_no_changes_across_a_server_restart(backend: Backend) {
+    let (mut server, storage) = backend.start(&[]);
+    let address = server.address().to_owned();
     let mut watch = kvstore(&["watch", "k", "--url", &server.url]);
     let mut watch = watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
     let (lines, printed) = mpsc::channel();
@@ -286,11 +304,7 @@ fn watch_misses_no_changes_across_a_server_restart() {
     wait_until("the watch starts", DEADLINE, has_started).expect("the watch starts in time");
     server.signal(rustix::process::Signal::KILL);
     server.wait();
-    let server = ServerProcess::start_command({
-        let mut command = kvstore(&["serve", "--listen", &address, "--data-dir"]);
-        command.arg(&data);
-        command
-    });
+    let server = storage.start_at(&address, &[]);
     expect_exit(&server.client(&["put", "other", "x"], b""), 0);
     expect_exit(&server.client(&["put", "k1", "after\tit"], b""), 0);
     expect_exit(&server.client(&["delete", "k1"], b""), 0);
@@ -306,8 +320,7 @@ fn watch_misses_no_changes_across_a_server_restart() {
 
 #[test]
 fn watch_exits_when_its_stdout_is_closed() {
-    let dir = TempDir::new().expect("a directory");
-    let server = ServerProcess::start(&dir.path().join("data"), &[]);
+    let (server, _storage) = Backend::Embedded.start(&[]);
     let mut watch = kvstore(&["watch", "--url", &server.url])
         .stdout(Stdio::piped())
         .stderr(Stdio::null())

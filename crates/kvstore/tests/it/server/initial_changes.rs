@@ -1,6 +1,12 @@
 //! Tests the change feed with `initial=true`, which sends the existing entries and then their
 //! changes, including for readers that disconnect partway through.
 
+#![expect(
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "the tests are plain functions that `test_each_backend!` calls"
+)]
+
 use std::{
     collections::BTreeMap,
     io::{BufRead, BufReader},
@@ -9,17 +15,21 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use crate::{
     server::changes::{changes, cursor, next_event, open_event_stream_with_query},
-    support::running::{ServerProcess, expect_exit, kvstore},
+    support::{
+        backend::{Backend, test_each_backend},
+        running::{ServerProcess, expect_exit, kvstore},
+    },
 };
 
-fn server() -> (ServerProcess, TempDir) {
-    let dir = TempDir::new().expect("a directory");
-    (ServerProcess::start(&dir.path().join("data"), &[]), dir)
-}
+test_each_backend!(
+    small_store_arrives_in_one_response_followed_by_changes,
+    reader_that_keeps_reconnecting_catches_up_during_writes,
+    unavailable_cursor_resets_and_resends_all_entries,
+    watch_with_initial_prints_existing_entries_first,
+);
 
 /// Stores one key for each number in the range, in a single batch.
 fn fill(server: &ServerProcess, prefix: &str, numbers: std::ops::Range<usize>) {
@@ -57,9 +67,8 @@ fn stored_entries(server: &ServerProcess, prefix: &str) -> BTreeMap<String, Valu
     entries
 }
 
-#[test]
-fn small_store_arrives_in_one_response_followed_by_changes() {
-    let (server, _dir) = server();
+fn small_store_arrives_in_one_response_followed_by_changes(backend: Backend) {
+    let (server, _storage) = backend.start(&[]);
     let empty = changes(&server, "initial=true");
     assert_eq!((&empty["changes"], &empty["current"]), (&json!([]), &json!(true)), "{empty}");
     expect_exit(&server.client(&["put", "todo:1", "write"], b""), 0);
@@ -88,9 +97,8 @@ fn small_store_arrives_in_one_response_followed_by_changes() {
     server.stop();
 }
 
-#[test]
-fn reader_that_keeps_reconnecting_catches_up_during_writes() {
-    let (server, _dir) = server();
+fn reader_that_keeps_reconnecting_catches_up_during_writes(backend: Backend) {
+    let (server, _storage) = backend.start(&[]);
     fill(&server, "k", 0..1_000);
     let (is_caught_up, mut replica) = (AtomicBool::new(false), BTreeMap::new());
     let id = std::thread::scope(|scope| {
@@ -145,9 +153,8 @@ fn reader_that_keeps_reconnecting_catches_up_during_writes() {
     server.stop();
 }
 
-#[test]
-fn unavailable_cursor_resets_and_resends_all_entries() {
-    let (server, _dir) = server();
+fn unavailable_cursor_resets_and_resends_all_entries(backend: Backend) {
+    let (server, _storage) = backend.start(&[]);
     fill(&server, "k", 0..30);
     let mut replica = BTreeMap::from([("gone".to_owned(), json!("x"))]);
     let first = changes(&server, "initial=true&limit=10&cursor=0-1-0-0-1-40");
@@ -168,9 +175,8 @@ fn unavailable_cursor_resets_and_resends_all_entries() {
     server.stop();
 }
 
-#[test]
-fn watch_with_initial_prints_existing_entries_first() {
-    let (server, _dir) = server();
+fn watch_with_initial_prints_existing_entries_first(backend: Backend) {
+    let (server, _storage) = backend.start(&[]);
     fill(&server, "k", 0..2);
     let mut watch = kvstore(&["watch", "k", "--initial", "--url", &server.url])
         .stdout(Stdio::piped())

@@ -1,7 +1,7 @@
 //! A single server: its settings, lifecycle, TLS, change feed and telemetry.
 
 mod certificates;
-mod changes;
+pub(crate) mod changes;
 mod file_permissions;
 mod file_systems;
 mod initial_changes;

@@ -1,6 +1,9 @@
 //! Helpers for starting cluster nodes in tests.
 
-use std::{path::PathBuf, process::Command};
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use kvstore_testkit::free_port;
 use tempfile::TempDir;
@@ -19,6 +22,11 @@ impl ClusterLayout {
             dir: TempDir::new().expect("a directory"),
             ports: (0..count).map(|_| free_port().expect("a port")).collect(),
         }
+    }
+
+    /// Returns the directory that contains the data directories.
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     pub(crate) fn data(&self, node: usize) -> PathBuf {

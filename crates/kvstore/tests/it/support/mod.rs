@@ -1,5 +1,7 @@
 //! Helpers that start servers, cluster nodes and browsers for the other tests.
 
+pub(crate) mod backend;
 pub(crate) mod chromium;
 pub(crate) mod cluster_nodes;
+pub(crate) mod preload;
 pub(crate) mod running;

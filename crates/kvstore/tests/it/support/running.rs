@@ -194,9 +194,13 @@ impl ServerProcess {
         run(command, stdin)
     }
 
+    /// Returns the host and port of the HTTP listener.
+    pub(crate) fn address(&self) -> &str {
+        self.url.trim_start_matches("http://")
+    }
+
     pub(crate) fn connect(&self) -> TcpStream {
-        let stream = TcpStream::connect(self.url.trim_start_matches("http://"))
-            .expect("the server is listening");
+        let stream = TcpStream::connect(self.address()).expect("the server is listening");
         stream.set_read_timeout(Some(DEADLINE)).expect("the timeout is set");
         stream
     }

@@ -1,13 +1,13 @@
 //! Tests creating, editing, renaming, importing and deleting values through the data browser's user
 //! interface.
 
-use kvstore_testkit::PostgresServer;
 use serde_json::json;
 
 use crate::{
     support::{
+        backend::{Backend, TestDatabase, test_each_backend},
         chromium::Browser,
-        running::{ServerProcess, expect_exit, kvstore},
+        running::{ServerProcess, expect_exit},
     },
     web::data_browser::{
         assert_no_errors_or_external_requests, click_row, drop_file, open, row_link, transfer,
@@ -15,30 +15,41 @@ use crate::{
     },
 };
 
+test_each_backend!(
+    values_are_created_viewed_edited_and_deleted,
+    changes_by_other_clients_are_shown_live,
+);
+
 fn wait_for_value(browser: &Browser, value: &str) {
     browser.wait(value, &format!("document.getElementById('text')?.value === {}", json!(value)));
 }
 
-#[test]
-fn values_are_created_viewed_edited_and_deleted() {
-    let dir = tempfile::tempdir().expect("a directory");
-    exercise_value_editor(ServerProcess::start(dir.path(), &[]), true);
+fn values_are_created_viewed_edited_and_deleted(backend: Backend) {
+    let (server, _storage) = backend.start(&[]);
+    exercise_value_editor(server, true);
 }
 
 #[test]
-fn values_are_created_viewed_edited_and_deleted_on_postgres() {
-    let postgres = PostgresServer::shared().expect("PostgreSQL starts");
-    let database = postgres.create_database().expect("a database");
-    let command = kvstore(&[
-        "serve",
-        "--storage",
-        "postgres",
-        "--database-url",
-        &database,
-        "--listen",
-        "127.0.0.1:0",
-    ]);
-    exercise_value_editor(ServerProcess::start_command(command), false);
+fn values_are_created_viewed_edited_and_deleted_without_a_change_feed() {
+    let database = TestDatabase::create();
+    database.turn_changes("off");
+    exercise_value_editor(database.start_node(&[]), false);
+}
+
+#[test]
+fn open_page_falls_back_to_its_reload_button_when_the_feed_is_turned_off() {
+    let database = TestDatabase::create();
+    let server = database.start_node(&[]);
+    let browser = Browser::start();
+    open(&browser, &server);
+    wait_for(&browser, "No keys here yet");
+    database.turn_changes("off");
+    browser.wait("the reload button", "document.getElementById('reload') !== null");
+    expect_exit(&server.client(&["put", "later", "v"], b""), 0);
+    browser.click("#reload");
+    browser.wait("the new row", &format!("{} !== undefined", row_link("later")));
+    drop(browser);
+    server.stop();
 }
 
 fn exercise_value_editor(server: ServerProcess, has_feed: bool) {
@@ -119,10 +130,8 @@ fn exercise_value_editor(server: ServerProcess, has_feed: bool) {
     server.stop();
 }
 
-#[test]
-fn changes_by_other_clients_are_shown_live() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let server = ServerProcess::start(dir.path(), &[]);
+fn changes_by_other_clients_are_shown_live(backend: Backend) {
+    let (server, _storage) = backend.start(&[]);
     let put = |key: &str, value: &str| expect_exit(&server.client(&["put", key, value], b""), 0);
     put("orders/1", "first");
     let browser = Browser::start();

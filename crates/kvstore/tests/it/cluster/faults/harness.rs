@@ -13,12 +13,10 @@ use std::{
 use kvstore_testkit::{Proxy, TrafficFlow};
 
 use crate::{
-    cluster::{
-        stalls::{compile_preload_library, put},
-        status::wait_until_healthy,
-    },
+    cluster::{stalls::put, status::wait_until_healthy},
     support::{
         cluster_nodes::ClusterLayout,
+        preload::compile_preload_library,
         running::{DEADLINE, ServerProcess, eventually, expect_exit, run, text},
     },
 };
@@ -52,7 +50,7 @@ impl FaultHarness {
             servers: Default::default(),
             proxies,
             election_timeout_ms,
-            library: compile_preload_library(&nodes),
+            library: compile_preload_library(nodes.dir()),
             nodes,
         }
     }

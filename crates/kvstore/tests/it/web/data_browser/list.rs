@@ -8,9 +8,12 @@ use super::{
     wait_for,
 };
 use crate::support::{
+    backend::{Backend, test_each_backend},
     chromium::Browser,
     running::{ServerProcess, expect_exit},
 };
+
+test_each_backend!(counts_are_exact_show_percentages_and_update_live);
 
 /// A one-pixel GIF, encoded in base64.
 const GIF: &str = "R0lGODlhAQABAIAAAAAAAP///yH5BAEAAAAALAAAAAABAAEAAAIBRAA7";
@@ -37,10 +40,8 @@ fn wait_for_first_keys(browser: &Browser, names: &[&str]) {
 }
 
 /// Counts above 1,000 must be exact, not "1,000+ keys", and must update without a reload.
-#[test]
-fn counts_are_exact_show_percentages_and_update_live() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let server = ServerProcess::start(dir.path(), &[]);
+fn counts_are_exact_show_percentages_and_update_live(backend: Backend) {
+    let (server, _storage) = backend.start(&[]);
     import(
         &server,
         (0..12_000)

@@ -14,9 +14,12 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::support::{
+    backend::{Backend, test_each_backend},
     chromium::Browser,
-    running::{ServerProcess, eventually, expect_exit, kvstore},
+    running::{ServerProcess, eventually, expect_exit},
 };
+
+test_each_backend!(page_reconnects_after_a_server_restart);
 
 pub(crate) fn open(browser: &Browser, server: &ServerProcess) {
     browser.open(&format!("{}/kv-store/admin/", server.url));
@@ -226,24 +229,18 @@ fn seven_tabs_work_and_hidden_tabs_miss_no_changes() {
     server.stop();
 }
 
-#[test]
-fn page_reconnects_after_a_server_restart() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let server = ServerProcess::start(dir.path(), &[]);
+fn page_reconnects_after_a_server_restart(backend: Backend) {
+    let (server, storage) = backend.start(&[]);
     import(&server, ["first".to_owned()]);
     let browser = Browser::start();
     open(&browser, &server);
     click_row(&browser, "first");
     browser.wait("the value", "document.getElementById('text')?.value === 'of first'");
-    let address = server.url.trim_start_matches("http://").to_owned();
+    let address = server.address().to_owned();
     server.stop();
     wait_for(&browser, "Can’t reach the server.");
     browser.screenshot("data-away");
-    let restarted = ServerProcess::start_command({
-        let mut command = kvstore(&["serve", "--listen", &address, "--data-dir"]);
-        command.arg(dir.path());
-        command
-    });
+    let restarted = storage.start_at(&address, &[]);
     expect_exit(&restarted.client(&["put", "first", "changed"], b""), 0);
     browser.wait("the updated value", "document.getElementById('text')?.value === 'changed'");
     import(&restarted, ["second".to_owned()]);
