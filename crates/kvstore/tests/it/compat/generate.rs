@@ -286,6 +286,8 @@ fn generate_postgres_fixture() {
         .expect("a schema");
     let set = new_set(&format!("postgres-{schema}"));
     seed(&server);
+    let cursor = request_field(&server, "", "GET /kv-store/v1/changes/", None, "next_cursor");
+    fs::write(set.join("cursor.txt"), cursor + "\n").expect("a file");
     save_entries(&server, &set.join("entries.ndjson"));
     server.stop();
     let dumped = postgres

@@ -6,11 +6,13 @@
 //!                     stopped one, and their entries
 //! stored/archive-V/   an archive that version V wrote (`place`), with its final entries
 //!                     (`cluster`) and its entries at an earlier time (`single`)
-//! stored/postgres-N/  a database `dump` and its entries
+//! stored/postgres-N/  a database `dump`, its entries and, from schema 4 on, a `cursor` of its
+//!                     change feed
 //! repeats.ndjson      retries of the writes that have idempotency keys
 //! ```
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
     sync::Arc,
@@ -21,10 +23,12 @@ use kvstore_postgres::{PostgresConfig, open_postgres_with_clock};
 use kvstore_storage::{Clock, Store};
 use kvstore_testkit::PostgresServer;
 use kvstore_types::{Timestamp, backup};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{
     entries::{assert_entries_unchanged, exported, last_write, parse_entries},
+    exchange::send,
     fixture_path,
     frozen_clock_server::FrozenClockServer,
     requests::assert_responses_match,
@@ -160,7 +164,7 @@ fn archives_of_all_versions_restore_intact() {
 }
 
 #[test]
-fn databases_of_all_schemas_open_intact() {
+fn databases_of_all_schemas_open_intact_and_have_a_change_feed() {
     let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     for set in data_sets("postgres-") {
         let set_dir = fixture_path("stored").join(&set);
@@ -179,14 +183,47 @@ fn databases_of_all_schemas_open_intact() {
             .arg("-f")
             .arg(&path);
         expect_exit(&run(psql, b""), 0);
-        assert_intact(&set, &set_dir.join("entries.ndjson"), |clock| async move {
+        let entries = set_dir.join("entries.ndjson");
+        let server = serve_and_assert_intact(&set, &entries, |clock| async move {
             let store =
                 open_postgres_with_clock(PostgresConfig::from_url(&url).expect("a URL"), clock)
                     .await
                     .expect("a store");
             store as Arc<dyn Store>
         });
+        if let Ok(cursor) = fs::read_to_string(set_dir.join("cursor.txt")) {
+            let line = format!("GET /kv-store/v1/changes/?cursor={}", cursor.trim());
+            let status = send(&server.url, &line, &BTreeMap::new(), None).status;
+            assert_eq!(status, 410, "{set}: a cursor from before the dump must be rejected");
+        }
+        assert_feed_reports_writes(&set, &server.url);
+        server.stop();
     }
+}
+
+/// Asserts that the change feed reports new writes, but no earlier writes of the data set.
+fn assert_feed_reports_writes(set: &str, url: &str) {
+    let call = |line: &str, body: Option<&[u8]>| {
+        let response = send(url, line, &BTreeMap::new(), body);
+        let body = String::from_utf8_lossy(&response.body).into_owned();
+        assert!((200..300).contains(&response.status), "{set}: {line}: {body}");
+        body
+    };
+    let page = |query: &str| -> Value {
+        serde_json::from_str(&call(&format!("GET /kv-store/v1/changes/?{query}"), None))
+            .expect("JSON")
+    };
+    let start = &page("");
+    call("PUT /kv-store/v1/kv/after-the-migration/", Some(b"v"));
+    call("DELETE /kv-store/v1/kv/after-the-migration/", None);
+    let next = &page(&format!("cursor={}", start["next_cursor"].as_str().expect("a cursor")));
+    // The sweeper may remove an expired entry of the data set at any time.
+    let changes = next["changes"].as_array().expect("a list").iter();
+    let changes: Vec<_> = changes
+        .filter_map(|change| change["type"].as_str().zip(change["key"].as_str()))
+        .filter(|(kind, _)| *kind != "expire")
+        .collect();
+    assert_eq!(changes, ["put", "delete"].map(|kind| (kind, "after-the-migration")), "{set}");
 }
 
 /// Every future version must be able to open every format, and testing that requires a data set for
