@@ -34,7 +34,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
             "kvstore_disk_",
             "kvstore_entry_cache_",
             "kvstore_idempotency_",
-            "kvstore_reclaimed_",
+            "kvstore_reclaim",
         ],
     ),
     ("Write-ahead log", &["kvstore_engine_wal_", "kvstore_log_sync_"]),

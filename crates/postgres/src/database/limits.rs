@@ -80,8 +80,9 @@ pub(crate) const TOMBSTONE_SECONDS: u64 = 600;
 /// as a write can take from reading a key to locking its row: `DATABASE_RESPONSE_MS_MAX`,
 /// `DATABASE_ARRIVAL_MS_MAX` and `DATABASE_STATEMENT_MS_MAX` together.
 pub(crate) const EXPIRED_TOMBSTONE_SECONDS: u64 = 120;
-/// If a row has been due for longer than this, the sweeper runs several statements at once.
-pub(crate) const RECLAIM_LAG_MS_MAX: u64 = 3_000;
+/// The maximum number of connections that a lagging sweeper uses. It is twice that of the writers,
+/// because the sweeper handles each expiring row twice.
+pub(crate) const RECLAIM_CONNECTIONS_MAX: usize = 2 * DATABASE_GROUPS_MAX;
 /// How many sweep intervals pass between two samples of the database's statistics.
 pub(crate) const STATISTICS_INTERVAL_SWEEPS: u32 = 10;
 /// The maximum number of recently expired entries that one statement confirms as unchanged.

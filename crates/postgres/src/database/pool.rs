@@ -114,6 +114,11 @@ impl ConnectionPool {
         }));
     }
 
+    /// Returns the maximum number of connections.
+    pub(super) fn capacity(&self) -> usize {
+        self.connections.status().max_size
+    }
+
     /// Returns whether any connection has found the table to be sharded.
     pub(super) fn is_distributed(&self) -> bool {
         self.connections.manager().is_distributed.load(Ordering::Acquire)

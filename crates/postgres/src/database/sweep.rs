@@ -22,7 +22,7 @@ use tokio_postgres::types::ToSql;
 use super::{
     background::PeriodicJob,
     clock_watch::ClockMonitor,
-    limits::{DATABASE_GROUPS_MAX, EXPIRED_TOMBSTONE_SECONDS, RECLAIM_LAG_MS_MAX},
+    limits::{EXPIRED_TOMBSTONE_SECONDS, RECLAIM_CONNECTIONS_MAX},
     pool::retried,
     pooling::TransactionKind,
     rows::{self, bigint},
@@ -38,6 +38,8 @@ const ROUNDS_PER_FULL_SEARCH: u32 = 10;
 /// How far before the previous first row the next search starts, because a row may expire before it
 /// is committed.
 const SEARCH_OVERLAP_MICROS: i64 = 500_000;
+/// How many statements each connection runs before the sweeper measures its lag again.
+const STATEMENTS_PER_LANE: usize = 4;
 
 pub(super) struct Sweeper {
     shared: Arc<PostgresState>,
@@ -148,18 +150,33 @@ impl PostgresState {
     ) -> Result<bool, StoreError> {
         // A restore must be able to tell an emptied store from a new one.
         retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.mark_reclaimed, &[])))?;
-        let results = if self.pool.is_distributed() {
-            vec![self.reclaim_distributed(now).await]
-        } else {
-            // A sweeper that lags uses as many connections as the writers that it competes with.
-            let is_lagging = lag > Duration::from_millis(RECLAIM_LAG_MS_MAX);
-            let statements = if is_lagging { DATABASE_GROUPS_MAX } else { 1 };
-            join_all((0..statements).map(|_| self.reclaim_unlocked(first, now))).await
+        let reclaim = || async move {
+            let reclaimed = if self.pool.is_distributed() {
+                self.reclaim_distributed(now).await?
+            } else {
+                self.reclaim_unlocked(first, now).await?
+            };
+            metrics::record_reclaimed(reclaimed.entries);
+            Ok::<_, StoreError>(reclaimed.rows == RECLAIM_ITEMS_MAX)
         };
-        metrics::record_reclaimed(results.iter().flatten().map(|result| result.entries).sum());
-        results
-            .into_iter()
-            .try_fold(false, |has_more, result| Ok(result?.rows == RECLAIM_ITEMS_MAX || has_more))
+        let has_more = reclaim().await?;
+        if !has_more || self.pool.is_distributed() {
+            return Ok(has_more);
+        }
+        // The sweeper competes with the writers for the database's CPU, so it uses one connection
+        // for each second of its lag.
+        let lanes_max = RECLAIM_CONNECTIONS_MAX.min(self.pool.capacity() / 2).max(1);
+        let lanes = usize::try_from(lag.as_secs()).unwrap_or(usize::MAX).clamp(1, lanes_max);
+        let lane = || async move {
+            for _ in 0..STATEMENTS_PER_LANE {
+                if !reclaim().await? {
+                    return Ok(false);
+                }
+            }
+            Ok::<_, StoreError>(true)
+        };
+        let results = join_all((0..lanes).map(|_| lane())).await;
+        results.into_iter().try_fold(true, |has_more, result| Ok(result? && has_more))
     }
 
     async fn reclaim_unlocked(&self, first: i64, now: Timestamp) -> Result<Reclaimed, StoreError> {

@@ -5,18 +5,10 @@ use std::collections::{HashMap, HashSet};
 use std::mem::discriminant;
 
 use super::deletes::check_deletes;
-use super::expected::{ExpectedWrite, ExpectedWrites, Presence, expected_writes};
+use super::expected::{ExpectedWrite, ExpectedWrites, Presence, UniqueChange, expected_writes};
 use super::findings::{FindingKind, Findings};
 use super::transcript::{ChangeKind, ReceivedChange, Transcript};
 use crate::journal::{JournalKeyChange, JournalOperation};
-
-/// The first occurrence of a change in a transcript.
-pub(super) struct UniqueChange<'a> {
-    pub(super) position: usize,
-    pub(super) change: &'a ReceivedChange,
-    /// For a put, the write that made it and the index of its item.
-    pub(super) author: Option<(&'a ExpectedWrite<'a>, usize)>,
-}
 
 /// Checks a transcript that started on an empty store and has reached the end of the feed.
 pub(super) fn check_transcript(transcript: &Transcript, ops: &[JournalOperation]) -> Findings {

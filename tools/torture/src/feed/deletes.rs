@@ -9,8 +9,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use super::check::UniqueChange;
-use super::expected::{ExpectedWrites, Presence};
+use super::expected::{ExpectedWrites, Presence, UniqueChange};
 use super::findings::{FindingKind, Findings};
 use super::transcript::ChangeKind;
 use crate::journal::JournalKeyChange;

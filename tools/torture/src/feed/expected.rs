@@ -2,8 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::transcript::{ChangeKind, Transcript};
+use super::transcript::{ChangeKind, ReceivedChange, Transcript};
 use crate::journal::{JournalOperation, ObservedOutcome};
+
+/// The first occurrence of a change in a transcript.
+pub(super) struct UniqueChange<'a> {
+    pub(super) position: usize,
+    pub(super) change: &'a ReceivedChange,
+    /// For a put, the write that made it and the index of its item.
+    pub(super) author: Option<(&'a ExpectedWrite<'a>, usize)>,
+}
 
 /// A request, combined with its retries.
 pub(super) struct ExpectedWrite<'a> {

@@ -19,8 +19,7 @@ use crate::database::{
 /// The columns that `feed_changes.sql` returns after the header.
 const IS_EXPIRY: usize = AFTER_HEADER;
 const POSITION: usize = AFTER_HEADER + 1;
-const STEP: usize = AFTER_HEADER + 2;
-const VALUE: usize = AFTER_HEADER + 3;
+const VALUE: usize = AFTER_HEADER + 2;
 
 /// The last commit of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +32,6 @@ pub(super) struct LogEnd {
 /// A put whose value has not been read yet.
 pub(super) struct MissingValue<'a> {
     pub(super) commit: CommitId,
-    pub(super) step: i64,
     pub(super) entry: &'a mut Entry,
 }
 
@@ -135,16 +133,22 @@ impl PostgresState {
         commits.dedup();
         let (positions, stamps): (Vec<_>, Vec<_>) =
             commits.iter().map(|id| (bigint(id.position), bigint(id.stamp))).unzip();
-        let mut entries: HashMap<_, _> =
-            missing.into_iter().map(|put| (put.step, put.entry)).collect();
-        let steps: Vec<_> = entries.keys().copied().collect();
-        let parameters: [&(dyn ToSql + Sync); 3] = [&positions, &stamps, &steps];
+        let id = |put: &MissingValue<'_>| {
+            (put.commit.position, put.entry.key.clone(), put.entry.header.revision.0)
+        };
+        let ids: Vec<_> = missing.iter().map(id).collect();
+        let (keys, revisions): (Vec<_>, Vec<_>) =
+            ids.iter().map(|(_, key, revision)| (key.as_str(), bigint(*revision))).unzip();
+        let parameters: [&(dyn ToSql + Sync); 4] = [&positions, &stamps, &keys, &revisions];
         let rows = retried!(self, lease => lease.with_index_scans(
             TransactionKind::Snapshot,
             lease.query(&lease.statements.feed_values, &parameters),
         ))?;
+        let mut entries: HashMap<_, _> =
+            ids.into_iter().zip(missing.into_iter().map(|put| put.entry)).collect();
         for row in rows {
-            if let Some(entry) = entries.remove(&rows::column::<i64>(&row, 0)?) {
+            let id = (rows::number(&row, 4)?, rows::key(&row)?, rows::number(&row, 3)?);
+            if let Some(entry) = entries.remove(&id) {
                 rows::add_value(entry, &row)?;
             }
         }
@@ -170,8 +174,7 @@ fn empty_segment(rows: &[Row], start: u64) -> Result<Segment, StoreError> {
 }
 
 fn logged_change(row: &Row) -> Result<LoggedChange, StoreError> {
-    let (key, step) = (rows::key(row)?, rows::column(row, STEP)?);
-    let is_removal = rows::column(row, 1)?;
+    let (key, is_removal) = (rows::key(row)?, rows::column(row, 1)?);
     if is_removal {
         let revision = Revision(rows::number(row, 3)?);
         let event = if rows::column(row, IS_EXPIRY)? {
@@ -179,11 +182,11 @@ fn logged_change(row: &Row) -> Result<LoggedChange, StoreError> {
         } else {
             ChangeEvent::Deleted { key, revision }
         };
-        return Ok(LoggedChange { step, event, is_type_unverified: false });
+        return Ok(LoggedChange { event, is_type_unverified: false });
     }
     let header = rows::stored(row)?.header;
     let value = rows::value_if_read(row, VALUE, &header)?;
     let is_type_unverified = value.is_none() && rows::needs_value(row, &header)?;
     let event = ChangeEvent::Put(rows::entry(row, key, header, value)?);
-    Ok(LoggedChange { step, event, is_type_unverified })
+    Ok(LoggedChange { event, is_type_unverified })
 }

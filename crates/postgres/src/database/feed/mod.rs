@@ -12,9 +12,9 @@
 //! comparing its snapshot with that of the previous call. Writers therefore share no lock, and an
 //! open transaction delays no other. Any node may call the function.
 //!
-//! The commits that one call finds are ordered by their last *step*, a number that each change
-//! draws from a sequence. A transaction draws its steps while it holds its row locks, so a later
-//! writer of the same key always draws a higher one.
+//! The commits that one call finds are ordered by their last *step*, a number that each
+//! statement draws from a sequence. A transaction draws its steps while it holds its row locks, so
+//! a later writer of the same key always draws a higher one.
 //!
 //! `LISTEN` is not used, because `NOTIFY` takes a global lock that defeats group commit. Logical
 //! decoding is not used, because it needs the replication privilege and a direct connection.

@@ -64,9 +64,9 @@ impl<'a> PageBuilder<'a> {
         let query = self.query;
         let missing = self.changes.iter_mut().filter(|(_, change)| needs_value(query, change));
         missing
-            .filter_map(|(commit, LoggedChange { step, event, .. })| match event {
+            .filter_map(|(commit, LoggedChange { event, .. })| match event {
                 ChangeEvent::Put(entry) if entry.value.is_none() => {
-                    Some(MissingValue { commit: *commit, step: *step, entry })
+                    Some(MissingValue { commit: *commit, entry })
                 }
                 _ => None,
             })

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::{RejectionReason, ReservedRead, StoreError};
+use kvstore_storage::{Budget, RejectionReason, ReservedRead, StoreError};
 use kvstore_types::{FeedCursor, FeedPage, FeedQuery, Projection};
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
@@ -27,6 +27,9 @@ pub(in crate::database) struct ChangeFeed {
     shared: Arc<PostgresState>,
     pub(super) tail: Arc<FeedTail>,
     task: BackgroundTask,
+    /// Pages may use half of the memory for responses, so that stalled watchers leave memory for other
+    /// requests.
+    budget: Budget,
     /// Limits the readers that query the tables, so that they cannot occupy the whole pool.
     queries: Semaphore,
 }
@@ -45,7 +48,13 @@ impl ChangeFeed {
             let (tail, shared) = (Arc::clone(&tail), Arc::clone(shared));
             async move { tail.run(&shared).await }
         });
-        Self { shared: Arc::clone(shared), tail, task, queries: Semaphore::new(FEED_QUERIES_MAX) }
+        Self {
+            shared: Arc::clone(shared),
+            tail,
+            task,
+            budget: shared.budget.sub_budget(shared.budget.limit() / 2),
+            queries: Semaphore::new(FEED_QUERIES_MAX),
+        }
     }
 
     pub(in crate::database) fn stop(&self) {
@@ -129,7 +138,7 @@ impl ChangeFeed {
             };
             segments.range(first..).cloned().collect()
         };
-        let mut page = PageBuilder::new(query, &self.shared.budget);
+        let mut page = PageBuilder::new(query, &self.budget);
         for recent in &segments {
             let Some(commits) = recent.segment.after(&page.next) else { return Ok(None) };
             if !recent.has_prefix(&query.prefix) {
@@ -150,7 +159,7 @@ impl ChangeFeed {
         let until = query.after.record.saturating_add(FEED_STATEMENT_COMMITS_MAX);
         let headers = FeedQuery { projection: Projection::Header, ..query.clone() };
         let segment = self.shared.read_segment(&headers, until).await?;
-        let mut page = PageBuilder::new(query, &self.shared.budget);
+        let mut page = PageBuilder::new(query, &self.budget);
         page.add(segment.after(&query.after).ok_or(StoreError::Purged)?)?;
         Ok((page, segment.end().position == until))
     }

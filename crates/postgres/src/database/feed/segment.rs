@@ -36,8 +36,6 @@ impl CommitId {
 
 #[derive(Debug, Clone)]
 pub(super) struct LoggedChange {
-    /// The change's number from the step sequence, which identifies its row.
-    pub(super) step: i64,
     pub(super) event: ChangeEvent,
     /// Whether the media type is only certain once the value has been read (`json_tag.rs`).
     pub(super) is_type_unverified: bool,

@@ -1,6 +1,7 @@
 -- The stamps ensure that the commits still belong to the history from which their headers came.
-SELECT step, value, media_type
+SELECT key, value, media_type, revision, position
 FROM unnest($1::bigint[], $2::bigint[]) AS seen (position, stamp)
 JOIN kv_commits USING (position, stamp)
 CROSS JOIN LATERAL (SELECT * FROM kv_changes WHERE xid = kv_commits.xid OFFSET 0) AS changes
-WHERE step IN (SELECT unnest($3::bigint[]))
+-- IS TRUE makes PostgreSQL use a hash table instead of choosing a join.
+WHERE kind = 'p' AND ((key, revision) IN (SELECT * FROM unnest($3::text[], $4::bigint[]))) IS TRUE
