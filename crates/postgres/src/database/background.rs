@@ -10,7 +10,7 @@ use tokio::{
 
 /// Work that is repeated at an interval.
 pub(super) trait PeriodicJob: Send + 'static {
-    /// What the job does, for the log.
+    /// A description of the job for log messages.
     const NAME: &str;
 
     fn run_round(&mut self) -> impl Future<Output = Result<(), StoreError>> + Send;

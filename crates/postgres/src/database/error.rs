@@ -23,7 +23,7 @@ pub(super) enum SchemaError {
     Older { found: i32, supported: i32 },
     #[error(
         "cannot change the database schema: {0}; run kvstore migrate with a role that is allowed \
-         to create tables"
+         to create tables and owns the existing ones"
     )]
     PermissionDenied(String),
     #[error("cannot change the database schema: {0}")]
@@ -68,6 +68,13 @@ impl ConnectError {
     /// Returns whether a server returned this error or presented a certificate that was rejected.
     pub(super) fn is_from_server(&self) -> bool {
         matches!(self, Self::Database(error) if error.code().is_some() || describe_tls_failure(error).is_some())
+    }
+
+    pub(super) fn is_permission_denied(&self) -> bool {
+        match self {
+            Self::Database(error) => error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE),
+            other => matches!(other, Self::Schema(SchemaError::PermissionDenied(_))),
+        }
     }
 
     /// Returns whether the database has reached its connection limit, either in total or for this

@@ -24,7 +24,7 @@ use super::{
     background::BackgroundTask,
     config::PostgresConfig,
     error::{ConnectError, SchemaError, describe_error},
-    examine::grant_statements,
+    examine::{examine, grant_statements},
     feed::{ChangeFeed, FeedTrimmer},
     limits::STATISTICS_INTERVAL_SWEEPS,
     pool::{ConnectionPool, PooledConnection},
@@ -63,7 +63,8 @@ impl PostgresStore {
             (config.reclaim_every, config.idempotency_bytes, config.write_max);
         let (arrival_max, budget, changes_kept) =
             (config.arrival_max, config.budget.clone(), config.changes_kept);
-        let pool = ConnectionPool::new(config, Arc::clone(&time)).map_err(OpenError::Database)?;
+        let pool =
+            ConnectionPool::new(config.clone(), Arc::clone(&time)).map_err(OpenError::Database)?;
         let mut is_connected = false;
         match pool.try_get().await {
             Ok(lease) => {
@@ -71,6 +72,17 @@ impl PostgresStore {
                 is_connected = true;
             }
             Err(PoolError::Backend(error)) => {
+                // The role may not even be able to read the schema version.
+                if error.is_permission_denied()
+                    && let Ok(facts) = examine(&config).await
+                    && facts
+                        .schema
+                        .as_ref()
+                        .ok()
+                        .is_none_or(|found| *found == facts.schema_supported)
+                {
+                    check_privileges(&facts.role, &facts.missing_privileges)?;
+                }
                 if let Some(fatal) = fatal_open_error(&error) {
                     return Err(fatal);
                 }
@@ -161,12 +173,16 @@ async fn check_database(lease: &PooledConnection) -> Result<(), OpenError> {
              order. Run this as its owner: ALTER SEQUENCE {name} CACHE 1;"
         )));
     }
+    check_privileges(&role, &missing)
+}
+
+fn check_privileges(role: &str, missing: &[String]) -> Result<(), OpenError> {
     if missing.is_empty() {
         return Ok(());
     }
     Err(OpenError::Database(format!(
         "the role {role} lacks privileges on the tables. Run this as their owner: {}",
-        grant_statements(&role, &missing)
+        grant_statements(role, missing)
     )))
 }
 

@@ -89,7 +89,7 @@ impl Database {
                 kvstore_testkit::pause().await;
             }
         };
-        timeout(DEADLINE, holds).await.unwrap_or_else(|_| panic!("timed out: {condition}"));
+        assert!(timeout(DEADLINE, holds).await.is_ok(), "timed out: {condition}");
     }
 }
 

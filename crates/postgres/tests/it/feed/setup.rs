@@ -105,3 +105,20 @@ fn distributed_table_names_citus_as_the_cause() {
         assert!(error.to_string().contains("Citus"), "{error}");
     });
 }
+
+#[test]
+fn role_without_any_privilege_is_told_what_to_grant() {
+    run(async {
+        let database = Database::new().await;
+        drop(database.node().await);
+        let role = format!("new_{}", database.name);
+        database.sql(&format!("CREATE ROLE {role} LOGIN"));
+        let url = database.url().replacen("postgres@", &format!("{role}@"), 1);
+        let message = open_postgres(config_for(&url)).await.err().expect("a failure").to_string();
+        database.sql(&message[message.find("GRANT").expect(&message)..]);
+        let node = database.node_with(config_for(&url)).await;
+        let mut cursor = end(&*node).await;
+        write(&*node, [put_item("k", "1", 0)]).await;
+        assert_eq!(read_all(&*node, &mut cursor).await, ["k=1"]);
+    });
+}
