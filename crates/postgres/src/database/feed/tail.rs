@@ -231,7 +231,11 @@ fn next_timeout<T>(
     result: &Result<T, StoreError>,
 ) -> Option<Duration> {
     let limit = extended.unwrap_or(Duration::from_millis(DATABASE_RESPONSE_MS_MAX));
-    let error = result.as_ref().err().filter(|_| elapsed >= limit)?;
+    let error = result.as_ref().err()?;
+    if elapsed < limit {
+        // The call may have failed because another node is working on the same backlog.
+        return extended;
+    }
     tracing::warn!(%error, "the database did not process the change log in time, so the change \
         feed is delayed; trying again with a longer timeout");
     Some((limit * 2).min(Duration::from_secs(FEED_ADVANCE_SECONDS_MAX)))

@@ -167,7 +167,8 @@ fn text_that_is_wrongly_labeled_as_json_has_no_media_type() {
     });
 }
 
-/// The trigger stands in for a backlog that takes longer to number than the response timeout.
+/// The trigger stands in for a backlog that takes longer to number than the response timeout. The
+/// two nodes take turns holding the lock, so each also sees attempts that fail quickly.
 #[test]
 fn backlog_that_exceeds_the_timeout_is_numbered_eventually() {
     run(async {
@@ -180,7 +181,12 @@ fn backlog_that_exceeds_the_timeout_is_numbered_eventually() {
              EACH ROW EXECUTE FUNCTION slow()",
         );
         write(&*node, [put_item("k", "v", 0)]).await;
-        let page = node.read_changes(after(start), DEADLINE).await.expect("a page").value;
-        assert_eq!(page.events.iter().map(describe).collect::<Vec<_>>(), ["k=v"]);
+        let nodes = [node, database.node().await];
+        let pages =
+            join_all(nodes.iter().map(|node| node.read_changes(after(start), DEADLINE * 2)));
+        for page in pages.await {
+            let events = page.expect("a page").value.events;
+            assert_eq!(events.iter().map(describe).collect::<Vec<_>>(), ["k=v"]);
+        }
     });
 }
