@@ -104,10 +104,11 @@ fn reads_share_one_wait_for_a_missing_standby() {
         assert_eq!(value(&*node, "seen-expired").await.expect("this needs no commit"), None);
         let names: Vec<_> = (0..10).map(|number| number.to_string()).collect();
         let query = FeedQuery { after, prefix: "".into(), limit: 1, projection: Projection::Full };
-        let (reads, page, end) = tokio::join!(
+        let (end, reads, page) = tokio::join!(
+            biased;
+            node.changes_end(),
             join_all(names.iter().map(|name| value(&*node, name))),
             node.read_changes(query, Duration::ZERO),
-            node.changes_end(),
         );
         let is_unavailable = |error: &StoreError| {
             error.rejection_reason() == Some(RejectionReason::DatabaseUnavailable)

@@ -164,6 +164,14 @@ pub(crate) const HELD: u8 = 7;
 /// A value by which the proxy recognizes the statement to intercept.
 pub(crate) const MARKER: &str = "cut-off-here";
 
+/// Opens a store that runs no transactions in the background, because the proxy could intercept
+/// those instead of the test's write.
+async fn open_without_maintenance(url: &str) -> Arc<dyn Store> {
+    let mut config = PostgresConfig::from_url(url).expect("a URL");
+    config.reclaim_every = None;
+    open_postgres(config).await.expect("a store")
+}
+
 /// Starts a proxy in front of the database and returns its port.
 pub(crate) async fn proxy(database: u16, mode: Arc<AtomicU8>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -240,7 +248,9 @@ fn commit_with_lost_response_has_unknown_outcome() {
         let url = postgres.create_database().expect("a database");
         let mode = Arc::new(AtomicU8::new(FORWARD));
         let port = proxy(postgres.port(), Arc::clone(&mode)).await;
-        let proxied = open(&url.replace(&postgres.port().to_string(), &port.to_string())).await;
+        let proxied =
+            open_without_maintenance(&url.replace(&postgres.port().to_string(), &port.to_string()))
+                .await;
         let direct = open(&url).await;
         proxied.write(put("before", "1")).await.expect("the write succeeds");
         for (name, cut_mode) in [
@@ -300,7 +310,9 @@ fn write_has_unknown_outcome_if_only_begin_fails() {
         let url = postgres.create_database().expect("a database");
         let mode = Arc::new(AtomicU8::new(FORWARD));
         let port = proxy(postgres.port(), Arc::clone(&mode)).await;
-        let store = open(&url.replace(&postgres.port().to_string(), &port.to_string())).await;
+        let store =
+            open_without_maintenance(&url.replace(&postgres.port().to_string(), &port.to_string()))
+                .await;
         let mutation = Mutation::Put { value: "1".into(), ttl: None };
         let item = Item { key: key("spoilt"), mutation, condition: None };
         // A write with an idempotency key uses a transaction.

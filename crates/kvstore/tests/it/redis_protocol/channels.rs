@@ -1,9 +1,12 @@
 //! Tests publish/subscribe on a single node.
 
-use std::thread;
+use std::{thread, time::Instant};
 
 use super::wire::{LISTEN, RespClient, TIMEOUT_ERROR, encode, script, split_command, start};
-use crate::support::backend::{Backend, test_each_backend};
+use crate::support::{
+    backend::{Backend, test_each_backend},
+    running::DEADLINE,
+};
 
 test_each_backend!(
     subscribers_receive_later_messages_in_order,
@@ -82,9 +85,15 @@ fn a_subscriber_receives_every_message_that_counted_it(backend: Backend) {
     let mut received = Vec::new();
     let counted: Vec<_> = thread::scope(|scope| {
         let publishing = scope.spawn(|| {
-            (0..1_000)
-                .filter(|number| publisher.query(&format!("PUBLISH c {number}")) == ":1")
-                .collect()
+            // A message is counted only if it is published between the two commands below.
+            let (mut counted, mut number, started) = (Vec::new(), 0, Instant::now());
+            while number < 1_000 || (counted.is_empty() && started.elapsed() < DEADLINE) {
+                if publisher.query(&format!("PUBLISH c {number}")) == ":1" {
+                    counted.push(number);
+                }
+                number += 1;
+            }
+            counted
         });
         while !publishing.is_finished() {
             assert_eq!(
