@@ -18,6 +18,8 @@ fn one_round_reclaims_the_whole_backlog() {
         for is_distributed in [false, true] {
             let database = Database::new().await;
             let node = database.node().await;
+            // The first cursor begins the feed's history, which discards all earlier changes.
+            node.changes_end().await.expect("a cursor");
             write_many(&*node, "expiring-", 9_500, 1).await;
             write(&*node, [put_item("lasting", "v", 3_600)]).await;
             database.sql(
