@@ -308,7 +308,7 @@ def main() -> None:
     option("--seconds", type=float, default=4, help="the length of a round (default: 4)")
     option("--keys", type=int, default=100_000, help="the keys for `rate` (default: 100,000)")
     option("--changes-kept-mb", type=int, default=1, help="the retention for `rate` (default: 1)")
-    option("--expiry-seconds", type=float, default=360, help="for `expiry` (default: 360)")
+    option("--expiry-seconds", type=float, default=540, help="for `expiry` (default: 540)")
     option("--batches", type=int, default=100, help="for `batch` (default: 100)")
     settings = vars(parser.parse_args())
     binary, parts = settings.pop("binary").resolve(), settings.pop("only") or PARTS

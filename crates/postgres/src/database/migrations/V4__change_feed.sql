@@ -130,6 +130,10 @@ BEGIN
         REFERENCING NEW TABLE new_rows EXECUTE FUNCTION kv_capture();
     CREATE TRIGGER kv_updated AFTER UPDATE ON kv
         REFERENCING OLD TABLE old_rows NEW TABLE new_rows EXECUTE FUNCTION kv_capture();
+    -- A throttled vacuum cannot keep up with expiring keys. Keep the operator's own setting, if any.
+    IF NOT EXISTS (SELECT FROM pg_class WHERE oid = 'kv'::regclass AND reloptions::text LIKE '%autovacuum_vacuum_cost%') THEN
+        ALTER TABLE kv SET (autovacuum_vacuum_cost_delay = 0);
+    END IF;
 END $$;
 
 SELECT set_config('citus.enable_ddl_propagation', 'on', true);
