@@ -35,8 +35,8 @@ const ROUNDS_PER_SIZE_CHECK: u32 = 600;
 /// The sweeper searches the whole expiry index once in this many rounds. That finds the rows that
 /// were committed long after they had expired.
 const ROUNDS_PER_FULL_SEARCH: u32 = 10;
-/// How far before the previous first row the next search starts, because a row may expire before it
-/// is committed.
+/// Each search starts this long before the earliest expiry time that the previous search found,
+/// because a row may expire before it is committed.
 const SEARCH_OVERLAP_MICROS: i64 = 500_000;
 /// How many statements each connection runs before the sweeper measures its lag again.
 const STATEMENTS_PER_LANE: usize = 4;

@@ -21,9 +21,9 @@
 //!
 //! # Cursors
 //!
-//! A cursor contains the position of a commit and the time at which that commit was numbered, its
-//! *stamp*. If the row is missing or has a different stamp, the cursor is rejected. This one rule
-//! covers retention, other stores, restores, and failovers that lose commits.
+//! A cursor contains the position of a commit and the timestamp at which that commit was numbered.
+//! If the commit's row is missing or has a different timestamp, the cursor is rejected. This one
+//! rule covers retention, other stores, restores, and failovers that lose commits.
 //!
 //! # Readers
 //!

@@ -3,7 +3,7 @@
 
 use kvstore_types::{ChangeEvent, FeedCursor, Key, Revision};
 
-/// Identifies a commit. Two histories can contain the same position, but their stamps differ.
+/// Identifies a commit. Two histories can contain the same position, but their timestamps differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CommitId {
     pub(super) position: u64,
@@ -22,8 +22,8 @@ impl CommitId {
     }
 
     /// Returns the cursor that follows the changes of this commit up to `revision`, given a cursor
-    /// that has read the previous commit. It includes this commit's stamp, because a failover can
-    /// lose this commit and keep the previous one.
+    /// that has read the previous commit. It includes this commit's timestamp, because a failover
+    /// can lose this commit and keep the previous one.
     pub(super) const fn within(self, previous: &FeedCursor, revision: Revision) -> FeedCursor {
         FeedCursor { changes: revision.0, place: (self.stamp, 0), ..*previous }
     }

@@ -1,4 +1,4 @@
--- The stamps ensure that the commits still belong to the history from which their headers came.
+-- The timestamps ensure that the commits still belong to the history in which they were selected.
 SELECT key, value, media_type, revision, position
 FROM unnest($1::bigint[], $2::bigint[]) AS seen (position, stamp)
 JOIN kv_commits USING (position, stamp)

@@ -74,8 +74,8 @@ async fn write_journal(node: &dyn Store, writer: usize) -> Vec<(u64, Vec<String>
     journal
 }
 
-/// A commit group writes only the final state of each key, so the triggers alone would miss most of
-/// these changes.
+/// A commit group writes only the final state of each key, so most of these changes never reach the
+/// triggers.
 #[test]
 fn readers_on_two_nodes_see_every_merged_write_in_the_same_order() {
     run(async {
