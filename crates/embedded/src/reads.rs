@@ -153,7 +153,7 @@ impl<E: Engine> EngineReader<E> {
                 }
                 from_memory => from_memory?,
             };
-            if !visit(entry.and_then(|entry| entry.value).as_ref()) || rest.is_empty() {
+            if !visit(entry.and_then(Entry::into_value).as_ref()) || rest.is_empty() {
                 break;
             }
             keys = rest;

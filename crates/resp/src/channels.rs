@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_service::{Budget, Caller, Channel, Reservation, ServiceError, Session, Watcher};
-use kvstore_types::Entry;
+use kvstore_types::{Entry, escape};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
@@ -20,7 +20,6 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use crate::{
     deadline::Deadline,
     error::CommandError,
-    escape,
     glob::Glob,
     mailbox::{MESSAGE_OVERHEAD_BYTES, Mailbox, PubSubMessage},
 };

@@ -3,11 +3,10 @@
 
 use std::borrow::Cow;
 
-use kvstore_types::{Key, limits::KEY_CHARS_MAX};
+use kvstore_types::{Key, escape, limits::KEY_CHARS_MAX};
 
 use crate::{
     error::{CommandError, NOT_INTEGER},
-    escape,
     limits::DATABASES,
     numbers::integer,
 };

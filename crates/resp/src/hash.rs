@@ -7,17 +7,14 @@ use std::{borrow::Cow, fmt};
 use bytes::Bytes;
 use indexmap::IndexMap;
 use kvstore_service::TransactionValue;
-use kvstore_types::{MediaType, limits::JSON_NUMBER_CHARS_MAX};
+use kvstore_types::{MediaType, escape, limits::JSON_NUMBER_CHARS_MAX};
 use serde::{
     Deserializer,
     de::{self, MapAccess, Visitor},
 };
 use serde_json::value::RawValue;
 
-use crate::{
-    error::{CommandError, WRONG_TYPE},
-    escape,
-};
+use crate::error::{CommandError, WRONG_TYPE};
 
 type FieldMap = IndexMap<Bytes, Bytes, foldhash::fast::RandomState>;
 

@@ -13,7 +13,6 @@ mod connection;
 mod databases;
 mod deadline;
 mod error;
-mod escape;
 mod exec;
 mod glob;
 mod hash;

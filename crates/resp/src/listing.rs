@@ -3,9 +3,9 @@
 //! database, they skip all of them with a single seek. The caller executes the queries.
 
 use kvstore_service::{Caller, Permission};
-use kvstore_types::{Key, KeyRange, Projection, RangeQuery, limits::KEY_CHARS_MAX};
+use kvstore_types::{Key, KeyRange, Projection, RangeQuery, escape, limits::KEY_CHARS_MAX};
 
-use crate::{databases::DatabaseNumber, error::CommandError, escape};
+use crate::{databases::DatabaseNumber, error::CommandError};
 
 pub(crate) struct KeyListing {
     /// `None` lists the keys of all databases.

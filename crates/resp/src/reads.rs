@@ -46,7 +46,8 @@ impl RespConnection<'_> {
             let keys: Vec<&str> = key_strings.iter().map(AsRef::as_ref).collect();
             let (output, mut written, mut large) = (&mut self.socket.output, 0, None);
             output.reserve((keys.len() * 128).min(SEND_BYTES));
-            let mut write_reply = |value: Option<&Bytes>| {
+            let mut write_reply = |value: Option<&kvstore_types::ValueParts>| {
+                let value = value.map(|value| &value.bytes);
                 if value.is_some_and(|value| value.len() >= SEND_BYTES) {
                     large = value.cloned();
                     return false;

@@ -197,6 +197,12 @@ reasons! {
     /// Finish upgrading the cluster.
     LeaderOutdated      "leader_outdated"      Unavailable "the cluster leader must be upgraded \
         before it can handle this request"
+    /// A list, set, sorted set or stream cannot be created, because the leader has not yet seen
+    /// every cluster member running a version that supports them.
+    ///
+    /// Finish upgrading the cluster, and start or remove the members that are down.
+    UpgradeIncomplete   "upgrade_incomplete"   Unavailable "lists, sets, sorted sets and streams \
+        are unavailable until every cluster member has been upgraded"
     /// The leader runs another version and sent no reason code that this node recognizes. The
     /// status is 504 if the outcome is unknown.
     ///

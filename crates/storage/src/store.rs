@@ -7,12 +7,13 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
-    RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
+    RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, ValueParts, WriteBatch,
 };
+use tokio::sync::mpsc;
 
 use crate::{
-    ArchiveSource, ClusterStatus, MembershipChange, StoreState, backup::checkpoint::Checkpoint,
-    budget::ReservedRead, error::StoreError,
+    ArchiveSource, ClusterStatus, ForwardTopic, ForwardedRequest, MembershipChange, StoreState,
+    backup::checkpoint::Checkpoint, budget::ReservedRead, error::StoreError,
 };
 
 /// The error for change feed requests to a store that keeps no log.
@@ -20,7 +21,7 @@ pub const NO_CHANGE_FEED: StoreError = StoreError::NotSupported("this store has 
 
 /// A callback that receives the value of a key, or `None` if the key is missing, and returns
 /// whether to continue with the next key.
-pub type ValueVisitor<'a> = dyn FnMut(Option<&Bytes>) -> bool + Send + 'a;
+pub type ValueVisitor<'a> = dyn FnMut(Option<&ValueParts>) -> bool + Send + 'a;
 
 /// A key-value store that satisfies the [`contract`](crate::contract).
 ///
@@ -64,17 +65,12 @@ pub trait Store: Send + Sync + 'static {
         if keys.len() > 1
             && let Ok(entries) = self.read_many(&keys, consistency).await
         {
-            let _ = entries
-                .value
-                .iter()
-                .all(|entry| visit(entry.as_ref().and_then(|entry| entry.value.as_ref())));
+            let ReservedRead { value: entries, reservation: _reservation } = entries;
+            let _ =
+                entries.into_iter().all(|entry| visit(entry.and_then(Entry::into_value).as_ref()));
         } else {
-            visit(
-                self.read(first, Projection::Full, consistency)
-                    .await?
-                    .and_then(|entry| entry.value)
-                    .as_ref(),
-            );
+            let entry = self.read(first, Projection::Full, consistency).await?;
+            visit(entry.and_then(Entry::into_value).as_ref());
         }
         Ok(())
     }
@@ -155,6 +151,43 @@ pub trait Store: Send + Sync + 'static {
     /// [`StoreError::NotSupported`] if the store is not a cluster.
     async fn change_members(&self, _change: MembershipChange) -> Result<(), StoreError> {
         Err(StoreError::NotSupported("this node is not part of a cluster"))
+    }
+
+    /// Returns whether another node is known to be the cluster's leader. This is cheap.
+    fn is_follower(&self) -> bool {
+        false
+    }
+
+    /// Hands a request to the leader and returns its response, once this node has applied the
+    /// request's writes. Returns `None` if nothing was applied and the caller must handle the
+    /// request itself: no other node leads, or the leader is too old, is unreachable or declines.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::Unknown`] if the leader may have handled the request.
+    async fn forward(
+        &self,
+        _topic: ForwardTopic,
+        _body: Bytes,
+    ) -> Result<Option<Bytes>, StoreError> {
+        Ok(None)
+    }
+
+    /// Starts receiving the requests that other nodes forward to this one. They are declined before
+    /// this call and after the receiver is closed. Returns `None` if the store is not a cluster.
+    fn forwarded_requests(&self, _topic: ForwardTopic) -> Option<mpsc::Receiver<ForwardedRequest>> {
+        None
+    }
+
+    /// Returns whether collections may be created, which requires that no node of the store runs a
+    /// version that would expose or delete their parts. This is cheap.
+    fn supports_collections(&self) -> bool {
+        true
+    }
+
+    /// Returns whether this node should now delete data that belonged to missing or expired keys.
+    /// That is not the case on a follower, or while a wrong clock may make live keys look expired.
+    fn may_collect_garbage(&self) -> bool {
+        true
     }
 
     /// Returns the revision up to which a stale read on this node reflects all changes.

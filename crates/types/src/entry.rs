@@ -109,6 +109,12 @@ impl Entry {
             None => Self { key, header, media_type: None, value: None },
         }
     }
+
+    /// Returns the value with its media type, or `None` if only the header was read.
+    #[must_use]
+    pub fn into_value(self) -> Option<ValueParts> {
+        Some(ValueParts { bytes: self.value?, media_type: self.media_type })
+    }
 }
 
 /// Selects the parts of an entry that a read returns.

@@ -9,8 +9,10 @@
 
 pub mod backup;
 mod batch;
+mod collection;
 pub mod encoding;
 mod entry;
+pub mod escape;
 mod evaluate;
 mod feed;
 mod idempotency;
@@ -29,6 +31,7 @@ mod value;
 mod wire_entry;
 
 pub use batch::{BatchError, Condition, Item, Mutation, WriteBatch};
+pub use collection::CollectionKind;
 pub use encoding::DecodeError;
 pub use entry::{Consistency, Entry, Header, Projection, Revision};
 pub use evaluate::{Change, Evaluation, evaluate, next_stamp};

@@ -14,6 +14,9 @@ pub const BODY_BYTES_MAX_DEFAULT: usize = 64 << 20;
 pub const ITEM_OVERHEAD_BYTES: usize = 256;
 /// The maximum number of items in a batch.
 pub const BATCH_ITEMS_MAX: usize = 10_000;
+/// The maximum number of entries in the commit of a transaction. It is higher than the limit for a
+/// client's batch, because the scripts of job queues use several entries for each job.
+pub const TRANSACTION_ITEMS_MAX: usize = 100_000;
 /// The maximum number of keys in a multi-key read.
 pub const READ_KEYS_MAX: usize = 1_000;
 /// The maximum number of entries in a page. A larger `limit` is reduced to this value.
@@ -30,6 +33,10 @@ pub const SCAN_RECORDS_MAX: usize = 20_000;
 /// The maximum number of records examined for a page with a key filter. It is higher because the
 /// filter skips most records after looking only at their keys.
 pub const SEARCH_RECORDS_MAX: usize = 100_000;
+/// The default size in KiB beyond which a Redis write turns a hash into a paged collection.
+pub const HASH_DOCUMENT_KB_MAX_DEFAULT: usize = 16;
+/// The maximum number of elements in one HTTP response or request for a collection.
+pub const ELEMENTS_MAX: usize = 10_000;
 /// The maximum TTL, which is ten years of 365 days.
 pub const TTL_SECONDS_MAX: u64 = 315_360_000;
 

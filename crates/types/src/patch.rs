@@ -87,7 +87,10 @@ pub enum Unfit {
 
 impl Patch {
     /// Computes the new value from the current one.
-    pub(crate) fn apply(&self, current: Option<Value>) -> Result<Value, Unfit> {
+    ///
+    /// # Errors
+    /// See [`Unfit`].
+    pub fn apply(&self, current: Option<Value>) -> Result<Value, Unfit> {
         let json = |text: String| Value::from_stored(text.into(), Some(MediaType::json()));
         let value = match (&self.edit, current) {
             (Edit::Increment(by) | Edit::IncrementFor { by, .. }, None) => json(by.to_string()),

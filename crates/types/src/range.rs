@@ -58,6 +58,21 @@ impl KeyRange {
         }
     }
 
+    /// Returns the part of the range that is not greater than `last`, if there is one.
+    #[must_use]
+    pub fn up_to(&self, last: &Key) -> Option<Self> {
+        let end = Some(self.end.as_ref().map_or(last, |end| end.min(last)).clone());
+        (self.lower() <= last.as_bytes()).then(|| Self { end, ..self.clone() })
+    }
+
+    /// Returns the part of the range that is not less than `first`, if there is one.
+    #[must_use]
+    pub fn starting_at(&self, first: &Key) -> Option<Self> {
+        let start = Some(self.start.as_ref().map_or(first, |start| start.max(first)).clone());
+        let reaches_first = self.upper().is_none_or(|upper| first.as_bytes() < &*upper);
+        reaches_first.then(|| Self { start, ..self.clone() })
+    }
+
     /// Returns whether the range contains `key`.
     #[must_use]
     pub fn contains(&self, key: &Key) -> bool {

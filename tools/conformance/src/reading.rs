@@ -5,7 +5,6 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use bytes::Bytes;
 use kvstore_types::{Consistency, Entry, KeyRange, Projection, RangeQuery};
 
 use super::{
@@ -303,8 +302,8 @@ async fn read_each_matches_single_reads(harness: TestStore) -> Result<(), CaseEr
         let mut visited = Vec::new();
         while visited.len() < wanted {
             let before = visited.len();
-            let mut visit = |value: Option<&Bytes>| {
-                visited.push(value.map(|value| value.to_vec()));
+            let mut visit = |value: Option<&kvstore_types::ValueParts>| {
+                visited.push(value.map(|value| value.bytes.to_vec()));
                 visited.len() < wanted
             };
             harness

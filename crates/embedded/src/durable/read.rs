@@ -58,7 +58,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                     .entry
                     .as_ref()
                     .filter(|cached| cached.header.is_live(now))
-                    .map(|cached| &cached.value.bytes)
+                    .map(|cached| &*cached.value)
             })
         };
         // Touch the first byte, byte 64 and the last byte of each value, which covers every cache
@@ -68,7 +68,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                 .iter()
                 .fold(0, |all, at| all ^ bytes.get(*at).unwrap_or(&0))
         };
-        std::hint::black_box(values().flatten().fold(0, |all, bytes| all ^ touch(bytes)));
+        std::hint::black_box(values().flatten().fold(0, |all, value| all ^ touch(&value.bytes)));
         values().all(visit).then_some(found.len())
     }
 

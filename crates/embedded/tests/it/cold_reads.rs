@@ -103,8 +103,8 @@ async fn lengths(store: &dyn Store, keys: &[Key]) -> Vec<Option<usize>> {
     let (names, mut found) = (keys.iter().map(Key::as_str).collect::<Vec<_>>(), Vec::new());
     while found.len() < names.len() {
         let (_, rest) = names.split_at(found.len());
-        let mut visit = |value: Option<&bytes::Bytes>| {
-            found.push(value.map(|value| value.len()));
+        let mut visit = |value: Option<&kvstore_types::ValueParts>| {
+            found.push(value.map(|value| value.bytes.len()));
             true
         };
         store.read_each(rest, Consistency::Linearizable, &mut visit).await.expect("read");

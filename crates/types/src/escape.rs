@@ -11,7 +11,9 @@ const ESCAPE_BASE: u32 = 0x10_FE00;
 /// The first byte of the UTF-8 encoding of every escape character.
 const ESCAPE_LEAD_BYTE: u8 = 0xF4;
 
-pub(crate) fn to_text(bytes: &[u8]) -> Cow<'_, str> {
+/// Converts bytes to a string. Valid UTF-8 without special characters stays as it is.
+#[must_use]
+pub fn to_text(bytes: &[u8]) -> Cow<'_, str> {
     if !bytes
         .iter()
         .fold(false, |is_special, byte| is_special | (*byte == 0) | (*byte == ESCAPE_LEAD_BYTE))
@@ -35,11 +37,14 @@ pub(crate) fn to_text(bytes: &[u8]) -> Cow<'_, str> {
 }
 
 /// Returns whether [`to_bytes`] may return something other than the UTF-8 bytes of the string.
-pub(crate) fn has_escapes(text: &str) -> bool {
+#[must_use]
+pub fn has_escapes(text: &str) -> bool {
     text.as_bytes().contains(&ESCAPE_LEAD_BYTE)
 }
 
-pub(crate) fn to_bytes(text: &str) -> Vec<u8> {
+/// Reverses [`to_text`].
+#[must_use]
+pub fn to_bytes(text: &str) -> Vec<u8> {
     if !has_escapes(text) {
         return text.into();
     }
