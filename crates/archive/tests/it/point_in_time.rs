@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvstore_storage::Clock as _;
-use kvstore_types::Timestamp;
+use kvstore_types::{Item, Key, Mutation, Timestamp, WriteBatch, limits::TRANSACTION_ITEMS_MAX};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::index::sample};
 
 use crate::{
@@ -180,4 +180,21 @@ async fn each_write_causes_one_put_and_an_idle_store_uploads_nothing() {
                 .all(|(operation, path)| *operation == "put" && path.contains("/log/")),
         "{requests:?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn largest_transaction_is_archived_and_restored() {
+    let harness = ArchiveHarness::new();
+    let node = harness.start("store").await;
+    node.put("first", "v").await;
+    wait_until("a snapshot exists", || node.health().last_snapshot_at.is_some()).await;
+    let item = |number: usize| Item {
+        key: Key::new(&format!("k{number}")).expect("a key"),
+        mutation: Mutation::Put { value: "v".into(), ttl: None },
+        condition: None,
+    };
+    let batch = WriteBatch::last_of_each((0..TRANSACTION_ITEMS_MAX).map(item).collect());
+    node.store.write(batch.expect("a batch").into()).await.expect("written");
+    assert!(node.stop(DEADLINE).await);
+    assert_eq!(harness.restored().await.len(), TRANSACTION_ITEMS_MAX + 1);
 }

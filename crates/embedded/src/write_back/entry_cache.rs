@@ -15,6 +15,7 @@
 //! internals and loom can test the real code.
 
 use std::{
+    cell::Cell,
     hash::BuildHasher,
     sync::{
         Arc,
@@ -24,7 +25,7 @@ use std::{
 
 use foldhash::fast::RandomState;
 use kvstore_storage::EngineError;
-use kvstore_types::{Header, Key, Value};
+use kvstore_types::{Header, Key, Value, limits::BATCH_ITEMS_MAX};
 use parking_lot::{Mutex, MutexGuard};
 use quick_cache::{Lifecycle, OptionsBuilder, Weighter, sync::Cache};
 
@@ -52,19 +53,24 @@ pub(crate) struct CachedKeyState {
     record: u64,
     /// `None` if the key does not exist.
     pub(crate) entry: Option<CachedEntry>,
+    /// Whether the state is in the part of a large record that exceeds its share of the cache. Such
+    /// a state has no weight, so evictions do not have to skip over it while it is pinned.
+    is_excess: bool,
 }
 
 impl CachedKeyState {
     /// The state of a key that needs no write-back from the cache, because it was read from the
     /// storage engine or is written to it directly.
     pub(crate) fn stored(entry: Option<(Header, Value)>) -> Self {
-        Self { record: 0, entry: entry.map(|(header, value)| CachedEntry { header, value }) }
+        let entry = entry.map(|(header, value)| CachedEntry { header, value });
+        Self { record: 0, entry, is_excess: false }
     }
 
-    /// Returns whether to evict this state once it has been written back, which applies to deletes
-    /// and large values.
+    /// Returns whether to evict this state once it has been written back, which applies to deletes,
+    /// large values and the excess of a large record.
     pub(crate) fn is_transient(&self) -> bool {
-        self.entry.as_ref().is_none_or(|cached| cached.value.len() > VALUE_BYTES_MAX)
+        self.is_excess
+            || self.entry.as_ref().is_none_or(|cached| cached.value.len() > VALUE_BYTES_MAX)
     }
 }
 
@@ -79,12 +85,15 @@ struct ByteWeighter;
 
 impl Weighter<Key, Arc<CachedKeyState>> for ByteWeighter {
     fn weight(&self, key: &Key, state: &Arc<CachedKeyState>) -> u64 {
-        // Cap the weight of large values. They are evicted right after write-back and must not push
-        // out everything else before then.
-        let value =
-            state.entry.as_ref().map_or(0, |cached| cached.value.len().min(VALUE_BYTES_MAX));
-        (key.as_bytes().len() + value) as u64 + ENTRY_OVERHEAD_BYTES
+        if state.is_excess { 0 } else { entry_weight(key, state.entry.as_ref()) }
     }
+}
+
+fn entry_weight(key: &Key, entry: Option<&CachedEntry>) -> u64 {
+    // Cap the weight of large values. They are evicted right after write-back and must not push out
+    // everything else before then.
+    let value = entry.map_or(0, |cached| cached.value.len().min(VALUE_BYTES_MAX));
+    (key.as_bytes().len() + value) as u64 + ENTRY_OVERHEAD_BYTES
 }
 
 /// Pins entries that have not been written back yet.
@@ -103,6 +112,8 @@ pub(crate) struct EntryCache {
     entries: Cache<Key, Arc<CachedKeyState>, ByteWeighter, RandomState, PinPolicy>,
     gate: FillGate<Mutex<u64>>,
     hasher: RandomState,
+    /// The weight beyond which the changes of a record with many keys are excess.
+    record_weight_max: u64,
     /// Held by a write until all of its changes are visible.
     write_lock: Mutex<()>,
     /// The last record whose changes are visible.
@@ -136,6 +147,7 @@ impl EntryCache {
             ),
             gate: FillGate::new(STRIPES),
             hasher: RandomState::default(),
+            record_weight_max: capacity_bytes / 8,
             write_lock: Mutex::new(()),
             hits: metrics::counter!("kvstore_entry_cache_hits_total"),
             misses: metrics::counter!("kvstore_entry_cache_misses_total"),
@@ -220,7 +232,7 @@ impl EntryCache {
     pub(crate) fn begin_write(&self, record: u64) -> CacheWrite<'_> {
         let guard = self.write_lock.lock();
         self.started.store(record, Ordering::SeqCst);
-        CacheWrite { cache: self, record, _guard: guard }
+        CacheWrite { cache: self, record, added: Cell::default(), _guard: guard }
     }
 
     /// Runs `read` under a sequence lock. Returns `None` if any write overlapped it.
@@ -253,6 +265,8 @@ impl EntryCache {
 pub(crate) struct CacheWrite<'a> {
     cache: &'a EntryCache,
     record: u64,
+    /// The number of keys that have been stored, and their weight.
+    added: Cell<(usize, u64)>,
     _guard: MutexGuard<'a, ()>,
 }
 
@@ -267,7 +281,10 @@ impl CacheWrite<'_> {
                 value: Value::from_stored(mapped::copy(&value.bytes), value.media_type.clone()),
             }
         });
-        let state = Arc::new(CachedKeyState { record: self.record, entry });
+        let (keys, weight) = self.added.get();
+        self.added.set((keys + 1, weight + entry_weight(key, entry.as_ref())));
+        let is_excess = keys >= BATCH_ITEMS_MAX && weight > self.cache.record_weight_max;
+        let state = Arc::new(CachedKeyState { record: self.record, entry, is_excess });
         self.cache.gate.write(self.cache.stripe(key), || {
             self.cache.entries.insert(key.clone(), Arc::clone(&state))
         });

@@ -291,3 +291,21 @@ fn multi_key_read_is_discarded_if_a_write_overlaps() {
     drop(pending_write);
     assert_eq!(cache.between_writes(|| ()), Some(()));
 }
+
+/// If the whole record were pinned in the eviction lists, every insertion would scan those lists,
+/// and the largest transaction would block the committer for many seconds.
+#[test]
+fn record_larger_than_the_cache_is_readable_without_overfilling_it() {
+    const CAPACITY: u64 = 8 << 20;
+    let cache = EntryCache::new(CAPACITY, std::sync::Arc::default());
+    let keys: Vec<_> = (0..kvstore_types::limits::TRANSACTION_ITEMS_MAX)
+        .map(|number| Key::new(&format!("k{number}")).expect("a key"))
+        .collect();
+    let write = cache.begin_write(1);
+    let states: Vec<_> = keys.iter().map(|key| write.put(key, None)).collect();
+    drop(write);
+    assert!(cache.weight() < CAPACITY, "{}", cache.weight());
+    assert!(keys.iter().all(|key| cache.find(key, ReadTier::Cache).is_ok()));
+    keys.iter().zip(&states).for_each(|(key, state)| cache.evict_transient(key, state));
+    assert_eq!((cache.weight(), cache.entries.len()), (0, 0));
+}
