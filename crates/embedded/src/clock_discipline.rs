@@ -146,6 +146,10 @@ impl ClockDiscipline {
         }
     }
 
+    pub(crate) const fn is_on_probation(&self) -> bool {
+        self.probation.is_some()
+    }
+
     /// Compares the store clock with the system clock and adjusts the store clock.
     pub(crate) fn check(&mut self) -> ClockVerdict {
         let now = self.clock.now();

@@ -196,6 +196,7 @@ impl<E: Engine> SweeperThread<E> {
             discipline.rewind(rewind_to, last);
         }
         self.last = None;
+        let is_on_probation = discipline.is_on_probation();
         let (time, saved) = (Arc::clone(&self.time), discipline.record().encode());
         let result = self.run_on_committer(&committer, move || {
             let last = engine.position().stamp;
@@ -208,6 +209,10 @@ impl<E: Engine> SweeperThread<E> {
             }
             Ok(())
         })?;
+        // After a failed rewind, the store clock is still ahead.
+        if !is_on_probation && (result.is_ok() || rewind_to.is_none()) {
+            self.time.end_probation();
+        }
         if let Err(error) = result {
             tracing::warn!(%error, "could not persist the clock state");
         }

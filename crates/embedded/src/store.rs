@@ -116,6 +116,10 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         self.reads.changes(query, wait).await
     }
 
+    fn may_collect_garbage(&self) -> bool {
+        !self.writer.time.may_rewind()
+    }
+
     fn applied_revision(&self) -> Revision {
         self.engine.position().revision
     }

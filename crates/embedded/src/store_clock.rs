@@ -8,7 +8,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicI64, Ordering},
+    atomic::{AtomicBool, AtomicI64, Ordering},
 };
 
 use kvstore_storage::{Clock, EngineError};
@@ -25,6 +25,8 @@ pub struct StoreClock {
     /// the clock is frozen. Packing both into one atomic prevents a reader from observing a later
     /// time than a group that is just starting.
     state: AtomicI64,
+    /// Set while the system clock is on probation (see `clock_discipline.rs`).
+    may_rewind: AtomicBool,
 }
 
 const FROZEN: i64 = 1;
@@ -61,12 +63,23 @@ impl StoreClock {
                 result => result?,
             }
         }
-        Ok((Self::new(clock, stamp), discipline))
+        let may_rewind = discipline.is_on_probation().into();
+        Ok((Self { may_rewind, ..Self::new(clock, stamp) }, discipline))
     }
 
     /// Creates a clock that continues after the last assigned timestamp.
     pub fn new(clock: Arc<dyn Clock>, last: Timestamp) -> Self {
-        Self { clock, state: AtomicI64::new(packed(last.next())) }
+        Self { clock, state: AtomicI64::new(packed(last.next())), may_rewind: false.into() }
+    }
+
+    /// Returns whether the clock could still move back, which would make expired entries visible
+    /// again. Once this is false, it stays false.
+    pub(crate) fn may_rewind(&self) -> bool {
+        self.may_rewind.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn end_probation(&self) {
+        self.may_rewind.store(false, Ordering::Release);
     }
 
     /// Moves the clock back to the correct time. Must run on the committer thread, between groups.

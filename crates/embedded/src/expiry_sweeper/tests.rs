@@ -115,11 +115,11 @@ async fn clock_correction_after_startup_restores_hidden_entries() {
     let clock = SimulatedClock::at(START.plus_seconds(2 * 3_600));
     let mut harness = SweeperHarness::open(&engine, &clock);
     harness.sweep();
-    assert!(!harness.is_visible("session"));
+    assert!(!harness.is_visible("session") && harness.time.may_rewind());
     clock.advance(30);
     clock.shift_wall_clock(-2 * HOUR);
     harness.sweep();
-    assert!(harness.is_visible("session"));
+    assert!(harness.is_visible("session") && !harness.time.may_rewind());
     harness.put(one("short"), 5).await;
     clock.advance(6);
     assert!(!harness.is_visible("short"));
@@ -131,9 +131,23 @@ async fn entries_that_expired_during_downtime_are_deleted_after_an_hour() {
     SweeperHarness::open(&engine, &SimulatedClock::at(START)).put(one("session"), 600).await;
     let clock = SimulatedClock::at(START.plus_seconds(24 * 3_600));
     let mut harness = SweeperHarness::open(&engine, &clock);
-    clock.advance(HOUR);
+    clock.advance(60);
     harness.sweep();
-    assert_eq!(harness.stored(), 0);
+    assert_eq!((harness.stored(), harness.time.may_rewind()), (1, true));
+    clock.advance(HOUR - 60);
+    harness.sweep();
+    assert_eq!((harness.stored(), harness.time.may_rewind()), (0, false));
+}
+
+#[tokio::test]
+async fn partial_clock_correction_continues_the_probation() {
+    let engine = Arc::new(MemoryEngine::default());
+    SweeperHarness::open(&engine, &SimulatedClock::at(START)).put(one("session"), 600).await;
+    let clock = SimulatedClock::at(START.plus_seconds(24 * 3_600));
+    let mut harness = SweeperHarness::open(&engine, &clock);
+    clock.shift_wall_clock(-2 * HOUR);
+    harness.sweep();
+    assert_eq!((harness.stored(), harness.time.may_rewind()), (1, true));
 }
 
 fn rocks(dir: &std::path::Path) -> Arc<RocksEngine> {

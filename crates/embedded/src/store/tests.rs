@@ -54,6 +54,19 @@ fn put() -> Arc<WriteBatch> {
     Arc::new(WriteBatch::one(Item { key: key(), mutation, condition: None }, None))
 }
 
+/// The collector would delete the parts of a collection whose head only appears to have expired.
+#[tokio::test]
+async fn garbage_is_not_collected_while_the_clock_is_on_probation() {
+    let last_write = Timestamp::from_micros(1_795_000_000_000_000);
+    for (downtime_seconds, may_collect) in [(60, true), (86_400, false)] {
+        let engine = crate::memory::MemoryEngine::default();
+        engine.set_stamp(last_write, &[]).expect("a write");
+        let clock = Arc::new(ManualClock::at(last_write.plus_seconds(downtime_seconds)));
+        let store = EmbeddedStore::start(engine, clock, None).expect("threads");
+        assert_eq!(store.may_collect_garbage(), may_collect, "after {downtime_seconds} seconds");
+    }
+}
+
 /// The node must not report that it is ready while all writes hang.
 #[tokio::test]
 async fn stalled_write_is_reported_and_store_recovers_when_it_finishes() {
