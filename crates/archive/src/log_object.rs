@@ -1,4 +1,4 @@
-//! Encodes and decodes log objects. An object consists of the header `kvsarc 1`, one zstd frame,
+//! Encodes and decodes log objects. An object consists of the header `kvsarc 2`, one zstd frame,
 //! and a checksum (`seal.rs`).
 //!
 //! The frame contains each record's revision, timestamp, headers and values. Integers are LEB128,
@@ -20,7 +20,10 @@ use crate::{
     seal::{seal, unseal},
 };
 
-const FORMAT: &[u8] = b"kvsarc 1";
+const FORMAT: &[u8] = b"kvsarc 2";
+/// The header that versions without collections write. The layout is the same, but those versions
+/// must not restore records that may contain collections.
+const FORMAT_WITHOUT_COLLECTIONS: &[u8] = b"kvsarc 1";
 /// The fastest regular zstd level, which leaves the CPU to client requests.
 const LEVEL: i32 = 1;
 /// An upper bound on two kinds of overhead: the position and length prefixes of one record, and the
@@ -67,8 +70,10 @@ pub(crate) fn decode(
     object: &ArchiveObject,
     sealed: &[u8],
 ) -> Result<Vec<LogRecord>, ArchiveError> {
-    let frame = unseal(object, sealed)?
+    let contents = unseal(object, sealed)?;
+    let frame = contents
         .strip_prefix(FORMAT)
+        .or_else(|| contents.strip_prefix(FORMAT_WITHOUT_COLLECTIONS))
         .ok_or_else(|| ArchiveError::UnsupportedFormat(object.to_string()))?;
     let length = zstd_safe::get_frame_content_size(frame)
         .ok()
@@ -157,7 +162,7 @@ mod tests {
             .is_err()
         );
         assert!(matches!(
-            decode(&object, &seal(&object, b"kvsarc 2".into())),
+            decode(&object, &seal(&object, b"kvsarc 3".into())),
             Err(ArchiveError::UnsupportedFormat(_))
         ));
     }

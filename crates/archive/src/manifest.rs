@@ -14,8 +14,8 @@ use crate::{
 };
 
 /// The format version. Increment it if the format of the manifest or of the storage engine files
-/// changes.
-const FORMAT: u32 = 1;
+/// changes. Format 2 differs from format 1 only in that the files may contain collections.
+const FORMAT: u32 = 2;
 /// The prefix of the files in an archive.
 pub(crate) const FILES: &str = "files";
 /// The suffix of a claim's name under that prefix (see `claim.rs`).
@@ -152,7 +152,7 @@ mod tests {
             Err(ArchiveError::Corrupt { .. })
         ));
         assert!(matches!(
-            SnapshotManifest::decode(&object, &seal(&object, br#"{"format": 2}"#.into())),
+            SnapshotManifest::decode(&object, &seal(&object, br#"{"format": 3}"#.into())),
             Err(ArchiveError::UnsupportedFormat(_))
         ));
     }

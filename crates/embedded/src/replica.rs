@@ -35,6 +35,13 @@ pub trait Replica: Engine {
     /// Returns [`EngineError::Write`] if the record can only be applied after a restart.
     fn apply_next(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError>;
 
+    /// Durably raises the format of the data directory, so that versions without collections can no
+    /// longer open it.
+    ///
+    /// # Errors
+    /// Fails if the data directory cannot be written.
+    fn allow_collections(&self) -> Result<(), EngineError>;
+
     /// Returns the earliest expiration time that is later than `after`, if any.
     ///
     /// # Errors

@@ -23,8 +23,9 @@ pub const MANIFEST: &str = "kvstore-backup.json";
 pub const SUMS: &str = "kvstore-backup.b3";
 /// The directory that contains the data files of a backup.
 pub const FOLDER: &str = "db";
-/// The backup format that this version writes, and the newest that it can read.
-pub const FORMAT: u32 = 1;
+/// The backup format that this version writes, and the newest that it can read. It equals the data
+/// format of a standalone node, except that backups of data format 2 have backup format 1.
+pub const FORMAT: u32 = 4;
 const KIND: &str = "kvstore-backup";
 
 /// The first entry of a backup. It identifies the source store and lists the data files.
@@ -281,7 +282,7 @@ mod tests {
         let text = br#"{"kind": "kvstore-backup", "format": 1, "kvstore": "0.1.0", "identity": "00ff", "revision": 7,
             "stamp_micros": 8, "files": [{"name": "000012.sst", "bytes": 3}]}"#;
         let read = Manifest::parse(text).expect("a manifest");
-        assert_eq!(read, manifest(&["000012.sst"]));
+        assert_eq!(read, Manifest { format: 1, ..manifest(&["000012.sst"]) });
         assert_eq!(Manifest::parse(&read.to_json()), Ok(read));
     }
 
@@ -292,8 +293,8 @@ mod tests {
             assert!(matches!(parse_error(other), BackupFormatError::NotABackup(_)), "{other}");
         }
         assert_eq!(
-            parse_error(r#"{"kind": "kvstore-backup", "format": 2, "more": 1}"#),
-            BackupFormatError::Newer { found: 2 }
+            parse_error(r#"{"kind": "kvstore-backup", "format": 99, "more": 1}"#),
+            BackupFormatError::Newer { found: 99 }
         );
         assert!(matches!(
             parse_error(r#"{"kind": "kvstore-backup", "format": 1}"#),

@@ -1,7 +1,23 @@
 //! The `IDENTITY` file of a data directory, which records the data format, a random store ID, and
 //! where the data came from.
+//!
+//! The format number also identifies the owner of the directory:
+//!
+//! | Contents | Standalone node | Cluster node |
+//! |---|---|---|
+//! | RocksDB's own log | 1 | |
+//! | No collections | 2 | 3 |
+//! | May contain collections | 4 | 5 |
+//!
+//! The last two rows have the same files. Their numbers differ because a version that does not know
+//! collections would list their parts as ordinary keys or delete them.
 
-use std::{io, path::Path};
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::FileExt as _,
+    path::Path,
+};
 
 use kvstore_storage::OpenError;
 use kvstore_types::Revision;
@@ -10,7 +26,9 @@ use super::current;
 use crate::log::wal::RecordId;
 
 /// The data format that a standalone node writes.
-pub const DATA_FORMAT: u32 = 2;
+pub const DATA_FORMAT: u32 = 4;
+const DATA_FORMAT_WITHOUT_COLLECTIONS: u32 = 2;
+const FORMAT_LABEL: &str = "kvstore format ";
 const RESTORED_FROM: &str = "restored from ";
 const MADE_FROM: &str = "made from ";
 const CONTINUES: &str = "continues record ";
@@ -21,7 +39,10 @@ const AT_REVISION: &str = " at revision ";
 const BOOTSTRAPPED_AT: &str = "begun at record ";
 /// The data format of a cluster node. The state is stored as on a standalone node, but the log is
 /// the Raft log in `raft/`.
-const CLUSTER_FORMAT: u32 = 3;
+const CLUSTER_FORMAT: u32 = 5;
+/// A cluster node starts with this format and keeps it until its cluster enables collections, so
+/// that the node can be downgraded until then.
+const CLUSTER_FORMAT_WITHOUT_COLLECTIONS: u32 = 3;
 
 /// Determines who orders the writes to a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,10 +54,10 @@ pub(crate) enum DirectoryOwner {
 }
 
 impl DirectoryOwner {
-    const fn format(self) -> u32 {
+    const fn initial_format(self) -> u32 {
         match self {
             Self::Standalone => DATA_FORMAT,
-            Self::Cluster => CLUSTER_FORMAT,
+            Self::Cluster => CLUSTER_FORMAT_WITHOUT_COLLECTIONS,
         }
     }
 }
@@ -118,22 +139,27 @@ pub(crate) fn check_identity(
     text: &str,
     owner: Option<DirectoryOwner>,
 ) -> Result<String, OpenError> {
-    let format = text
-        .lines()
-        .find_map(|line| line.strip_prefix("kvstore format ")?.trim().parse::<u32>().ok());
+    let format =
+        text.lines().find_map(|line| line.strip_prefix(FORMAT_LABEL)?.trim().parse::<u32>().ok());
     let unusable =
         |reason: &str| OpenError::Unusable { path: root.to_owned(), reason: reason.to_owned() };
     match format {
-        Some(CLUSTER_FORMAT) if owner == Some(DirectoryOwner::Standalone) => {
+        Some(CLUSTER_FORMAT_WITHOUT_COLLECTIONS | CLUSTER_FORMAT)
+            if owner == Some(DirectoryOwner::Standalone) =>
+        {
             Err(unusable("it belongs to a cluster node, which must be started with REPLICA_NODES"))
         }
-        Some(1 | DATA_FORMAT) if owner == Some(DirectoryOwner::Cluster) => Err(unusable(
-            "it contains the data of a standalone node, but REPLICA_NODES is set. To convert it, \
-             see `kvstore cluster init`",
-        )),
+        Some(1 | DATA_FORMAT_WITHOUT_COLLECTIONS | DATA_FORMAT)
+            if owner == Some(DirectoryOwner::Cluster) =>
+        {
+            Err(unusable(
+                "it contains the data of a standalone node, but REPLICA_NODES is set. To convert \
+                 it, see `kvstore cluster init`",
+            ))
+        }
         // Format 1 is accepted because startup converts it and updates the format number
         // (`rocksdb/format_1.rs`).
-        Some(1 | DATA_FORMAT | CLUSTER_FORMAT) => {
+        Some(1..=CLUSTER_FORMAT) => {
             let id = text.lines().find_map(|line| line.strip_prefix("id "));
             id.map(|id| id.trim().to_owned()).ok_or_else(|| missing_identity_error(root))
         }
@@ -142,6 +168,23 @@ pub(crate) fn check_identity(
         }
         _ => Err(missing_identity_error(root)),
     }
+}
+
+/// Raises the format number so that versions without collections reject the directory. Does nothing
+/// if the number has already been raised.
+pub(crate) fn allow_collections(root: &Path, owner: DirectoryOwner) -> io::Result<()> {
+    let (old, new) = match owner {
+        DirectoryOwner::Standalone => (DATA_FORMAT_WITHOUT_COLLECTIONS, DATA_FORMAT),
+        DirectoryOwner::Cluster => (CLUSTER_FORMAT_WITHOUT_COLLECTIONS, CLUSTER_FORMAT),
+    };
+    let path = root.join("IDENTITY");
+    let Some(offset) = fs::read_to_string(&path)?.find(&format!("{FORMAT_LABEL}{old}")) else {
+        return Ok(());
+    };
+    // Overwriting a single digit is atomic. Unlike a new file, it also needs no free disk space.
+    let file = File::options().write(true).open(&path)?;
+    file.write_all_at(new.to_string().as_bytes(), (offset + FORMAT_LABEL.len()) as u64)?;
+    file.sync_all()
 }
 
 /// Returns the identity file of a node that bootstraps a cluster from its existing data, which ends
@@ -179,7 +222,7 @@ pub(crate) fn restored_at(text: &str) -> Option<Revision> {
 /// Returns the contents of a new identity file and the new store ID.
 pub(crate) fn new_identity(owner: DirectoryOwner) -> io::Result<(String, String)> {
     let id = new_id()?;
-    Ok((format!("kvstore format {}\nid {id}\n", owner.format()), id))
+    Ok((format!("kvstore format {}\nid {id}\n", owner.initial_format()), id))
 }
 
 /// Returns the error for a directory that has no valid identity file.

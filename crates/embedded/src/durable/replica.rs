@@ -15,6 +15,7 @@ use super::{
     write_back::WhenFull,
 };
 use crate::{
+    data_dir::identity::allow_collections,
     limits::CHECK_MEMORY_MB,
     log::{archive_retention::RetainedLog, commit_record::CommitRecord, wal::RecordId},
     replica::{Replica, SnapshotOrigin},
@@ -53,6 +54,13 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         let database = self.database.load();
         database.storage.wait_for_capacity();
         database.apply(id, record)
+    }
+
+    fn allow_collections(&self) -> Result<(), EngineError> {
+        let directory = &self.context.directory;
+        allow_collections(directory.root(), directory.owner()).map_err(|error| {
+            EngineError::Write(format!("the data format in IDENTITY could not be updated: {error}"))
+        })
     }
 
     fn next_expiry(&self, after: Timestamp) -> Result<Option<Timestamp>, EngineError> {

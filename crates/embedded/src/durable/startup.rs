@@ -8,7 +8,11 @@ use super::{
     recover::{RecoveredDatabase, recover},
 };
 use crate::{
-    data_dir::{TokenPolicy, format_1_mark, open_errors::startup_error},
+    data_dir::{
+        TokenPolicy, format_1_mark,
+        identity::allow_collections,
+        open_errors::{file_error, startup_error},
+    },
     limits::{RESTORED_REVISIONS_SKIPPED, TRUNCATED_REVISIONS_SKIPPED},
     log::wal::mark::{self, HighWaterMark, StoredHighWaterMark},
     storage_engine::StorageEngine,
@@ -43,6 +47,8 @@ pub(super) fn start_standalone<T: StorageEngine>(
     };
     // Delete leftovers from crashes only after the data is known to be intact.
     directory.mark_opened().map_err(unusable)?;
+    allow_collections(root, directory.owner())
+        .map_err(|error| file_error(root.join("IDENTITY").display(), &error))?;
     let applied = database.applied_position();
     let lost = high_water_mark.and_then(|high_water_mark| high_water_mark.lost_until(applied));
     if let Some(lost) = lost {

@@ -1,4 +1,5 @@
-//! Migrates a database from data format 1 to format 2 when it is first opened.
+//! Migrates a database from data format 1 when it is first opened. The result has the layout that
+//! format 2 introduced and that later formats share.
 //!
 //! Format 1 uses RocksDB's own write-ahead log, which RocksDB replays and deletes when it opens the
 //! database. Entries and idempotency records are identical in both formats. The position record

@@ -303,7 +303,7 @@ fn non_backup_or_newer_backup_format_is_rejected() {
         let text = fs::read_to_string(backup.join("kvstore-backup.json")).expect("readable");
         fs::write(
             backup.join("kvstore-backup.json"),
-            text.replace("\"format\": 1", "\"format\": 2"),
+            text.replace("\"format\": ", "\"format\": 9"),
         )
         .expect("writable");
     });

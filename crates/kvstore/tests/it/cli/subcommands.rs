@@ -125,13 +125,13 @@ fn version_lists_the_supported_formats() {
     let printed = expect_exit(&run(kvstore(&["version"]), b""), 0);
     assert!(
         printed.starts_with(concat!("kvstore ", env!("CARGO_PKG_VERSION"), "\n"))
-            && printed.contains("data directory format 2"),
+            && printed.contains("data directory format 4"),
         "{printed}"
     );
     let document = json(&expect_exit(&run(kvstore(&["version", "-o", "json"]), b""), 0));
     assert_eq!(
         (&document["version"], &document["formats"]["data_directory"]),
-        (&env!("CARGO_PKG_VERSION").into(), &2.into()),
+        (&env!("CARGO_PKG_VERSION").into(), &4.into()),
         "{document}"
     );
 }
