@@ -26,6 +26,7 @@
 
 mod bootstrap;
 mod clock;
+mod forwarding;
 mod health;
 mod member;
 mod membership;

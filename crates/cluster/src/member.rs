@@ -1,19 +1,19 @@
 //! Defines `LocalMember`, a cluster node. It applies committed entries and forwards its clients'
 //! writes to the leader. While it is the leader, it orders the writes of all nodes.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kvstore_embedded::{
     ChangeRetention,
     replication::{EngineReader, EngineWriter, Replica, mutant},
 };
-use kvstore_storage::{Budget, DiskShortage, RejectionReason, StoreError};
+use kvstore_storage::{Budget, DiskShortage, ForwardedRequest, RejectionReason, StoreError};
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 use openraft::{Instant as _, async_runtime::WatchReceiver as _};
 use parking_lot::Mutex;
 use tokio::{
-    sync::watch,
+    sync::{mpsc, watch},
     time::{Instant, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -78,6 +78,8 @@ pub(crate) struct LocalMember<E: Replica> {
     pub(crate) leader: watch::Sender<KnownLeader>,
     /// The writer, which exists only while this node is the leader.
     pub(crate) writer: watch::Sender<Option<Arc<EngineWriter<E>>>>,
+    /// The queue of forwarded requests for each message kind (`forwarding.rs`).
+    pub(crate) forward_queues: Mutex<HashMap<u8, mpsc::Sender<ForwardedRequest>>>,
     pub(crate) stopping: CancellationToken,
     /// The node URLs that this node was configured with at startup.
     pub(crate) configured_urls: Vec<String>,
@@ -182,6 +184,13 @@ impl<E: Replica> LocalMember<E> {
         (self.is_leader() && self.exclusion.rejection_reason().is_none()).then_some(writer)
     }
 
+    /// Waits briefly until this node has applied `count` entries, so that a client sees its own
+    /// forwarded write even in stale reads on this node.
+    pub(crate) async fn wait_until_applied(&self, count: u64) {
+        let mut applied = self.state.applied();
+        let _ = timeout(CATCH_UP_MAX, applied.wait_for(|applied| *applied >= count)).await;
+    }
+
     /// Changes the reason of `error` to `NoMajority` if no quorum has replied recently. The
     /// committer cannot distinguish a lost quorum from a slow disk.
     fn attribute_to_quorum_loss(&self, error: StoreError) -> StoreError {
@@ -254,27 +263,18 @@ impl<E: Replica> LocalMember<E> {
             Err(CallError::Rejected(reason)) => {
                 WriteReply::Done(Err(RejectionReason::LeaderOutdated.caused_by(reason)))
             }
-            Ok(reply) => {
-                match decode_write_reply(&reply) {
-                    Ok((reply, applied)) => {
-                        // Wait until the write is applied locally, so that the client sees its own
-                        // write even in stale reads on this node.
-                        let mut local_applied = self.state.applied();
-                        let _ = timeout(
-                            CATCH_UP_MAX,
-                            local_applied.wait_for(|local_applied| *local_applied >= applied),
-                        )
-                        .await;
-                        if let WriteReply::Done(Err(error)) = reply {
-                            WriteReply::Done(Err(error.at_node(&url)))
-                        } else {
-                            reply
-                        }
+            Ok(reply) => match decode_write_reply(&reply) {
+                Ok((reply, applied)) => {
+                    self.wait_until_applied(applied).await;
+                    if let WriteReply::Done(Err(error)) = reply {
+                        WriteReply::Done(Err(error.at_node(&url)))
+                    } else {
+                        reply
                     }
-                    Err(error) => WriteReply::Done(Err(RejectionReason::LeaderUnreachable
-                        .outcome_unknown(format!("invalid reply: {error}")))),
                 }
-            }
+                Err(error) => WriteReply::Done(Err(RejectionReason::LeaderUnreachable
+                    .outcome_unknown(format!("invalid reply: {error}")))),
+            },
             Err(CallError::NotSent(_)) => WriteReply::NotLeader,
             Err(CallError::Lost) if mutant::is_enabled("errors-mean-not-applied") => {
                 WriteReply::NotLeader

@@ -3,19 +3,25 @@
 use std::{io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use kvstore_embedded::{
     EmbeddedConfig,
     replication::{CLOSE_MS_MAX, EngineReader, Replica},
 };
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Checkpoint, Clock, MembershipChange, RejectionReason, ReservedRead,
-    Store, StoreCapabilities, StoreError, StoreStatus,
+    ArchiveRole, ArchiveSource, Checkpoint, Clock, ForwardTopic, ForwardedRequest,
+    MembershipChange, RejectionReason, ReservedRead, Store, StoreCapabilities, StoreError,
+    StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
     RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
-use tokio::{runtime::Runtime, sync::watch, time::timeout};
+use tokio::{
+    runtime::Runtime,
+    sync::{mpsc, watch},
+    time::timeout,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -97,12 +103,6 @@ impl<E: Replica> ClusterStore<E> {
             .thread_name("raft")
             .enable_all()
             .build()?;
-        let peers = Arc::new(Peers::new(
-            id,
-            HandshakeSecrets::new(&secret, secondary_secret.as_deref()),
-            connect,
-            timing.connect(),
-        ));
         let state = StateMachine::new(
             Arc::clone(&engine) as _,
             Arc::clone(&log.feed),
@@ -113,6 +113,13 @@ impl<E: Replica> ClusterStore<E> {
         // regardless of their size.
         catch_up(&*engine, &raft_log, &state, raft_log.committed_end())
             .map_err(io::Error::other)?;
+        let peers = Arc::new(Peers::new(
+            id,
+            HandshakeSecrets::new(&secret, secondary_secret.as_deref()),
+            connect,
+            timing.connect(),
+            Arc::clone(state.has_collections()),
+        ));
         let snapshots = SnapshotManager::new(Arc::clone(&engine) as _);
         let network = PeerNetwork {
             peers: Arc::clone(&peers),
@@ -157,6 +164,7 @@ impl<E: Replica> ClusterStore<E> {
             change_retention: config.change_retention,
             leader: watch::Sender::new(KnownLeader::None),
             writer: watch::Sender::new(None),
+            forward_queues: Default::default(),
             stopping: CancellationToken::new(),
             configured_urls: nodes,
             listener_problem,
@@ -293,6 +301,27 @@ impl<E: Replica> Store for ClusterStore<E> {
 
     async fn change_members(&self, change: MembershipChange) -> Result<(), StoreError> {
         self.member.change_members(&change).await
+    }
+
+    fn is_follower(&self) -> bool {
+        matches!(*self.member.leader.borrow(), KnownLeader::Remote { .. })
+    }
+
+    async fn forward(&self, topic: ForwardTopic, body: Bytes) -> Result<Option<Bytes>, StoreError> {
+        self.member.forward_request(topic, body).await
+    }
+
+    fn forwarded_requests(&self, topic: ForwardTopic) -> Option<mpsc::Receiver<ForwardedRequest>> {
+        Some(self.member.open_forward_queue(topic))
+    }
+
+    fn supports_collections(&self) -> bool {
+        self.member.supports_collections()
+    }
+
+    fn may_collect_garbage(&self) -> bool {
+        // The expiry sweeper runs as long as the writer, and a cluster's clock never moves back.
+        self.member.local_writer().is_some()
     }
 
     fn check_change_feed(&self) -> Result<(), StoreError> {

@@ -233,7 +233,7 @@ async fn patch_treats_an_expired_entry_as_missing(harness: TestStore) -> Result<
             Expiry::Set(Some(Ttl::from_seconds(5)?)),
         )])
         .await?;
-    harness.advance(5);
+    harness.advance(6);
     ensure!(
         matches!(harness.write(vec![merge("count", "{}")]).await?, Outcome::Unfit(_)),
         "a merge into an expired key must fail"

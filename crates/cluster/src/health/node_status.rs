@@ -102,7 +102,7 @@ impl NodeStatus {
         out.put_varint(self.cluster.into());
         out.put_varint(self.members.len() as u64);
         self.members.iter().for_each(|id| out.put_varint(*id));
-        out.put_varint(VERSION);
+        out.put_varint(VERSION.into());
         put_text(&mut out, Some(self.state.as_str()));
         put_text(&mut out, self.problem.as_deref());
         out.push(self.eligibility as u8);
@@ -149,7 +149,7 @@ impl NodeStatus {
             members: (0..body.take_varint()?)
                 .map(|_| body.take_varint())
                 .collect::<Result<_, _>>()?,
-            // The message version precedes the state. Nothing depends on it yet.
+            // The message version precedes the state. The handshake has already stated it.
             state: body
                 .take_varint()
                 .and_then(|_| take_text(body))?

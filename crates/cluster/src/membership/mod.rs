@@ -6,3 +6,4 @@ mod divergence;
 pub(crate) mod exclusion;
 mod formation;
 pub(crate) mod log_ends;
+mod upgrade_gate;

@@ -95,8 +95,14 @@ impl<E: Replica> LocalMember<E> {
                 return self.state.fail("failed to start the writer threads".into());
             };
             let writer = Arc::new(writer);
-            self.writer.send_replace(Some(Arc::clone(&writer)));
+            let serve = async {
+                self.enable_collections_before_serving(&writer).await;
+                self.writer.send_replace(Some(Arc::clone(&writer)));
+                self.enable_collections_after_upgrade(&writer).await;
+                std::future::pending::<()>().await;
+            };
             tokio::select! {
+                () = serve => {}
                 _ = leader.wait_for(|leader| *leader != KnownLeader::Local(term)) => {}
                 _ = writer.committer.failed() => {}
                 _ = self.exclusion.wait_for_rejection() => {}

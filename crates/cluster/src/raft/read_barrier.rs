@@ -109,16 +109,26 @@ impl<E: Replica> LocalMember<E> {
         }
         // Only log entries advance the store clock, so that all nodes agree on which keys have
         // expired.
+        self.commit_time(&writer, &[]).await.map(|ticked| ticked.max(committed))
+    }
+
+    /// Commits an entry that advances the store clock and stores `meta`, without using a revision.
+    /// Returns the number of applied entries, or `None` if the commit failed.
+    pub(crate) async fn commit_time(
+        &self,
+        writer: &EngineWriter<E>,
+        meta: &'static [(&str, &[u8])],
+    ) -> Option<u64> {
         let (engine, time) = (Arc::clone(&self.engine), Arc::clone(&writer.time));
         let (sender, receiver) = oneshot::channel();
         let tick = move || -> Result<(), EngineError> {
             let now = time.now().max(engine.position().stamp);
-            let ticked = engine.set_stamp(now, &[]);
+            let ticked = engine.set_stamp(now, meta);
             time.advance_to(engine.position().stamp);
             let _ = sender.send(ticked.is_ok().then(|| engine.applied().number));
             ticked
         };
         writer.committer.submit_task(Box::new(tick)).ok()?;
-        receiver.await.ok()?.map(|ticked| ticked.max(committed))
+        receiver.await.ok()?
     }
 }

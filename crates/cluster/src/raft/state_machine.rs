@@ -3,7 +3,10 @@
 
 use std::{
     io,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use futures_util::{Stream, StreamExt as _};
@@ -22,8 +25,8 @@ use tokio::sync::watch;
 
 use super::{
     codec::{
-        CLUSTER_NUMBER_META_KEY, MEMBERSHIP_META_KEY, cluster_number, decode_cluster_number,
-        decode_stored_membership, encode_stored_membership,
+        CLUSTER_NUMBER_META_KEY, COLLECTIONS_META_KEY, MEMBERSHIP_META_KEY, cluster_number,
+        decode_cluster_number, decode_stored_membership, encode_stored_membership,
     },
     proposals::ProposalTracker,
     raft_types::{LogId, RaftLogEntry, SnapshotMeta, StoredMembership, Types, entry_id, record_id},
@@ -57,6 +60,7 @@ struct StateMachineInner {
     /// The index of the first entry that the leader evaluated against a different state. Neither
     /// this entry nor any later one is applied.
     diverged_at: OnceLock<u64>,
+    has_collections: Arc<AtomicBool>,
 }
 
 impl StateMachine {
@@ -86,6 +90,7 @@ impl StateMachine {
             next_expiry: Default::default(),
             applied_position: Default::default(),
             diverged_at: Default::default(),
+            has_collections: Default::default(),
         };
         inner.load()?;
         Ok(Self(Arc::new(inner)))
@@ -105,6 +110,11 @@ impl StateMachine {
     /// it did.
     pub(crate) fn diverged_at(&self) -> Option<u64> {
         self.0.diverged_at.get().copied()
+    }
+
+    /// Returns the flag that is set once this node has applied the entry that enables collections.
+    pub(crate) fn has_collections(&self) -> &Arc<AtomicBool> {
+        &self.0.has_collections
     }
 
     /// Returns a receiver for the error that stops the state machine.
@@ -152,6 +162,9 @@ impl StateMachineInner {
         if let Some(number) = self.replica.meta(CLUSTER_NUMBER_META_KEY)? {
             self.feed.set_store_id(decode_cluster_number(&number)?);
         }
+        if self.replica.meta(COLLECTIONS_META_KEY)?.is_some() {
+            self.enable_collections()?;
+        }
         let membership = self
             .replica
             .meta(MEMBERSHIP_META_KEY)?
@@ -160,6 +173,12 @@ impl StateMachineInner {
         *self.membership.lock() = membership.unwrap_or_default();
         *self.next_expiry.lock() = next_expiry(&*self.replica)?;
         self.publish(self.replica.applied().number);
+        Ok(())
+    }
+
+    fn enable_collections(&self) -> Result<(), EngineError> {
+        self.replica.allow_collections()?;
+        self.has_collections.store(true, Ordering::Release);
         Ok(())
     }
 
@@ -182,6 +201,9 @@ impl StateMachineInner {
         self.proposals.reached_term(term);
         match &entry.payload {
             EntryPayload::Normal(proposal) => {
+                if proposal.record.meta.iter().any(|(name, _)| name == COLLECTIONS_META_KEY) {
+                    self.enable_collections()?;
+                }
                 if mutant::is_enabled("leader-misses-a-change")
                     && self.proposals.is_waiting()
                     && id.number % 100 == 0

@@ -101,11 +101,12 @@ pub(crate) fn decode_batch(body: &Bytes) -> DecodeResult<WriteBatch> {
         };
         Ok(Item { key, mutation, condition })
     })?;
-    let build = |key| WriteBatch::new(items, key).map_err(|_| DecodeError::OutOfRange);
-    match idempotency {
-        None => build(None),
-        Some((key, hash)) => Ok(build(Some(key))?.for_request(hash)),
-    }
+    let batch = match idempotency {
+        // This may be the commit of a transaction, which can be longer than a client's batch.
+        None => WriteBatch::last_of_each(items),
+        Some((key, hash)) => WriteBatch::new(items, Some(key)).map(|batch| batch.for_request(hash)),
+    };
+    batch.map_err(|_| DecodeError::OutOfRange)
 }
 
 pub(crate) fn encode_restore(batch: &RestoreBatch) -> Bytes {

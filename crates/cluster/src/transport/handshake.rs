@@ -2,19 +2,27 @@
 //! cluster secret.
 //!
 //! ```text
-//! initiator   `kvstore link 1`, its ID, 32 random bytes
-//! responder   the same three fields, then a keyed hash of the transcript
+//! initiator   `kvstore link 1`, its ID, 24 random bytes, `version`, its message version
+//! responder   the same five fields, then a keyed hash of the transcript
 //! initiator   a keyed hash of the same transcript with a different label
 //! ```
+//!
+//! Message versions 2 and 3 send random bytes in place of the last two fields.
 
 use std::io;
 
 use subtle::ConstantTimeEq as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::peer_connection::BoxStream;
+use super::{
+    messages::VERSION,
+    peer_connection::{BoxStream, PeerIdentity},
+};
 
 const GREETING: &[u8; 14] = b"kvstore link 1";
+const VERSION_LABEL: &[u8; 7] = b"version";
+/// The newest message version that does not state itself in the handshake.
+const UNSTATED_VERSION: u8 = 3;
 
 /// The handshake keys. While the secret is being rotated, the initiator also accepts a proof based
 /// on a second key.
@@ -45,31 +53,34 @@ fn secret_mismatch(id: u64) -> io::Error {
 }
 
 fn hello(id: u64) -> io::Result<Vec<u8>> {
-    let mut hello = [&GREETING[..], &id.to_le_bytes(), &[0; 32]].concat();
-    getrandom::fill(hello.get_mut(GREETING.len() + 8..).unwrap_or_default())
-        .map_err(io::Error::other)?;
-    Ok(hello)
+    let mut nonce = [0; 24];
+    getrandom::fill(&mut nonce).map_err(io::Error::other)?;
+    Ok([&GREETING[..], &id.to_le_bytes(), &nonce, VERSION_LABEL, &[VERSION]].concat())
 }
 
-fn parse_hello(hello: &[u8]) -> io::Result<u64> {
+fn parse_hello(hello: &[u8]) -> io::Result<PeerIdentity> {
+    let version = match hello {
+        [rest @ .., version] if rest.ends_with(VERSION_LABEL) => *version,
+        _ => UNSTATED_VERSION,
+    };
     let id = hello.strip_prefix(GREETING).and_then(|rest| rest.first_chunk::<8>());
-    id.map(|id| u64::from_le_bytes(*id)).ok_or_else(|| {
+    id.map(|id| PeerIdentity { id: u64::from_le_bytes(*id), version }).ok_or_else(|| {
         handshake_error("the peer is not a cluster node, or runs an incompatible version")
     })
 }
 
-/// Performs the handshake as the initiator and returns the peer's ID.
+/// Performs the handshake as the initiator.
 pub(crate) async fn initiate(
     stream: &mut BoxStream,
     own_id: u64,
     secrets: &HandshakeSecrets,
-) -> io::Result<u64> {
+) -> io::Result<PeerIdentity> {
     let ours = hello(own_id)?;
     stream.write_all(&ours).await?;
     stream.flush().await?;
     let (mut theirs, mut proof) = (vec![0; ours.len()], [0; 32]);
     stream.read_exact(&mut theirs).await?;
-    let id = parse_hello(&theirs)?;
+    let peer = parse_hello(&theirs)?;
     stream.read_exact(&mut proof).await?;
     let transcript = [ours, theirs].concat();
     let mut known = std::iter::once(&secrets.primary).chain(&secrets.secondary);
@@ -78,27 +89,27 @@ pub(crate) async fn initiate(
     // wrong secret from an initiator that disconnected.
     stream.write_all(&secret.map_or([0; 32], |secret| prove(secret, "calls", &transcript))).await?;
     stream.flush().await?;
-    secret.map(|_| id).ok_or_else(|| secret_mismatch(id))
+    secret.map(|_| peer).ok_or_else(|| secret_mismatch(peer.id))
 }
 
-/// Performs the handshake as the responder and returns the peer's ID.
+/// Performs the handshake as the responder.
 pub(crate) async fn respond(
     stream: &mut BoxStream,
     own_id: u64,
     secrets: &HandshakeSecrets,
-) -> io::Result<u64> {
+) -> io::Result<PeerIdentity> {
     let secret = &secrets.primary;
     let ours = hello(own_id)?;
     let (mut theirs, mut proof) = (vec![0; ours.len()], [0; 32]);
     stream.read_exact(&mut theirs).await?;
-    let id = parse_hello(&theirs)?;
+    let peer = parse_hello(&theirs)?;
     let transcript = [&theirs[..], &ours].concat();
     stream.write_all(&ours).await?;
     stream.write_all(&prove(secret, "answers", &transcript)).await?;
     stream.flush().await?;
     stream.read_exact(&mut proof).await?;
     if !bool::from(proof.ct_eq(&prove(secret, "calls", &transcript))) {
-        return Err(secret_mismatch(id));
+        return Err(secret_mismatch(peer.id));
     }
-    Ok(id)
+    Ok(peer)
 }

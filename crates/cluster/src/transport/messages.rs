@@ -2,7 +2,7 @@
 //!
 //! During an upgrade, a cluster contains nodes of two versions. Fields may be appended to a
 //! message, because older nodes ignore trailing bytes. Any other change needs a new message kind,
-//! which may only be sent to nodes whose `NodeStatus` reports a high enough version.
+//! which may only be sent to nodes that state a high enough version in the handshake.
 
 use bytes::Bytes;
 use kvstore_types::{
@@ -18,8 +18,11 @@ use crate::raft::{
     raft_types::{LogId, Types},
 };
 
-/// The message version of this node. It is compatible with version 2, but not with version 1.
-pub(crate) const VERSION: u64 = 3;
+/// The message version of this node. It is compatible with versions 2 and 3 until the cluster has
+/// enabled collections, and never with version 1.
+pub(crate) const VERSION: u8 = 4;
+/// The first message version that supports collections and forwarded requests.
+pub(crate) const COLLECTIONS_VERSION: u8 = 4;
 
 // A reply has the same kind as its request, or the kind `FAILED`.
 pub(crate) const FAILED: u8 = 1;
@@ -39,6 +42,8 @@ pub(crate) const HAS_ENTRY: u8 = 22;
 // Version 2 sends these two kinds instead of `CHANGE_MEMBERS` and `WRITE` for some requests.
 pub(crate) const REQUEST_LEADERSHIP_TRANSFER: u8 = 21;
 pub(crate) const TIMED_WRITE: u8 = 23;
+/// The kind of a forwarded request is this number plus its topic, so that the body needs no header.
+pub(crate) const FORWARD: u8 = 128;
 
 /// Encodes an append request. `known_end` is the last committed entry that the recipient is known
 /// to have had on disk (see `log_ends.rs`). It comes last because version 2 does not send it.

@@ -16,7 +16,7 @@ use std::{
     io,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -36,7 +36,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::messages::FAILED;
+use super::messages::{COLLECTIONS_VERSION, FAILED};
 
 /// A byte stream over any transport.
 pub trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -55,6 +55,14 @@ const KEEPALIVE: u8 = 0;
 const REVERSE: u64 = 1 << 63;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The ID and version that a node states in the handshake.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PeerIdentity {
+    pub(crate) id: u64,
+    /// The node's message version.
+    pub(crate) version: u8,
+}
 
 /// A request or a reply.
 struct PeerFrame {
@@ -94,12 +102,29 @@ pub(crate) struct PeerEndpoint {
     pub(crate) handler: OnceLock<Weak<dyn PeerRequestHandler>>,
     /// Closes all connections when canceled.
     pub(crate) close_all: CancellationToken,
+    /// Set once the cluster has enabled collections (see `upgrade_gate.rs`).
+    pub(crate) has_collections: Arc<AtomicBool>,
+}
+
+impl PeerEndpoint {
+    /// Fails if a peer is too old for the data of this cluster.
+    pub(crate) fn admit(&self, peer: PeerIdentity) -> io::Result<PeerIdentity> {
+        if peer.version >= COLLECTIONS_VERSION || !self.has_collections.load(Ordering::Acquire) {
+            return Ok(peer);
+        }
+        let reason = format!(
+            "node {:016x} runs a version without collections, but this cluster has enabled them; \
+             upgrade that node",
+            peer.id
+        );
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
+    }
 }
 
 /// One end of a connection between two nodes. Dropping it closes the connection.
 pub(crate) struct PeerConnection {
-    /// The ID of the node at the other end.
-    pub(crate) peer: u64,
+    /// The node at the other end.
+    pub(crate) peer: PeerIdentity,
     state: Arc<PeerConnectionState>,
     _task: JoinSet<()>,
 }
@@ -119,7 +144,7 @@ impl PeerConnection {
     /// Starts the connection's I/O task. `purpose` is set if this node dialed the connection.
     pub(crate) fn start(
         stream: BoxStream,
-        peer: u64,
+        peer: PeerIdentity,
         purpose: Option<u8>,
         endpoint: Arc<PeerEndpoint>,
     ) -> Self {
@@ -145,7 +170,7 @@ impl PeerConnection {
         task.spawn(async move {
             let _close_on_exit = guard;
             tokio::select! {
-                _ = shared.receive(reader, &endpoint) => {}
+                _ = shared.receive(reader, peer, &endpoint) => {}
                 _ = send(writer, queue) => {}
                 () = endpoint.close_all.cancelled() => {}
             }
@@ -201,6 +226,7 @@ impl PeerConnectionState {
     async fn receive(
         &self,
         mut reader: ReadHalf<BoxStream>,
+        peer: PeerIdentity,
         endpoint: &PeerEndpoint,
     ) -> io::Result<()> {
         let mut buffer = BytesMut::with_capacity(64 << 10);
@@ -209,6 +235,8 @@ impl PeerConnectionState {
             let mut header = read_bytes(&mut reader, &mut buffer, FRAME_HEADER_BYTES).await?;
             let (length, call, kind) =
                 (header.get_u32_le() as usize, header.get_u64_le(), header.get_u8());
+            // The cluster may have enabled collections since the handshake.
+            endpoint.admit(peer)?;
             if length > FRAME_BYTES_MAX {
                 return Err(io::ErrorKind::InvalidData.into());
             }

@@ -5,7 +5,7 @@
 use std::{
     collections::HashMap,
     io,
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     time::{Duration, Instant},
 };
 
@@ -72,6 +72,7 @@ impl Peers {
         secrets: HandshakeSecrets,
         connect: PeerConnector,
         connect_timeout: Duration,
+        has_collections: Arc<AtomicBool>,
     ) -> Self {
         let (outbound, known, last_warning) = Default::default();
         Self {
@@ -79,7 +80,7 @@ impl Peers {
             secrets,
             connect,
             connect_timeout,
-            endpoint: Arc::default(),
+            endpoint: Arc::new(PeerEndpoint { has_collections, ..PeerEndpoint::default() }),
             outbound,
             known,
             last_warning,
@@ -113,7 +114,15 @@ impl Peers {
 
     /// Returns the ID of the node at `url`, if a connection to that URL is open.
     pub(crate) fn node_at(&self, url: &str) -> Option<u64> {
-        self.open_outbound(url, ConnectionPurpose::Control).map(|connection| connection.peer)
+        self.open_outbound(url, ConnectionPurpose::Control).map(|connection| connection.peer.id)
+    }
+
+    /// Returns the message version that a member currently runs, if a connection to it is open.
+    pub(crate) fn version(&self, id: u64, url: &str) -> Option<u8> {
+        self.open_outbound(&self.address(id, url), ConnectionPurpose::Control)
+            .filter(|connection| connection.peer.id == id)
+            .or_else(|| self.inbound(id, ConnectionPurpose::Control))
+            .map(|connection| connection.peer.version)
     }
 
     /// Checks whether a member can be dialed at its URL. If it cannot, looks for the member at
@@ -158,10 +167,12 @@ impl Peers {
             handshake::respond(&mut stream, self.id, &self.secrets),
         )
         .await;
-        match handshake_result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(id) => {
+        let peer = handshake_result.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        match peer.and_then(|peer| self.endpoint.admit(peer)) {
+            Ok(peer) => {
+                let id = peer.id;
                 let connection =
-                    Arc::new(PeerConnection::start(stream, id, None, Arc::clone(&self.endpoint)));
+                    Arc::new(PeerConnection::start(stream, peer, None, Arc::clone(&self.endpoint)));
                 self.known.lock().entry(id).or_default().inbound.push(Arc::clone(&connection));
                 connection.closed().await;
                 self.known
@@ -191,7 +202,7 @@ impl Peers {
     /// with a copy of a member's data directory can connect with that member's ID. If the member
     /// cannot be dialed, this uses the member's inbound connection for the purpose, or its inbound
     /// control connection as a fallback.
-    async fn route(
+    pub(crate) async fn route(
         &self,
         id: u64,
         url: &str,
@@ -202,7 +213,7 @@ impl Peers {
             || self.inbound(id, purpose).or_else(|| self.inbound(id, ConnectionPurpose::Control));
         match self
             .open_outbound(&url, purpose)
-            .filter(|connection| connection.peer == id)
+            .filter(|connection| connection.peer.id == id)
             .or_else(|| self.dial_error(id).and_then(|_| inbound()))
         {
             Some(connection) => Ok(connection),
@@ -249,12 +260,12 @@ impl Peers {
         purpose: ConnectionPurpose,
     ) -> Result<Arc<PeerConnection>, CallError> {
         let connection = self.dial(url, purpose).await?;
-        if connection.peer == id {
+        if connection.peer.id == id {
             Ok(connection)
         } else {
             Err(CallError::NotSent(format!(
                 "a different node ({:016x}) is at {url}",
-                connection.peer
+                connection.peer.id
             )))
         }
     }
@@ -271,9 +282,14 @@ impl Peers {
                 return Ok(Arc::clone(connection));
             }
             let mut stream = (self.connect)(url.to_owned()).await?;
-            let id = handshake::initiate(&mut stream, self.id, &self.secrets).await?;
-            let connection =
-                PeerConnection::start(stream, id, Some(purpose as u8), Arc::clone(&self.endpoint));
+            let peer = handshake::initiate(&mut stream, self.id, &self.secrets).await?;
+            self.endpoint.admit(peer)?;
+            let connection = PeerConnection::start(
+                stream,
+                peer,
+                Some(purpose as u8),
+                Arc::clone(&self.endpoint),
+            );
             Ok(Arc::clone(slot.insert(Arc::new(connection))))
         };
         let connected = timeout(self.connect_timeout, connect)

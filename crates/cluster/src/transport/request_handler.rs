@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::{
     batch_codec::{decode_batch, decode_restore, encode_write_reply},
     messages::{
-        self, APPEND, CHANGE_MEMBERS, HAS_ENTRY, NODE_STATUS, PRE_VOTE, READ_INDEX,
+        self, APPEND, CHANGE_MEMBERS, FORWARD, HAS_ENTRY, NODE_STATUS, PRE_VOTE, READ_INDEX,
         REQUEST_LEADERSHIP_TRANSFER, RESTORE, SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_OFFER,
         TIMED_WRITE, TRANSFER_LEADER, VOTE, WRITE,
     },
@@ -49,6 +49,7 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
                     .await;
                 Ok(encode_write_reply(&answer, self.engine.applied().number))
             }
+            FORWARD.. => Ok(self.handle_forwarded_request(kind, body).await),
             READ_INDEX => Ok(self
                 .read_index()
                 .await
@@ -66,11 +67,12 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
         }
     }
 
-    /// Only forwarded writes wait for memory. Raft messages never do, because the memory may be
-    /// held by writes that are waiting for those messages.
+    /// Only forwarded writes and requests wait for memory. Raft messages never do, because the
+    /// memory may be held by writes that are waiting for those messages.
     async fn reserve_memory(&self, kind: u8, bytes: u64) -> Option<Reservation> {
         let deadline = Instant::now() + MEMORY_WAIT_MAX;
-        while matches!(kind, WRITE | TIMED_WRITE | RESTORE) && Instant::now() < deadline {
+        while matches!(kind, WRITE | TIMED_WRITE | RESTORE | FORWARD..) && Instant::now() < deadline
+        {
             if let Some(reservation) = self.budget.reserve(bytes) {
                 return Some(reservation);
             }

@@ -1,0 +1,75 @@
+//! Enables collections once every member runs a version that supports them. An older node would
+//! list their parts as ordinary keys, delete them, or rename a head without updating its tree.
+//!
+//! The leader commits a metadata record, which older versions store without interpreting it. A node
+//! that applies the record raises the format of its data directory (`state_machine.rs`) and rejects
+//! connections with older nodes from then on (`peer_connection.rs`). The second measure covers an
+//! older binary that starts on an empty directory or on one that has not received the record.
+
+use std::sync::atomic::Ordering;
+
+use kvstore_embedded::replication::{EngineWriter, Replica};
+use kvstore_types::Revision;
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    member::LocalMember,
+    raft::{
+        codec::COLLECTIONS_META_KEY,
+        timing::{POLL_INTERVAL, RETRY_PAUSE},
+    },
+    transport::messages::COLLECTIONS_VERSION,
+};
+
+impl<E: Replica> LocalMember<E> {
+    pub(crate) fn supports_collections(&self) -> bool {
+        self.state.has_collections().load(Ordering::Acquire)
+    }
+
+    /// Tries to enable collections before a new leader serves its first request, so that a new
+    /// cluster supports them as soon as it is ready.
+    pub(crate) async fn enable_collections_before_serving(&self, writer: &EngineWriter<E>) {
+        let enable = async {
+            // The connections of a new cluster may not be open yet. A cluster that has data does
+            // not wait for them, because a member that is down would then delay every failover.
+            while self.engine.position().revision == Revision(0) && self.oldest_version().is_none()
+            {
+                sleep(RETRY_PAUSE).await;
+            }
+            self.try_enable_collections(writer).await;
+        };
+        if !self.supports_collections() {
+            // After a timeout, `enable_collections_after_upgrade` keeps trying.
+            let _ = timeout(self.timing.request() * 2, enable).await;
+        }
+    }
+
+    /// Waits until every member has been upgraded, and then enables collections.
+    pub(crate) async fn enable_collections_after_upgrade(&self, writer: &EngineWriter<E>) {
+        while !self.supports_collections() {
+            sleep(POLL_INTERVAL).await;
+            self.try_enable_collections(writer).await;
+        }
+    }
+
+    async fn try_enable_collections(&self, writer: &EngineWriter<E>) {
+        if !self.supports_collections()
+            && self.oldest_version() >= Some(COLLECTIONS_VERSION)
+            && self.commit_time(writer, &[(COLLECTIONS_META_KEY, &[1])]).await.is_some()
+        {
+            tracing::info!(
+                "every member supports collections, so they are now enabled and older versions \
+                 can no longer join this cluster"
+            );
+        }
+    }
+
+    /// Returns the lowest message version of any member, or `None` if a member is not connected.
+    fn oldest_version(&self) -> Option<u8> {
+        let members = self.membership();
+        let mut others = members.nodes().filter(|(id, _)| **id != self.id);
+        others.try_fold(COLLECTIONS_VERSION, |oldest, (id, node)| {
+            Some(oldest.min(self.peers.version(*id, &node.addr)?))
+        })
+    }
+}

@@ -1,0 +1,183 @@
+//! Tests for the requests and large commits that a follower forwards to the leader.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use kvstore_storage::{ForwardTopic, ForwardedRequest, Store, StoreError};
+use kvstore_types::{
+    Consistency, FeedQuery, Item, Key, Mutation, Projection, WriteBatch,
+    limits::TRANSACTION_ITEMS_MAX,
+};
+use tokio::{sync::mpsc, task::JoinHandle};
+
+use crate::cluster_harness::{ClusterHarness, until};
+
+const TOPIC: ForwardTopic = ForwardTopic::RedisCommands;
+
+type ForwardResult = Result<Option<Bytes>, StoreError>;
+
+/// A cluster in which the test receives the forwarded requests of all nodes.
+struct ForwardingCluster {
+    harness: ClusterHarness,
+    requests: mpsc::Receiver<(usize, ForwardedRequest)>,
+}
+
+/// A request that has arrived at the leader.
+struct PendingForward {
+    leader: usize,
+    follower: usize,
+    request: ForwardedRequest,
+    result: JoinHandle<ForwardResult>,
+}
+
+impl ForwardingCluster {
+    async fn start() -> Self {
+        let harness = ClusterHarness::with_three_nodes().await;
+        let (sender, requests) = mpsc::channel(8);
+        for node in 0..3 {
+            let (sender, mut queue) =
+                (sender.clone(), harness.node(node).forwarded_requests(TOPIC).expect("a queue"));
+            tokio::spawn(async move {
+                while let Some(request) = queue.recv().await {
+                    drop(sender.send((node, request)).await);
+                }
+            });
+        }
+        Self { harness, requests }
+    }
+
+    /// Forwards a request from a follower, and tries again if an election interferes.
+    async fn deliver(&mut self, body: &Bytes) -> PendingForward {
+        let mut pending = None;
+        until("a request reaches the leader", async || {
+            let follower = (self.harness.leader().await + 1) % 3;
+            let (store, sent) = (Arc::clone(self.harness.node(follower)), body.clone());
+            let mut result = tokio::spawn(async move { store.forward(TOPIC, sent).await });
+            tokio::select! {
+                _ = &mut result => {}
+                Some((leader, request)) = self.requests.recv() => {
+                    pending = Some(PendingForward { leader, follower, request, result });
+                }
+            }
+            pending.as_ref().is_some_and(|pending| pending.request.body == *body)
+        })
+        .await;
+        pending.expect("a request")
+    }
+}
+
+impl PendingForward {
+    async fn respond(self, response: Option<Bytes>) -> ForwardResult {
+        drop(self.request.response.send(response));
+        self.result.await.expect("no panic")
+    }
+}
+
+/// The steps are repeated until they succeed, because a stalled machine closes peer connections.
+#[tokio::test(flavor = "multi_thread")]
+async fn forwarded_requests_report_their_outcome_and_do_not_wait_for_each_other() {
+    let mut cluster = ForwardingCluster::start().await;
+    let (small, large) = (Bytes::from("small"), Bytes::from(vec![7; 4 << 20]));
+    until("a request overtakes an earlier one", async || {
+        let slow = cluster.deliver(&small).await;
+        let fast = cluster.deliver(&large).await;
+        fast.respond(Some(Bytes::new())).await.is_ok_and(|reply| reply == Some(Bytes::new()))
+            && slow
+                .respond(Some(large.clone()))
+                .await
+                .is_ok_and(|reply| reply == Some(large.clone()))
+    })
+    .await;
+    until("the follower has applied the write when it returns the response", async || {
+        let pending = cluster.deliver(&small).await;
+        let (leader, follower) = (pending.leader, pending.follower);
+        cluster.harness.write(leader, "k", "v").await;
+        let revision = cluster.harness.node(leader).applied_revision();
+        pending.respond(Some(small.clone())).await.is_ok()
+            && cluster.harness.node(follower).applied_revision() >= revision
+    })
+    .await;
+    until("the leader declines a request", async || {
+        matches!(cluster.deliver(&small).await.respond(None).await, Ok(None))
+    })
+    .await;
+
+    let PendingForward { request, result, .. } = cluster.deliver(&small).await;
+    drop(request);
+    assert!(matches!(result.await.expect("no panic"), Err(StoreError::Unknown(_))));
+
+    let PendingForward { leader, request: _unanswered, result, .. } = cluster.deliver(&small).await;
+    cluster.harness.stop(leader).await;
+    assert!(matches!(result.await.expect("no panic"), Err(StoreError::Unknown(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_leader_collects_garbage_and_it_declines_requests_without_a_receiver() {
+    let harness = ClusterHarness::with_three_nodes().await;
+    until("the roles are settled", async || {
+        let leader = harness.leader().await;
+        (0..3).all(|node| {
+            let store = harness.node(node);
+            (store.may_collect_garbage(), store.is_follower()) == (node == leader, node != leader)
+        })
+    })
+    .await;
+    for node in 0..3 {
+        drop(harness.node(node).forwarded_requests(TOPIC));
+    }
+    for node in 0..3 {
+        for topic in [TOPIC, ForwardTopic::Collections] {
+            until("the request is declined", async || {
+                matches!(harness.node(node).forward(topic, Bytes::new()).await, Ok(None))
+            })
+            .await;
+        }
+    }
+}
+
+/// Returns the size of the largest page of changes that follows the start of the test.
+async fn largest_feed_page(store: &dyn Store, mut query: FeedQuery) -> usize {
+    let mut largest = 0;
+    loop {
+        let page = store.read_changes(query.clone(), Duration::ZERO).await.expect("a page").value;
+        largest = largest.max(page.events.len());
+        if page.next == query.after {
+            return largest;
+        }
+        query.after = page.next;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn largest_transaction_is_forwarded_replicated_and_in_the_feed() {
+    let mut harness = ClusterHarness::empty();
+    for node in 0..3 {
+        harness.start_with(node, |launch| launch.config.change_retention.bytes = u64::MAX).await;
+    }
+    for node in 0..3 {
+        harness.write(node, "first", "1").await;
+    }
+    let follower = (harness.leader().await + 1) % 3;
+    let after = harness.node(follower).changes_end().await.expect("a cursor");
+    let item = |number: usize| Item {
+        key: Key::new(&format!("k{number}")).expect("a key"),
+        mutation: Mutation::Put { value: "v".into(), ttl: None },
+        condition: None,
+    };
+    let batch = WriteBatch::last_of_each((0..TRANSACTION_ITEMS_MAX).map(item).collect());
+    let batch = Arc::new(batch.expect("a batch"));
+    until("the batch is committed", async || {
+        harness.node(follower).write(Arc::clone(&batch)).await.is_ok()
+    })
+    .await;
+    let last = format!("k{}", TRANSACTION_ITEMS_MAX - 1);
+    assert_eq!(harness.read(follower, &last).await.as_deref(), Some("v"));
+    // After a restart, the feed has to read the entry from the Raft log.
+    harness.stop(follower).await;
+    harness.start_with(follower, |launch| launch.config.change_retention.bytes = u64::MAX).await;
+    let store = &**harness.node(follower);
+    let entry = store.read(&item(0).key, Projection::Header, Consistency::Stale).await;
+    assert!(entry.expect("a read").is_some());
+    let query = FeedQuery { after, prefix: "k".into(), projection: Projection::Full, limit: 1 };
+    assert_eq!(largest_feed_page(store, query).await, TRANSACTION_ITEMS_MAX);
+}

@@ -1,0 +1,77 @@
+//! Tests that a new cluster enables collections at once, remembers that, and rejects older nodes.
+//! The tests `compat::cluster` and `cluster::upgrade` of the binary cover upgrades.
+
+use std::{fs, io, sync::Arc};
+
+use kvstore_cluster::PeerConnector;
+use kvstore_types::{Header, Key, RestoreBatch, RestoreItem, RestoreOutcome, Revision, Timestamp};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::cluster_harness::{ClusterHarness, until, url};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_cluster_supports_collections_when_ready_and_after_a_restart() {
+    let mut harness = ClusterHarness::empty();
+    for node in 0..3 {
+        harness.start(node).await;
+    }
+    for node in 0..3 {
+        harness.read(node, "none").await;
+        assert!(harness.node(node).supports_collections(), "node {node}");
+        assert_eq!(harness.node(node).applied_revision(), Revision(0));
+        let identity = fs::read_to_string(harness.data(node).join("IDENTITY")).expect("a file");
+        assert!(identity.starts_with("kvstore format 5\n"), "{identity}");
+    }
+    let time = Timestamp::from_micros(1);
+    let header = Header {
+        version: 1,
+        revision: Revision(1),
+        created_at: time,
+        updated_at: time,
+        expires_at: None,
+        value_len: 1,
+    };
+    let item = RestoreItem::new(Key::new("k").expect("a key"), header, "v".into());
+    let batch = RestoreBatch::new(Revision(0), vec![item.expect("an item")]);
+    let batch = Arc::new(batch.expect("a batch"));
+    until("the empty store accepts a restore", async || {
+        let outcome = harness.node(0).restore(Arc::clone(&batch)).await;
+        matches!(outcome, Ok(RestoreOutcome::Restored { .. }))
+    })
+    .await;
+    for node in 0..3 {
+        harness.stop(node).await;
+    }
+    harness.start(0).await;
+    assert!(harness.node(0).supports_collections());
+}
+
+/// Connects to the first node with a handshake that ends in `version`, and waits for a keepalive.
+async fn connect_as(connect: &PeerConnector, version: &[u8; 8]) -> io::Result<()> {
+    let mut stream = connect(url(0)).await?;
+    let ours = [&b"kvstore link 1"[..], &[1; 32], version].concat();
+    stream.write_all(&ours).await?;
+    let (mut theirs, mut proof) = (vec![0; ours.len()], [0; 32]);
+    stream.read_exact(&mut theirs).await?;
+    stream.read_exact(&mut proof).await?;
+    let context = "kvstore 2026 links between the nodes of a cluster";
+    let key = blake3::derive_key(context, b"of all three");
+    let proof = blake3::keyed_hash(&key, &[&b"calls"[..], &ours, &theirs].concat());
+    stream.write_all(proof.as_bytes()).await?;
+    stream.read_u8().await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn older_node_can_connect_only_until_collections_are_enabled() {
+    const OLDER: &[u8; 8] = b"anything";
+    let (mut harness, mut connect) = (ClusterHarness::empty(), None);
+    harness.start_with(0, |launch| connect = Some(Arc::clone(&launch.membership.connect))).await;
+    let connect = connect.expect("a connector");
+    until("an older node connects", async || connect_as(&connect, OLDER).await.is_ok()).await;
+    assert!(!harness.node(0).supports_collections());
+    harness.start(1).await;
+    harness.start(2).await;
+    until("collections are enabled", async || harness.node(0).supports_collections()).await;
+    assert!(connect_as(&connect, OLDER).await.is_err());
+    until("a new node connects", async || connect_as(&connect, b"version\x04").await.is_ok()).await;
+}
