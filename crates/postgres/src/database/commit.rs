@@ -78,10 +78,11 @@ impl PostgresState {
                     connection.query(&statements.read_idempotency, &[&idempotency_keys]).await
                 }
             };
+            let headers = statements.headers.for_keys(keys.len());
             tokio::try_join!(
                 biased;
                 locked,
-                connection.query(&statements.headers, &key_params),
+                connection.query(&headers, &key_params),
                 records,
                 connection.query_one(&statements.allocate_revisions, &count_params)
             )
@@ -317,7 +318,8 @@ impl PostgresState {
 async fn lock_rows(connection: &DatabaseConnection, keys: &[&str]) -> Result<(), Error> {
     let statements = &connection.statements;
     if !connection.is_distributed {
-        return connection.execute(&statements.lock_rows, &[&keys]).await.map(drop);
+        let lock = statements.lock_rows.for_keys(keys.len());
+        return connection.execute(&lock, &[&keys]).await.map(drop);
     }
     // One statement can only lock rows in a single shard.
     let locks =

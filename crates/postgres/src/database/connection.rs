@@ -139,7 +139,7 @@ impl DatabaseConnection {
         parameters: &SqlParameters<'_>,
     ) -> Result<Vec<Row>, Error> {
         match query {
-            SqlQuery::Prepared(statement) => self.client.query(statement, parameters).await,
+            SqlQuery::Prepared(statement, _) => self.client.query(statement, parameters).await,
             SqlQuery::Unprepared(sql, types) => {
                 self.client.query_typed(sql, &typed(parameters, types)).await
             }
@@ -152,7 +152,7 @@ impl DatabaseConnection {
         parameters: &SqlParameters<'_>,
     ) -> Result<Row, Error> {
         match query {
-            SqlQuery::Prepared(statement) => self.client.query_one(statement, parameters).await,
+            SqlQuery::Prepared(statement, _) => self.client.query_one(statement, parameters).await,
             SqlQuery::Unprepared(sql, types) => {
                 self.client.query_typed_one(sql, &typed(parameters, types)).await
             }
@@ -165,7 +165,7 @@ impl DatabaseConnection {
         parameters: &SqlParameters<'_>,
     ) -> Result<Option<Row>, Error> {
         match query {
-            SqlQuery::Prepared(statement) => self.client.query_opt(statement, parameters).await,
+            SqlQuery::Prepared(statement, _) => self.client.query_opt(statement, parameters).await,
             SqlQuery::Unprepared(sql, types) => {
                 self.client.query_typed_opt(sql, &typed(parameters, types)).await
             }
@@ -178,7 +178,7 @@ impl DatabaseConnection {
         parameters: &SqlParameters<'_>,
     ) -> Result<u64, Error> {
         match query {
-            SqlQuery::Prepared(statement) => self.client.execute(statement, parameters).await,
+            SqlQuery::Prepared(statement, _) => self.client.execute(statement, parameters).await,
             SqlQuery::Unprepared(sql, types) => {
                 self.client.execute_typed(sql, &typed(parameters, types)).await
             }

@@ -151,6 +151,11 @@ pub(super) fn is_conflict(error: &Error) -> bool {
         .is_some_and(|code| code.code().starts_with("40") || *code == SqlState::LOCK_NOT_AVAILABLE)
 }
 
+/// Returns whether `error` reports a conflict, such as a lock timeout.
+pub(super) fn is_contention(error: &StoreError) -> bool {
+    error.rejection_reason() == Some(RejectionReason::Contention)
+}
+
 /// Converts the error of a statement that certainly had no lasting effect.
 pub(super) fn not_applied(error: &Error) -> StoreError {
     let Some(code) = error.code() else {

@@ -22,6 +22,9 @@ pub(crate) const DATABASE_UNUSED_SECONDS_MAX: u64 = 60;
 pub(crate) const DATABASE_STATEMENT_MS_MAX: u64 = 30_000;
 /// How long a statement waits for a row lock.
 pub(crate) const DATABASE_LOCK_MS_MAX: u64 = 1_000;
+/// How long a read is retried after lock timeouts. A sweep or a large commit can hold its locks for
+/// several seconds if the database is busy.
+pub(crate) const DATABASE_LOCK_RETRY_MS_MAX: u64 = 10_000;
 /// How long the database allows a session to be idle in a transaction.
 pub(crate) const DATABASE_IDLE_IN_TRANSACTION_MS_MAX: u64 = 5_000;
 /// How long `kvstore migrate` waits for other sessions that are migrating or locking the tables.
@@ -51,13 +54,16 @@ pub(crate) const DATABASE_SMALL_BATCH_ITEMS_MAX: usize = 100;
 pub(crate) const DATABASE_QUEUE_SCAN_MAX: usize = 4_096;
 /// The maximum number of rows written by one statement.
 pub(crate) const DATABASE_STATEMENT_ROWS_MAX: usize = 1_000;
+/// A commit group with more keys than this does not use cached query plans to read its rows.
+pub(crate) const DATABASE_CACHED_PLAN_KEYS_MAX: usize = 4_096;
 /// The maximum number of single-key reads combined into one statement.
 pub(crate) const DATABASE_READ_GROUP_KEYS_MAX: usize = 64;
 /// The maximum number of combined read statements in flight.
 pub(crate) const DATABASE_READ_GROUPS_MAX: usize = 8;
 /// Values up to this size are read in combined statements. Larger values are read individually.
 pub(crate) const DATABASE_SMALL_VALUE_BYTES: u64 = 64 << 10;
-/// The maximum number of attempts for a group or a read that conflicts with other writers.
+/// The maximum number of attempts for a group, a read or a restore that conflicts with other
+/// writers.
 pub(crate) const DATABASE_ATTEMPTS_MAX: u32 = 3;
 /// The maximum number of attempts for a batch that is written in its own group.
 pub(crate) const DATABASE_SINGLE_BATCH_ATTEMPTS_MAX: u32 = 20;

@@ -106,8 +106,10 @@ impl PostgresState {
         projection: Projection,
     ) -> Result<Option<Entry>, StoreError> {
         self.save_expiry(expired.header.expires_at.unwrap_or_default()).await?;
-        let row = retried!(self, lease => lease.without_commit(lease.query_opt(&lease.statements.read_shared, &[&key.as_str()])))?;
-        let Some(row) = row else { return Ok(None) };
+        let read = || async {
+            retried!(self, lease => lease.without_commit(lease.query_opt(&lease.statements.read_shared, &[&key.as_str()])))
+        };
+        let Some(row) = self.retry_lock_timeouts(read).await? else { return Ok(None) };
         let stored = rows::stored(&row)?;
         match visibility_of(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
             RowVisibility::Live => Ok(Some(entry(key, &stored, &row, projection)?)),
@@ -191,7 +193,12 @@ impl PostgresState {
                 // timeout.
                 return Ok(Some(confirmed));
             }
-            let changed = match self.find_changed(keys).await {
+            let changed = if confirmed == 0 {
+                self.retry_lock_timeouts(|| self.find_changed(keys)).await
+            } else {
+                self.find_changed(keys).await
+            };
+            let changed = match changed {
                 // Another transaction holds a lock on a row in this chunk. Report the chunk's first
                 // key as possibly changed instead of failing, so that a listing can end its page
                 // before this chunk.
@@ -213,11 +220,9 @@ impl PostgresState {
     async fn find_changed(&self, keys: &[(Key, Revision)]) -> Result<Option<usize>, StoreError> {
         let names: Vec<_> = keys.iter().map(|(key, _)| key.as_str()).collect();
         let rows = if self.pool.is_distributed() {
-            match self.confirm_by_shard(&names).await {
-                // This conflicted with a sweep, which also locks rows in several shards.
-                Err(error) if error.is_conflict() => return Ok(Some(0)),
-                rows => rows.map_err(QueryError::into_store_error)?,
-            }
+            // This can deadlock with a sweep, which also locks rows in several shards. The caller
+            // treats that like a lock timeout.
+            self.confirm_by_shard(&names).await.map_err(QueryError::into_store_error)?
         } else {
             retried!(self, lease => lease.without_commit(lease.query(&lease.statements.confirm, &[&names])))?
         };

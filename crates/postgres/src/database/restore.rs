@@ -18,8 +18,8 @@ use tokio_postgres::{Error, types::ToSql};
 use super::{
     commit::commit_transaction,
     connection::{DatabaseConnection, with_response_timeout},
-    error::{AttemptFailure, QueryError},
-    limits::DATABASE_LOCK_MS_MAX,
+    error::{AttemptFailure, QueryError, is_contention},
+    limits::{DATABASE_ATTEMPTS_MAX, DATABASE_LOCK_MS_MAX},
     parameters::RowArrays,
     plan::FinalRow,
     pool::PooledConnection,
@@ -48,7 +48,14 @@ impl PostgresState {
         until: BootInstant,
         guard: Option<&dyn CacheWriteGuard>,
     ) -> Result<RestoreOutcome, StoreError> {
-        match self.try_restore(batch, until, guard).await {
+        let mut result = self.try_restore(batch, until, guard).await;
+        // A sweep can delay the table lock. Attempts are few, because each one also delays writers.
+        for _ in 1..DATABASE_ATTEMPTS_MAX {
+            if matches!(&result, Err(AttemptFailure::Retryable(error)) if is_contention(error)) {
+                result = self.try_restore(batch, until, guard).await;
+            }
+        }
+        match result {
             Ok(outcome) => Ok(outcome),
             Err(
                 AttemptFailure::Retryable(error)

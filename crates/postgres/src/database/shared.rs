@@ -11,12 +11,12 @@ use std::{
 use kvstore_storage::{Budget, StoreError};
 use kvstore_types::{Revision, Timestamp};
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout, timeout_at};
 use tokio_postgres::Row;
 
 use super::{
-    error::response_timeout_error,
-    limits::DATABASE_RESPONSE_MS_MAX,
+    error::{is_contention, response_timeout_error},
+    limits::{DATABASE_LOCK_RETRY_MS_MAX, DATABASE_RESPONSE_MS_MAX},
     pool::{ConnectionPool, retried},
     read_queue::ReadQueue,
     rows,
@@ -26,6 +26,8 @@ use crate::boot_instant::BootInstant;
 
 /// How long after a conflict further conflicts are considered likely.
 const CONTENTION_WINDOW: Duration = Duration::from_secs(1);
+/// Keeps a read from spinning if its statement fails without waiting for a lock.
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// Identifies where revisions are allocated. It consists of the server incarnation and the OID of
 /// the sequence. The OID changes when a dump is restored.
@@ -60,6 +62,8 @@ pub(crate) struct PostgresState {
     pub(super) sources: Mutex<Vec<RevisionSource>>,
     /// When a group on this node last conflicted with another node.
     pub(super) last_conflict_at: Mutex<Option<Instant>>,
+    /// Held by the read that is currently retrying after a lock timeout.
+    pub(super) lock_retry: tokio::sync::Mutex<()>,
 }
 
 impl PostgresState {
@@ -99,6 +103,22 @@ impl PostgresState {
         Ok(clock)
     }
 
+    /// Runs a statement of a read, and retries it after lock timeouts. The retries of all reads
+    /// take turns, so that a row that stays locked cannot make them occupy the whole pool.
+    pub(super) async fn retry_lock_timeouts<T, F: Future<Output = Result<T, StoreError>>>(
+        &self,
+        statement: impl Fn() -> F,
+    ) -> Result<T, StoreError> {
+        let until = tokio::time::Instant::now() + Duration::from_millis(DATABASE_LOCK_RETRY_MS_MAX);
+        let mut result = statement().await;
+        while result.as_ref().is_err_and(is_contention) && tokio::time::Instant::now() < until {
+            sleep(LOCK_RETRY_DELAY).await;
+            let Ok(_turn) = timeout_at(until, self.lock_retry.lock()).await else { break };
+            result = statement().await;
+        }
+        result
+    }
+
     /// Saves the time `at`, which must be in the past, so that entries that expired by then stay
     /// expired. A writer that treats such an entry as live has either locked its row already or
     /// reads the saved time before it commits.
@@ -114,7 +134,10 @@ impl PostgresState {
             let _guard = self.time.saving.lock().await;
             if at > self.time.saved() {
                 let micros = self.time.requested.swap(0, Ordering::AcqRel).max(at.as_micros());
-                retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.save_time, &[&micros])))?;
+                self.retry_lock_timeouts(|| async {
+                    retried!(self, lease => lease.with_timeouts(lease.execute(&lease.statements.save_time, &[&micros])))
+                })
+                .await?;
                 self.time.observe_saved(micros);
             }
             Ok(())

@@ -10,10 +10,11 @@ use std::{borrow::Cow, sync::Arc};
 
 use tokio_postgres::{Client, Error, Statement, types::Type};
 
-use super::qualifier::SchemaQualifier;
+use super::{limits::DATABASE_CACHED_PLAN_KEYS_MAX, qualifier::SchemaQualifier};
 
+#[derive(Clone)]
 pub(super) enum SqlQuery {
-    Prepared(Statement),
+    Prepared(Statement, &'static str),
     Unprepared(Cow<'static, str>, Vec<Type>),
 }
 
@@ -31,7 +32,7 @@ macro_rules! statements {
                 let ($($name),+) = tokio::try_join!(
                     $(Box::pin(client.prepare(include_str!(concat!("sql/", stringify!($name), ".sql"))))),+
                 )?;
-                Ok(Self { schema: SchemaQualifier::default(), $($name: SqlQuery::Prepared($name)),+ })
+                Ok(Self { schema: SchemaQualifier::default(), $($name: SqlQuery::Prepared($name, include_str!(concat!("sql/", stringify!($name), ".sql")))),+ })
             }
 
             /// Converts the statements into a form that is sent in full each time.
@@ -70,9 +71,20 @@ impl Statements {
 }
 
 impl SqlQuery {
+    /// Returns the form of the statement to use for an array of `keys` keys. A large array needs a
+    /// new plan, because a plan that was cached for a tiny table compares each row with each key.
+    pub(super) fn for_keys(&self, keys: usize) -> Cow<'_, Self> {
+        match self {
+            Self::Prepared(_, sql) if keys > DATABASE_CACHED_PLAN_KEYS_MAX => {
+                Cow::Owned(self.to_unprepared(Cow::Borrowed(*sql)))
+            }
+            _ => Cow::Borrowed(self),
+        }
+    }
+
     fn to_unprepared(&self, sql: Cow<'static, str>) -> Self {
         match self {
-            Self::Prepared(statement) => Self::Unprepared(sql, statement.params().to_vec()),
+            Self::Prepared(statement, _) => Self::Unprepared(sql, statement.params().to_vec()),
             Self::Unprepared(_, types) => Self::Unprepared(sql, types.clone()),
         }
     }

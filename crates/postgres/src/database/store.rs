@@ -102,6 +102,7 @@ impl PostgresStore {
             server: AtomicU64::new(0),
             sources: Mutex::default(),
             last_conflict_at: Mutex::new(None),
+            lock_retry: tokio::sync::Mutex::default(),
         });
         // Check the sequence at startup, so that a new database is recognized as empty and its
         // revisions start at 1. If this fails, the first write tries again.

@@ -78,6 +78,7 @@ impl BackgroundOps {
             reconnector,
             metrics: metrics.clone(),
             unmarks: Vec::new(),
+            unmark_delay: UNMARK_RETRY_INTERVAL,
         };
         (Self { sender, finished, queued_bytes, metrics }, worker)
     }
@@ -121,6 +122,9 @@ pub(super) struct CacheWorker {
     metrics: CacheMetrics,
     /// The markers to remove. They are kept while Redis is unavailable.
     unmarks: Vec<(Key, Arc<str>)>,
+    /// The pause before the next removals. It is zero while Redis responds, because the markers of
+    /// large writes would otherwise accumulate.
+    unmark_delay: Duration,
 }
 
 impl CacheWorker {
@@ -135,7 +139,7 @@ impl CacheWorker {
                     }
                 }
                 () = reconnector.reconnected.notified() => {}
-                () = tokio::time::sleep(UNMARK_RETRY_INTERVAL), if !self.unmarks.is_empty() => {}
+                () = tokio::time::sleep(self.unmark_delay), if !self.unmarks.is_empty() => {}
             }
             self.queued_bytes
                 .fetch_sub(batch.iter().map(CacheTask::bytes).sum(), Ordering::Relaxed);
@@ -160,6 +164,7 @@ impl CacheWorker {
         for (keys, marker) in std::mem::take(&mut *self.finished.lock()) {
             self.unmarks.extend(keys.iter().map(|key| (key.clone(), Arc::clone(&marker))));
         }
+        self.unmark_delay = UNMARK_RETRY_INTERVAL;
         let Some(connection) = self.reconnector.current() else {
             self.unmarks.truncate(UNMARKS_MAX);
             return;
@@ -195,6 +200,7 @@ impl CacheWorker {
         let replies = connection.send(&pipeline).await;
         if let Some(replies) = self.reconnector.check_reply(&connection, replies) {
             self.unmarks.drain(..unmarks);
+            self.unmark_delay = Duration::ZERO;
             for (at, reply) in replies.into_iter().enumerate() {
                 self.handle_reply(
                     &connection,

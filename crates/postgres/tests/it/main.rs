@@ -11,6 +11,7 @@ mod postgres_clock;
 mod postgres_failures;
 mod postgres_late;
 mod postgres_limits;
+mod postgres_lock_waits;
 mod postgres_migrations;
 mod postgres_plans;
 mod postgres_races;

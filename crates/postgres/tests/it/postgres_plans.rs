@@ -1,11 +1,21 @@
-//! Tests query plans on a table without statistics.
+//! Tests query plans on a table whose statistics are missing or outdated.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use kvstore_types::{Consistency, Item, KeyRange, Mutation, Outcome, RangeQuery, WriteBatch};
+use kvstore_postgres::{CacheConfig, open_cached, open_postgres_with_clock};
+use kvstore_types::{
+    Condition, Consistency, Item, KeyRange, Mutation, Outcome, RangeQuery, WriteBatch,
+};
 use tokio::time::timeout;
 
-use crate::postgres_failures::{DEADLINE, cluster, key, open, run};
+use crate::{
+    cache::{
+        node::{CachedTestNode, times_without_audit},
+        redis::PooledRedis,
+    },
+    database::{Database, ONLY_AT_STARTUP, delete_item, put_item, write_many},
+    postgres_failures::{DEADLINE, cluster, key, open, run},
+};
 
 const ENTRIES: usize = 10_000;
 const PAGE_SIZE: usize = 1_000;
@@ -82,5 +92,74 @@ fn page_of_unanalyzed_table_reads_only_its_own_rows() {
             (needed..needed + 100).contains(&read),
             "{read} of {ENTRIES} rows were read for pages with {needed} entries"
         );
+    });
+}
+
+/// Returns a counter from the statistics. A session's reads appear there only after the session has
+/// closed.
+async fn counter(database: &Database, query: &str) -> usize {
+    let is_idle = "SELECT count(*) = 1 FROM pg_stat_activity WHERE datname = current_database()";
+    database.wait_until(is_idle).await;
+    database.sql(query).parse().expect("a number")
+}
+
+/// If no entry had a TTL at the last ANALYZE, the planner believes that the expiry index is empty.
+/// A sweep that scans the index holds its row locks for seconds.
+#[test]
+fn sweep_reads_only_its_own_rows_when_keys_begin_to_expire() {
+    run(async {
+        let database = Database::new().await;
+        let node = database.node().await;
+        database.sql("ALTER TABLE kv SET (autovacuum_enabled = off)");
+        write_many(&*node, "lasting-", 1_000, 0).await;
+        database.sql("ANALYZE kv");
+        write_many(&*node, "expiring-", 5_000, 1).await;
+        node.shutdown().await.expect("a clean shutdown");
+        drop(node);
+        database.clock.advance(Duration::from_secs(2));
+        let node = database.maintaining_node(ONLY_AT_STARTUP).await;
+        database.wait_until("SELECT count(*) = 1000 FROM kv WHERE value IS NOT NULL").await;
+        node.shutdown().await.expect("a clean shutdown");
+        drop(node);
+        let query =
+            "SELECT idx_tup_fetch FROM pg_stat_user_indexes WHERE indexrelname = 'kv_expires_at'";
+        let read = counter(&database, query).await;
+        assert!((5_000..20_000).contains(&read), "{read} rows were read");
+    });
+}
+
+/// A plan that was cached for a tiny table compares every row with every key, which would take
+/// minutes for the largest commit. The batch has the shape of a change to a large collection, and
+/// exceeds the chunks in which the database and the cache are updated.
+#[test]
+fn large_commit_behind_a_cache_is_applied_without_a_cached_plan() {
+    const PARTS: usize = 6_000;
+    run(async {
+        let (database, redis) = (Database::new().await, PooledRedis::get());
+        let name = &database.name;
+        database.sql(&format!(
+            "ALTER DATABASE {name} SET log_statement = 'all'; ALTER DATABASE {name} SET \
+             log_parameter_max_length = 0"
+        ));
+        let store = open_postgres_with_clock(database.config(), database.clock.clone()).await;
+        let config = CacheConfig { times: times_without_audit(), ..CacheConfig::new(redis.url()) };
+        let node = CachedTestNode { store: open_cached(store.unwrap(), &config).unwrap() };
+        node.wait_for_state("on").await;
+        write_many(&*node.store, "old-", PARTS, 0).await;
+        node.put("head", "before").await;
+        assert_eq!(node.value("head").await.as_deref(), Some("before"));
+
+        let deletes = (0..PARTS).map(|number| delete_item(&format!("old-{number:05}")));
+        let puts = (1..PARTS).map(|number| put_item(&format!("new-{number:05}"), "v", 0));
+        let head = Item { condition: Some(Condition::Present), ..put_item("head", "after", 0) };
+        let batch = WriteBatch::last_of_each(deletes.chain(puts).chain([head]).collect());
+        let outcome = node.store.write(Arc::new(batch.expect("a batch"))).await;
+        assert!(matches!(outcome, Ok(Outcome::Applied(_))), "{:?}", outcome.err());
+        assert_eq!(node.value("head").await.as_deref(), Some("after"));
+        let live = database.sql("SELECT count(*) FROM kv WHERE value IS NOT NULL");
+        assert_eq!(live, PARTS.to_string());
+        let log = std::fs::read(database.server.log()).expect("the server's log");
+        let headers = include_str!("../../src/database/sql/headers.sql").lines().next().unwrap();
+        assert!(String::from_utf8_lossy(&log).contains(&format!("execute <unnamed>: {headers}")));
     });
 }

@@ -105,15 +105,15 @@ fn read_of_locked_row_through_pooler_respects_lock_timeout() {
             .expect("the row is locked");
         // The database's lock timeout must end the wait. If the client's response timeout ended it,
         // the error would report an unresponsive database instead of a lock conflict.
-        let error = value(&*store, "due").await.expect_err("the row is locked");
+        let all = RangeQuery::of(KeyRange::all());
+        let (read, page) =
+            tokio::join!(value(&*store, "due"), store.read_range(&all, Consistency::Linearizable));
+        let error = read.expect_err("the row is locked");
         assert!(
             matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),
             "a read of a locked row failed with {error}"
         );
-        let error = store
-            .read_range(&RangeQuery::of(KeyRange::all()), Consistency::Linearizable)
-            .await
-            .expect_err("the row is locked");
+        let error = page.expect_err("the row is locked");
         assert!(
             matches!(&error, StoreError::Rejected(rejection) if rejection.class == RejectionClass::Overloaded),
             "a page with a locked row failed with {error}"
@@ -332,10 +332,11 @@ fn page_ends_before_expired_keys_that_include_a_locked_row() {
         };
         let before = page(false).await.expect("a page").value;
         assert!(before.entries.is_empty(), "{before:?}");
-        assert_eq!(
-            before.next.as_ref().map(|key| key.as_str()),
-            Some("due-1999"),
-            "the page ends at the last key that was confirmed as expired"
+        // The page ends after the first chunk if confirming that chunk was slow.
+        let next = before.next.as_ref().map(|key| key.as_str());
+        assert!(
+            matches!(next, Some("due-0999" | "due-1999")),
+            "the page must end at the last key that was confirmed as expired, not at {next:?}"
         );
         let error = page(true).await.expect_err(
             "the locked row is in the first chunk of keys that must be confirmed as expired",

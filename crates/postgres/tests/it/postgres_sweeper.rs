@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_conformance::START;
-use kvstore_storage::Store;
+use kvstore_storage::{Store, StoreError};
 use kvstore_types::{Header, RestoreBatch, RestoreItem, RestoreOutcome, Revision};
 
 use crate::{
@@ -46,6 +46,14 @@ fn one_round_reclaims_the_whole_backlog() {
 }
 
 async fn restore(node: &dyn Store, expected: Revision, name: &str) -> RestoreOutcome {
+    try_restore(node, expected, name).await.expect("an outcome")
+}
+
+pub(crate) async fn try_restore(
+    node: &dyn Store,
+    expected: Revision,
+    name: &str,
+) -> Result<RestoreOutcome, StoreError> {
     let header = Header {
         version: 1,
         revision: Revision(1),
@@ -56,7 +64,7 @@ async fn restore(node: &dyn Store, expected: Revision, name: &str) -> RestoreOut
     };
     let items = vec![RestoreItem { key: key(name), header, value: "v".into() }];
     let batch = RestoreBatch::new(expected, items).expect("a batch");
-    node.restore(Arc::new(batch)).await.expect("an outcome")
+    node.restore(Arc::new(batch)).await
 }
 
 #[test]

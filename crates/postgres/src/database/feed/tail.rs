@@ -26,11 +26,11 @@ use super::{
     segment::{LoggedChange, Segment},
 };
 use crate::database::{
-    error::response_timeout_error,
+    error::{is_contention, response_timeout_error},
     limits::{
-        DATABASE_RESPONSE_MS_MAX, FEED_ADVANCE_SECONDS_MAX, FEED_CALL_INTERVAL_MS_MIN,
-        FEED_LINGER_MS, FEED_POLL_CHANGES_MAX, FEED_POLL_MS, FEED_RECENT_BYTES_MAX,
-        FEED_RECENT_SEGMENTS_MAX,
+        DATABASE_LOCK_RETRY_MS_MAX, DATABASE_RESPONSE_MS_MAX, FEED_ADVANCE_SECONDS_MAX,
+        FEED_CALL_INTERVAL_MS_MIN, FEED_LINGER_MS, FEED_POLL_CHANGES_MAX, FEED_POLL_MS,
+        FEED_RECENT_BYTES_MAX, FEED_RECENT_SEGMENTS_MAX,
     },
     shared::PostgresState,
 };
@@ -126,8 +126,18 @@ impl FeedTail {
         CallNumber(self.started_calls.load(Ordering::SeqCst) + 1)
     }
 
-    /// Returns the end of the log according to `call` or a later call.
+    /// Returns the end of the log according to `call` or a later call. A call times out on
+    /// its lock if another node is slow to number commits, so it is then repeated.
     pub(super) async fn end(&self, call: CallNumber) -> Result<LogEnd, StoreError> {
+        let until = Instant::now() + Duration::from_millis(DATABASE_LOCK_RETRY_MS_MAX);
+        let mut result = self.result_of(call).await;
+        while result.as_ref().is_err_and(is_contention) && Instant::now() < until {
+            result = self.result_of(self.next_call()).await;
+        }
+        result
+    }
+
+    async fn result_of(&self, call: CallNumber) -> Result<LogEnd, StoreError> {
         if self.next_call() <= call {
             self.call_requested.notify_one();
         }
