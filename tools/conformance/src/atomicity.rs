@@ -251,7 +251,7 @@ async fn outcomes_match_evaluate(harness: TestStore) -> Result<(), CaseError> {
     let mut model = StoreModel::default();
     for (step, (items, idempotency)) in steps.into_iter().enumerate() {
         let batch = super::test_store::batch(items, idempotency)?;
-        let outcome = harness.store.write(Arc::clone(&batch)).await?;
+        let outcome = harness.write_batch(Arc::clone(&batch)).await?;
         let (revision, timestamp) = match &outcome {
             Outcome::Applied(done) => (done.revision, done.stamp),
             _ => (Revision(u64::MAX), harness.now()),

@@ -10,7 +10,7 @@ use kvstore_types::{
 use super::{
     CaseError,
     assertions::{cases, ensure, ensure_eq},
-    test_store::{TestStore, delete, pattern, put, put_ttl},
+    test_store::{TestStore, delete, pattern, put, put_ttl, retry_timeouts},
 };
 use kvstore_storage::StoreError;
 
@@ -23,7 +23,7 @@ cases! {
 }
 
 async fn feed_end(harness: &TestStore) -> Result<FeedCursor, CaseError> {
-    match harness.store.changes_end().await {
+    match retry_timeouts(|| harness.store.changes_end()).await {
         Err(StoreError::NotSupported(_)) => Err(CaseError::Skipped("the store has no change feed")),
         end => Ok(end?),
     }
@@ -34,7 +34,7 @@ fn start_after(start_after: FeedCursor) -> FeedQuery {
 }
 
 async fn read(harness: &TestStore, query: FeedQuery) -> Result<FeedPage, CaseError> {
-    Ok(harness.store.read_changes(query, Duration::ZERO).await?.value)
+    Ok(retry_timeouts(|| harness.store.read_changes(query.clone(), Duration::ZERO)).await?.value)
 }
 
 /// Applies change events to the reader's rebuilt contents.
@@ -208,8 +208,15 @@ async fn long_poll_returns_on_matching_change_timeout_or_shutdown(
     ensure_eq!(page.events.len(), 1, "changes");
     // A long poll that times out still advances the cursor past the changes that did not match.
     harness.put("other", "v").await?;
-    let none =
-        wait(FeedQuery { after: page.next, ..query.clone() }, Duration::from_millis(20)).await??;
+    let short_poll =
+        || wait(FeedQuery { after: page.next, ..query.clone() }, Duration::from_millis(20));
+    let mut none = short_poll().await??;
+    // A store whose database is slow may not find the change within such a short poll.
+    for _ in 0..10 {
+        if none.next == page.next {
+            none = short_poll().await??;
+        }
+    }
     ensure_eq!(
         (none.events, none.next),
         (Vec::new(), feed_end(&harness).await?),

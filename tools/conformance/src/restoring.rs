@@ -10,7 +10,7 @@ use kvstore_types::{
 use super::{
     CaseError,
     assertions::{cases, ensure, ensure_eq},
-    test_store::{TestStore, delete, key_of, pattern, put, put_ttl},
+    test_store::{TestStore, delete, key_of, pattern, put, put_ttl, retry_timeouts},
 };
 
 cases! {
@@ -49,7 +49,8 @@ async fn restore(
     expected: Revision,
     items: Vec<RestoreItem>,
 ) -> Result<RestoreOutcome, CaseError> {
-    Ok(harness.store.restore(Arc::new(RestoreBatch::new(expected, items)?)).await?)
+    let batch = Arc::new(RestoreBatch::new(expected, items)?);
+    Ok(retry_timeouts(|| harness.store.restore(Arc::clone(&batch))).await?)
 }
 
 /// Restores entries, and fails the case unless they are accepted.

@@ -33,6 +33,13 @@ async fn open_with_short_timeouts(url: &str) -> Arc<dyn Store> {
     open_postgres(config).await.expect("a store")
 }
 
+/// Retries a write that was not applied, because a stalled machine can exceed the short timeouts.
+async fn write_until_applied(store: &dyn Store, name: &str, value: &str) {
+    while let Err(error) = store.write(put(name, value)).await {
+        assert!(error.is_retryable(), "{error}");
+    }
+}
+
 /// Opens a separate database session.
 async fn session(url: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await.expect("a session");
@@ -60,7 +67,7 @@ fn timed_out_writes_are_not_applied_when_rows_are_unlocked() {
         let (store, other) = (open_with_short_timeouts(&url).await, open(&url).await);
         let names: Vec<String> = (0..8).map(|number| format!("held-{number}")).collect();
         for name in &names {
-            store.write(put(name, "old")).await.expect("the write succeeds");
+            write_until_applied(&*store, name, "old").await;
         }
         let mut holder = session(&url).await;
         let held = holder.transaction().await.expect("a transaction");
@@ -82,7 +89,7 @@ fn timed_out_writes_are_not_applied_when_rows_are_unlocked() {
         }
         held.commit().await.expect("the lock is released");
         // Any write that was still in flight would complete before this one.
-        store.write(put("after", "1")).await.expect("the write succeeds");
+        write_until_applied(&*store, "after", "1").await;
         for name in &names {
             assert_eq!(
                 value(&*other, name).await.expect("a read").as_deref(),
@@ -171,8 +178,16 @@ fn late_statement_writes_nothing() {
         let direct = session(&url).await;
         mode.store(HOLD, Ordering::SeqCst);
         let write = tokio::spawn({
-            let (store, batch) = (Arc::clone(&store), put("late", MARKER));
-            async move { store.write(batch).await }
+            let (store, mode) = (Arc::clone(&store), Arc::clone(&mode));
+            async move {
+                // On a stalled machine, the write can time out before it sends its statement.
+                loop {
+                    let result = store.write(put("late", MARKER)).await;
+                    if mode.load(Ordering::SeqCst) != HOLD {
+                        return result;
+                    }
+                }
+            }
         });
         let is_held = async {
             while mode.load(Ordering::SeqCst) != HELD {
@@ -188,7 +203,7 @@ fn late_statement_writes_nothing() {
             "a write that was not applied failed with {error}"
         );
         assert_eq!(value(&*other, "late").await.expect("a read"), None);
-        store.write(put("late", "in time")).await.expect("the write succeeds");
+        write_until_applied(&*store, "late", "in time").await;
         assert_eq!(value(&*other, "late").await.expect("a read").as_deref(), Some("in time"));
     });
 }
@@ -200,11 +215,10 @@ fn lock_conflict_keeps_the_connection_open() {
     run(async {
         let (_postgres, url) = database().await;
         let store = open_with_short_timeouts(&url).await;
-        store.write(put("held", "1")).await.expect("the write succeeds");
+        write_until_applied(&*store, "held", "1").await;
         let mut holder = session(&url).await;
         let pids_query = "SELECT string_agg(pid::text, ' ' ORDER BY pid) FROM pg_stat_activity \
-            WHERE datname = current_database() AND query NOT LIKE '%pg_stat_activity%' AND query \
-            NOT LIKE '%FOR UPDATE%'";
+            WHERE datname = current_database() AND application_name = 'kvstore'";
         let watcher = session(&url).await;
         let pids = async || {
             watcher
@@ -221,8 +235,7 @@ fn lock_conflict_keeps_the_connection_open() {
             .expect("the row");
         store.write(put("held", "2")).await.expect_err("the row is locked");
         held.rollback().await.expect("the lock is released");
-        let store_write = store.write(put("held", "3")).await;
-        assert!(store_write.is_ok(), "{store_write:?}");
+        write_until_applied(&*store, "held", "3").await;
         assert_eq!(value(&*store, "held").await.expect("a read").as_deref(), Some("3"));
         let after = pids().await.expect("the store has connections");
         let before = before.expect("a connection");

@@ -74,7 +74,7 @@ fn burst_beyond_connection_limit_waits_for_open_connections() {
             "no connection was refused"
         );
         for node in &nodes {
-            wait_for_state(&**node, StoreState::Ready, Duration::from_secs(5)).await;
+            wait_for_state(&**node, StoreState::Ready, DEADLINE).await;
         }
     });
 }
@@ -115,7 +115,7 @@ fn read_only_primary_serves_reads_and_rejects_writes() {
             wait_until("the reload", DEADLINE, is_set).expect("the setting takes effect");
         };
         set("on");
-        wait_for_state(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
+        wait_for_state(&*store, StoreState::ReadOnly, DEADLINE).await;
         assert!(
             store
                 .status()
@@ -137,9 +137,9 @@ fn read_only_primary_serves_reads_and_rejects_writes() {
                 Some(RejectionReason::DatabaseReadOnly),
                 "{error}"
             );
-            wait_for_state(&*store, StoreState::ReadOnly, Duration::from_secs(10)).await;
+            wait_for_state(&*store, StoreState::ReadOnly, DEADLINE).await;
             set("off");
-            wait_for_state(&*store, StoreState::Ready, Duration::from_secs(10)).await;
+            wait_for_state(&*store, StoreState::Ready, DEADLINE).await;
             store.write(put("k", "v")).await.expect("writes are accepted again");
             set("on");
         }

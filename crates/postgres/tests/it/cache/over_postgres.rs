@@ -328,6 +328,6 @@ fn cache_stays_closed_if_node_without_redis_started_first() {
             put(&plain, "k", &value).await;
             assert_eq!(cached.value("k").await, Some(value));
         }
-        assert_eq!(cached.state(), "closed");
+        cached.wait_for_state("closed").await;
     });
 }

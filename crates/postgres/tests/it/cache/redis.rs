@@ -3,7 +3,9 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvstore_testkit::RedisServer;
-use redis::{FromRedisValue, aio::MultiplexedConnection};
+use redis::{AsyncConnectionConfig, FromRedisValue, aio::MultiplexedConnection};
+
+use crate::postgres_failures::DEADLINE;
 
 pub(crate) fn start(arguments: &[&str]) -> RedisServer {
     RedisServer::start(arguments).expect("Redis starts")
@@ -19,7 +21,12 @@ pub(crate) async fn redis_command<T: FromRedisValue>(redis: &RedisServer, argume
 
 async fn connect(redis: &RedisServer) -> MultiplexedConnection {
     let client = redis::Client::open(redis.url()).expect("a URL");
-    client.get_multiplexed_async_connection().await.expect("a connection to Redis")
+    // The default timeouts of at most a second are too short for a busy machine.
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(DEADLINE))
+        .set_response_timeout(Some(DEADLINE));
+    let connection = client.get_multiplexed_async_connection_with_config(&config).await;
+    connection.expect("a connection to Redis")
 }
 
 /// An empty Redis server for the exclusive use of one case. It is reused afterwards, because

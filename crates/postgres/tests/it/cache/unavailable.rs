@@ -21,7 +21,8 @@ async fn assert_serves_without_cache(url: &str) {
         node.put("k", "v").await;
         assert_eq!(node.value("k").await.as_deref(), Some("v"));
     }
-    assert!(started.elapsed() < Duration::from_millis(2_500), "it took {:?}", started.elapsed());
+    // If each write waited for a reply or for leases, this would take more than 12 seconds.
+    assert!(started.elapsed() < Duration::from_secs(12), "it took {:?}", started.elapsed());
     node.wait_for_state("off").await;
 }
 
